@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The parts of a chart that Helm reads. The rest is documentation.
-const READ: [&str; 5] = ["Chart.yaml", "values.yaml", "values.schema.json", "templates", "files"];
+const CHART_PARTS: [&str; 5] = ["Chart.yaml", "values.yaml", "values.schema.json", "templates", "files"];
 
 /// The variable with the default image of the built-in charts, such as `registry.example.org/sealane:0.1.0`.
 /// `./release --registry` sets it.
-const IMAGE: &str = "SEALANE_RELEASE_IMAGE";
+const IMAGE_ENV_VAR: &str = "SEALANE_RELEASE_IMAGE";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
@@ -27,9 +27,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// does not check.
 fn reads_packed_relocations() -> bool {
     let version = || {
-        let said = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
-        let said = String::from_utf8(said).ok()?;
-        let mut numbers = said.trim().strip_prefix("glibc ")?.split('.').map(str::parse::<u32>);
+        let stdout = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
+        let stdout = String::from_utf8(stdout).ok()?;
+        let mut numbers = stdout.trim().strip_prefix("glibc ")?.split('.').map(str::parse::<u32>);
         Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
     };
     std::env::var("HOST") == std::env::var("TARGET") && version() >= Some((2, 36))
@@ -39,13 +39,13 @@ fn reads_packed_relocations() -> bool {
 fn list_charts() -> Result<(), Box<dyn Error>> {
     let charts = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../charts").canonicalize()?;
     println!("cargo::rerun-if-changed={}", charts.display());
-    println!("cargo::rerun-if-env-changed={IMAGE}");
-    let image = std::env::var(IMAGE).ok().filter(|image| !image.is_empty());
+    println!("cargo::rerun-if-env-changed={IMAGE_ENV_VAR}");
+    let image = std::env::var(IMAGE_ENV_VAR).ok().filter(|image| !image.is_empty());
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let mut files = Vec::new();
     for chart in std::fs::read_dir(&charts)? {
         let chart = chart?.path();
-        for part in READ {
+        for part in CHART_PARTS {
             collect(&chart.join(part), &mut files)?;
         }
     }
@@ -54,7 +54,9 @@ fn list_charts() -> Result<(), Box<dyn Error>> {
     for file in &files {
         let name = file.strip_prefix(&charts)?;
         let from = match &image {
-            Some(image) if name.ends_with("Chart.yaml") => released(file, &out.join(name), image)?,
+            Some(image) if name.ends_with("Chart.yaml") => {
+                write_chart_with_image(file, &out.join(name), image)?
+            }
             _ => file.clone(),
         };
         writeln!(text, "    ({name:?}, include_str!({from:?})),")?;
@@ -65,7 +67,7 @@ fn list_charts() -> Result<(), Box<dyn Error>> {
 }
 
 /// Writes a copy of a Chart.yaml that names the image, as `packaging/charts` does, and returns its path.
-fn released(file: &Path, copy: &Path, image: &str) -> Result<PathBuf, Box<dyn Error>> {
+fn write_chart_with_image(file: &Path, copy: &Path, image: &str) -> Result<PathBuf, Box<dyn Error>> {
     const ANNOTATIONS: &str = "\nannotations:\n";
     let text = std::fs::read_to_string(file)?;
     if !text.contains(ANNOTATIONS) {

@@ -14,14 +14,14 @@ use crate::commands::status::StatusArgs;
 use crate::commands::token::TokenCommand;
 use crate::commands::ui::{self, UiArgs};
 use crate::commands::upgrade::UpgradeArgs;
-use crate::commands::watch::Watch;
+use crate::commands::watch::WatchArgs;
 use crate::commands::what_if::WhatIfArgs;
 use crate::completion::{self, Shell};
 use crate::controller::KubernetesCommand;
 use crate::dns::DnsCommand;
 use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
-use crate::options::{GlobalArgs, ServiceFrom};
+use crate::options::{GlobalArgs, ServiceFromArgs};
 use crate::uninstall::UninstallArgs;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -57,15 +57,15 @@ impl Args {
     pub fn read() -> Self {
         Args::try_parse().unwrap_or_else(|error| {
             let is_help = error.kind() == ErrorKind::DisplayHelp;
-            let described = if is_help { described().try_get_matches().err() } else { None };
-            pointed(described.unwrap_or(error)).exit()
+            let described = if is_help { command_with_descriptions().try_get_matches().err() } else { None };
+            fix_suggestion(described.unwrap_or(error)).exit()
         })
     }
 }
 
 /// Builds all commands, each with its description from the command list. A deferred command gets its arguments last, and the
 /// doc comment of their struct would replace its description.
-pub(crate) fn described() -> clap::Command {
+pub(crate) fn command_with_descriptions() -> clap::Command {
     let mut root = Args::command();
     let about = |command: &clap::Command| {
         let (short, long) = (command.get_about()?.clone(), command.get_long_about().cloned());
@@ -82,9 +82,12 @@ pub(crate) fn described() -> clap::Command {
 }
 
 /// Corrects clap's suggestion of --context for --kube-context: the user means a kubeconfig context.
-fn pointed(mut error: clap::Error) -> clap::Error {
-    let says = |kind, text: &str| matches!(error.get(kind), Some(ContextValue::String(said)) if said == text);
-    if says(ContextKind::InvalidArg, "--kube-context") && says(ContextKind::SuggestedArg, "--context") {
+fn fix_suggestion(mut error: clap::Error) -> clap::Error {
+    let has_context =
+        |kind, text: &str| matches!(error.get(kind), Some(ContextValue::String(value)) if value == text);
+    if has_context(ContextKind::InvalidArg, "--kube-context")
+        && has_context(ContextKind::SuggestedArg, "--context")
+    {
         let option = ContextValue::String("--federation-context".to_owned());
         let _former = error.insert(ContextKind::SuggestedArg, option);
     }
@@ -121,7 +124,7 @@ pub enum Command {
         name: Option<ClusterName>,
         /// The watch options.
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show all exported services with their exporters, endpoints and conflicts, or one service in detail.
     #[command(after_help = examples::SERVICES)]
@@ -131,27 +134,27 @@ pub enum Command {
         service: Option<ServiceKey>,
         /// The watch options.
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show the endpoints and gateways that one cluster uses to call a service.
     #[command(after_help = examples::ENDPOINTS)]
     Endpoints {
         /// The service, and the calling cluster.
         #[command(flatten)]
-        asked: ServiceFrom,
+        asked: ServiceFromArgs,
         /// The watch options.
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Explain the routing from one cluster to a service: every endpoint and gateway, used or not, with the reason.
     #[command(after_help = examples::EXPLAIN)]
     Explain {
         /// The service, and the calling cluster.
         #[command(flatten)]
-        asked: ServiceFrom,
+        asked: ServiceFromArgs,
         /// The watch options.
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; or run
     /// preflight checks on a machine or cluster.
@@ -293,14 +296,14 @@ impl Command {
 
     /// The watch options of a read command.
     #[must_use]
-    pub fn watch(&self) -> Watch {
+    pub fn watch(&self) -> WatchArgs {
         match self {
             Command::Status(StatusArgs { watch, .. })
             | Command::Clusters { watch, .. }
             | Command::Services { watch, .. }
             | Command::Endpoints { watch, .. }
             | Command::Explain { watch, .. } => *watch,
-            _ => Watch::default(),
+            _ => WatchArgs::default(),
         }
     }
 }
@@ -325,7 +328,7 @@ pub enum FederationCommand {
     Install(InstallArgs),
     /// The subcommands of `sealane-federation`.
     #[command(flatten)]
-    Server(sealane_federation::args::Command),
+    Server(sealane_federation::args::ServerSubcommand),
 }
 
 /// Subcommands of `sealane cluster`.
@@ -377,7 +380,7 @@ fn server_id(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_client::output::Format;
+    use sealane_client::output::OutputFormat;
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -385,9 +388,9 @@ mod tests {
     }
 
     #[test]
-    fn a_command_says_of_itself_what_the_list_of_all_says() {
+    fn command_help_matches_its_description_in_the_list() {
         let about = |command: &clap::Command| command.get_about().map(ToString::to_string);
-        let (plain, described) = (Args::command(), described());
+        let (plain, described) = (Args::command(), command_with_descriptions());
         for listed in plain.get_subcommands() {
             let name = listed.get_name();
             assert_eq!(described.find_subcommand(name).and_then(about), about(listed), "{name}");
@@ -419,38 +422,38 @@ mod tests {
     #[test]
     fn a_global_option_may_stand_anywhere() {
         for line in [["sealane", "-o", "json", "status"], ["sealane", "status", "-o", "json"]] {
-            assert_eq!(Args::parse_from(line).global.output, Format::Json);
+            assert_eq!(Args::parse_from(line).global.output, OutputFormat::Json);
         }
     }
 
     #[test]
-    fn the_context_of_a_kubeconfig_is_not_taken_for_an_administrator_s() {
+    fn kube_context_flag_suggests_federation_context() {
         let line = ["sealane", "status", "--kube-context", "east"];
-        let said = pointed(Args::try_parse_from(line).unwrap_err()).to_string();
-        assert!(said.contains("'--federation-context'") && !said.contains("'--context'"), "{said}");
+        let value = fix_suggestion(Args::try_parse_from(line).unwrap_err()).to_string();
+        assert!(value.contains("'--federation-context'") && !value.contains("'--context'"), "{value}");
     }
 
     #[test]
-    fn what_would_be_passed_over_is_refused() {
+    fn options_that_would_be_ignored_are_rejected() {
         let refused = |line: &str| Args::try_parse_from(line.split(' ')).unwrap_err().to_string();
         for option in ["--exports shop", "--imports shop", "--trust-domain a.test"] {
-            let said = refused(&format!("sealane token create --server {option}"));
-            assert!(said.contains("cannot be used with"), "{said}");
+            let value = refused(&format!("sealane token create --server {option}"));
+            assert!(value.contains("cannot be used with"), "{value}");
         }
         for command in ["token create --cluster east", "cluster add east --jwks keys"] {
             for option in ["--exports shop,other", "--imports=shop,other"] {
-                let said = refused(&format!("sealane {command} {option}"));
-                assert!(said.contains("for several patterns, repeat the option"), "{said}");
+                let value = refused(&format!("sealane {command} {option}"));
+                assert!(value.contains("for several patterns, repeat the option"), "{value}");
             }
         }
-        let said = refused("sealane server remove server-1");
-        assert!(said.contains("is a number, which `sealane status` shows"), "{said}");
-        let said = refused("sealane proxy --log inf");
-        assert!(said.contains("`inf` is not a log level"), "{said}");
+        let value = refused("sealane server remove server-1");
+        assert!(value.contains("is a number, which `sealane status` shows"), "{value}");
+        let value = refused("sealane proxy --log inf");
+        assert!(value.contains("`inf` is not a log level"), "{value}");
     }
 
     #[test]
-    fn what_asks_no_server_neither_shows_nor_takes_a_global_option() {
+    fn offline_commands_hide_and_reject_global_options() {
         let mut command = Args::command();
         command.build();
         let at = |path: &[&str]| {
@@ -471,7 +474,7 @@ mod tests {
         else {
             panic!("another command");
         };
-        assert_eq!(install.output, Format::Json);
+        assert_eq!(install.output, OutputFormat::Json);
         let silent: [&[&str]; 7] = [
             &["demo"],
             &["federation", "run"],
@@ -487,15 +490,18 @@ mod tests {
                 [&["--context", "east"][..], &["--credentials", "admin"], &["-o", "json"], &["--consistent"]]
             {
                 let line = [&["sealane"], path, option].concat();
-                let said = Args::try_parse_from(&line).unwrap_err().to_string();
-                assert!([option[0], "--output"].iter().any(|name| said.contains(name)), "{line:?}: {said}");
+                let value = Args::try_parse_from(&line).unwrap_err().to_string();
+                assert!([option[0], "--output"].iter().any(|name| value.contains(name)), "{line:?}: {value}");
             }
         }
         assert_eq!(globals(&["dns", "plan"]), 1);
-        assert_eq!(Args::parse_from(["sealane", "dns", "plan", "-o", "json"]).global.output, Format::Json);
+        assert_eq!(
+            Args::parse_from(["sealane", "dns", "plan", "-o", "json"]).global.output,
+            OutputFormat::Json
+        );
         assert!(Args::try_parse_from(["sealane", "dns", "plan", "--context", "east"]).is_err());
-        let said =
+        let value =
             Args::try_parse_from(["sealane", "uninstall", "--context", "east"]).unwrap_err().to_string();
-        assert!(said.contains("this command does not query the federation's servers"), "{said}");
+        assert!(value.contains("this command does not query the federation's servers"), "{value}");
     }
 }

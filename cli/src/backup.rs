@@ -11,24 +11,24 @@ mod retention;
 mod verify;
 mod writer;
 
-pub use location::{Bucket, Cloud, Place};
+pub use location::{BackupLocation, BucketUrl, StorageProvider};
 
 use anyhow::{Context, Error, Result, bail, ensure};
 use clap::Args;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_federation::app;
-use sealane_federation::backup::{Backup, Passing};
-use sealane_runtime::https::Coming;
+use sealane_federation::backup::{BackupChecksumVerifier, VerifiedBackup};
+use sealane_runtime::https::StreamingBody;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use tokio::task::spawn_blocking;
-pub(crate) use verify::Checked;
-use writer::Saving;
-pub(crate) use writer::spare_terminal;
+pub(crate) use verify::VerifyingWriter;
+use writer::BackupWriter;
+pub(crate) use writer::refuse_terminal;
 
 /// The examples of `sealane backup --help`.
 pub const HELP: &str = "\
@@ -59,7 +59,7 @@ pub struct BackupArgs {
     /// The destination: a file, `-` for standard output, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or
     /// azblob://ACCOUNT/CONTAINER/FOLDER. In a folder of a bucket, each backup gets its own name.
     #[arg(value_name = "DESTINATION")]
-    pub to: Place,
+    pub to: BackupLocation,
     /// How many backups of this federation to keep in the bucket's folder; older ones are deleted [default: all].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
@@ -74,7 +74,7 @@ pub struct RestoreFromArgs {
     /// The backup: a file, `-` for standard input, or a backup in a bucket, as `sealane backup` names it. For a folder in a
     /// bucket, the newest backup is used.
     #[arg(value_name = "BACKUP")]
-    pub from: Place,
+    pub from: BackupLocation,
     /// The source of the bucket credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,
@@ -94,7 +94,7 @@ pub struct CredentialArgs {
 
 /// The output of `sealane backup`.
 #[derive(Debug, Serialize)]
-struct Saved {
+struct BackupReport {
     backup: String,
     bytes: u64,
     deleted: Vec<String>,
@@ -104,41 +104,42 @@ struct Saved {
 ///
 /// # Errors
 /// Fails if no server sends a complete backup, or it cannot be written.
-pub async fn backup(context: &AdminContext, args: &BackupArgs, format: Format) -> Result<()> {
+pub async fn backup(context: &AdminContext, args: &BackupArgs, format: OutputFormat) -> Result<()> {
     let keep = args.keep.map(|keep| keep as usize);
     ensure!(
-        keep.is_none() || matches!(args.to, Place::Bucket(_)),
+        keep.is_none() || matches!(args.to, BackupLocation::BucketUrl(_)),
         "--keep applies only to backups in a bucket, not to a file"
     );
-    let mut saving = Saving::begin(&args.to, context.federation(), args.credentials.metadata_credentials)?;
-    let mut coming = StatusClient::new(context.clone()).backup().await?;
-    let bytes = match pass(&mut coming, &mut saving).await {
+    let mut writer =
+        BackupWriter::begin(&args.to, context.federation(), args.credentials.metadata_credentials)?;
+    let mut download = StatusClient::new(context.clone()).backup().await?;
+    let bytes = match copy_backup(&mut download, &mut writer).await {
         Ok(bytes) => bytes,
         Err(error) => {
-            saving.abandon().await;
+            writer.abort().await;
             return Err(error);
         }
     };
-    let (backup, deleted) = saving.finish(context.federation(), keep).await?;
-    if args.to == Place::Standard {
+    let (backup, deleted) = writer.finish(context.federation(), keep).await?;
+    if args.to == BackupLocation::Stdio {
         return Ok(());
     }
-    output::print(format, &Saved { backup, bytes, deleted }, |saved| {
-        let gone = saved.deleted.iter().map(|name| format!("\ndeleted {name}"));
-        format!("wrote {} ({} bytes){}", saved.backup, saved.bytes, gone.collect::<String>())
+    output::print(format, &BackupReport { backup, bytes, deleted }, |saved| {
+        let deleted_lines = saved.deleted.iter().map(|name| format!("\ndeleted {name}"));
+        format!("wrote {} ({} bytes){}", saved.backup, saved.bytes, deleted_lines.collect::<String>())
     })
 }
 
 /// Copies a backup to its destination, and returns its length. Fails if it is incomplete.
-async fn pass(coming: &mut Coming, saving: &mut Saving) -> Result<u64> {
-    let (mut passing, mut bytes) = (Passing::default(), 0);
-    while let Some(piece) = coming.piece().await.context("the backup was interrupted: try again")? {
-        passing.see(&piece);
-        bytes += piece.len() as u64;
-        saving.put(piece).await?;
+async fn copy_backup(download: &mut StreamingBody, writer: &mut BackupWriter) -> Result<u64> {
+    let (mut verifier, mut bytes) = (BackupChecksumVerifier::default(), 0);
+    while let Some(chunk) = download.next_chunk().await.context("the backup was interrupted: try again")? {
+        verifier.update(&chunk);
+        bytes += chunk.len() as u64;
+        writer.put(chunk).await?;
     }
     ensure!(
-        passing.is_whole(),
+        verifier.is_complete(),
         "the backup was interrupted, or the sender is not a server of this version: try again"
     );
     Ok(bytes)
@@ -158,29 +159,29 @@ pub async fn restore(args: RestoreFromArgs) -> Result<()> {
 /// # Errors
 /// Fails if the backup is unreadable or incomplete, or if it was chosen by a name that does not match its time.
 pub async fn read(
-    from: &Place,
+    from: &BackupLocation,
     credentials: CredentialArgs,
     federation: Option<FederationId>,
-) -> Result<Backup> {
+) -> Result<VerifiedBackup> {
     let mut chosen = None;
     let input: Box<dyn Read + Send> = match from {
-        Place::Standard => Box::new(io::stdin()),
-        Place::File(path) => {
+        BackupLocation::Stdio => Box::new(io::stdin()),
+        BackupLocation::File(path) => {
             let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
             if file.metadata()?.is_dir() {
                 bail!("{} is a directory: give the path of a backup file in it", path.display());
             }
             Box::new(file)
         }
-        Place::Bucket(bucket) => {
+        BackupLocation::BucketUrl(bucket) => {
             let federation = federation.map(|federation| federation.to_string());
             let by_metadata = credentials.metadata_credentials;
-            let mut arriving = bucket::fetch(bucket, by_metadata, federation.as_deref()).await?;
-            chosen = arriving.chosen.take();
-            Box::new(arriving)
+            let mut download = bucket::fetch(bucket, by_metadata, federation.as_deref()).await?;
+            chosen = download.chosen.take();
+            Box::new(download)
         }
     };
-    let backup = spawn_blocking(move || Backup::read(BufReader::new(input))).await??;
+    let backup = spawn_blocking(move || VerifiedBackup::read(BufReader::new(input))).await??;
     if let Some(name) = chosen {
         retention::check(&name, backup.taken).map_err(Error::msg)?;
     }

@@ -20,7 +20,7 @@ pub mod watch;
 pub mod what_if;
 
 /// The text of an API enum value, from its JSON name.
-fn word<T: serde::Serialize>(value: &T) -> String {
+fn enum_label<T: serde::Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word.replace('_', " "),
         _ => "?".to_owned(),

@@ -8,7 +8,7 @@ mod candidates;
 
 use crate::options::credentials_dir;
 use anyhow::Result;
-use candidates::{Next, What, next};
+use candidates::{CompletionKind, CompletionTarget, next};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
 use sealane_agent_k8s::kubeconfig;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long a completion waits for names from the servers.
-const PATIENCE: Duration = Duration::from_secs(1);
+const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The examples of `sealane completion --help`.
 pub const HELP: &str = "\
@@ -62,21 +62,21 @@ pub fn script(shell: Shell) -> Result<()> {
 /// # Errors
 /// Fails if standard output cannot be written.
 pub async fn complete(root: &clap::Command, words: &[String]) -> Result<()> {
-    let Next { before, typed, what } = next(root, words);
-    let names = match what {
-        What::Path => return output::write(":path\n").map(drop),
-        What::Words(words) => words,
-        What::KubeContext => bare(kube_contexts()),
-        What::Cluster => bare(asked(words, false).await),
-        What::Service => bare(asked(words, true).await),
+    let CompletionTarget { prefix, typed, kind } = next(root, words);
+    let names = match kind {
+        CompletionKind::Path => return output::write(":path\n").map(drop),
+        CompletionKind::Words(words) => words,
+        CompletionKind::KubeContext => plain_names(kube_contexts()),
+        CompletionKind::Cluster => plain_names(names_from_servers(words, false).await),
+        CompletionKind::Service => plain_names(names_from_servers(words, true).await),
     };
     let fitting = names.iter().filter(|(name, _)| name.starts_with(&typed));
-    let lines = fitting.map(|(name, meaning)| format!("{before}{name}\t{meaning}\n"));
+    let lines = fitting.map(|(name, description)| format!("{prefix}{name}\t{description}\n"));
     output::write(&lines.collect::<String>()).map(drop)
 }
 
 /// Names without descriptions. They are untrusted, so those with shell metacharacters are dropped.
-fn bare(names: Vec<String>) -> Vec<(String, String)> {
+fn plain_names(names: Vec<String>) -> Vec<(String, String)> {
     let is_plain = |name: &String| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c));
     names.into_iter().filter(is_plain).map(|name| (name, String::new())).collect()
 }
@@ -90,14 +90,14 @@ fn kube_contexts() -> Vec<String> {
 }
 
 /// The names of all services or clusters; empty if the servers do not respond in time.
-async fn asked(words: &[String], services: bool) -> Vec<String> {
+async fn names_from_servers(words: &[String], services: bool) -> Vec<String> {
     let is_flag = |word: &String| ["--credentials", "--context"].contains(&word.as_str());
     let directory = credentials_dir(words.iter().skip_while(|word| !is_flag(word)).nth(1).map(PathBuf::from));
-    let found = timeout(PATIENCE, known(&directory, services)).await;
+    let found = timeout(NAME_LOOKUP_TIMEOUT, fetch_names(&directory, services)).await;
     found.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-async fn known(directory: &Path, services: bool) -> Result<Vec<String>> {
+async fn fetch_names(directory: &Path, services: bool) -> Result<Vec<String>> {
     let client = StatusClient::new(AdminContext::load(directory)?);
     if services {
         let found = client.services().await?.services;
@@ -111,9 +111,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_a_shell_would_obey_is_not_offered() {
+    fn names_with_shell_metacharacters_are_not_offered() {
         let names = ["west", "arn:aws:eks:eu/1", "a b", "$(reboot)", "a\tb"].map(str::to_owned).to_vec();
-        let offered: Vec<String> = bare(names).into_iter().map(|(name, _)| name).collect();
+        let offered: Vec<String> = plain_names(names).into_iter().map(|(name, _)| name).collect();
         assert_eq!(offered, ["west", "arn:aws:eks:eu/1"]);
     }
 }

@@ -17,12 +17,12 @@ mod reconciler;
 
 pub use bootstrap::enter;
 pub use crds::{CrdsArgs, crds};
-pub use pod::{Member, PodArgs};
+pub use pod::{ServerPod, ServerPodArgs};
 pub use reconciler::{AttendArgs, attend};
 
-use crate::backup::{CredentialArgs, Place};
+use crate::backup::{BackupLocation, CredentialArgs};
 use clap::{Args, Subcommand};
-use sealane_agent_k8s::REQUEST;
+use sealane_agent_k8s::API_REQUEST_TIMEOUT;
 use sealane_core::name::TrustDomain;
 use std::path::PathBuf;
 
@@ -33,29 +33,29 @@ pub enum KubernetesCommand {
     ///
     /// A Secret records which federation the servers belong to. If none is recorded yet, the first server creates it.
     /// If one is recorded and the disk is empty, the server joins it. Otherwise the disk stays as it is.
-    #[command(after_help = ENTER)]
+    #[command(after_help = ENTER_HELP)]
     Enter(EnterArgs),
     /// Reconcile this cluster's Admissions and backup identity while this pod's federation server is the leader. The charts
     /// run this command.
-    #[command(after_help = ATTEND)]
+    #[command(after_help = ATTEND_HELP)]
     Attend(AttendArgs),
     /// Install CustomResourceDefinitions, without overwriting a newer schema or another product's CRDs. The chart
     /// sealane-crds runs it when Helm has no access to the cluster.
-    #[command(after_help = CRDS)]
+    #[command(after_help = CRDS_HELP)]
     Crds(CrdsArgs),
 }
 
-const CRDS: &str = "\
+const CRDS_HELP: &str = "\
 Example:
   sealane kubernetes crds --auto serviceexports.yaml --auto serviceimports.yaml --kubeconfig ~/.kube/config";
 
-const ATTEND: &str = "\
+const ATTEND_HELP: &str = "\
 Example:
   sealane kubernetes attend --secret sealane-federation --pod sealane-federation-0 \\
       --server sealane-federation-0=s0.example.org:7443,s0.example.org:7444 --admin /run/sealane/admin \\
       --backup-secret sealane-backup";
 
-const ENTER: &str = "\
+const ENTER_HELP: &str = "\
 Example:
   sealane kubernetes enter --dir /var/lib/sealane/server --secret sealane-federation --pod sealane-federation-0 \\
       --server sealane-federation-0=s0.example.org:7443,s0.example.org:7444 --admin-out /run/sealane/admin";
@@ -68,7 +68,7 @@ pub struct EnterArgs {
     pub dir: PathBuf,
     /// This pod's server.
     #[command(flatten)]
-    pub at: PodArgs,
+    pub at: ServerPodArgs,
     /// The trust domain of servers, agents and administrators. It is used only when the federation is created.
     #[arg(long, default_value = "sealane.local")]
     pub trust_domain: TrustDomain,
@@ -78,7 +78,7 @@ pub struct EnterArgs {
     /// A backup from which the first server restores the federation recorded in the Secret, if none of its servers is left.
     /// This happens once for each value of the option. The format is the same as for `sealane restore`.
     #[arg(long, value_name = "BACKUP")]
-    pub restore: Option<Place>,
+    pub restore: Option<BackupLocation>,
     /// The source of the credentials for the backup.
     #[command(flatten)]
     pub credentials: CredentialArgs,

@@ -21,25 +21,25 @@ mod release;
 mod rollout;
 mod servers;
 
-pub(crate) use admission::forget;
+pub(crate) use admission::delete_managed;
 pub use cluster::run as cluster;
 pub use expose::Expose;
 pub(crate) use platform::Platform;
 pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
 
-use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
+use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Context, Result, ensure};
-use aws::Metadata;
+use aws::MetadataMap;
 use clap::Args;
-use release::Release;
-use sealane_client::output::{self, Format, say};
+use release::ChartRelease;
+use sealane_client::output::{self, OutputFormat, print_progress};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 /// The options that all installations share.
 #[derive(Debug, Default, Args)]
-pub struct Common {
+pub struct InstallOptions {
     /// How other clusters reach the installed programs [default: load-balancer if the cluster runs in a cloud, else
     /// node-port].
     #[arg(long, value_enum, value_name = "HOW", requires = "kube_context")]
@@ -55,7 +55,7 @@ pub struct Common {
     pub skip_platform_check: bool,
 }
 
-impl Common {
+impl InstallOptions {
     /// Rejects unreadable values files before anything changes.
     fn ensure_readable(&self) -> Result<()> {
         // Helm also accepts URLs.
@@ -72,7 +72,7 @@ impl Common {
     }
 
     /// Rejects a dry run that needs the addresses of load balancers that do not exist yet.
-    fn ensure_balanced(&self, value: &str) -> Result<()> {
+    fn ensure_not_dry_run(&self, value: &str) -> Result<()> {
         ensure!(
             !self.dry_run,
             "the load balancers do not exist yet, so their addresses are not known: state {value} in a \
@@ -94,28 +94,28 @@ fn readable(path: &Path) -> Result<()> {
 
 /// Runs a step. Its name goes to standard error, and into the error if it fails.
 async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-    say(what);
+    print_progress(what);
     work.await.with_context(|| format!("cannot {what}"))
 }
 
 /// Creates the namespace if it is missing.
-async fn prepare(cluster: &Cluster) -> Result<()> {
+async fn ensure_namespace(cluster: &KubectlCluster) -> Result<()> {
     let namespace = format!("namespace/{NAMESPACE}");
     let words = ["get", &namespace, "--ignore-not-found", "--output=name"];
     if !cluster.kubectl(&words, b"").await?.is_empty() {
         return Ok(());
     }
-    let is_there = |refused: &Refused| refused.said.contains("(AlreadyExists)");
+    let already_exists = |refused: &ProgramFailure| refused.stderr.contains("(AlreadyExists)");
     match cluster.kubectl(&["create", "namespace", NAMESPACE], b"").await {
         // Another command created it first.
-        Err(error) if error.downcast_ref().is_some_and(is_there) => Ok(()),
+        Err(error) if error.downcast_ref().is_some_and(already_exists) => Ok(()),
         made => made.map(drop),
     }
 }
 
 /// A rendered chart, for `--dry-run`.
 #[derive(Debug, Serialize)]
-struct Planned {
+struct PlannedRelease {
     chart: &'static str,
     values: Value,
     manifests: String,
@@ -124,52 +124,52 @@ struct Planned {
     admission: Option<Value>,
     /// The labels that the namespace needs.
     #[serde(skip_serializing_if = "Metadata::is_empty")]
-    namespace_labels: Metadata,
+    namespace_labels: MetadataMap,
     /// The values as YAML, for text output.
     #[serde(skip)]
     yaml: String,
 }
 
 /// Prints what would be installed, the CRDs first, and the Admission that would be written in the cluster of the servers.
-async fn plan(
-    format: Format,
-    common: &Common,
-    release: Release<'_>,
+async fn print_plan(
+    format: OutputFormat,
+    common: &InstallOptions,
+    release: ChartRelease<'_>,
     values: Value,
     admission: Option<Value>,
-    namespace_labels: Metadata,
+    namespace_labels: MetadataMap,
 ) -> Result<()> {
     // When Helm only renders, a Job installs the CRDs, with the image from the values files.
     let files: &[PathBuf] = if common.can_be_checked() { release.files } else { &[] };
-    let crds = Release { files, ..crds::beside(&release) };
-    let elsewhere = admission.as_ref().map(serde_saphyr::to_string).transpose();
-    let elsewhere = elsewhere.context("cannot write the Admission as YAML")?;
+    let crds = ChartRelease { files, ..crds::release_for(&release) };
+    let admission_yaml = admission.as_ref().map(serde_saphyr::to_string).transpose();
+    let admission_yaml = admission_yaml.context("cannot write the Admission as YAML")?;
     let mut planned = Vec::new();
     for (release, values) in [(crds, json!({})), (release, values)] {
         let yaml = serde_saphyr::to_string(&values).context("cannot write the values as YAML")?;
         let manifests = release.render(&values).await?;
-        let (chart, namespace_labels) = (release.chart, Metadata::new());
-        planned.push(Planned { chart, values, manifests, admission: None, namespace_labels, yaml });
+        let (chart, namespace_labels) = (release.chart, MetadataMap::new());
+        planned.push(PlannedRelease { chart, values, manifests, admission: None, namespace_labels, yaml });
     }
     if let Some(last) = planned.last_mut() {
         last.admission = admission;
         last.namespace_labels = namespace_labels;
     }
-    output::print(format, &planned, |planned| manifests(planned, elsewhere.as_deref()))
+    output::print(format, &planned, |planned| manifests(planned, admission_yaml.as_deref()))
 }
 
 /// One text that `kubectl apply` accepts. The object for the servers' cluster is commented out.
-fn manifests(planned: &[Planned], elsewhere: Option<&str>) -> String {
+fn manifests(planned: &[PlannedRelease], admission_yaml: Option<&str>) -> String {
     let comment = |yaml: &str| -> String { yaml.lines().map(|line| format!("#   {line}\n")).collect() };
     let mut text = format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n");
     for planned in planned.iter().filter(|planned| !planned.namespace_labels.is_empty()) {
         text.push_str(&format!("  labels: {}\n", json!(planned.namespace_labels)));
     }
-    for Planned { chart, yaml, manifests, .. } in planned {
+    for PlannedRelease { chart, yaml, manifests, .. } in planned {
         let values = comment(yaml);
         text.push_str(&format!("---\n# The chart {chart} with these values:\n{values}{manifests}"));
     }
-    if let Some(yaml) = elsewhere {
+    if let Some(yaml) = admission_yaml {
         let admission = comment(yaml);
         text.push_str(&format!(
             "---\n# To let the cluster join, apply this in the cluster of the federation's servers:\n{admission}"
@@ -189,7 +189,7 @@ mod tests {
         std::fs::write(&file, "a: 1").unwrap();
         let check = |path: &Path| {
             let url = PathBuf::from("https://example.org/values.yaml");
-            let common = Common { values: vec![url, path.to_owned()], ..Common::default() };
+            let common = InstallOptions { values: vec![url, path.to_owned()], ..InstallOptions::default() };
             common.ensure_readable().map_err(|error| format!("{error:#}"))
         };
         assert_eq!(check(&file), Ok(()));
@@ -206,19 +206,19 @@ mod tests {
         std::fs::write(&file, "a: 1").unwrap();
         let check = |values: &[&Path]| {
             let values = values.iter().map(|path| path.to_path_buf()).collect();
-            Common { values, ..Common::default() }.can_be_checked()
+            InstallOptions { values, ..InstallOptions::default() }.can_be_checked()
         };
         assert!(check(&[&file]) && !check(&[]));
         assert!(!check(&[&file, Path::new("/dev/null")]));
     }
 
     #[test]
-    fn a_plan_is_applied_as_it_is() {
+    fn dry_run_output_can_be_applied_unchanged() {
         let values = json!({"servers": {"replicas": 1}});
         let yaml = serde_saphyr::to_string(&values).unwrap();
         let manifests = "---\n# Source: a\napiVersion: v1\nkind: Secret\n".to_owned();
-        let namespace_labels = Metadata::from_iter([("a/b".to_owned(), json!("enabled"))]);
-        let planned = Planned {
+        let namespace_labels = MetadataMap::from_iter([("a/b".to_owned(), json!("enabled"))]);
+        let planned = PlannedRelease {
             chart: "sealane-federation",
             values,
             manifests,

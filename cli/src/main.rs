@@ -2,25 +2,25 @@
 
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sealane::args::Args;
-use sealane_runtime::error_text::complain;
+use sealane_runtime::error_text::report_fatal_error;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     // Nearly every command holds a private key. Clearing the dumpable flag disables core dumps, and keeps other processes of
     // the same user from reading the key by ptrace or through /proc/PID.
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        return complain(
+        return report_fatal_error(
             "sealane",
             anyhow::Error::new(error).context("cannot clear the dumpable flag").as_ref(),
         );
     }
     if let Err(error) = sealane_demo::harness::process::die_with_parent() {
-        return complain("sealane", error.as_ref());
+        return report_fatal_error("sealane", error.as_ref());
     }
     match sealane::dispatch::run(Args::read()) {
         Ok(code) => code,
         Err(error) => {
-            complain("sealane", error.as_ref());
+            report_fatal_error("sealane", error.as_ref());
             sealane_client::exit::code(&error)
         }
     }

@@ -2,7 +2,7 @@
 
 use clap::Args as ClapArgs;
 use sealane_client::credentials::default_directory;
-use sealane_client::output::Format;
+use sealane_client::output::OutputFormat;
 use sealane_core::name::{ClusterName, ServiceKey};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub struct GlobalArgs {
     pub federation_context: Option<String>,
     /// The output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Wait until the server has every change that was acknowledged before this command, so that the answer is not stale.
     #[arg(long, global = true)]
     pub consistent: bool,
@@ -54,7 +54,7 @@ pub(crate) fn credentials_from_env(
 
 /// Arguments that select a service and the calling cluster.
 #[derive(Debug, Clone, ClapArgs)]
-pub struct ServiceFrom {
+pub struct ServiceFromArgs {
     /// The target service.
     #[arg(value_name = "NAMESPACE/NAME")]
     pub service: ServiceKey,

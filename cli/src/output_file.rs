@@ -15,8 +15,8 @@ pub(crate) fn file(path: &Path) -> Result<PathBuf> {
         path.display()
     );
     let file = if path.is_symlink() {
-        let led = path.canonicalize();
-        led.with_context(|| format!("cannot follow the symbolic link {}", path.display()))?
+        let target = path.canonicalize();
+        target.with_context(|| format!("cannot follow the symbolic link {}", path.display()))?
     } else {
         path.to_owned()
     };

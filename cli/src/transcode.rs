@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::fs::{MemfdFlags, memfd_create};
 use sealane_agent_k8s::kubeconfig;
 use sealane_core::text::encoding;
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -17,7 +17,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 /// The largest file that is copied. Helm stores a release, with its values, in a Secret of at most 1 MiB.
-const MAX_FILE: u64 = 16 * 1024 * 1024;
+const MAX_FILE_SIZE: u64 = 16 * 1024 * 1024;
 
 /// The value of KUBECONFIG for kubectl and Helm, if any kubeconfig needs a copy.
 static KUBECONFIG: LazyLock<Option<OsString>> = LazyLock::new(|| {
@@ -51,7 +51,10 @@ fn kubeconfig_for_kubectl(path: &Path) -> PathBuf {
     let copy =
         serde_json::to_vec(&decoded.config).map_err(io::Error::other).and_then(|json| memory_file(&json));
     copy.unwrap_or_else(|error| {
-        sealane_client::output::say(&format!("cannot convert {} to UTF-8: {error}", path.display()));
+        sealane_client::output::print_progress(&format!(
+            "cannot convert {} to UTF-8: {error}",
+            path.display()
+        ));
         path.to_owned()
     })
 }
@@ -75,7 +78,7 @@ pub(crate) fn values_file(path: &Path, copy: PathBuf) -> Result<PathBuf> {
         if path.is_file() && encoding::is_plain_utf8(&bytes) {
             return Ok(path.to_owned());
         }
-        file::write(&copy, encoding::decode_strict(&bytes)?.as_bytes(), Access::Private)?;
+        file::write(&copy, encoding::decode_strict(&bytes)?.as_bytes(), FileAccess::Private)?;
     }
     Ok(copy)
 }
@@ -83,8 +86,8 @@ pub(crate) fn values_file(path: &Path, copy: PathBuf) -> Result<PathBuf> {
 /// Reads a regular file or a pipe.
 fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE + 1).read_to_end(&mut bytes).context("cannot read it")?;
-    ensure!(bytes.len() as u64 <= MAX_FILE, "it is larger than 16 MiB");
+    File::open(path)?.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes).context("cannot read it")?;
+    ensure!(bytes.len() as u64 <= MAX_FILE_SIZE, "it is larger than 16 MiB");
     Ok(bytes)
 }
 

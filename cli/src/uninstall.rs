@@ -9,19 +9,19 @@ mod kinds;
 mod ownership;
 mod pagination;
 
-use crate::k8s::in_time;
+use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use kinds::{CLUSTER_PROPERTY, JUDGED, Kind, LABELLED, OWN};
+use kinds::{CLUSTER_PROPERTY, FIXED_NAME_OBJECTS, LABELLED_KINDS, UninstallKind, WITH_OUR_CONDITIONS};
 use kube::api::{ApiResource, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use kube::core::ObjectMeta;
 use kube::{Api, Client};
-use ownership::{AGENTS, Proof};
-use pagination::{PAGE, Pages};
+use ownership::{AGENT_SELECTOR, OwnershipCheck};
+use pagination::{PAGE_SIZE, PagedList};
 use sealane_agent_k8s::Kubernetes;
-use sealane_agent_k8s::object::Object;
-use sealane_agent_k8s::ownership::{has_our_entry, is_ours};
-use sealane_core::labels::MANAGER;
+use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_k8s::ownership::{has_agent_entry, is_managed};
+use sealane_core::labels::MANAGER_NAME;
 use sealane_core::name::Namespace;
 use serde_json::json;
 use std::path::PathBuf;
@@ -29,9 +29,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long the agents may take to stop. This exceeds the longest linger time that the chart allows.
-const ENDING: Duration = Duration::from_secs(90);
+const AGENT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 /// The interval between checks for that.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `sealane uninstall`.
 #[derive(Debug, Args)]
@@ -61,7 +61,7 @@ Examples:
 /// # Errors
 /// Fails if the API server refuses a request, or the agents do not stop.
 pub async fn uninstall(args: UninstallArgs) -> Result<()> {
-    let far = args.kubeconfig.is_some();
+    let is_remote = args.kubeconfig.is_some();
     let kubernetes = Kubernetes {
         kubeconfig: args.kubeconfig,
         context: args.kube_context,
@@ -69,37 +69,39 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
         replica: String::new(),
     };
     let client = sealane_agent_k8s::client(&kubernetes).await?;
-    let cleaner = Cleaner { client, namespace: args.namespace };
-    if far {
+    let cleaner = Uninstaller { client, namespace: args.namespace };
+    if is_remote {
         // Check only with a kubeconfig. The chart's pod is in the agents' namespace, and anyone could label pods elsewhere
         // like them.
-        cleaner.agents_are_here().await?;
+        cleaner.ensure_agents_in_namespace().await?;
         if !args.yes {
-            return cleaner.tell().await;
+            return cleaner.print_dry_run().await;
         }
     }
     cleaner.stop_agents().await?;
-    for (kind, label) in &LABELLED {
+    for (kind, label) in &LABELLED_KINDS {
         cleaner.delete_labelled(kind, label).await?;
     }
-    cleaner.take_back_conditions().await?;
-    for (kind, name, proof) in &OWN {
-        cleaner.delete_own(kind, name, *proof).await?;
+    cleaner.remove_conditions().await?;
+    for (kind, name, proof) in &FIXED_NAME_OBJECTS {
+        cleaner.delete_named(kind, name, *proof).await?;
     }
     Ok(())
 }
 
-struct Cleaner {
+struct Uninstaller {
     client: Client,
     namespace: Namespace,
 }
 
-impl Cleaner {
+impl Uninstaller {
     /// Fails if the agents run in another namespace, where they would recreate everything.
-    async fn agents_are_here(&self) -> Result<()> {
+    async fn ensure_agents_in_namespace(&self) -> Result<()> {
         let resource = kinds::POD.resource(kinds::POD.versions[0]);
-        let pods: Api<Object> = Api::all_with(self.client.clone(), &resource);
-        let found = ask("list the agents' pods", pods.list(&ListParams::default().labels(AGENTS))).await?;
+        let pods: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
+        let found =
+            api_call("list the agents' pods", pods.list(&ListParams::default().labels(AGENT_SELECTOR)))
+                .await?;
         let elsewhere = |namespace: &&String| namespace.as_str() != self.namespace.as_str();
         match found.items.iter().filter_map(|pod| pod.metadata.namespace.as_ref()).find(elsewhere) {
             Some(namespace) => bail!(
@@ -112,23 +114,23 @@ impl Cleaner {
     }
 
     /// Prints what would be removed.
-    async fn tell(&self) -> Result<()> {
+    async fn print_dry_run(&self) -> Result<()> {
         println!("nothing was removed; with --yes, the command removes these objects:");
-        for (kind, label) in &LABELLED {
+        for (kind, label) in &LABELLED_KINDS {
             let Some(resource) = kind.served(&self.client).await? else { continue };
-            let all: Api<Object> = Api::all_with(self.client.clone(), &resource);
-            let mut pages = Pages::new(&all, kind, Some(format!("{label}={MANAGER}")));
+            let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
+            let mut pages = PagedList::new(&all, kind, Some(format!("{label}={MANAGER_NAME}")));
             let mut count = 0;
             while let Some(page) = pages.next().await? {
-                count += page.iter().filter(|object| is_ours(&object.metadata, label)).count();
+                count += page.iter().filter(|object| is_managed(&object.metadata, label)).count();
             }
             println!("{:24} {count}", kind.kind);
         }
-        for (kind, name, proof) in [(&kinds::STATEFUL_SET, MANAGER, Proof::Chart)]
+        for (kind, name, proof) in [(&kinds::STATEFUL_SET, MANAGER_NAME, OwnershipCheck::Chart)]
             .into_iter()
-            .chain(OWN.iter().map(|(kind, name, proof)| (kind, *name, *proof)))
+            .chain(FIXED_NAME_OBJECTS.iter().map(|(kind, name, proof)| (kind, *name, *proof)))
         {
-            if let Some((_, object)) = self.own(kind, name).await?
+            if let Some((_, object)) = self.get_named(kind, name).await?
                 && proof.holds(&object)
             {
                 println!("{:24} {name}", kind.kind);
@@ -138,32 +140,35 @@ impl Cleaner {
     }
 
     async fn stop_agents(&self) -> Result<()> {
-        self.delete_own(&kinds::STATEFUL_SET, MANAGER, Proof::Chart).await?;
-        let pods: Api<Object> = self.beside(&kinds::POD);
-        let chosen = ListParams::default().labels(AGENTS).limit(PAGE);
-        let deadline = Instant::now() + ENDING;
+        self.delete_named(&kinds::STATEFUL_SET, MANAGER_NAME, OwnershipCheck::Chart).await?;
+        let pods: Api<LenientObject> = self.namespaced_api(&kinds::POD);
+        let chosen = ListParams::default().labels(AGENT_SELECTOR).limit(PAGE_SIZE);
+        let deadline = Instant::now() + AGENT_STOP_TIMEOUT;
         loop {
-            let left = ask("list the agents' pods", pods.list(&chosen)).await?.items;
+            let left = api_call("list the agents' pods", pods.list(&chosen)).await?.items;
             let Some(pod) = left.first() else { return Ok(()) };
             if Instant::now() >= deadline {
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
-                bail!("the pod {name} did not stop within {} s: delete it, and try again", ENDING.as_secs());
+                bail!(
+                    "the pod {name} did not stop within {} s: delete it, and try again",
+                    AGENT_STOP_TIMEOUT.as_secs()
+                );
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Deletes the agents' objects of one kind in all namespaces.
-    async fn delete_labelled(&self, kind: &Kind, label: &str) -> Result<()> {
+    async fn delete_labelled(&self, kind: &UninstallKind, label: &str) -> Result<()> {
         let Some(resource) = kind.served(&self.client).await? else { return Ok(()) };
-        let all: Api<Object> = Api::all_with(self.client.clone(), &resource);
-        let mut pages = Pages::new(&all, kind, Some(format!("{label}={MANAGER}")));
+        let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
+        let mut pages = PagedList::new(&all, kind, Some(format!("{label}={MANAGER_NAME}")));
         while let Some(page) = pages.next().await? {
             for object in page {
-                if !is_ours(&object.metadata, label) {
-                    left(
+                if !is_managed(&object.metadata, label) {
+                    warn_skipped(
                         kind,
-                        &named(&object.metadata),
+                        &display_name(&object.metadata),
                         "it has the label of Sealane's agents, but was not created by them",
                     );
                     continue;
@@ -179,21 +184,21 @@ impl Cleaner {
     }
 
     /// Removes our conditions from exports and policies, which belong to users.
-    async fn take_back_conditions(&self) -> Result<()> {
-        for kind in &JUDGED {
+    async fn remove_conditions(&self) -> Result<()> {
+        for kind in &WITH_OUR_CONDITIONS {
             let Some(resource) = kind.served(&self.client).await? else { continue };
-            let all: Api<Object> = Api::all_with(self.client.clone(), &resource);
-            let mut pages = Pages::new(&all, kind, None);
+            let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
+            let mut pages = PagedList::new(&all, kind, None);
             while let Some(page) = pages.next().await? {
-                for object in page.iter().filter(|object| has_our_entry(&object.metadata)) {
-                    self.take_back(&resource, &object.metadata).await?;
+                for object in page.iter().filter(|object| has_agent_entry(&object.metadata)) {
+                    self.remove_conditions_of(&resource, &object.metadata).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn take_back(&self, resource: &ApiResource, object: &ObjectMeta) -> Result<()> {
+    async fn remove_conditions_of(&self, resource: &ApiResource, object: &ObjectMeta) -> Result<()> {
         let (Some(namespace), Some(name)) = (&object.namespace, &object.name) else { return Ok(()) };
         // Applying an empty object releases all fields that we applied before.
         let nothing = json!({
@@ -201,47 +206,51 @@ impl Cleaner {
             "kind": resource.kind,
             "metadata": {"name": name, "namespace": namespace},
         });
-        let api: Api<Object> = Api::namespaced_with(self.client.clone(), namespace, resource);
-        let params = PatchParams { force: true, ..PatchParams::apply(MANAGER) };
+        let api: Api<LenientObject> = Api::namespaced_with(self.client.clone(), namespace, resource);
+        let params = PatchParams { force: true, ..PatchParams::apply(MANAGER_NAME) };
         let (kind, patch) = (resource.kind.as_str(), Patch::Apply(&nothing));
-        let what = format!("remove the conditions of {kind} {}", named(object));
-        ask(&what, api.patch_status(name, &params, &patch)).await?;
-        tracing::info!(kind, name = named(object), "removed the conditions");
+        let what = format!("remove the conditions of {kind} {}", display_name(object));
+        api_call(&what, api.patch_status(name, &params, &patch)).await?;
+        tracing::info!(kind, name = display_name(object), "removed the conditions");
         Ok(())
     }
 
     /// Deletes one of our objects with a fixed name.
-    async fn delete_own(&self, kind: &Kind, name: &str, proof: Proof) -> Result<()> {
-        let Some((api, object)) = self.own(kind, name).await? else { return Ok(()) };
+    async fn delete_named(&self, kind: &UninstallKind, name: &str, proof: OwnershipCheck) -> Result<()> {
+        let Some((api, object)) = self.get_named(kind, name).await? else { return Ok(()) };
         if !proof.holds(&object) {
-            left(kind, name, proof.missing());
+            warn_skipped(kind, name, proof.failure_message());
             return Ok(());
         }
         delete(&api, kind, &object).await
     }
 
     /// Gets one of our objects with a fixed name, in our namespace or, for a ClusterProperty, cluster-wide.
-    async fn own(&self, kind: &Kind, name: &str) -> Result<Option<(Api<Object>, ObjectMeta)>> {
+    async fn get_named(
+        &self,
+        kind: &UninstallKind,
+        name: &str,
+    ) -> Result<Option<(Api<LenientObject>, ObjectMeta)>> {
         let Some(resource) = kind.served(&self.client).await? else { return Ok(None) };
-        let api: Api<Object> = match kind.kind == CLUSTER_PROPERTY.kind {
+        let api: Api<LenientObject> = match kind.kind == CLUSTER_PROPERTY.kind {
             true => Api::all_with(self.client.clone(), &resource),
-            false => self.beside(kind),
+            false => self.namespaced_api(kind),
         };
-        let found = ask(&format!("get {} {name}", kind.kind), api.get_metadata_opt(name)).await?;
+        let found = api_call(&format!("get {} {name}", kind.kind), api.get_metadata_opt(name)).await?;
         Ok(found.map(|object| (api, object.metadata)))
     }
 
-    fn beside(&self, kind: &Kind) -> Api<Object> {
+    fn namespaced_api(&self, kind: &UninstallKind) -> Api<LenientObject> {
         Api::namespaced_with(self.client.clone(), self.namespace.as_str(), &kind.resource(kind.versions[0]))
     }
 }
 
 /// Deletes an object with a UID precondition, so that a recreated one of the same name stays.
-async fn delete(api: &Api<Object>, kind: &Kind, object: &ObjectMeta) -> Result<()> {
-    let name = named(object);
+async fn delete(api: &Api<LenientObject>, kind: &UninstallKind, object: &ObjectMeta) -> Result<()> {
+    let name = display_name(object);
     let this = Preconditions { uid: object.uid.clone(), resource_version: None };
     let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
-    match in_time(api.delete(object.name.as_deref().unwrap_or_default(), &params)).await? {
+    match with_api_timeout(api.delete(object.name.as_deref().unwrap_or_default(), &params)).await? {
         Ok(_) => tracing::info!(kind = kind.kind, name, "deleted"),
         // Already deleted.
         Err(kube::Error::Api(status)) if status.code == 404 => {}
@@ -250,15 +259,18 @@ async fn delete(api: &Api<Object>, kind: &Kind, object: &ObjectMeta) -> Result<(
     Ok(())
 }
 
-fn left(kind: &Kind, name: &str, why: &str) {
+fn warn_skipped(kind: &UninstallKind, name: &str, why: &str) {
     tracing::warn!(kind = kind.kind, name, why, "left an object as it is");
 }
 
-async fn ask<T>(what: &str, request: impl Future<Output = Result<T, kube::Error>>) -> Result<T> {
-    in_time(request).await.and_then(|a| a.map_err(Into::into)).with_context(|| format!("cannot {what}"))
+async fn api_call<T>(what: &str, request: impl Future<Output = Result<T, kube::Error>>) -> Result<T> {
+    with_api_timeout(request)
+        .await
+        .and_then(|a| a.map_err(Into::into))
+        .with_context(|| format!("cannot {what}"))
 }
 
-fn named(object: &ObjectMeta) -> String {
+fn display_name(object: &ObjectMeta) -> String {
     let name = object.name.as_deref().unwrap_or_default();
     object.namespace.as_ref().map_or_else(|| name.to_owned(), |n| format!("{n}/{name}"))
 }

@@ -16,62 +16,62 @@ mod source;
 mod tasks;
 
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
-use crate::connection_stats::Sources;
+use crate::connection_stats::SummarySources;
 use crate::dns;
-use crate::health::gateways::{self, Doorbell, Lookout, Outlook};
+use crate::health::gateways::{self, ExternalAddressChannels, GatewayPortProber, PodInfoPublisher};
 use crate::health::peer_probe;
-use crate::proxy_api::config_service::{ConfigService, PROBES};
-use crate::proxy_api::listener::proxies;
-use crate::status::Reporter;
-use crate::status::admin::{self, Admin};
-use crate::status::metrics::Metrics;
-use crate::status::startup::Waiting;
-use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop, diagnostics, replica_reports};
+use crate::proxy_api::config_service::{ConfigService, PROBE_QUEUE_CAPACITY};
+use crate::proxy_api::listener::proxy_acceptor;
+use crate::status::StatusReporter;
+use crate::status::admin::{self, AdminState};
+use crate::status::metrics::AgentMetrics;
+use crate::status::startup::StartupStatus;
+use crate::uplink::{self, AccessReporter, ExportLoop, ViewWatchLoop, diagnostics, replica_reports};
 use anyhow::{Context, bail};
-use bootstrap::Begun;
-use channels::Channels;
-use import_addresses::Addressing;
-use platform::Place;
-use sealane_agent_identity::ca::{Ca, Gate};
-use sealane_agent_identity::enroll::{self, GivenToken};
+use bootstrap::AgentEnrollment;
+use channels::AgentChannels;
+use import_addresses::AddressSource;
+use platform::AgentPlatform;
+use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
+use sealane_agent_identity::enroll::{self, JoinTokenSource};
 use sealane_agent_identity::expiry_warning;
-use sealane_agent_identity::federation_client::Store;
-use sealane_agent_identity::key_store::{Credentials, Vault};
-use sealane_agent_identity::state_dir::{Membership, Serving, StateDir, StateError};
-use sealane_agent_identity::token_grant::Claim;
+use sealane_agent_identity::federation_client::FederationClient;
+use sealane_agent_identity::key_store::{AgentCredentials, AgentKeyStore};
+use sealane_agent_identity::state_dir::{ClusterMembership, ServingInfo, StateDir, StateError};
+use sealane_agent_identity::token_grant::TokenSubject;
 use sealane_agent_identity::workload::{
-    Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
+    IdentityService, PodAttestor, WorkloadTokenStore, await_agent, make_workload_token, write_workload_token,
 };
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_model::catalog::Own;
-use sealane_agent_model::desired::Confirmed;
-use sealane_agent_model::index::Index;
-use sealane_agent_model::ip_allocator::Addresses;
-use sealane_agent_model::view::{self, Held};
+use sealane_agent_model::catalog::LocalCluster;
+use sealane_agent_model::desired::ConfirmedExports;
+use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::ip_allocator::AddressAllocator;
+use sealane_agent_model::view::{self, CachedView};
 use sealane_agent_sink;
-use sealane_agent_sink::files::Writer;
+use sealane_agent_sink::files::OutputWriter;
 use sealane_agent_sink::kubernetes::ImportAddresses;
-use sealane_agent_source::EVENTS;
+use sealane_agent_source::EVENT_QUEUE_CAPACITY;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
 use sealane_runtime::acceptor;
-use sealane_trust::tls::Identity;
-use shutdown::Ending;
+use sealane_trust::tls::TlsIdentity;
+use shutdown::AgentShutdown;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
-use tasks::Tasks;
+use tasks::TaskSupervisor;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-const ENDING: Duration = Duration::from_secs(8);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs the subcommand.
 ///
@@ -88,20 +88,20 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn rotate_root(args: RotateRootArgs) -> anyhow::Result<()> {
     await_agent(&args.dir).await?;
-    let said = match args.status {
+    let lines = match args.status {
         true => vec![sealane_agent_identity::root_rotation::command::progress(&args.dir).await?],
         false => sealane_agent_identity::root_rotation::command::rotate(&args.dir, args.now).await?,
     };
-    for sentence in said {
-        writeln!(std::io::stdout().lock(), "{sentence}")?;
+    for line in lines {
+        writeln!(std::io::stdout().lock(), "{line}")?;
     }
     Ok(())
 }
 
 async fn workload_token(args: WorkloadTokenArgs) -> anyhow::Result<()> {
     let claim = match (&args.namespace, &args.service_account) {
-        _ if args.gateway => Claim::Gateway,
-        (Some(namespace), Some(account)) => Claim::workload(namespace, account),
+        _ if args.gateway => TokenSubject::Gateway,
+        (Some(namespace), Some(account)) => TokenSubject::workload(namespace, account),
         _ => bail!("specify --namespace and --service-account, or --gateway"),
     };
     await_agent(&args.dir).await?;
@@ -118,23 +118,26 @@ async fn workload_token(args: WorkloadTokenArgs) -> anyhow::Result<()> {
 
 async fn run_agent(args: RunArgs) -> anyhow::Result<()> {
     let source = args.source()?;
-    let ending = Ending::on_signal(args.linger)?;
+    let shutdown = AgentShutdown::on_signal(args.linger)?;
     let state = StateDir::create(&args.dir)?;
     let _lock = state.lock()?;
     // Serve the admin endpoints while waiting to join.
-    let waiting = Waiting::new(&args.projected);
-    let (tasks, admin) = (Tasks::new(ending.stop.clone()), Admin::new(waiting.clone()));
+    let waiting = StartupStatus::new(&args.projected);
+    let (tasks, admin) = (TaskSupervisor::new(shutdown.stop.clone()), AdminState::new(waiting.clone()));
     let listener = bind("--admin-listen", args.admin_listen)?;
-    tasks.spawn(admin::serve(listener, admin.clone(), ending.stop.clone()));
+    tasks.spawn(admin::serve(listener, admin.clone(), shutdown.stop.clone()));
     // Detect local misconfiguration before the join token is consumed.
-    let ground = Ground::take(&args, source).await?;
-    let begun = Begun::reach(&state, &args, &ground.place, &waiting);
-    let begun = ending.asked.run_until_cancelled(begun).await.transpose()?;
+    let resources = StartupResources::acquire(&args, source).await?;
+    let enrollment = AgentEnrollment::load_or_join(&state, &args, &resources.platform, &waiting);
+    let enrollment = shutdown.requested.run_until_cancelled(enrollment).await.transpose()?;
     // No proxy is served yet, so there is nothing to drain.
-    let Some(begun) = begun else { return Ok(()) };
-    let agent = Agent::new(args, state, begun, ending.asked)?;
-    admin.run(admin::Running { reporter: agent.reporter.clone(), metrics: agent.metrics.clone() });
-    agent.serve(ground, tasks, ending.stop).await
+    let Some(enrollment) = enrollment else { return Ok(()) };
+    let agent = Agent::new(args, state, enrollment, shutdown.requested)?;
+    admin.set_running(admin::RunningAdminState {
+        reporter: agent.reporter.clone(),
+        metrics: agent.metrics.clone(),
+    });
+    agent.serve(resources, tasks, shutdown.stop).await
 }
 
 fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -142,16 +145,16 @@ fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 /// The host resources that the agent acquires at startup: its ports and its output directory.
-struct Ground {
+struct StartupResources {
     listener: TcpListener,
-    dns: Vec<dns::Sockets>,
+    dns: Vec<dns::DnsSockets>,
     /// Where proxies dial the agent, as HOST:PORT.
     advertised: String,
-    place: Place,
+    platform: AgentPlatform,
 }
 
-impl Ground {
-    async fn take(args: &RunArgs, source: crate::args::Source) -> anyhow::Result<Self> {
+impl StartupResources {
+    async fn acquire(args: &RunArgs, source: crate::args::SourceConfig) -> anyhow::Result<Self> {
         let listener = bind("--listen", args.listen)?;
         let dns = dns_server::bind(&args.dns_listen).await?;
         let local = listener.local_addr()?;
@@ -165,7 +168,12 @@ impl Ground {
             }
             None => local.to_string(),
         };
-        Ok(Ground { listener, dns, advertised, place: Place::take(source, &args.dir).await? })
+        Ok(StartupResources {
+            listener,
+            dns,
+            advertised,
+            platform: AgentPlatform::open(source, &args.dir).await?,
+        })
     }
 }
 
@@ -174,36 +182,41 @@ struct Agent {
     args: RunArgs,
     uid: Option<ClusterUid>,
     state: StateDir,
-    vault: Vault,
-    credentials: Credentials,
-    given: Option<GivenToken>,
-    store: Arc<Store>,
-    own: Arc<Own>,
-    ca: Arc<Ca>,
-    serving: Identity,
-    reporter: Reporter,
-    metrics: Arc<Metrics>,
-    channels: Channels,
+    key_store: AgentKeyStore,
+    credentials: AgentCredentials,
+    join_token: Option<JoinTokenSource>,
+    store: Arc<FederationClient>,
+    own: Arc<LocalCluster>,
+    ca: Arc<ClusterCa>,
+    serving: TlsIdentity,
+    reporter: StatusReporter,
+    metrics: Arc<AgentMetrics>,
+    channels: AgentChannels,
 }
 
 /// The inputs of the sink.
 struct SinkParts {
-    place: Place,
+    platform: AgentPlatform,
     /// Publishes the addresses that the API server assigned to imports.
     assigned: watch::Sender<ImportAddresses>,
     leadership: Leadership,
-    index: Arc<RwLock<Index>>,
+    index: Arc<RwLock<ClusterIndex>>,
 }
 
 impl Agent {
-    fn new(args: RunArgs, state: StateDir, begun: Begun, asked: CancellationToken) -> anyhow::Result<Self> {
-        let Begun { uid, vault, credentials, ca, given } = begun;
+    fn new(
+        args: RunArgs,
+        state: StateDir,
+        enrollment: AgentEnrollment,
+        shutdown_requested: CancellationToken,
+    ) -> anyhow::Result<Self> {
+        let AgentEnrollment { uid, key_store, credentials, ca, join_token } = enrollment;
         let (identity, roots) = enroll::load(&credentials).context(
             "the agent's identity is damaged (agent.pem and federation.pem in --dir, or the Secret sealane-agent-identity): \
              restore it from a backup, or remove the cluster and let it join again",
         )?;
         let (membership, ca) = (credentials.membership.clone(), Arc::new(ca));
-        let own = Arc::new(Own {
+        let own = Arc::new(LocalCluster {
             cluster: membership.cluster.clone(),
             trust_domain: membership.trust_domain.clone(),
             network: args.network.clone().unwrap_or_else(|| NetworkName::of_cluster(&membership.cluster)),
@@ -215,121 +228,130 @@ impl Agent {
             selector: args.interest_selector.clone(),
             bundle: ca.record(),
         });
-        let view = last_view(&state, &membership);
-        let channels = Channels::new(view, state.removed()?, args.ephemeral, ca.record());
-        let store = Arc::new(Store::new(membership, identity, roots));
+        let view = load_cached_view(&state, &membership);
+        let channels = AgentChannels::new(view, state.removed()?, args.ephemeral, ca.record());
+        let store = Arc::new(FederationClient::new(membership, identity, roots));
         let serving = ca.own_identity(args.svid_ttl)?;
-        let reporter = Reporter {
-            parts: channels.parts(),
+        let reporter = StatusReporter {
+            receivers: channels.status_receivers(),
             store: store.clone(),
             serving: serving.clone(),
             // Per process, not per directory: an agent with a copied directory must not pass for this one.
             instance: InstanceId(sealane_trust::random()?),
-            held: channels.held.subscribe(),
+            cached_view: channels.cached_view.subscribe(),
             catalog: channels.catalog.subscribe(),
-            refused: channels.answers.refused(),
+            refused: channels.catalog_stream.refused(),
             lanes: channels.lanes.subscribe(),
-            troubles: channels.troubles.subscribe(),
-            ending: asked,
+            service_errors: channels.service_errors.subscribe(),
+            shutdown_requested,
         };
         Ok(Agent {
             args,
             uid,
             state,
-            vault,
+            key_store,
             credentials,
-            given,
+            join_token,
             store,
             own,
             ca,
             serving,
             reporter,
-            metrics: Arc::new(Metrics::of(channels.experiences.totals())),
+            metrics: Arc::new(AgentMetrics::of(channels.connection_stats.totals())),
             channels,
         })
     }
 
-    async fn serve(self, ground: Ground, tasks: Tasks, stop: CancellationToken) -> anyhow::Result<()> {
-        let Ground { listener, dns, advertised, place } = ground;
+    async fn serve(
+        self,
+        resources: StartupResources,
+        tasks: TaskSupervisor,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
+        let StartupResources { listener, dns, advertised, platform } = resources;
         let trust_domain = self.own.trust_domain.to_string();
         let root = self.ca.root_pem();
-        let api_server = place.api_server()?;
-        self.state.set_serving(&Serving { agent: vec![advertised], trust_domain, root, api_server })?;
+        let api_server = platform.api_server()?;
+        self.state.set_serving(&ServingInfo { agent: vec![advertised], trust_domain, root, api_server })?;
         // Import addresses assigned by the API server: the sink publishes them for the proxy configuration.
         let assigned = watch::Sender::new(ImportAddresses::new());
-        let addressing = match &place {
-            Place::Files { .. } => {
-                let addresses = Addresses::open(&self.state.addresses(), self.args.address_range)?;
-                Addressing::Own(addresses, self.channels.troubles.clone())
+        let addressing = match &platform {
+            AgentPlatform::Files { .. } => {
+                let addresses = AddressAllocator::open(&self.state.addresses(), self.args.address_range)?;
+                AddressSource::LocalRange(addresses, self.channels.service_errors.clone())
             }
-            Place::Kubernetes { .. } => {
-                self.channels.outcome.send_modify(|outcome| outcome.addresses_awaited = true);
-                Addressing::cluster(assigned.subscribe())
+            AgentPlatform::Kubernetes { .. } => {
+                self.channels.outcome.send_modify(|outcome| outcome.addresses_pending = true);
+                AddressSource::cluster(assigned.subscribe())
             }
         };
         let writers = TaskTracker::new();
         let lease = self.channels.lease.clone();
-        let leadership = place.leadership(&tasks, &writers, (&self.state, lease), &stop)?;
+        let leadership = platform.leadership(&tasks, &writers, (&self.state, lease), &stop)?;
         self.spawn_local(&tasks, &stop, addressing);
-        let watched = expiry_warning::Watched {
+        let watched = expiry_warning::ExpiryMonitor {
             store: self.store.clone(),
             serving: self.serving.clone(),
             ca: self.ca.clone(),
-            is_given: self.args.root_dir.is_some(),
-            federation: self.channels.answers.expiring(),
+            has_external_ca: self.args.root_dir.is_some(),
+            federation: self.channels.catalog_stream.expiring(),
             leadership: leadership.clone(),
-            bell: place.bell(),
+            recorder: platform.event_recorder(),
         };
-        tasks.spawn(expiry_warning::keep_warning(watched, stop.clone()));
-        let index = self.spawn_source(&tasks, &stop, &place)?;
+        tasks.spawn(expiry_warning::run_expiry_monitor(watched, stop.clone()));
+        let index = self.spawn_source(&tasks, &stop, &platform)?;
         self.spawn_uplink(&tasks, &stop, &leadership, &index);
-        let injected = self.spawn_injection(&tasks, &stop, &place, (&index, &leadership))?;
-        let reading = self.channels.findings.reading();
-        let pods = Pods::new(index.clone(), reading, place.reviews(), &self.own.trust_domain)
-            .with_gateways(place.home().map(|home| home.gateway))
-            .with_bell(place.bell());
+        let injected = self.spawn_injection(&tasks, &stop, &platform, (&index, &leadership))?;
+        let sync_state = self.channels.findings.sync_state();
+        let pods = PodAttestor::new(index.clone(), sync_state, platform.reviews(), &self.own.trust_domain)
+            .with_gateways(platform.installation().map(|home| home.gateway))
+            .with_recorder(platform.event_recorder());
         let roots = (injected, self.channels.roots.subscribe());
-        maintenance::spawn(&place, (&tasks, &writers), roots, &leadership, &stop);
-        let witness = place.gateways(&index, &self.channels.proxies);
-        tasks.spawn(gateways::follow(witness, self.channels.gateways.clone(), stop.clone()));
-        self.spawn_gateways(&tasks, &stop, &place, &leadership);
-        let access = AccessLoop {
+        maintenance::spawn(&platform, (&tasks, &writers), roots, &leadership, &stop);
+        let witness = platform.gateway_liveness(&index, &self.channels.proxies);
+        tasks.spawn(gateways::run_liveness_tracker(witness, self.channels.gateways.clone(), stop.clone()));
+        self.spawn_gateways(&tasks, &stop, &platform, &leadership);
+        let access = AccessReporter {
             index: index.clone(),
             catalog: self.channels.catalog.subscribe(),
             proxies: self.channels.proxies.subscribe(),
-            others: self.channels.others.subscribe(),
-            told: self.channels.access.clone(),
+            others: self.channels.other_replica_proxies.subscribe(),
+            lines: self.channels.access.clone(),
         };
-        tasks.spawn(uplink::keep_telling_access(access, stop.clone()));
-        let sink = SinkParts { place, assigned, leadership: leadership.clone(), index: index.clone() };
+        tasks.spawn(uplink::run_access_reporter(access, stop.clone()));
+        let sink = SinkParts { platform, assigned, leadership: leadership.clone(), index: index.clone() };
         self.spawn_sink(&tasks, &writers, &stop, sink);
         writers.close();
-        let gate = Gate::of(&self.ca);
+        let gate = ProxyAuthenticator::new(&self.ca);
         self.spawn_roots(&tasks, &stop, &gate, (&leadership, &pods));
         self.spawn_services(&tasks, &stop, listener, &gate, (index, pods));
         self.spawn_dns(&tasks, &stop, dns);
-        tasks.spawn(loops::keep_removed(self.state.clone(), self.channels.removal.subscribe(), stop.clone()));
-        tasks.spawn(loops::announce(self.reporter.clone(), stop.clone()));
+        tasks.spawn(loops::persist_removal(
+            self.state.clone(),
+            self.channels.removal.subscribe(),
+            stop.clone(),
+        ));
+        tasks.spawn(loops::log_when_ready(self.reporter.clone(), stop.clone()));
         stop.cancelled().await;
         tasks.close();
-        if tokio::time::timeout(ENDING, tasks.wait()).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()).await.is_err() {
             tracing::warn!(open = tasks.len(), "shutdown timed out: some tasks are still running");
         }
         tasks.outcome()
     }
 
     /// Spawns the loop that builds the shared proxy configuration.
-    fn spawn_local(&self, tasks: &Tasks, stop: &CancellationToken, addressing: Addressing) {
+    fn spawn_local(&self, tasks: &TaskSupervisor, stop: &CancellationToken, addressing: AddressSource) {
         let c = &self.channels;
-        tasks.spawn(loops::make_common(
-            loops::CommonInputs {
+        tasks.spawn(loops::run_shared_config_builder(
+            loops::SharedConfigInputs {
                 own: self.own.clone(),
                 roots: c.roots.subscribe(),
-                outside: c.outside.subscribe(),
-                held: c.held.subscribe(),
+                external_addresses: c.external_addresses.subscribe(),
+                cached_view: c.cached_view.subscribe(),
                 catalog: c.catalog.subscribe(),
                 verdicts: c.verdicts.subscribe(),
-                doors: c.doors.subscribe(),
+                gateway_ports: c.gateway_ports.subscribe(),
                 outcome: c.outcome.subscribe(),
             },
             addressing,
@@ -339,15 +361,21 @@ impl Agent {
     }
 
     /// Spawns the loops that write the output directory.
-    fn spawn_output(&self, tasks: &Tasks, stop: &CancellationToken, out: &Path, writer: Writer) {
+    fn spawn_output(
+        &self,
+        tasks: &TaskSupervisor,
+        stop: &CancellationToken,
+        out: &Path,
+        writer: OutputWriter,
+    ) {
         let c = &self.channels;
         tasks.spawn(loops::write_output(
             loops::OutputInputs {
-                held: c.held.subscribe(),
+                cached_view: c.cached_view.subscribe(),
                 common: c.common.subscribe(),
-                refused: c.answers.refused(),
-                acknowledged: c.answers.acknowledged(),
-                confirmed: Confirmed::default(),
+                refused: c.catalog_stream.refused(),
+                acknowledged: c.catalog_stream.acknowledged(),
+                confirmed: ConfirmedExports::default(),
             },
             writer,
             c.outcome.clone(),
@@ -359,14 +387,14 @@ impl Agent {
 
     fn spawn_uplink(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
         leadership: &Leadership,
-        index: &Arc<RwLock<Index>>,
+        index: &Arc<RwLock<ClusterIndex>>,
     ) {
         let c = &self.channels;
         let export = ExportLoop {
-            opened: 0,
+            last_session_number: 0,
             leadership: leadership.clone(),
             store: self.store.clone(),
             instance: self.reporter.instance,
@@ -374,99 +402,108 @@ impl Agent {
             uid: self.uid.clone(),
             catalog: c.catalog.subscribe(),
             lanes: c.verdicts.subscribe(),
-            outside: c.outside.subscribe(),
+            external_addresses: c.external_addresses.subscribe(),
             gateways: c.gateways.subscribe(),
             roots: c.roots.subscribe(),
-            answers: c.answers.clone(),
+            publisher: c.catalog_stream.clone(),
             removal: c.removal.clone(),
         };
-        tasks.spawn(uplink::keep_exporting(export, stop.clone()));
-        let watch = WatchLoop {
+        tasks.spawn(uplink::run_catalog_stream(export, stop.clone()));
+        let watch = ViewWatchLoop {
             store: self.store.clone(),
-            held: c.held.clone(),
+            cached_view: c.cached_view.clone(),
             leadership: leadership.clone(),
-            troubles: c.told_to_store(),
-            told: c.view_stream.clone(),
+            service_errors: c.service_error_receivers(),
+            stream_state: c.view_stream.clone(),
             removal: c.removal.clone(),
-            summaries: Sources {
-                experiences: c.experiences.clone(),
+            summaries: SummarySources {
+                connection_stats: c.connection_stats.clone(),
                 proxies: c.proxies.subscribe(),
-                reading: c.findings.reading(),
+                sync_state: c.findings.sync_state(),
                 dns: self.metrics.dns.clone(),
                 index: index.clone(),
                 network: self.own.network.clone(),
             },
-            answers: diagnostics::Answers::new(c.proxies.clone()),
+            queries: diagnostics::QueryHandler::new(c.proxies.clone()),
         };
-        tasks.spawn(uplink::keep_watching(watch, stop.clone()));
+        tasks.spawn(uplink::run_view_stream(watch, stop.clone()));
         tasks.spawn(uplink::persist(
             self.state.view(),
             self.store.membership().federation,
-            c.held.subscribe(),
+            c.cached_view.subscribe(),
             c.on_disk.clone(),
             stop.clone(),
         ));
-        let renewal = enroll::Renewal {
-            vault: self.vault.clone(),
-            kept: self.credentials.clone(),
+        let renewal = enroll::CredentialRenewer {
+            key_store: self.key_store.clone(),
+            stored: self.credentials.clone(),
             store: self.store.clone(),
             leadership: leadership.clone(),
             removal: c.removal.clone(),
             state: self.state.clone(),
-            held: c.held.clone(),
+            cached_view: c.cached_view.clone(),
             projected: self.args.projected.projected(self.uid.clone()),
-            given: self.given.clone(),
+            join_token: self.join_token.clone(),
             standing: c.standing.clone(),
         };
-        renewal.begin();
-        tasks.spawn(enroll::keep_renewed(renewal, stop.clone()));
+        renewal.publish_initial_standing();
+        tasks.spawn(enroll::run_renewer(renewal, stop.clone()));
     }
 
     /// Spawns the loops that write imports. Loops that write under the Lease stop before it is released.
-    fn spawn_sink(&self, tasks: &Tasks, writers: &TaskTracker, stop: &CancellationToken, parts: SinkParts) {
+    fn spawn_sink(
+        &self,
+        tasks: &TaskSupervisor,
+        writers: &TaskTracker,
+        stop: &CancellationToken,
+        parts: SinkParts,
+    ) {
         let c = &self.channels;
-        match parts.place {
-            Place::Files { out, writer, .. } => self.spawn_output(tasks, stop, &out, writer),
-            Place::Kubernetes { client, args, restored } => {
+        match parts.platform {
+            AgentPlatform::Files { out, writer, .. } => self.spawn_output(tasks, stop, &out, writer),
+            AgentPlatform::Kubernetes { client, args, restored } => {
                 self.spawn_reports(tasks, stop, (&client, &args.replica), &parts.index);
-                let exchange = replica_reports::Exchange {
+                let exchange = replica_reports::ReplicaReportExchange {
                     namespace: args.namespace.clone(),
                     replica: args.replica.clone(),
                     proxies: c.proxies.subscribe(),
-                    others: c.others.clone(),
+                    others: c.other_replica_proxies.clone(),
                 };
-                tasks.spawn(replica_reports::keep(client.clone(), exchange, stop.clone()));
-                let policies = sealane_agent_sink::kubernetes::policies::Inputs {
+                tasks.spawn(replica_reports::run_report_exchange(client.clone(), exchange, stop.clone()));
+                let policies = sealane_agent_sink::kubernetes::policies::PolicyStatusInputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
                     proxies: c.proxies.subscribe(),
-                    others: c.others.subscribe(),
+                    others: c.other_replica_proxies.subscribe(),
                     leadership: parts.leadership.clone(),
                 };
-                let run =
-                    sealane_agent_sink::kubernetes::policies::keep(client.clone(), policies, stop.clone());
+                let run = sealane_agent_sink::kubernetes::policies::run_policy_status_reconciler(
+                    client.clone(),
+                    policies,
+                    stop.clone(),
+                );
                 tasks.spawn(writers.track_future(run));
                 let membership = self.store.membership();
-                let inputs = sealane_agent_sink::kubernetes::Inputs {
+                let inputs = sealane_agent_sink::kubernetes::KubernetesSinkInputs {
                     cluster: membership.cluster.clone(),
                     federation: membership.federation,
                     namespace: args.namespace.to_string(),
                     replica: args.replica,
-                    marks: self.args.marks(),
-                    held: c.held.subscribe(),
+                    marks: self.args.service_metadata(),
+                    cached_view: c.cached_view.subscribe(),
                     common: c.common.subscribe(),
-                    refused: c.answers.refused(),
-                    acknowledged: c.answers.acknowledged(),
-                    confirmed: Confirmed::default(),
+                    refused: c.catalog_stream.refused(),
+                    acknowledged: c.catalog_stream.acknowledged(),
+                    confirmed: ConfirmedExports::default(),
                     assigned: parts.assigned,
-                    doors: c.doors.clone(),
+                    gateway_ports: c.gateway_ports.clone(),
                     listening: c.listening.subscribe(),
                     ranges: c.ranges.subscribe(),
                     outcome: c.outcome.clone(),
-                    troubles: c.troubles.clone(),
+                    service_errors: c.service_errors.clone(),
                     metrics: self.metrics.sink.clone(),
                     restored: restored.subscribe(),
-                    over: false,
+                    removed: false,
                 };
                 let run = sealane_agent_sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
                 tasks.spawn(writers.track_future(run));
@@ -477,28 +514,28 @@ impl Agent {
     /// Spawns the loops that record Events from proxy reports. They need no Lease: each proxy reports to one replica.
     fn spawn_reports(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
         (client, replica): (&kube::Client, &str),
-        index: &Arc<RwLock<Index>>,
+        index: &Arc<RwLock<ClusterIndex>>,
     ) {
         let c = &self.channels;
-        let refused = sealane_agent_sink::kubernetes::policies::events::Reports {
+        let refused = sealane_agent_sink::kubernetes::policies::events::PolicyEventRecorder {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sealane_agent_sink::kubernetes::policies::events::keep_telling(
+        tasks.spawn(sealane_agent_sink::kubernetes::policies::events::run_policy_event_recorder(
             client.clone(),
             refused,
             stop.clone(),
         ));
-        let uncaptured = sealane_agent_sink::kubernetes::capture_events::Inputs {
+        let uncaptured = sealane_agent_sink::kubernetes::capture_events::UncapturedEventRecorder {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sealane_agent_sink::kubernetes::capture_events::keep(
+        tasks.spawn(sealane_agent_sink::kubernetes::capture_events::run_uncaptured_event_recorder(
             client.clone(),
             uncaptured,
             stop.clone(),
@@ -507,20 +544,28 @@ impl Agent {
 
     fn spawn_source(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
-        place: &Place,
-    ) -> Result<Arc<RwLock<Index>>, StateError> {
-        let index = place.pod().map_or_else(Index::default, |agent| Index::of_agent_in(agent.namespace));
+        platform: &AgentPlatform,
+    ) -> Result<Arc<RwLock<ClusterIndex>>, StateError> {
+        let index = platform
+            .pod()
+            .map_or_else(ClusterIndex::default, |agent| ClusterIndex::with_system_namespace(agent.namespace));
         let index = Arc::new(RwLock::new(index));
-        let (sender, events) = mpsc::channel(EVENTS);
-        place.follow(tasks, &self.state, sender)?;
-        tasks.spawn(source::follow_source(
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        platform.spawn_source(tasks, &self.state, sender)?;
+        tasks.spawn(source::run_catalog_builder(
             events,
-            (index.clone(), place.pod()),
+            (index.clone(), platform.pod()),
             self.own.clone(),
             self.channels.catalog.clone(),
-            (self.channels.findings.clone(), Lookout { home: place.home(), ..self.channels.lookout.clone() }),
+            (
+                self.channels.findings.clone(),
+                PodInfoPublisher {
+                    system_workloads: platform.installation(),
+                    ..self.channels.cluster_watches.clone()
+                },
+            ),
             stop.clone(),
         ));
         Ok(index)
@@ -529,76 +574,92 @@ impl Agent {
     /// Spawns the loops that track the gateways' external addresses, their open ports, and the callers they deny.
     fn spawn_gateways(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
-        place: &Place,
+        platform: &AgentPlatform,
         leadership: &Leadership,
     ) {
         let c = &self.channels;
-        let outlook = Outlook { nodes: c.lookout.nodes.subscribe(), told: c.outside.clone() };
-        place.look_outside(tasks, &self.args.gateways, outlook, stop);
-        let bell = Doorbell {
-            ready: c.lookout.ready.subscribe(),
-            doors: c.doors.subscribe(),
+        let outlook = ExternalAddressChannels {
+            nodes: c.cluster_watches.nodes.subscribe(),
+            addresses: c.external_addresses.clone(),
+        };
+        platform.watch_external_addresses(tasks, &self.args.gateways, outlook, stop);
+        let port_prober = GatewayPortProber {
+            ready: c.cluster_watches.ready.subscribe(),
+            gateway_ports: c.gateway_ports.subscribe(),
             leadership: leadership.clone(),
             listening: c.listening.clone(),
         };
-        tasks.spawn(gateways::keep_ringing(bell, stop.clone()));
-        tasks.spawn(gateways::keep_telling_refused(c.proxies.subscribe(), place.bell(), stop.clone()));
+        tasks.spawn(gateways::run_port_prober(port_prober, stop.clone()));
+        tasks.spawn(gateways::run_refused_call_reporter(
+            c.proxies.subscribe(),
+            platform.event_recorder(),
+            stop.clone(),
+        ));
     }
 
     /// Spawns the loop that tracks and rotates the cluster's root certificates.
     fn spawn_roots(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
-        gate: &Gate,
-        (leadership, pods): (&Leadership, &Pods),
+        gate: &ProxyAuthenticator,
+        (leadership, pods): (&Leadership, &PodAttestor),
     ) {
         let c = &self.channels;
-        let keeping = sealane_agent_identity::root_rotation::reconciler::Keeping {
+        let rotation = sealane_agent_identity::root_rotation::reconciler::RootRotator {
             ca: self.ca.clone(),
-            vault: self.vault.clone(),
+            key_store: self.key_store.clone(),
             state: self.state.clone(),
             leadership: leadership.clone(),
-            gate: gate.clone(),
+            authenticator: gate.clone(),
             serving: self.serving.clone(),
-            life: self.args.svid_ttl,
-            given: self.args.given_root(),
+            svid_ttl: self.args.svid_ttl,
+            external_ca: self.args.external_ca(),
             pods: pods.clone(),
             proxies: c.proxies.subscribe(),
-            held: c.held.subscribe(),
-            holders: c.answers.holders(),
+            cached_view: c.cached_view.subscribe(),
+            holders: c.catalog_stream.holders(),
             published: c.roots.clone(),
-            told: c.root.clone(),
+            report: c.root.clone(),
         };
-        tasks.spawn(sealane_agent_identity::root_rotation::reconciler::keep(keeping, stop.clone()));
+        tasks.spawn(sealane_agent_identity::root_rotation::reconciler::run_root_rotator(
+            rotation,
+            stop.clone(),
+        ));
     }
 
     fn spawn_services(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
         listener: TcpListener,
-        gate: &Gate,
-        (index, pods): (Arc<RwLock<Index>>, Pods),
+        gate: &ProxyAuthenticator,
+        (index, pods): (Arc<RwLock<ClusterIndex>>, PodAttestor),
     ) {
         let c = &self.channels;
-        let (probes, lane_events) = mpsc::channel(PROBES);
-        tasks.spawn(loops::keep_lanes(
+        let (probes, lane_events) = mpsc::channel(PROBE_QUEUE_CAPACITY);
+        tasks.spawn(loops::run_lane_tracker(
             lane_events,
-            c.held.subscribe(),
+            c.cached_view.subscribe(),
             c.lanes.clone(),
             c.verdicts.clone(),
             self.metrics.clone(),
             stop.clone(),
         ));
-        let (held, common) = (c.held.subscribe(), c.common.subscribe());
-        tasks.spawn(peer_probe::keep_asking(self.state.clone(), held, common, probes.clone(), stop.clone()));
-        let grants = Arc::new(Grants::of(&self.vault, &self.ca));
+        let (cached_view, common) = (c.cached_view.subscribe(), c.common.subscribe());
+        tasks.spawn(peer_probe::run_endpoint_prober(
+            self.state.clone(),
+            cached_view,
+            common,
+            probes.clone(),
+            stop.clone(),
+        ));
+        let grants = Arc::new(WorkloadTokenStore::of(&self.key_store, &self.ca));
         let identity = IdentityService {
             ca: self.ca.clone(),
-            grants: grants.clone(),
+            tokens: grants.clone(),
             pods,
             trust_domain: self.own.trust_domain.clone(),
             ttl: self.args.svid_ttl,
@@ -607,36 +668,36 @@ impl Agent {
         let config = ConfigService {
             own: self.own.clone(),
             common: c.common.subscribe(),
-            origins: c.lookout.origins.subscribe(),
-            drain: c.lookout.drain.subscribe(),
+            origins: c.cluster_watches.origins.subscribe(),
+            drain: c.cluster_watches.drain.subscribe(),
             index,
             probes,
             proxies: c.proxies.clone(),
-            experiences: c.experiences.clone(),
+            connection_stats: c.connection_stats.clone(),
             stop: stop.clone(),
             connections: Arc::new(AtomicU64::new(1)),
         };
-        let acceptor = proxies(listener, gate, &self.serving, stop);
+        let acceptor = proxy_acceptor(listener, gate, &self.serving, stop);
         let routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
         tasks.spawn(sealane_runtime::grpc::serve(acceptor, routes));
         let (ca, serving, ttl) = (self.ca.clone(), self.serving.clone(), self.args.svid_ttl);
-        tasks.spawn(loops::upkeep(ca, serving, ttl, grants, stop.clone()));
+        tasks.spawn(loops::run_maintenance(ca, serving, ttl, grants, stop.clone()));
     }
 }
 
 /// Loads the view saved by the previous run. A corrupt file is moved aside and logged; the servers resend the view.
-fn last_view(state: &StateDir, membership: &Membership) -> Held {
+fn load_cached_view(state: &StateDir, membership: &ClusterMembership) -> CachedView {
     match view::load(&state.view(), membership.federation) {
-        Ok(Some(held)) => {
-            let (revision, imports) = (held.revision, held.imports().count());
+        Ok(Some(cached_view)) => {
+            let (revision, imports) = (cached_view.revision, cached_view.imports().count());
             tracing::info!(
                 %revision, imports,
                 "serving the cached view from disk until a federation server responds"
             );
-            held
+            cached_view
         }
-        Ok(None) => Held::nothing(),
+        Ok(None) => CachedView::empty(),
         Err(error) => {
             let aside = state.view().with_extension("damaged");
             let moved = std::fs::rename(state.view(), &aside).is_ok();
@@ -644,7 +705,7 @@ fn last_view(state: &StateDir, membership: &Membership) -> Held {
                 error = %error, moved, aside = %aside.display(),
                 "cannot use the cached view on disk: waiting for a federation server to send a new one"
             );
-            Held::nothing()
+            CachedView::empty()
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Command-line arguments and their validated forms.
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
-use sealane_agent_identity::ca::Given;
-use sealane_agent_identity::enroll::Projected;
+use sealane_agent_identity::ca::ExternalCaDir;
+use sealane_agent_identity::enroll::ProjectedTokenConfig;
 use sealane_agent_inject::InjectArgs;
 use sealane_agent_k8s::Kubernetes;
-use sealane_agent_model::catalog::{flaw_of_annotation, flaw_of_label};
-use sealane_agent_model::index::Selector;
-use sealane_agent_model::ip_allocator::Range;
-use sealane_agent_sink::kubernetes::objects::derived::Marks;
+use sealane_agent_model::catalog::{annotation_error, label_error};
+use sealane_agent_model::index::NamespaceSelector;
+use sealane_agent_model::ip_allocator::AddressRange;
+use sealane_agent_sink::kubernetes::objects::derived::ExtraServiceMetadata;
 use sealane_core::identity::FederationId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
-use sealane_core::model::service::Traffic;
+use sealane_core::model::service::TrafficPolicy;
 use sealane_core::name::{
     ClusterName, ClusterUid, DnsName, Namespace, NetworkName, ServiceAccount, TopologyName,
 };
@@ -53,10 +53,10 @@ pub struct Args {
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
     /// Run the agent.
-    #[command(after_help = RUN)]
+    #[command(after_help = RUN_EXAMPLES)]
     Run(Box<RunArgs>),
     /// Create a token with which one proxy gets its first certificate. The agent may be running.
-    #[command(after_help = WORKLOAD_TOKEN)]
+    #[command(after_help = WORKLOAD_TOKEN_EXAMPLES)]
     WorkloadToken(WorkloadTokenArgs),
     /// Rotate the root certificate of the agent's cluster. The agent must be running.
     ///
@@ -64,23 +64,23 @@ pub enum Command {
     /// previous root stays trusted until the last certificate it signed has expired and every connected cluster has the new
     /// one. A restarted agent resumes the rotation. If a rotation is in progress, the command prints its status and does not
     /// start another.
-    #[command(after_help = ROTATE_ROOT)]
+    #[command(after_help = ROTATE_ROOT_EXAMPLES)]
     RotateRoot(RotateRootArgs),
 }
 
-const RUN: &str = "\
+const RUN_EXAMPLES: &str = "\
 Examples:
   sealane agent run --dir /var/lib/sealane --join-token-file token --manifests /etc/sealane/manifests \\
       --out /run/sealane/out --listen 10.0.0.5:7450 --gateway 10.0.0.9:15443
   sealane agent run --dir /var/lib/sealane --join-token-file token --source kubernetes \\
       --listen 0.0.0.0:7450 --advertise sealane-agent.sealane-system.svc:7450";
 
-const WORKLOAD_TOKEN: &str = "\
+const WORKLOAD_TOKEN_EXAMPLES: &str = "\
 Examples:
   sealane agent workload-token --dir /var/lib/sealane --namespace shop --service-account cart --out cart.token
   sealane agent workload-token --dir /var/lib/sealane --gateway --out - > gateway.token";
 
-const ROTATE_ROOT: &str = "\
+const ROTATE_ROOT_EXAMPLES: &str = "\
 Examples:
   sealane agent rotate-root --dir /var/lib/sealane
   sealane agent rotate-root --dir /var/lib/sealane --now";
@@ -132,7 +132,7 @@ pub struct RunArgs {
     #[arg(long, env = "POD_NAME")]
     pub replica: Option<String>,
     /// The address to listen on for this cluster's proxies (gRPC over TLS).
-    #[arg(long, value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub listen: SocketAddr,
     /// The address (HOST:PORT) at which proxies reach the agent, if it differs from --listen.
     #[arg(long)]
@@ -158,23 +158,23 @@ pub struct RunArgs {
     pub allowed: Vec<Cidr>,
     /// The address range from which every import gets its own address.
     #[arg(long, default_value = "240.0.0.0/16")]
-    pub address_range: Range,
+    pub address_range: AddressRange,
     /// The address to listen on for /livez, /readyz and /metrics, and for clients on a loopback address also /status
     /// (plain HTTP).
-    #[arg(long, default_value = "127.0.0.1:7451", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, default_value = "127.0.0.1:7451", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub admin_listen: SocketAddr,
     /// The address to listen on for DNS queries for clusterset.local, over UDP and TCP. Repeat the option for several
     /// addresses. On a host with several addresses, list each instead of 0.0.0.0: otherwise a response may come from a
     /// different address than the query went to.
-    #[arg(long = "dns-listen", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long = "dns-listen", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub dns_listen: Vec<SocketAddr>,
     /// Import services only into namespaces with these labels: `key=value` or `key`, separated by commas.
     #[arg(long, default_value = "")]
-    pub interest_selector: Selector,
+    pub interest_selector: NamespaceSelector,
     /// The default traffic policy, for services whose ServiceExport has no annotation sealane.dev/traffic: `local` prefers
     /// this cluster; `spread` balances evenly over all clusters; `zone` prefers the caller's zone.
     #[arg(long, default_value_t, value_parser = parse_traffic)]
-    pub traffic: Traffic,
+    pub traffic: TrafficPolicy,
     /// A label (KEY=VALUE) for every Service that the agent creates for an import, such as one that a cluster policy
     /// requires. Repeat the option for several labels. Only for --source kubernetes.
     #[arg(long = "service-label", value_name = "KEY=VALUE", value_parser = parse_label)]
@@ -195,7 +195,7 @@ pub struct RunArgs {
     /// How long the agent continues to work after SIGTERM. Meanwhile /readyz reports that it is not ready, so that
     /// kube-proxy and others stop sending connections here. SIGINT or a second signal ends the wait [default: stop at
     /// once].
-    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_bounded_duration)]
     pub linger: Option<Duration>,
     /// Sidecar injection options.
     #[command(flatten)]
@@ -231,8 +231,8 @@ pub struct ProjectedArgs {
 impl ProjectedArgs {
     /// The projected-token join settings; `None` if the cluster joins with a single-use token.
     #[must_use]
-    pub fn projected(&self, uid: Option<ClusterUid>) -> Option<Projected> {
-        Some(Projected {
+    pub fn projected(&self, uid: Option<ClusterUid>) -> Option<ProjectedTokenConfig> {
+        Some(ProjectedTokenConfig {
             file: self.join_token_projected.clone()?,
             cluster: self.join_cluster.clone()?,
             federation: self.join_federation?,
@@ -254,7 +254,7 @@ pub enum SourceKind {
 
 /// The validated form of --source and its related arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum SourceConfig {
     /// Reads one directory and writes another.
     Manifests {
         /// The directory that describes the cluster.
@@ -265,12 +265,12 @@ pub enum Source {
         out: PathBuf,
     },
     /// Read the cluster's objects from a Kubernetes API server.
-    Kubernetes(Kubernetes),
+    KubernetesConfig(Kubernetes),
 }
 
 /// The arguments do not match the selected source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SourceError {
+pub enum SourceArgsError {
     /// A required argument is missing.
     #[error("{argument} is missing: {why}")]
     Missing {
@@ -281,7 +281,7 @@ pub enum SourceError {
     },
     /// An argument belongs to the other source.
     #[error("{argument} is not for --source {of}: {why}")]
-    Foreign {
+    WrongSource {
         /// The selected `--source`.
         of: &'static str,
         /// The flag that does not apply to the selected source.
@@ -296,15 +296,15 @@ impl RunArgs {
     ///
     /// # Errors
     /// Fails if an argument is missing or belongs to the other source.
-    pub fn source(&self) -> Result<Source, SourceError> {
+    pub fn source(&self) -> Result<SourceConfig, SourceArgsError> {
         match self.source {
             SourceKind::Manifests => self.manifests_source(),
             SourceKind::Kubernetes => self.kubernetes_source(),
         }
     }
 
-    fn manifests_source(&self) -> Result<Source, SourceError> {
-        let missing = |argument, why| SourceError::Missing { argument, why };
+    fn manifests_source(&self) -> Result<SourceConfig, SourceArgsError> {
+        let missing = |argument, why| SourceArgsError::Missing { argument, why };
         // A user who omitted --source may not know that it defaults to manifests.
         let other = |why| Err(missing("--source kubernetes", why));
         if self.kubeconfig.is_some() {
@@ -313,7 +313,7 @@ impl RunArgs {
         if !(self.service_labels.is_empty() && self.service_annotations.is_empty()) {
             return other("--service-label and --service-annotation are only for that source");
         }
-        Ok(Source::Manifests {
+        Ok(SourceConfig::Manifests {
             manifests: self.manifests.clone().ok_or_else(|| {
                 missing(
                     "--manifests",
@@ -328,9 +328,9 @@ impl RunArgs {
         })
     }
 
-    fn kubernetes_source(&self) -> Result<Source, SourceError> {
+    fn kubernetes_source(&self) -> Result<SourceConfig, SourceArgsError> {
         let of = "kubernetes";
-        let foreign = |argument, why| Err(SourceError::Foreign { of, argument, why });
+        let foreign = |argument, why| Err(SourceArgsError::WrongSource { of, argument, why });
         if self.manifests.is_some() {
             return foreign("--manifests", "the cluster's objects are read from the API server");
         }
@@ -341,7 +341,7 @@ impl RunArgs {
             return foreign("--out", "imports are written to the API server");
         }
         let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Ok(Source::Kubernetes(Kubernetes {
+        Ok(SourceConfig::KubernetesConfig(Kubernetes {
             kubeconfig: self.kubeconfig.clone(),
             context: self.kube_context.clone(),
             namespace: self.namespace.clone(),
@@ -351,14 +351,14 @@ impl RunArgs {
 
     /// The external CA from --root-dir, if set.
     #[must_use]
-    pub fn given_root(&self) -> Option<Given> {
-        self.root_dir.as_deref().map(Given::in_directory)
+    pub fn external_ca(&self) -> Option<ExternalCaDir> {
+        self.root_dir.as_deref().map(ExternalCaDir::in_directory)
     }
 
     /// Extra labels and annotations for the Services of imports.
     #[must_use]
-    pub fn marks(&self) -> Marks {
-        Marks {
+    pub fn service_metadata(&self) -> ExtraServiceMetadata {
+        ExtraServiceMetadata {
             labels: self.service_labels.iter().cloned().collect(),
             annotations: self.service_annotations.iter().cloned().collect(),
         }
@@ -389,7 +389,7 @@ pub struct WorkloadTokenArgs {
     #[arg(long, conflicts_with_all = ["namespace", "service_account"])]
     pub gateway: bool,
     /// How long the token is valid.
-    #[arg(long, default_value = "10m", value_parser = parse_span)]
+    #[arg(long, default_value = "10m", value_parser = parse_bounded_duration)]
     pub ttl: Duration,
     /// The file for the token, which only its owner can read (mode 0600); `-` writes to standard output.
     #[arg(long)]
@@ -415,27 +415,30 @@ pub struct RotateRootArgs {
 const MAX_SVID_TTL: Duration = Duration::from_secs(24 * 3600);
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let span = parse_span(text)?;
-    if !(Duration::from_secs(2)..=MAX_SVID_TTL).contains(&span) {
+    let duration = parse_bounded_duration(text)?;
+    if !(Duration::from_secs(2)..=MAX_SVID_TTL).contains(&duration) {
         return Err("must be from 2s to 24h".to_owned());
     }
-    Ok(span)
+    Ok(duration)
 }
 
-fn parse_traffic(text: &str) -> Result<Traffic, String> {
-    Traffic::parse(text).ok_or_else(|| "must be local, spread or zone".to_owned())
+fn parse_traffic(text: &str) -> Result<TrafficPolicy, String> {
+    TrafficPolicy::parse(text).ok_or_else(|| "must be local, spread or zone".to_owned())
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {
-    parse_mark(text, flaw_of_label)
+    parse_key_value(text, label_error)
 }
 
 fn parse_annotation(text: &str) -> Result<(String, String), String> {
-    parse_mark(text, flaw_of_annotation)
+    parse_key_value(text, annotation_error)
 }
 
 /// Parses KEY=VALUE and validates it with `flaw`.
-fn parse_mark(text: &str, flaw: fn(&str, &str) -> Option<&'static str>) -> Result<(String, String), String> {
+fn parse_key_value(
+    text: &str,
+    flaw: fn(&str, &str) -> Option<&'static str>,
+) -> Result<(String, String), String> {
     let (key, value) =
         text.split_once('=').ok_or_else(|| format!("{text:?} has no value: write KEY=VALUE"))?;
     match flaw(key, value) {
@@ -445,12 +448,12 @@ fn parse_mark(text: &str, flaw: fn(&str, &str) -> Option<&'static str>) -> Resul
 }
 
 /// Parses a duration from one second to one year.
-fn parse_span(text: &str) -> Result<Duration, String> {
-    let span = parse_duration(text).map_err(|error| error.to_string())?;
-    if span.as_secs() == 0 || span > Duration::from_secs(365 * 86_400) {
+fn parse_bounded_duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text).map_err(|error| error.to_string())?;
+    if duration.as_secs() == 0 || duration > Duration::from_secs(365 * 86_400) {
         return Err("must be at least 1s and at most 365d".to_owned());
     }
-    Ok(span)
+    Ok(duration)
 }
 
 fn parse_allowed(text: &str) -> Result<Cidr, String> {
@@ -491,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_has_an_address_that_can_be_dialled() {
+    fn gateway_address_must_be_dialable() {
         for good in ["10.0.0.9:15443", "[fd00::1]:15443", "gw.example.org:15443"] {
             assert!(parse_gateway(good).is_ok(), "{good}");
         }
@@ -508,14 +511,15 @@ mod tests {
         *args
     }
 
-    fn source(more: &[&str]) -> Result<Source, SourceError> {
+    fn source(more: &[&str]) -> Result<SourceConfig, SourceArgsError> {
         run(more).source()
     }
 
     #[test]
     fn a_source_has_its_own_arguments_and_no_others() {
-        let manifests =
-            |recursive| Ok(Source::Manifests { manifests: "m".into(), recursive, out: PathBuf::from("o") });
+        let manifests = |recursive| {
+            Ok(SourceConfig::Manifests { manifests: "m".into(), recursive, out: PathBuf::from("o") })
+        };
         assert_eq!(source(&["--manifests", "m", "--out", "o"]), manifests(false));
         assert_eq!(source(&["--manifests", "m", "--recursive", "--out", "o"]), manifests(true));
         let kubernetes = Kubernetes {
@@ -524,7 +528,7 @@ mod tests {
             namespace: "sealane-system".parse().unwrap(),
             replica: "a-0".to_owned(),
         };
-        assert_eq!(source(&["--source", "kubernetes"]), Ok(Source::Kubernetes(kubernetes)));
+        assert_eq!(source(&["--source", "kubernetes"]), Ok(SourceConfig::KubernetesConfig(kubernetes)));
         let refused: [(&[&str], &str); 7] = [
             (
                 &["--manifests", "m", "--out", "o", "--service-label", "owner=a"],
@@ -547,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn a_projected_token_goes_with_all_that_was_printed_with_it() {
+    fn projected_token_requires_all_join_arguments() {
         let parse = |more: &[&str]| {
             let base = ["sealane-agent", "run", "--dir", "d", "--listen", "127.0.0.1:0"];
             Args::try_parse_from(base.iter().chain(more)).map(|args| match args.command {
@@ -568,7 +572,7 @@ mod tests {
         ];
         let servers = ["--join-server", "a:1", "--join-server", "b:1"];
         let whole: Vec<&str> = all.iter().chain(&servers).copied().collect();
-        let expected = Projected {
+        let expected = ProjectedTokenConfig {
             file: PathBuf::from("t"),
             cluster: "east".parse().unwrap(),
             federation: FederationId([7; 16]),
@@ -583,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn services_bear_no_mark_that_the_agent_or_another_controller_goes_by() {
+    fn reserved_service_labels_and_annotations_are_rejected() {
         let told = |parsed: Result<(String, String), String>| parsed.unwrap_err();
         for key in
             ["sealane.dev/x", "multicluster.kubernetes.io/service-name", "service.kubernetes.io/headless"]
@@ -608,21 +612,24 @@ mod tests {
         assert!(parse_label("app.kubernetes.io/part-of=shop").is_ok());
         let args = run(&["--service-label", "owner=a", "--service-annotation", "example.com/note=b=c d"]);
         let mark = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
-        let marks = Marks { labels: mark("owner", "a"), annotations: mark("example.com/note", "b=c d") };
-        assert_eq!(args.marks(), marks);
+        let marks = ExtraServiceMetadata {
+            labels: mark("owner", "a"),
+            annotations: mark("example.com/note", "b=c d"),
+        };
+        assert_eq!(args.service_metadata(), marks);
     }
 
     #[test]
-    fn spans_have_units() {
-        assert_eq!(parse_span("10m"), Ok(Duration::from_secs(600)));
+    fn durations_require_units() {
+        assert_eq!(parse_bounded_duration("10m"), Ok(Duration::from_secs(600)));
         for bad in ["", "10", "m", "-1s", "0s", "1w", "99999999999999999999h"] {
-            assert!(parse_span(bad).is_err(), "{bad}");
+            assert!(parse_bounded_duration(bad).is_err(), "{bad}");
         }
         assert!(parse_ttl("25h").is_err());
     }
 
     #[test]
-    fn a_range_of_loopback_addresses_is_not_taken_as_if_it_were_allowed() {
+    fn allow_endpoints_rejects_loopback_range() {
         for bad in ["127.0.0.0/8", "127.22.0.10/32", "::1/128"] {
             assert!(parse_allowed(bad).unwrap_err().contains("never allows a loopback address"), "{bad}");
         }

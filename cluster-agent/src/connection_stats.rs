@@ -6,16 +6,19 @@
 mod summary;
 mod window;
 
-pub use summary::{Besides, sum_up};
-pub use window::Window;
+pub use summary::{SummaryExtras, summarize};
+pub use window::StatsWindow;
 
 use crate::dns::DnsMetrics;
 use crate::monotonic::now_ms;
-use sealane_agent_model::index::Index;
+use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_agent_model::view::Held;
-use sealane_agent_source::Reading;
-use sealane_core::diagnostics::summary::{Experience, Failure, Side, SidecarFault, Summary, Totals, short};
+use sealane_agent_model::view::CachedView;
+use sealane_agent_source::SourceSyncState;
+use sealane_core::diagnostics::summary::{
+    CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport, SidecarFault,
+    truncate_text,
+};
 use sealane_core::name::{Namespace, NetworkName, PodKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
@@ -29,46 +32,46 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
 /// How often a summary is sent.
-const EVERY: Duration = Duration::from_secs(10);
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon a summary is sent after a new failure. Manifest errors wait as long, because a half-written file has transient
 /// ones.
-const SOON: Duration = Duration::from_secs(1);
+const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
 
 /// Collects the proxies' recent stats. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub struct Experiences {
-    window: Arc<Mutex<Window>>,
+pub struct ProxyStatsCollector {
+    window: Arc<Mutex<StatsWindow>>,
     /// The totals since process start, for metrics.
-    totals: Arc<Mutex<Totals>>,
+    totals: Arc<Mutex<ConnectionMetrics>>,
     /// Incremented when a new failure appears.
-    began: watch::Sender<u64>,
+    new_failures: watch::Sender<u64>,
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
 }
 
-impl Experiences {
-    fn window(&self) -> MutexGuard<'_, Window> {
+impl ProxyStatsCollector {
+    fn window(&self) -> MutexGuard<'_, StatsWindow> {
         // Ignore lock poisoning: after a panic, at most one report is missing.
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the pod of a proxy that does not report one.
-    pub(crate) fn runs_in(&self, proxy: u64, pod: String) {
-        self.window().runs_in(proxy, pod);
+    pub(crate) fn set_pod(&self, proxy: u64, pod: String) {
+        self.window().set_pod(proxy, pod);
     }
 
     /// Records that a proxy has disconnected.
-    pub(crate) fn gone(&self, proxy: u64) {
-        self.window().gone(proxy, now_ms());
+    pub(crate) fn disconnected(&self, proxy: u64) {
+        self.window().disconnected(proxy, now_ms());
     }
 
     /// Records that a proxy stopped responding, and schedules a summary for the end of its grace period.
-    pub(crate) fn fell_silent(&self, proxy: u64) {
-        self.window().fell_silent(proxy, now_ms());
-        let began = self.began.clone();
+    pub(crate) fn timed_out(&self, proxy: u64) {
+        self.window().timed_out(proxy, now_ms());
+        let new_failures = self.new_failures.clone();
         tokio::spawn(async move {
-            sleep(Duration::from_millis(window::GRACE)).await;
-            began.send_modify(|count| *count += 1);
+            sleep(Duration::from_millis(window::PROXY_GRACE_PERIOD_MS)).await;
+            new_failures.send_modify(|count| *count += 1);
         });
     }
 
@@ -78,24 +81,24 @@ impl Experiences {
     }
 
     /// The totals since process start.
-    pub(crate) fn totals(&self) -> Arc<Mutex<Totals>> {
+    pub(crate) fn totals(&self) -> Arc<Mutex<ConnectionMetrics>> {
         Arc::clone(&self.totals)
     }
 
-    fn count(&self, said: &Experience) {
+    fn add_to_totals(&self, stats: &ProxyStatsReport) {
         let mut totals = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
-        said.traffic.iter().for_each(|traffic| totals.add(traffic));
-        said.failures.iter().for_each(|failure| totals.failed(failure));
+        stats.traffic.iter().for_each(|traffic| totals.add(traffic));
+        stats.failures.iter().for_each(|failure| totals.failed(failure));
     }
 
     /// Records a proxy's stats. `index` resolves addresses to pods.
-    pub(crate) fn hear(&self, proxy: u64, said: wire::Experience, index: &RwLock<Index>) {
-        match Experience::from_wire(said) {
-            Ok(mut said) => {
-                self.count(&said);
-                name_pods(&mut said.failures, &index.read().unwrap_or_else(PoisonError::into_inner));
-                if self.window().hear(proxy, &said, now_ms()) {
-                    self.began.send_modify(|count| *count += 1);
+    pub(crate) fn record(&self, proxy: u64, stats: wire::Experience, index: &RwLock<ClusterIndex>) {
+        match ProxyStatsReport::from_wire(stats) {
+            Ok(mut stats) => {
+                self.add_to_totals(&stats);
+                name_pods(&mut stats.failures, &index.read().unwrap_or_else(PoisonError::into_inner));
+                if self.window().record(proxy, &stats, now_ms()) {
+                    self.new_failures.send_modify(|count| *count += 1);
                 }
             }
             Err(error) => tracing::debug!(proxy, %error, "ignoring invalid stats from a proxy"),
@@ -104,51 +107,55 @@ impl Experiences {
 }
 
 /// Adds the pod name to the address of each inbound failure, since a proxy knows only the address.
-fn name_pods(failures: &mut [Failure], index: &Index) {
-    for failure in failures.iter_mut().filter(|failure| failure.side == Side::Called) {
-        let Ok(address) = failure.place.parse::<SocketAddr>() else { continue };
+fn name_pods(failures: &mut [CallFailure], index: &ClusterIndex) {
+    for failure in failures.iter_mut().filter(|failure| failure.side == ConnectionSide::Called) {
+        let Ok(address) = failure.address.parse::<SocketAddr>() else { continue };
         if let Some((pod, _)) = index.pod_at(&failure.service.namespace, address.ip()) {
-            failure.place = short(&format!("{address} (pod {pod})"));
+            failure.address = truncate_text(&format!("{address} (pod {pod})"));
         }
     }
 }
 
 /// The inputs of a summary.
 #[derive(Debug, Clone)]
-pub struct Sources {
+pub struct SummarySources {
     /// The proxies' stats.
-    pub experiences: Experiences,
+    pub connection_stats: ProxyStatsCollector,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The source's read errors.
-    pub reading: watch::Receiver<Reading>,
+    pub sync_state: watch::Receiver<SourceSyncState>,
     /// The DNS metrics, with the queried unknown names.
     pub dns: Arc<DnsMetrics>,
     /// The cluster index, for looking up pods.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// The pods' default network.
     pub network: NetworkName,
 }
 
-impl Sources {
+impl SummarySources {
     /// Builds the current summary. Only the leader includes what all replicas see.
     #[must_use]
-    pub fn summary(&self, held: &Held, leads: bool) -> Summary {
+    pub fn summary(&self, cached_view: &CachedView, is_leader: bool) -> ClusterHealthSummary {
         let now = now_ms();
         let proxies = self.proxies.borrow().clone();
-        let unread = if leads { self.reading.borrow().unread() } else { Vec::new() };
-        let mut unknown = self.dns.absent.told(now);
+        let unread = if is_leader { self.sync_state.borrow().unread() } else { Vec::new() };
+        let mut unknown = self.dns.unknown_services.report(now);
         // Skip existing imports: one may have appeared since, and a headless one without endpoints has no name.
-        unknown.retain(|asked| held.import(&asked.service).is_none());
+        unknown.retain(|asked| cached_view.import(&asked.service).is_none());
         let pod_ranges = self.index.read().unwrap_or_else(PoisonError::into_inner).pod_ranges(&self.network);
-        let sidecar_faults = self.experiences.sidecar_faults.borrow().clone();
-        let mut window = self.experiences.window();
-        window.see(&proxies, |proxy| self.has_ended(proxy), now);
-        sum_up(&mut window, Besides { clock: clock::now(), unread, unknown, pod_ranges, sidecar_faults }, now)
+        let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
+        let mut window = self.connection_stats.window();
+        window.sync_proxies(&proxies, |proxy| self.is_pod_deleted(proxy), now);
+        summarize(
+            &mut window,
+            SummaryExtras { clock: clock::now(), unread, unknown, pod_ranges, sidecar_faults },
+            now,
+        )
     }
 
     /// Whether a proxy's pod was deleted, in which case the proxy is not reported as lost.
-    fn has_ended(&self, proxy: &ProxyStatus) -> bool {
+    fn is_pod_deleted(&self, proxy: &ProxyStatus) -> bool {
         let Some((namespace, name)) = proxy.pod.as_deref().and_then(|pod| pod.split_once('/')) else {
             return false;
         };
@@ -158,24 +165,28 @@ impl Sources {
     }
 
     /// The summary schedule for a newly connected server.
-    pub(crate) fn pace(&self) -> Pace {
-        Pace::new(&self.experiences, self.reading.clone())
+    pub(crate) fn schedule(&self) -> SummarySchedule {
+        SummarySchedule::new(&self.connection_stats, self.sync_state.clone())
     }
 }
 
 /// Schedules summaries to one server: immediately, then periodically, and early after a new failure or changed source
 /// errors.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct SummarySchedule {
     /// The time of the last summary and of the next scheduled one.
     times: Option<(tokio::time::Instant, tokio::time::Instant)>,
-    began: watch::Receiver<u64>,
-    reading: watch::Receiver<Reading>,
+    new_failures: watch::Receiver<u64>,
+    reading: watch::Receiver<SourceSyncState>,
 }
 
-impl Pace {
-    fn new(experiences: &Experiences, reading: watch::Receiver<Reading>) -> Self {
-        Pace { times: None, began: experiences.began.subscribe(), reading }
+impl SummarySchedule {
+    fn new(connection_stats: &ProxyStatsCollector, sync_state: watch::Receiver<SourceSyncState>) -> Self {
+        SummarySchedule {
+            times: None,
+            new_failures: connection_stats.new_failures.subscribe(),
+            reading: sync_state,
+        }
     }
 
     /// Waits until the next summary is due. Cancel-safe.
@@ -184,18 +195,18 @@ impl Pace {
         loop {
             let soon = tokio::select! {
                 () = sleep_until(*next) => return,
-                () = watch_ext::next(&mut self.began) => *last + SOON,
-                () = watch_ext::next(&mut self.reading) => tokio::time::Instant::now() + SOON,
+                () = watch_ext::next_change(&mut self.new_failures) => *last + URGENT_SUMMARY_DELAY,
+                () = watch_ext::next_change(&mut self.reading) => tokio::time::Instant::now() + URGENT_SUMMARY_DELAY,
             };
             *next = soon.min(*next);
         }
     }
 
     /// Records that a summary is being sent now.
-    pub(crate) fn tells(&mut self) {
+    pub(crate) fn mark_sent(&mut self) {
         let now = tokio::time::Instant::now();
-        self.times = Some((now, now + EVERY));
-        self.began.mark_unchanged();
+        self.times = Some((now, now + SUMMARY_INTERVAL));
+        self.new_failures.mark_unchanged();
         self.reading.mark_unchanged();
     }
 }

@@ -18,15 +18,15 @@ mod nxdomain_stats;
 pub mod server;
 mod zone;
 
-pub use answer::Answer;
-pub use entry::{Entry, Instance, NamedPort, Places};
-pub use message::{Reply, Transport, respond};
+pub use answer::DnsAnswer;
+pub use entry::{DnsTargets, HeadlessInstance, NamedPort, ZoneEntry};
+pub use message::{DnsReply, DnsTransport, respond};
 pub use metrics::DnsMetrics;
-pub use nxdomain_stats::Absent;
-pub use server::{Server, Sockets, serve};
-pub use zone::Zone;
+pub use nxdomain_stats::NxdomainTracker;
+pub use server::{DnsServer, DnsSockets, serve};
+pub use zone::DnsZone;
 
-use sealane_agent_model::proxy_config::Common;
+use sealane_agent_model::proxy_config::SharedProxyConfig;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,9 +35,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The inputs of the zone.
 #[derive(Debug)]
-pub struct Inputs {
+pub struct ZoneInputs {
     /// The shared proxy configuration, with the addresses of imports; `None` until the view is loaded.
-    pub common: watch::Receiver<Option<Arc<Common>>>,
+    pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The known addresses of the name servers.
     pub nameservers: Vec<IpAddr>,
 }
@@ -55,18 +55,18 @@ pub struct DnsReport {
 
 impl DnsReport {
     /// Records the number of imports in the zone. Returns whether the report changed.
-    fn answers(&mut self, imports: usize) -> bool {
-        let news = !self.known || self.imports != imports;
+    fn set_imports(&mut self, imports: usize) -> bool {
+        let changed = !self.known || self.imports != imports;
         (self.known, self.imports) = (true, imports);
-        news
+        changed
     }
 }
 
 /// Keeps the zone up to date until stopped. `report` receives the DNS state for `/status`.
-pub async fn follow(
-    mut inputs: Inputs,
-    zone: watch::Sender<Option<Arc<Zone>>>,
-    told: watch::Sender<Option<DnsReport>>,
+pub async fn run_zone_updater(
+    mut inputs: ZoneInputs,
+    zone: watch::Sender<Option<Arc<DnsZone>>>,
+    report: watch::Sender<Option<DnsReport>>,
     stop: CancellationToken,
 ) {
     loop {
@@ -75,9 +75,9 @@ pub async fn follow(
             let before = zone.borrow().clone();
             let next = match before {
                 Some(before) => before.next(common),
-                None => Zone::new(common, &inputs.nameservers),
+                None => DnsZone::new(common, &inputs.nameservers),
             };
-            told.send_if_modified(|dns| dns.as_mut().is_some_and(|dns| dns.answers(next.len())));
+            report.send_if_modified(|dns| dns.as_mut().is_some_and(|dns| dns.set_imports(next.len())));
             zone.send_replace(Some(Arc::new(next)));
         }
         let changed = tokio::select! {

@@ -20,11 +20,11 @@ pub use args::Args;
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]
 pub mod fuzz {
-    use crate::dns::{Zone, check::check};
+    use crate::dns::{DnsZone, check::check};
 
     /// Checks a DNS packet against a server without a zone, and against one with an empty zone.
     pub fn dns_request(bytes: &[u8]) {
         check(None, bytes);
-        check(Some(&Zone::new(std::sync::Arc::default(), &[])), bytes);
+        check(Some(&DnsZone::new(std::sync::Arc::default(), &[])), bytes);
     }
 }

@@ -1,7 +1,7 @@
 //! `sealane-agent`: see the crate `sealane_agent`.
 
 use clap::Parser;
-use sealane_runtime::error_text::complain;
+use sealane_runtime::error_text::report_fatal_error;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -10,6 +10,6 @@ fn main() -> ExitCode {
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(anyhow::Error::from);
     match runtime.and_then(|runtime| runtime.block_on(sealane_agent::run(args))) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => complain("sealane-agent", error.as_ref()),
+        Err(error) => report_fatal_error("sealane-agent", error.as_ref()),
     }
 }

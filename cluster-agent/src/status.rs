@@ -8,25 +8,25 @@ pub mod metrics;
 pub mod startup;
 mod text;
 
-pub use text::Text;
+pub use text::StatusJsonCache;
 
 use crate::dns::DnsReport;
-use crate::uplink::{CatalogStream, OnDisk, SessionReport, ViewReport, ViewStream};
-use sealane_agent_identity::enroll::certificate_status::{CertificateReport, Standing};
-use sealane_agent_identity::federation_client::Store;
+use crate::uplink::{CatalogStreamState, SessionReport, ViewDiskStatus, ViewReport, ViewStreamState};
+use sealane_agent_identity::enroll::certificate_status::{CertificateReport, CertificateStanding};
+use sealane_agent_identity::federation_client::FederationClient;
 use sealane_agent_identity::root_rotation::reconciler::RootReport;
 use sealane_agent_k8s::leader_election::LeaseStatus;
-use sealane_agent_model::catalog::{Catalog, ExportReport, Shard};
-use sealane_agent_model::lanes::{LaneReport, Lanes};
+use sealane_agent_model::catalog::{ExportReport, ExportShard, LocalCatalog};
+use sealane_agent_model::lanes::{LaneReport, LaneTracker};
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_agent_model::view::{Held, Origin};
-use sealane_agent_sink::{Outcome, OutputReport};
-use sealane_agent_source::{Reading, SourceReport};
+use sealane_agent_model::view::{CachedView, ViewOrigin};
+use sealane_agent_sink::{OutputReport, SinkStatus};
+use sealane_agent_source::{SourceReport, SourceSyncState};
 use sealane_core::identity::InstanceId;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
 use sealane_runtime::watch_ext;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The agent's status.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Report {
+pub struct AgentStatusReport {
     /// This cluster's name.
     pub cluster: String,
     /// This cluster's id.
@@ -81,25 +81,25 @@ pub struct Report {
 
 /// The channels on which the agent's components publish their state.
 #[derive(Debug, Clone)]
-pub struct Parts {
+pub struct StatusReceivers {
     /// The state of the catalog stream.
-    pub catalog_stream: watch::Receiver<CatalogStream>,
+    pub catalog_stream: watch::Receiver<CatalogStreamState>,
     /// Advice, if the servers removed this cluster.
     pub removal: watch::Receiver<Option<String>>,
     /// Whether the servers accept the agent's certificate.
-    pub standing: watch::Receiver<Standing>,
+    pub standing: watch::Receiver<CertificateStanding>,
     /// The state of the view stream.
-    pub view_stream: watch::Receiver<ViewStream>,
+    pub view_stream: watch::Receiver<ViewStreamState>,
     /// The state of the cached view on disk.
-    pub on_disk: watch::Receiver<OnDisk>,
+    pub on_disk: watch::Receiver<ViewDiskStatus>,
     /// The source's sync state.
-    pub reading: watch::Receiver<Reading>,
+    pub sync_state: watch::Receiver<SourceSyncState>,
     /// The leader election, if there may be several replicas.
     pub lease: watch::Receiver<Option<LeaseStatus>>,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The sink's status.
-    pub outcome: watch::Receiver<Outcome>,
+    pub outcome: watch::Receiver<SinkStatus>,
     /// The DNS server, if enabled.
     pub dns: watch::Receiver<Option<DnsReport>>,
     /// The state of the cluster's root certificate.
@@ -108,17 +108,17 @@ pub struct Parts {
     pub injection: watch::Receiver<Option<String>>,
 }
 
-impl Parts {
+impl StatusReceivers {
     /// Waits until any component's state changes. It marks all channels as seen, because the next report covers them all.
     /// Cancel-safe.
     pub async fn changed(&mut self) {
-        let Parts {
+        let StatusReceivers {
             catalog_stream,
             removal,
             standing,
             view_stream,
             on_disk,
-            reading,
+            sync_state,
             lease,
             proxies,
             outcome,
@@ -127,25 +127,25 @@ impl Parts {
             injection,
         } = self;
         tokio::select! {
-            () = watch_ext::next(catalog_stream) => {}
-            () = watch_ext::next(removal) => {}
-            () = watch_ext::next(standing) => {}
-            () = watch_ext::next(view_stream) => {}
-            () = watch_ext::next(on_disk) => {}
-            () = watch_ext::next(reading) => {}
-            () = watch_ext::next(lease) => {}
-            () = watch_ext::next(proxies) => {}
-            () = watch_ext::next(outcome) => {}
-            () = watch_ext::next(dns) => {}
-            () = watch_ext::next(root) => {}
-            () = watch_ext::next(injection) => {}
+            () = watch_ext::next_change(catalog_stream) => {}
+            () = watch_ext::next_change(removal) => {}
+            () = watch_ext::next_change(standing) => {}
+            () = watch_ext::next_change(view_stream) => {}
+            () = watch_ext::next_change(on_disk) => {}
+            () = watch_ext::next_change(sync_state) => {}
+            () = watch_ext::next_change(lease) => {}
+            () = watch_ext::next_change(proxies) => {}
+            () = watch_ext::next_change(outcome) => {}
+            () = watch_ext::next_change(dns) => {}
+            () = watch_ext::next_change(root) => {}
+            () = watch_ext::next_change(injection) => {}
         }
         catalog_stream.mark_unchanged();
         removal.mark_unchanged();
         standing.mark_unchanged();
         view_stream.mark_unchanged();
         on_disk.mark_unchanged();
-        reading.mark_unchanged();
+        sync_state.mark_unchanged();
         lease.mark_unchanged();
         proxies.mark_unchanged();
         outcome.mark_unchanged();
@@ -157,74 +157,75 @@ impl Parts {
 
 /// The inputs of the status report.
 #[derive(Debug, Clone)]
-pub struct Reporter {
+pub struct StatusReporter {
     /// The components' states.
-    pub parts: Parts,
+    pub receivers: StatusReceivers,
     /// The federation client.
-    pub store: Arc<Store>,
+    pub store: Arc<FederationClient>,
     /// The serving identity that the agent presents to its proxies.
-    pub serving: Identity,
+    pub serving: TlsIdentity,
     /// The instance id of this agent process.
     pub instance: InstanceId,
     /// The cluster's current view.
-    pub held: watch::Receiver<Arc<Held>>,
+    pub cached_view: watch::Receiver<Arc<CachedView>>,
     /// The cluster's current catalog.
-    pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     /// Exports that the servers rejected.
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
     /// The health of this cluster's lanes.
-    pub lanes: watch::Receiver<Arc<Lanes>>,
+    pub lanes: watch::Receiver<Arc<LaneTracker>>,
     /// Service errors found in the cluster's objects.
-    pub troubles: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
+    pub service_errors: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
     /// Cancelled once shutdown is requested.
-    pub ending: CancellationToken,
+    pub shutdown_requested: CancellationToken,
 }
 
 /// Reads a channel's current value. It is locked only briefly, so no component waits for a whole report.
-fn read<T, R>(told: &watch::Receiver<T>, read: impl FnOnce(&T) -> R) -> R {
-    read(&told.borrow())
+fn read<T, R>(channel: &watch::Receiver<T>, read: impl FnOnce(&T) -> R) -> R {
+    read(&channel.borrow())
 }
 
-impl Reporter {
+impl StatusReporter {
     /// The current status.
     #[must_use]
-    pub fn report(&self) -> Report {
-        Report { exports: self.exports(), ..self.without_exports() }
+    pub fn report(&self) -> AgentStatusReport {
+        AgentStatusReport { exports: self.exports(), ..self.without_exports() }
     }
 
     /// The current status without the exports.
-    fn without_exports(&self) -> Report {
+    fn without_exports(&self) -> AgentStatusReport {
         let membership = self.store.membership();
-        let (held, troubles) = (read(&self.held, Arc::clone), read(&self.troubles, Arc::clone));
-        let on_disk = read(&self.parts.on_disk, OnDisk::clone);
-        Report {
+        let (cached_view, service_errors) =
+            (read(&self.cached_view, Arc::clone), read(&self.service_errors, Arc::clone));
+        let on_disk = read(&self.receivers.on_disk, ViewDiskStatus::clone);
+        AgentStatusReport {
             cluster: membership.cluster.to_string(),
             cluster_id: membership.cluster_id.0,
             trust_domain: membership.trust_domain.to_string(),
             federation: membership.federation.to_string(),
             instance: self.instance.to_string(),
             not_ready: self.not_ready(),
-            removed: read(&self.parts.removal, Option::clone),
-            expired: read(&self.parts.standing, |standing| standing.said().map(str::to_owned)),
-            session: read(&self.parts.catalog_stream, CatalogStream::report),
-            view: read(&self.parts.view_stream, |stream| stream.report(&held, &on_disk)),
-            source: read(&self.parts.reading, Reading::report),
-            lease: read(&self.parts.lease, Option::clone),
+            removed: read(&self.receivers.removal, Option::clone),
+            expired: read(&self.receivers.standing, |standing| standing.message().map(str::to_owned)),
+            session: read(&self.receivers.catalog_stream, CatalogStreamState::report),
+            view: read(&self.receivers.view_stream, |stream| stream.report(&cached_view, &on_disk)),
+            source: read(&self.receivers.sync_state, SourceSyncState::report),
+            lease: read(&self.receivers.lease, Option::clone),
             exports: BTreeMap::new(),
-            refused: read(&self.parts.catalog_stream, CatalogStream::refused),
+            refused: read(&self.receivers.catalog_stream, CatalogStreamState::refused),
             lanes: self.lane_reports(),
             certificates: self.certificates(),
-            root: read(&self.parts.root, RootReport::clone),
-            proxies: read(&self.parts.proxies, |proxies| proxies.values().cloned().collect()),
-            output: read(&self.parts.outcome, |outcome| outcome.report(&troubles)),
-            dns: read(&self.parts.dns, Option::clone),
+            root: read(&self.receivers.root, RootReport::clone),
+            proxies: read(&self.receivers.proxies, |proxies| proxies.values().cloned().collect()),
+            output: read(&self.receivers.outcome, |outcome| outcome.report(&service_errors)),
+            dns: read(&self.receivers.dns, Option::clone),
         }
     }
 
     fn exports(&self) -> BTreeMap<String, ExportReport> {
         let refused = read(&self.refused, Arc::clone);
         let catalog = read(&self.catalog, Option::clone).unwrap_or_default();
-        let report = |(service, shard): (&ServiceKey, &Arc<Shard>)| {
+        let report = |(service, shard): (&ServiceKey, &Arc<ExportShard>)| {
             (service.to_string(), shard.report(refused.get(service)))
         };
         catalog.shards.iter().map(report).collect()
@@ -243,33 +244,35 @@ impl Reporter {
     /// Why the agent is not ready; `None` if it is.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
-        if self.ending.is_cancelled() {
+        if self.shutdown_requested.is_cancelled() {
             return Some("the agent was asked to stop".to_owned());
         }
-        if let Some(removed) = read(&self.parts.removal, Option::clone) {
+        if let Some(removed) = read(&self.receivers.removal, Option::clone) {
             return Some(removed);
         }
         // An agent that can renew by itself stays ready and serves its stored view, as during a server outage.
-        if let Standing::Over(said) = read(&self.parts.standing, Standing::clone) {
-            return Some(said);
+        if let CertificateStanding::NeedsOperator(message) =
+            read(&self.receivers.standing, CertificateStanding::clone)
+        {
+            return Some(message);
         }
-        if let Some(unfinished) = read(&self.parts.reading, Reading::unfinished) {
+        if let Some(unfinished) = read(&self.receivers.sync_state, SourceSyncState::not_synced_reason) {
             return Some(unfinished);
         }
-        if read(&self.held, |held| held.origin) == Origin::Nothing {
-            let why = read(&self.parts.view_stream, ViewStream::why_down);
+        if read(&self.cached_view, |cached_view| cached_view.origin) == ViewOrigin::Nothing {
+            let why = read(&self.receivers.view_stream, ViewStreamState::why_down);
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             return Some(format!("no federation server has sent a view yet, and there is none on disk{why}"));
         }
         // If the addresses cannot be read, that is reported elsewhere, and exports and headless imports are still served.
-        if read(&self.parts.outcome, Outcome::is_awaited) {
+        if read(&self.receivers.outcome, SinkStatus::is_pending) {
             return Some("the agent has not read the addresses of imports yet".to_owned());
         }
-        let unknown = read(&self.parts.dns, |dns| dns.as_ref().is_some_and(|dns| !dns.known));
+        let unknown = read(&self.receivers.dns, |dns| dns.as_ref().is_some_and(|dns| !dns.known));
         if unknown {
             return Some("the DNS zone for imports is not loaded yet".to_owned());
         }
-        read(&self.parts.injection, Option::clone)
+        read(&self.receivers.injection, Option::clone)
     }
 }
 

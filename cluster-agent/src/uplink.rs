@@ -14,35 +14,35 @@ mod service_problems;
 mod view_persist;
 mod view_stream;
 
-pub use access_report::{AccessLines, AccessLoop, keep_telling_access};
-pub use catalog_diff::Upward;
-pub use catalog_status::{Answers, CatalogStream, SessionReport};
-pub use catalog_stream::{ExportLoop, keep_exporting};
-pub use service_problems::Troubles;
-pub use view_persist::{OnDisk, persist};
-pub use view_stream::{ViewReport, ViewStream, WatchLoop, keep_watching};
+pub use access_report::{AccessLines, AccessReporter, run_access_reporter};
+pub use catalog_diff::CatalogUpload;
+pub use catalog_status::{CatalogStreamPublisher, CatalogStreamState, SessionReport};
+pub use catalog_stream::{ExportLoop, run_catalog_stream};
+pub use service_problems::ServiceErrorReceivers;
+pub use view_persist::{ViewDiskStatus, persist};
+pub use view_stream::{ViewReport, ViewStreamState, ViewWatchLoop, run_view_stream};
 
-use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::federation_client::FederationClient;
 use sealane_agent_identity::removal::is_removal;
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::time::Millis;
 use sealane_runtime::grpc::ChannelError;
 use std::time::Duration;
 
-const FIRST: Duration = Duration::from_millis(100);
-const MOST: Duration = Duration::from_secs(5);
+const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a server may take to answer the first message of a stream.
-const OPENING: Duration = Duration::from_secs(5);
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest message accepted from a server. One delta has 256 KiB or one large item.
-const MAX_MESSAGE: usize = 16 * 1024 * 1024;
+const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 /// The lifetime of a cluster's lease. After being fenced by another instance, the agent waits this long.
-const TTL: Duration = Duration::from_secs(5);
+const CLUSTER_LEASE_TTL: Duration = Duration::from_secs(5);
 
 /// The error that ended a stream to a federation server.
 #[derive(Debug, thiserror::Error)]
-pub enum StreamError {
+pub enum UplinkError {
     /// The server ended the stream or could not be reached.
-    #[error("{}", sealane_runtime::error_text::causes(&**.0))]
+    #[error("{}", sealane_runtime::error_text::error_chain(&**.0))]
     Call(Box<tonic::Status>),
     /// The agent's certificate has expired, so no server accepts it.
     #[error("the certificate of this cluster's agent expired on {}", rfc3339(*.0))]
@@ -55,7 +55,7 @@ pub enum StreamError {
     Fenced(String),
     /// Another instance of this cluster's agent holds the session.
     #[error("{0}")]
-    Held(String),
+    SessionHeld(String),
     /// A different Kubernetes cluster is a member under this name.
     #[error("{0}")]
     OtherCluster(String),
@@ -72,13 +72,13 @@ pub enum StreamError {
     View(#[from] sealane_agent_model::view::ViewError),
     /// A message failed validation.
     #[error(transparent)]
-    Invalid(#[from] sealane_proto::Invalid),
+    Invalid(#[from] sealane_proto::InvalidMessage),
     /// The server violated the protocol.
     #[error("the server violated the protocol: {0}")]
     Protocol(String),
     /// The server stopped responding.
     #[error("the server has not responded for {0:?}")]
-    Silent(Duration),
+    Timeout(Duration),
     /// The server ended the stream cleanly.
     #[error("the server ended the stream")]
     Ended,
@@ -87,29 +87,29 @@ pub enum StreamError {
     Random(#[from] sealane_trust::RandomError),
 }
 
-impl From<tonic::Status> for StreamError {
+impl From<tonic::Status> for UplinkError {
     fn from(status: tonic::Status) -> Self {
         // The servers send these prefixes when a session is opened, and to a session that was replaced.
         match (status.code(), status.message().split_once(": ")) {
-            (tonic::Code::FailedPrecondition, Some(("held", by))) => StreamError::Held(by.to_owned()),
-            (tonic::Code::FailedPrecondition, Some(("fenced", by))) => StreamError::Fenced(by.to_owned()),
+            (tonic::Code::FailedPrecondition, Some(("held", by))) => UplinkError::SessionHeld(by.to_owned()),
+            (tonic::Code::FailedPrecondition, Some(("fenced", by))) => UplinkError::Fenced(by.to_owned()),
             (tonic::Code::FailedPrecondition, Some(("other-cluster", said))) => {
-                StreamError::OtherCluster(said.to_owned())
+                UplinkError::OtherCluster(said.to_owned())
             }
             (tonic::Code::PermissionDenied, _) if is_removal(status.message()) => {
-                StreamError::Removed { said: status.message().to_owned(), goodbye: status.details().to_vec() }
+                UplinkError::Removed { said: status.message().to_owned(), goodbye: status.details().to_vec() }
             }
-            _ => StreamError::Call(Box::new(status)),
+            _ => UplinkError::Call(Box::new(status)),
         }
     }
 }
 
-impl StreamError {
+impl UplinkError {
     /// Attributes a connection error to an expired certificate, since servers close such connections without a reason.
-    fn of(self, store: &Store) -> Self {
+    fn blame_expiry(self, store: &FederationClient) -> Self {
         match (self, store.expired()) {
-            (StreamError::Call(_) | StreamError::Silent(_) | StreamError::Ended, Some(end)) => {
-                StreamError::Expired(end)
+            (UplinkError::Call(_) | UplinkError::Timeout(_) | UplinkError::Ended, Some(end)) => {
+                UplinkError::Expired(end)
             }
             (error, _) => error,
         }

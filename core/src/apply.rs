@@ -24,32 +24,32 @@ mod session;
 mod tests;
 
 pub use profile::MAX_PROBES;
-pub use session::FENCE_MS;
+pub use session::FENCE_PERIOD_MS;
 
-use crate::command::{Action, Command, VERSION};
+use crate::command::{Action, COMMAND_VERSION, Command};
 use crate::reply::{Refusal, Reply};
 use crate::state::{CertificateRecord, RecordKey, State};
-use draft::Draft;
-use events::Events;
+use draft::StateDraft;
+use events::StateEvents;
 use std::collections::BTreeSet;
 
 /// The result of applying one command.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// The reply to the proposer.
     pub reply: Reply,
     /// The records to rewrite, or to delete if [`State::record`] no longer has them.
     pub dirty: BTreeSet<RecordKey>,
     /// The change events that views depend on.
-    pub events: Events,
+    pub events: StateEvents,
 }
 
 /// An error that stops this replica, because continuing would diverge from its peers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalApplyError {
     /// The command is newer than this build.
     #[error(
-        "entry {index} of the log needs command version {needs}, but this build understands versions up to {VERSION}: \
+        "entry {index} of the log needs command version {needs}, but this build understands versions up to {COMMAND_VERSION}: \
          install a newer version of Sealane"
     )]
     TooNew {
@@ -107,20 +107,20 @@ impl State {
     ///
     /// # Errors
     /// Fails if this replica must stop. The state is then unchanged.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Result<Applied, Fatal> {
-        self.admit(index, command)?;
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<ApplyOutcome, FatalApplyError> {
+        self.check_entry(index, command)?;
         self.meta.revision.index = index;
         self.meta.now = self.meta.now.max(command.at);
-        let mut draft = Draft::new(self.clone());
-        let applied = match act(&mut draft, command) {
+        let mut draft = StateDraft::new(self.clone());
+        let applied = match dispatch_action(&mut draft, command) {
             Ok(reply) => {
                 *self = draft.state;
-                Applied { reply, dirty: draft.dirty, events: draft.events }
+                ApplyOutcome { reply, dirty: draft.dirty, events: draft.events }
             }
-            Err(refusal) => Applied {
+            Err(refusal) => ApplyOutcome {
                 reply: Reply::Refused(refusal),
-                dirty: BTreeSet::from([RecordKey::Meta]),
-                events: Events::default(),
+                dirty: BTreeSet::from([RecordKey::FederationMeta]),
+                events: StateEvents::default(),
             },
         };
         Ok(applied)
@@ -131,36 +131,36 @@ impl State {
     ///
     /// # Errors
     /// Returns the error that would stop a replica.
-    pub fn fits(&self, command: &Command) -> Result<(), Fatal> {
-        self.admit(self.meta.revision.index + 1, command)
+    pub fn can_apply(&self, command: &Command) -> Result<(), FatalApplyError> {
+        self.check_entry(self.meta.revision.index + 1, command)
     }
 
-    fn admit(&self, index: u64, command: &Command) -> Result<(), Fatal> {
+    fn check_entry(&self, index: u64, command: &Command) -> Result<(), FatalApplyError> {
         let needs = command.min_version;
         let found = matches!(command.action, Action::Found { .. });
         if let Action::RaiseVersion { version } = command.action
-            && version > VERSION
+            && version > COMMAND_VERSION
         {
-            return Err(Fatal::TooNew { index, needs: version });
+            return Err(FatalApplyError::TooNew { index, needs: version });
         }
-        if needs > VERSION {
-            return Err(Fatal::TooNew { index, needs });
+        if needs > COMMAND_VERSION {
+            return Err(FatalApplyError::TooNew { index, needs });
         }
         if index <= self.meta.revision.index {
-            return Err(Fatal::OutOfOrder { index, applied: self.meta.revision.index });
+            return Err(FatalApplyError::OutOfOrder { index, applied: self.meta.revision.index });
         }
         match (found, self.is_founded()) {
-            (true, true) => Err(Fatal::FoundedTwice { index }),
-            (false, false) => Err(Fatal::NotFounded { index }),
+            (true, true) => Err(FatalApplyError::FoundedTwice { index }),
+            (false, false) => Err(FatalApplyError::NotFounded { index }),
             (false, true) if needs > self.meta.cluster_version => {
-                Err(Fatal::AboveClusterVersion { index, needs, at: self.meta.cluster_version })
+                Err(FatalApplyError::AboveClusterVersion { index, needs, at: self.meta.cluster_version })
             }
             _ => Ok(()),
         }
     }
 }
 
-fn act(draft: &mut Draft, command: &Command) -> Result<Reply, Refusal> {
+fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, Refusal> {
     let by = command.principal.as_ref();
     match &command.action {
         Action::Found { federation, trust_domain, limits } => {
@@ -194,15 +194,15 @@ fn act(draft: &mut Draft, command: &Command) -> Result<Reply, Refusal> {
         }
         Action::Admin { key, action } => {
             let by = authorization::admin(by)?;
-            Ok(admin::once(draft, by, *key, action))
+            Ok(admin::run_idempotent(draft, by, *key, action))
         }
         Action::Join { token, key, not_after } => {
             authorization::server(by)?;
             join::join(draft, token, *key, *not_after)
         }
-        Action::Readmit { token, former, key, not_after } => {
+        Action::Readmit { token, former: previous, key, not_after } => {
             authorization::server(by)?;
-            readmit::readmit(draft, token, former, CertificateRecord { key: *key, not_after: *not_after })
+            readmit::readmit(draft, token, previous, CertificateRecord { key: *key, not_after: *not_after })
         }
         Action::JoinByIssuer { proof, key, not_after } => {
             authorization::server(by)?;

@@ -7,7 +7,7 @@ use crate::model::trust_bundle::Bundle;
 use crate::name::{
     ClusterName, ClusterUid, EndpointId, Namespace, NetworkName, ServiceKey, Subject, TrustDomain,
 };
-use crate::state::{Grant, Hash, Issuer, LaneVerdict, Limits, TokenScope};
+use crate::state::{CatalogLimits, Hash, LaneVerdict, NamespaceGrant, TokenIssuer, TokenScope};
 use crate::time::Millis;
 use std::collections::BTreeSet;
 
@@ -25,27 +25,27 @@ use std::collections::BTreeSet;
 ///
 /// 5: admissions can be declared by Admission objects and end with them ([`AdminAction::EndAdmission`]); after a restore,
 /// the keys of new clusters start at the restore's generation.
-pub const VERSION: u32 = 5;
+pub const COMMAND_VERSION: u32 = 5;
 /// First command version with [long](ClusterName::is_long) cluster names.
-pub const LONG_NAMES: u32 = 4;
+pub const LONG_NAMES_VERSION: u32 = 4;
 /// First command version in which a join token can readmit a member.
-const READMISSION: u32 = 4;
+const READMISSION_VERSION: u32 = 4;
 /// First command version with the endpoint flags [draining](Endpoint::draining) and [stray](Endpoint::stray).
-const DRAINING: u32 = 4;
+const DRAINING_VERSION: u32 = 4;
 /// First command version in which gateways skip stray endpoints of new exports.
-pub(crate) const STRICT: u32 = 4;
+pub(crate) const STRICT_EXPORTS_VERSION: u32 = 4;
 
 /// First command version with [declared admissions](AddCluster::declared).
-pub const DECLARED: u32 = 5;
+pub const DECLARED_ADMISSION_VERSION: u32 = 5;
 
 /// First command version in which the keys of new clusters start at the generation of the latest restore.
-pub(crate) const ANEW: u32 = 5;
+pub(crate) const RESTORE_KEY_GENERATION_VERSION: u32 = 5;
 
 /// First command version in which servers report their state capacity.
-pub const CAPACITY: u32 = 4;
+pub const CAPACITY_VERSION: u32 = 4;
 
 /// Maximum number of changes in one catalog write.
-pub const CATALOG_CHANGES: usize = 1_000;
+pub const MAX_CATALOG_CHANGES: usize = 1_000;
 
 /// One entry of the replicated log.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,7 +70,7 @@ pub enum Action {
         /// The federation's trust domain.
         trust_domain: TrustDomain,
         /// Per-cluster limits.
-        limits: Limits,
+        limits: CatalogLimits,
     },
     /// Records or updates a server's addresses.
     PutServer {
@@ -120,7 +120,7 @@ pub enum Action {
         /// The SHA-256 of the token's secret.
         token: Hash,
         /// The previous key with which the agent proved its identity.
-        former: FormerKey,
+        former: PreviousKey,
         /// SHA-256 of the public key in the certificate request.
         key: Hash,
         /// The expiry of the certificate that will be issued.
@@ -129,7 +129,7 @@ pub enum Action {
     /// Joins a cluster with a token of its issuer. The proposing server verified the token against the cluster's admission.
     JoinByIssuer {
         /// The verified token claims.
-        proof: Proof,
+        proof: IssuerTokenProof,
         /// SHA-256 of the public key in the certificate request.
         key: Hash,
         /// The expiry of the certificate that will be issued.
@@ -193,7 +193,7 @@ pub enum Action {
 
 /// The claims of an issuer token, as attested by the server that verified it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proof {
+pub struct IssuerTokenProof {
     /// The cluster that may join.
     pub cluster: ClusterName,
     /// The version of the admission used for verification: [`crate::state::Admission::put`].
@@ -209,7 +209,7 @@ pub struct Proof {
 /// An agent's previous key, as attested by the server that verified its signature and certificate. The certificate may have
 /// expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FormerKey {
+pub struct PreviousKey {
     /// The cluster that owned the key.
     pub cluster: ClusterId,
     /// The key's generation: [`crate::state::Cluster::generation`].
@@ -222,20 +222,22 @@ impl Action {
     pub fn version(&self) -> u32 {
         match self {
             // A new federation starts at the version of its first server.
-            Action::Found { .. } => VERSION,
+            Action::Found { .. } => COMMAND_VERSION,
             Action::Admin {
                 action:
                     AdminAction::EndAdmission { .. } | AdminAction::AddCluster(AddCluster { declared: true, .. }),
                 ..
-            } => DECLARED,
-            _ if self.has_long_name() => LONG_NAMES,
+            } => DECLARED_ADMISSION_VERSION,
+            _ if self.has_long_name() => LONG_NAMES_VERSION,
             Action::Readmit { .. }
             | Action::Admin {
                 action: AdminAction::CreateToken { scope: TokenScope::Member { .. }, .. },
                 ..
-            } => READMISSION,
-            Action::Catalog { changes, .. } if changes.iter().any(CatalogChange::tells_more) => DRAINING,
-            Action::PutCapacity { .. } => CAPACITY,
+            } => READMISSION_VERSION,
+            Action::Catalog { changes, .. } if changes.iter().any(CatalogChange::uses_endpoint_flags) => {
+                DRAINING_VERSION
+            }
+            Action::PutCapacity { .. } => CAPACITY_VERSION,
             Action::JoinByIssuer { .. }
             | Action::Admin { action: AdminAction::AddCluster(_), .. }
             | Action::OpenSession { uid: Some(_), .. } => 2,
@@ -264,9 +266,9 @@ impl CatalogChange {
     /// Downgrades the change for a federation at `version`, because agents may be newer. There, a draining endpoint is
     /// simply not ready, and no endpoint is stray.
     #[must_use]
-    pub fn within(mut self, version: u32) -> Self {
+    pub fn downgrade_to(mut self, version: u32) -> Self {
         if let CatalogChange::PutEndpoints { endpoints, .. } = &mut self
-            && version < DRAINING
+            && version < DRAINING_VERSION
         {
             for endpoint in endpoints {
                 (endpoint.draining, endpoint.stray) = (false, false);
@@ -276,7 +278,7 @@ impl CatalogChange {
     }
 
     /// Whether the change sets endpoint flags that older servers do not support.
-    fn tells_more(&self) -> bool {
+    fn uses_endpoint_flags(&self) -> bool {
         let tells_more = |endpoint: &Endpoint| endpoint.draining || endpoint.stray;
         matches!(self, CatalogChange::PutEndpoints { endpoints, .. } if endpoints.iter().any(tells_more))
     }
@@ -294,7 +296,7 @@ impl CatalogChange {
 }
 
 /// How far an administrator's clock may be ahead of the servers'.
-pub const ADMIN_SKEW_MS: u64 = 600_000;
+pub const ADMIN_CLOCK_SKEW_WINDOW_MS: u64 = 600_000;
 
 /// Builds an admin idempotency key from the issue time (caller's clock) and unique bytes. The time identifies commands so
 /// old that their reply is no longer cached; these are never run again.
@@ -308,7 +310,7 @@ pub fn admin_key(issued: Millis, unique: [u8; 10]) -> [u8; 16] {
 
 /// Extracts the issue time from an admin idempotency key.
 #[must_use]
-pub fn issued(key: &[u8; 16]) -> Millis {
+pub fn issued_at(key: &[u8; 16]) -> Millis {
     Millis(key[..6].iter().fold(0, |ms, byte| ms << 8 | u64::from(*byte)))
 }
 
@@ -346,11 +348,11 @@ pub struct AddCluster {
     /// The cluster's trust domain. `None` means the default, or the member's current one.
     pub trust_domain: Option<TrustDomain>,
     /// The export grant. `None` means the default, or the member's current one.
-    pub exports: Option<Grant>,
+    pub exports: Option<NamespaceGrant>,
     /// The import grant. `None` means the default, or the member's current one.
-    pub imports: Option<Grant>,
+    pub imports: Option<NamespaceGrant>,
     /// The issuer that must sign the tokens.
-    pub issuer: Issuer,
+    pub issuer: TokenIssuer,
     /// The subject that the tokens must have.
     pub subject: Subject,
     /// Whether an Admission object in the servers' cluster declares this admission, which then ends with the object.

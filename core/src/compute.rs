@@ -20,19 +20,19 @@ pub mod report;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use candidates::effective;
-pub use endpoints::at_home;
-pub(crate) use import_relation::{counts, imports_from, wants};
-pub use importable::Importable;
-pub use imports::{Merged, merge};
+pub(crate) use candidates::effective_locality;
+pub use endpoints::local_candidates;
+pub(crate) use import_relation::{check_export_visible, imports_from, imports_namespace};
+pub use importable::ImportCounter;
+pub use imports::{MergedExport, merge};
 
 use crate::identity::ClusterId;
-use crate::model::service::{Traffic, Turn};
+use crate::model::service::{FailoverPriority, TrafficPolicy};
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::{Cluster, State};
 use crate::view::{Standing, View, ViewItem, ViewKey};
-use reachability::{Clients, access};
-use report::{NotImported, Report, ServiceReport};
+use reachability::{ClientGroup, access};
+use report::{NotImportedReason, ServiceReport, ViewExplanation};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,22 +41,22 @@ use std::sync::Arc;
 ///
 /// Create one for each batch of view items of one revision. It lives as long as it borrows the state.
 #[derive(Debug)]
-pub struct Computation<'a> {
+pub struct ViewComputation<'a> {
     state: &'a State,
     standings: RefCell<BTreeMap<ClusterId, Standing>>,
     relations: RefCell<BTreeMap<(ClusterId, ClusterId), bool>>,
 }
 
-impl<'a> Computation<'a> {
+impl<'a> ViewComputation<'a> {
     /// Creates a computation over `state`.
     #[must_use]
     pub fn new(state: &'a State) -> Self {
-        Computation { state, standings: RefCell::default(), relations: RefCell::default() }
+        ViewComputation { state, standings: RefCell::default(), relations: RefCell::default() }
     }
 
     /// Creates a computation in which `standings` override the standings derived from the state.
     pub(crate) fn with_standings(state: &'a State, standings: BTreeMap<ClusterId, Standing>) -> Self {
-        Computation { standings: RefCell::new(standings), ..Computation::new(state) }
+        ViewComputation { standings: RefCell::new(standings), ..ViewComputation::new(state) }
     }
 
     /// The state from which views are computed.
@@ -94,16 +94,17 @@ impl<'a> Computation<'a> {
 
     /// Why a cluster does not import a service. `None` if it does, or is not a member. Much cheaper than `explain`.
     #[must_use]
-    pub fn not_imported(&self, importer: ClusterId, service: &ServiceKey) -> Option<NotImported> {
+    pub fn not_imported(&self, importer: ClusterId, service: &ServiceKey) -> Option<NotImportedReason> {
         let importer = self.state.clusters.get(&importer)?;
         let mut shards = self.state.shards_of(service);
-        let exported = shards.any(|(exporter, shard)| counts(shard, exporter, importer).is_ok());
+        let exported =
+            shards.any(|(exporter, shard)| check_export_visible(shard, exporter, importer).is_ok());
         candidates::not_imported(importer, service, exported)
     }
 
     /// Merges all valid exports of a service, ignoring importer lists. `None` if there are none.
     #[must_use]
-    pub fn merged(&self, service: &ServiceKey) -> Option<Merged> {
+    pub fn merged(&self, service: &ServiceKey) -> Option<MergedExport> {
         imports::merge_all(self.state, service, |_, _| true)
     }
 
@@ -115,25 +116,32 @@ impl<'a> Computation<'a> {
 
     /// The reports on every exported service. Empty for a non-member.
     #[must_use]
-    pub fn report(&self, importer: ClusterId) -> Report {
+    pub fn report(&self, importer: ClusterId) -> ViewExplanation {
         let services = self.state.services().into_iter();
         let reports =
             services.filter_map(|service| Some((service.clone(), self.explain(importer, &service)?)));
-        Report { services: reports.collect() }
+        ViewExplanation { services: reports.collect() }
     }
 
     /// The clusters that the importer's callers try first for a service, among those that some client can reach. With zone
     /// preference, any of them may be the nearest.
-    pub(crate) fn called(&self, importer: &Cluster, service: &ServiceKey) -> BTreeSet<ClusterName> {
+    pub(crate) fn preferred_clusters(
+        &self,
+        importer: &Cluster,
+        service: &ServiceKey,
+    ) -> BTreeSet<ClusterName> {
         let Some(import) = candidates::import(self, importer, service) else { return BTreeSet::new() };
-        let ground = candidates::ground(self.state, importer, &import);
-        let traffic = Traffic::chosen(&import.annotations).unwrap_or_default();
-        let mut first: (Turn, BTreeSet<ClusterName>) = (Turn::Last, BTreeSet::new());
+        let environment = candidates::reach_context(self.state, importer, &import);
+        let traffic = TrafficPolicy::from_annotations(&import.annotations).unwrap_or_default();
+        let mut first: (FailoverPriority, BTreeSet<ClusterName>) = (FailoverPriority::Last, BTreeSet::new());
         for candidate in &import.candidates {
-            if matches!(access(&import, candidate, &ground).gap(ground.front), Some((Clients::All, _))) {
+            if matches!(
+                access(&import, candidate, &environment).gap(environment.dataplane),
+                Some((ClientGroup::All, _))
+            ) {
                 continue;
             }
-            let turn = traffic.turn(candidate.tier, true);
+            let turn = traffic.priority(candidate.tier, true);
             let turn = if candidate.draining { turn.of_draining() } else { turn };
             if turn < first.0 {
                 first = (turn, BTreeSet::new());
@@ -148,7 +156,7 @@ impl<'a> Computation<'a> {
     /// All keys that a cluster's view may contain.
     fn keys(&self, cluster: ClusterId) -> BTreeSet<ViewKey> {
         let Some(own) = self.state.clusters.get(&cluster) else { return BTreeSet::new() };
-        let namespaces = own.interest.iter().filter(|namespace| wants(own, namespace));
+        let namespaces = own.interest.iter().filter(|namespace| imports_namespace(own, namespace));
         let imports = namespaces.flat_map(|namespace| self.state.services_in(namespace)).map(ViewKey::Import);
         let exports = self.state.services_of(cluster).cloned().map(ViewKey::Export);
         let peers = self.state.by_name.keys().cloned().map(ViewKey::Peer);
@@ -180,19 +188,19 @@ impl<'a> Computation<'a> {
 
 /// The whole view of a cluster, with the report on every exported service. Empty for a non-member.
 #[must_use]
-pub fn compute(state: &State, cluster: ClusterId) -> (View, Report) {
-    let computation = Computation::new(state);
+pub fn compute(state: &State, cluster: ClusterId) -> (View, ViewExplanation) {
+    let computation = ViewComputation::new(state);
     (computation.view(cluster), computation.report(cluster))
 }
 
 /// One item of a cluster's view. For many items of one state use [`ViewComputation`].
 #[must_use]
 pub fn compute_item(state: &State, cluster: ClusterId, key: &ViewKey) -> Option<ViewItem> {
-    Computation::new(state).item(cluster, key)
+    ViewComputation::new(state).item(cluster, key)
 }
 
 /// Explains a cluster's candidates for a service. `None` if the importer is not a member.
 #[must_use]
 pub fn explain(state: &State, importer: ClusterId, service: &ServiceKey) -> Option<ServiceReport> {
-    Computation::new(state).explain(importer, service)
+    ViewComputation::new(state).explain(importer, service)
 }

@@ -94,7 +94,7 @@ id128!(
 );
 
 /// The path prefix of a delegated identity, with which a gateway calls for a workload.
-const FOR: &str = "sealane/gateway/";
+const DELEGATED_PATH_PREFIX: &str = "sealane/gateway/";
 
 /// A SPIFFE ID (SPIFFE-ID section 2) with a non-empty path.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -130,62 +130,62 @@ impl SpiffeId {
         Ok(SpiffeId { trust_domain: TrustDomain::parse(domain)?, path: path.into() })
     }
 
-    fn made(trust_domain: &TrustDomain, path: String) -> Self {
+    fn from_parts(trust_domain: &TrustDomain, path: String) -> Self {
         SpiffeId { trust_domain: trust_domain.clone(), path: path.into() }
     }
 
     /// The identity of a federation server.
     #[must_use]
     pub fn server(federation: &TrustDomain, id: ServerId) -> Self {
-        Self::made(federation, format!("server/{id}"))
+        Self::from_parts(federation, format!("server/{id}"))
     }
 
     /// The identity with which a cluster's agent authenticates to the federation servers.
     #[must_use]
     pub fn agent(federation: &TrustDomain, cluster: &ClusterName) -> Self {
-        Self::made(federation, format!("agent/{cluster}"))
+        Self::from_parts(federation, format!("agent/{cluster}"))
     }
 
     /// The identity of an administrator.
     #[must_use]
     pub fn admin(federation: &TrustDomain, name: &ServiceAccount) -> Self {
-        Self::made(federation, format!("admin/{name}"))
+        Self::from_parts(federation, format!("admin/{name}"))
     }
 
     /// The identity of a reader of the status API.
     #[must_use]
     pub fn reader(federation: &TrustDomain, name: &ServiceAccount) -> Self {
-        Self::made(federation, format!("reader/{name}"))
+        Self::from_parts(federation, format!("reader/{name}"))
     }
 
     /// The identity of a workload: its namespace and ServiceAccount in its cluster's trust domain.
     #[must_use]
     pub fn workload(domain: &TrustDomain, namespace: &Namespace, account: &ServiceAccount) -> Self {
-        Self::made(domain, format!("ns/{namespace}/sa/{account}"))
+        Self::from_parts(domain, format!("ns/{namespace}/sa/{account}"))
     }
 
     /// The identity of a cluster's gateways.
     #[must_use]
     pub fn gateway(domain: &TrustDomain) -> Self {
-        Self::made(domain, "sealane/gateway".to_owned())
+        Self::from_parts(domain, "sealane/gateway".to_owned())
     }
 
     /// The identity that a cluster's gateway uses for calls on behalf of a workload without a sidecar.
     #[must_use]
     pub fn gateway_for(domain: &TrustDomain, namespace: &Namespace, account: &ServiceAccount) -> Self {
-        Self::made(domain, format!("{FOR}ns/{namespace}/sa/{account}"))
+        Self::from_parts(domain, format!("{DELEGATED_PATH_PREFIX}ns/{namespace}/sa/{account}"))
     }
 
     /// Whether this is a delegated identity, with which a gateway calls for a workload.
     #[must_use]
-    pub fn is_on_behalf(&self) -> bool {
-        self.path.starts_with(FOR)
+    pub fn is_delegated(&self) -> bool {
+        self.path.starts_with(DELEGATED_PATH_PREFIX)
     }
 
     /// The identity that a cluster's agent presents to its own proxies.
     #[must_use]
     pub fn cluster_agent(domain: &TrustDomain) -> Self {
-        Self::made(domain, "sealane/agent".to_owned())
+        Self::from_parts(domain, "sealane/agent".to_owned())
     }
 
     /// The trust domain of the SPIFFE ID.
@@ -204,7 +204,7 @@ impl SpiffeId {
     /// other IDs, because gateways and agents do not call applications as themselves.
     #[must_use]
     pub fn caller(&self) -> Option<(Namespace, ServiceAccount)> {
-        let workload = self.path.strip_prefix(FOR).unwrap_or(&self.path);
+        let workload = self.path.strip_prefix(DELEGATED_PATH_PREFIX).unwrap_or(&self.path);
         let (namespace, account) = workload.strip_prefix("ns/")?.split_once("/sa/")?;
         Some((Namespace::parse(namespace).ok()?, ServiceAccount::parse(account).ok()?))
     }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_a_workload_or_a_gateway_that_says_for_which_one_it_calls() {
+    fn caller_is_workload_or_delegated_gateway_identity() {
         let caller = |path: &str| {
             let id = SpiffeId::parse(&format!("spiffe://west.fed/{path}")).unwrap();
             id.caller().map(|(namespace, account)| format!("{namespace}/{account}"))
@@ -314,9 +314,9 @@ mod tests {
             (Namespace::parse("shop").unwrap(), ServiceAccount::parse("cart").unwrap());
         let id = SpiffeId::gateway_for(&domain, &namespace, &account);
         assert_eq!(id.to_string(), "spiffe://west.fed/sealane/gateway/ns/shop/sa/cart");
-        assert_eq!((id.is_on_behalf(), id.caller()), (true, Some((namespace.clone(), account.clone()))));
-        assert!(!SpiffeId::gateway(&domain).is_on_behalf());
-        assert!(!SpiffeId::workload(&domain, &namespace, &account).is_on_behalf());
+        assert_eq!((id.is_delegated(), id.caller()), (true, Some((namespace.clone(), account.clone()))));
+        assert!(!SpiffeId::gateway(&domain).is_delegated());
+        assert!(!SpiffeId::workload(&domain, &namespace, &account).is_delegated());
     }
 
     #[test]

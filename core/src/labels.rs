@@ -1,7 +1,7 @@
 //! Kubernetes labels, annotations and container names that the agent and the CLI share.
 
 /// The agent's name in `managed-by` labels.
-pub const MANAGER: &str = "sealane-agent";
+pub const MANAGER_NAME: &str = "sealane-agent";
 /// The label that names the manager of a ServiceImport.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
@@ -13,22 +13,22 @@ pub const SLICE_SOURCE: &str = "multicluster.kubernetes.io/source-cluster";
 pub const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// The Service annotation that overrides the gateways' external addresses.
-pub const ADDRESS: &str = "sealane.dev/gateway-address";
+pub const GATEWAY_ADDRESS_ANNOTATION: &str = "sealane.dev/gateway-address";
 
 /// The label with which a namespace or a pod opts in to sidecar injection (`enabled`), or a pod opts out (`disabled`).
-pub const LABEL: &str = "sealane.dev/inject";
+pub const INJECT_LABEL: &str = "sealane.dev/inject";
 /// The annotation with the result of injection.
-pub const STATUS: &str = "sealane.dev/inject-status";
+pub const STATUS_ANNOTATION: &str = "sealane.dev/inject-status";
 /// The annotation of a mirror pod (a static pod's API object). Such a pod gets no sidecar.
-pub const MIRROR: &str = "kubernetes.io/config.mirror";
+pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// The annotation that sets the sidecar's UID.
 pub const PROXY_UID: &str = "sealane.dev/proxy-uid";
 /// The annotation with the UID that the capture rules exempt. The default is [`DEFAULT_PROXY_UID`].
 pub const INJECTED_UID: &str = "sealane.dev/injected-uid";
 /// The sidecar's default UID. No common image has such a user.
-pub const USER: u32 = 5678;
+pub const DEFAULT_PROXY_UID: u32 = 5678;
 
 /// The name of the sidecar container. Its presence marks a pod as injected.
-pub const PROXY: &str = "sealane-proxy";
+pub const PROXY_CONTAINER: &str = "sealane-proxy";
 /// The name of the init container that writes the capture rules.
-pub const RULES: &str = "sealane-capture";
+pub const CAPTURE_CONTAINER: &str = "sealane-capture";

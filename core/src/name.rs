@@ -214,12 +214,12 @@ name!(
 
 impl ClusterName {
     /// Maximum name length in the first command version. Longer names need command version 4.
-    pub const SHORT: usize = 40;
+    pub const MAX_SHORT_LEN: usize = 40;
 
     /// Whether the name is too long for command versions before 4.
     #[must_use]
     pub fn is_long(&self) -> bool {
-        self.0.len() > Self::SHORT
+        self.0.len() > Self::MAX_SHORT_LEN
     }
 }
 

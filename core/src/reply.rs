@@ -14,7 +14,7 @@ pub enum Reply {
         server: Option<ServerId>,
     },
     /// A join succeeded.
-    Joined(Joined),
+    JoinOutcome(JoinOutcome),
     /// A session was opened or refused.
     Session(Result<(), SessionError>),
     /// A catalog write was applied or refused.
@@ -25,7 +25,7 @@ pub enum Reply {
 
 /// The identity that a joining cluster or server receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Joined {
+pub enum JoinOutcome {
     /// A member cluster.
     Cluster {
         /// Its id.
@@ -100,7 +100,7 @@ pub enum SessionError {
     },
     /// The agent runs in a different Kubernetes cluster than the member with this name.
     #[error("{0}")]
-    OtherCluster(OtherCluster),
+    ClusterUidMismatch(ClusterUidMismatch),
 }
 
 /// Two different Kubernetes clusters use the same cluster name.
@@ -110,7 +110,7 @@ pub enum SessionError {
      the one here has {stated}. If the other cluster is gone for good, run `sealane cluster remove {name}` and let this \
      one join again; if it still exists, let this one join under another name"
 )]
-pub struct OtherCluster {
+pub struct ClusterUidMismatch {
     /// The cluster name that both Kubernetes clusters claim.
     pub name: ClusterName,
     /// The cluster UID recorded for the member.

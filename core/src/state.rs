@@ -23,11 +23,11 @@ mod query;
 mod records;
 
 pub use admission::{
-    Admission, Issuer, IssuerKey, MAX_AUTHORITIES, MAX_AUTHORITY_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_KID,
-    SignatureAlgorithm, TOKEN_SKEW_MS, UsedToken,
+    Admission, IssuerKey, MAX_AUTHORITIES, MAX_AUTHORITY_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_KID,
+    SignatureAlgorithm, TOKEN_CLOCK_SKEW_WINDOW_MS, TokenIssuer, UsedToken,
 };
-pub use export_usage::Tally;
-pub(crate) use query::{MEMBER, NAME};
+pub use export_usage::ExportTally;
+pub(crate) use query::{MEMBER_OVERHEAD_BYTES, NAMESPACE_OVERHEAD_BYTES};
 pub use records::RecordError;
 
 /// The SHA-256 of a secret or of a key; never the secret itself.
@@ -37,11 +37,11 @@ pub type Hash = [u8; 32];
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
     /// The federation's metadata.
-    pub meta: Meta,
+    pub meta: FederationMeta,
     /// The federation servers, by ID.
-    pub servers: OrdMap<ServerId, Arc<Server>>,
+    pub servers: OrdMap<ServerId, Arc<ServerRecord>>,
     /// Join tokens that are unused, or that the key that used them may still retry.
-    pub tokens: OrdMap<Hash, Arc<Token>>,
+    pub tokens: OrdMap<Hash, Arc<JoinTokenRecord>>,
     /// The clusters, members or not, that may join with tokens from their own issuers.
     pub admissions: OrdMap<ClusterName, Arc<Admission>>,
     /// The member clusters, by ID.
@@ -60,14 +60,14 @@ pub struct State {
     /// Index: the services that each cluster exports. Derived from `shards`.
     pub exported: OrdSet<(ClusterId, ServiceKey)>,
     /// Index: the number and size of each cluster's exports. Derived from `shards`.
-    pub tallies: OrdMap<ClusterId, Tally>,
+    pub tallies: OrdMap<ClusterId, ExportTally>,
     /// Index: the estimated size of all exports. Derived from `tallies`.
-    pub exports_weight: u64,
+    pub exports_bytes: u64,
 }
 
 /// The federation's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Meta {
+pub struct FederationMeta {
     /// The federation's ID.
     pub federation: FederationId,
     /// The federation's trust domain, for servers, agents and administrators.
@@ -89,12 +89,12 @@ pub struct Meta {
     /// that age was evicted.
     pub admin_floor: Millis,
     /// Per-cluster catalog limits.
-    pub limits: Limits,
+    pub limits: CatalogLimits,
 }
 
 /// Limits on what one cluster may publish. A change above a limit is refused with a reason, and the other changes apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct CatalogLimits {
     /// The maximum number of exports per cluster.
     pub services: u32,
     /// The maximum number of endpoints per export.
@@ -109,9 +109,9 @@ pub struct Limits {
     pub namespaces: u32,
 }
 
-impl Default for Limits {
+impl Default for CatalogLimits {
     fn default() -> Self {
-        Limits {
+        CatalogLimits {
             services: 10_000,
             endpoints: 1_000,
             ports: 100,
@@ -124,7 +124,7 @@ impl Default for Limits {
 
 /// The state record of one federation server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server {
+pub struct ServerRecord {
     /// The server's raft ID.
     pub id: ServerId,
     /// The `host:port` that peers, agents and administrators dial.
@@ -137,7 +137,7 @@ pub struct Server {
 
 /// A single-use join token. Only the hash of its secret is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Token {
+pub struct JoinTokenRecord {
     /// The SHA-256 hash of the token's secret.
     pub hash: Hash,
     /// What the token admits.
@@ -145,7 +145,7 @@ pub struct Token {
     /// The token's expiry.
     pub expires: Millis,
     /// Set once the token is used. Holds the hash of the key that may retry.
-    pub consumed: Option<Consumed>,
+    pub consumed: Option<TokenConsumption>,
 }
 
 /// The cluster or server that a join token admits.
@@ -158,12 +158,12 @@ pub enum TokenScope {
         /// The new cluster's trust domain.
         trust_domain: TrustDomain,
         /// The export grant.
-        exports: Grant,
+        exports: NamespaceGrant,
         /// The import grant.
-        imports: Grant,
+        imports: NamespaceGrant,
     },
     /// The token admits a federation server.
-    Server {
+    ServerRecord {
         /// The new server's ID, assigned when the token was created.
         id: ServerId,
     },
@@ -176,7 +176,7 @@ pub enum TokenScope {
 
 /// Records the use of a join token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Consumed {
+pub struct TokenConsumption {
     /// SHA-256 of the public key of the certificate request.
     pub key: Hash,
     /// The cluster that joined, for a cluster token.
@@ -185,7 +185,7 @@ pub struct Consumed {
 
 /// A list of namespace patterns; `*` matches any run of characters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Grant {
+pub struct NamespaceGrant {
     /// The namespace patterns. An empty list grants nothing.
     pub namespaces: Vec<String>,
 }
@@ -202,9 +202,9 @@ pub struct Cluster {
     /// The Kubernetes cluster UID, once the agent has reported it.
     pub uid: Option<ClusterUid>,
     /// The export grant.
-    pub exports: Grant,
+    pub exports: NamespaceGrant,
     /// The import grant.
-    pub imports: Grant,
+    pub imports: NamespaceGrant,
     /// The time when the cluster joined.
     pub joined: Millis,
     /// SHA-256 of the public key that last enrolled or renewed, and the expiry of that certificate.
@@ -333,17 +333,17 @@ pub struct AdminResult {
 }
 
 /// The maximum number of cached admin command results.
-pub const ADMIN_RESULTS: usize = 1024;
+pub const MAX_ADMIN_RESULTS: usize = 1024;
 
 /// The key of one record of the state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKey {
     /// The key of [`State::meta`].
-    Meta,
+    FederationMeta,
     /// The key of an entry in [`State::servers`].
-    Server(ServerId),
+    ServerRecord(ServerId),
     /// The key of an entry in [`State::tokens`].
-    Token(Hash),
+    JoinTokenRecord(Hash),
     /// The key of an entry in [`State::clusters`].
     Cluster(ClusterId),
     /// The key of an entry in [`State::shards`].
@@ -358,11 +358,11 @@ pub enum RecordKey {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
     /// The federation's metadata.
-    Meta(Meta),
+    FederationMeta(FederationMeta),
     /// A federation server's record.
-    Server(Arc<Server>),
+    Server(Arc<ServerRecord>),
     /// A join token's record.
-    Token(Arc<Token>),
+    Token(Arc<JoinTokenRecord>),
     /// A member cluster's record.
     Cluster(Arc<Cluster>),
     /// A shard, with its key.

@@ -2,8 +2,8 @@
 
 pub(crate) mod histories;
 
-use crate::apply::Applied;
-use crate::command::{Action, AddCluster, AdminAction, CatalogChange, Command, Proof};
+use crate::apply::ApplyOutcome;
+use crate::command::{Action, AddCluster, AdminAction, CatalogChange, Command, IssuerTokenProof};
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, SessionId, SpiffeId};
 use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
 use crate::model::service::{
@@ -11,15 +11,16 @@ use crate::model::service::{
 };
 use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceAccount, ServiceKey, TrustDomain};
-use crate::reply::{CatalogResult, Joined, Reply, SessionError};
+use crate::reply::{CatalogResult, JoinOutcome, Reply, SessionError};
 use crate::state::{
-    Grant, Hash, Issuer, IssuerKey, LaneVerdict, Limits, SignatureAlgorithm, State, TokenScope,
+    CatalogLimits, Hash, IssuerKey, LaneVerdict, NamespaceGrant, SignatureAlgorithm, State, TokenIssuer,
+    TokenScope,
 };
 use crate::time::Millis;
 use crate::view::{Import, Peer, ViewItem, ViewKey};
 use std::collections::BTreeMap;
 
-pub(crate) struct World {
+pub(crate) struct TestFederation {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) at: u64,
@@ -129,8 +130,8 @@ pub(crate) fn scope(cluster: &str) -> TokenScope {
     TokenScope::Cluster {
         name: name(cluster),
         trust_domain: domain(cluster),
-        exports: Grant::all(),
-        imports: Grant::all(),
+        exports: NamespaceGrant::all(),
+        imports: NamespaceGrant::all(),
     }
 }
 
@@ -142,7 +143,7 @@ pub(crate) fn added(cluster: &str) -> AddCluster {
         trust_domain: Some(domain(cluster)),
         exports: None,
         imports: None,
-        issuer: Issuer::Keys { name: None, keys: vec![key] },
+        issuer: TokenIssuer::Keys { name: None, keys: vec![key] },
         subject: "system:serviceaccount:sealane-system:sealane-agent".parse().unwrap(),
         declared: false,
     }
@@ -166,21 +167,26 @@ pub(crate) fn lanes(lanes: &[(&str, LaneVerdict)]) -> CatalogChange {
     }
 }
 
-impl World {
+impl TestFederation {
     /// A new federation without members.
     pub(crate) fn new() -> Self {
-        let mut world = World { state: State::empty(), index: 0, at: 1_000, log: Vec::new(), serial: 0 };
+        let mut world =
+            TestFederation { state: State::empty(), index: 0, at: 1_000, log: Vec::new(), serial: 0 };
         let trust_domain = TrustDomain::parse("fed").unwrap();
         world.run(
             None,
-            Action::Found { federation: FederationId([7; 16]), trust_domain, limits: Limits::default() },
+            Action::Found {
+                federation: FederationId([7; 16]),
+                trust_domain,
+                limits: CatalogLimits::default(),
+            },
         );
         world
     }
 
     /// A federation of live members, each interested in `shop` and with a bundle.
     pub(crate) fn of(members: &[&str]) -> Self {
-        let mut world = World::new();
+        let mut world = TestFederation::new();
         for member in members {
             world.member(member);
         }
@@ -191,7 +197,7 @@ impl World {
         Command { min_version: action.version(), at: Millis(self.at), principal, action }
     }
 
-    pub(crate) fn run(&mut self, principal: Option<Principal>, action: Action) -> Applied {
+    pub(crate) fn run(&mut self, principal: Option<Principal>, action: Action) -> ApplyOutcome {
         let command = self.command(principal, action);
         self.index += 1;
         self.at += 1;
@@ -226,16 +232,22 @@ impl World {
     }
 
     /// A proof for a token of the cluster's issuer, valid for one minute.
-    pub(crate) fn proof(&self, cluster: &str, token: Hash) -> Proof {
+    pub(crate) fn proof(&self, cluster: &str, token: Hash) -> IssuerTokenProof {
         let admission = self.state.admissions.get(&name(cluster)).map_or(0, |a| a.put);
-        Proof { cluster: name(cluster), admission, token, expires: Millis(self.at + 60_000), uid: None }
+        IssuerTokenProof {
+            cluster: name(cluster),
+            admission,
+            token,
+            expires: Millis(self.at + 60_000),
+            uid: None,
+        }
     }
 
     pub(crate) fn join(&mut self, cluster: &str) -> ClusterId {
         let token = self.token(scope(cluster));
         let action = Action::Join { token, key: [1; 32], not_after: Millis(1 << 40) };
         match self.run(None, action).reply {
-            Reply::Joined(Joined::Cluster { id, .. }) => id,
+            Reply::JoinOutcome(JoinOutcome::Cluster { id, .. }) => id,
             other => panic!("{other:?}"),
         }
     }
@@ -258,7 +270,7 @@ impl World {
         }
     }
 
-    pub(crate) fn applied(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> Applied {
+    pub(crate) fn applied(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> ApplyOutcome {
         let member = self.state.cluster_named(&name(cluster)).unwrap();
         let current = member.session.as_ref().unwrap();
         let action = Action::Catalog {

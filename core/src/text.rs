@@ -10,19 +10,19 @@ use std::fmt::Write;
 
 /// Escapes control characters except newlines. Use it for whole texts whose parts each went through [`one_line`].
 #[must_use]
-pub fn visible(text: String) -> String {
-    escaped(text, |c| c != '\n' && is_obeyed(c))
+pub fn escape_control(text: String) -> String {
+    escaped(text, |c| c != '\n' && is_terminal_control(c))
 }
 
 /// Escapes control characters including newlines, so that untrusted text cannot forge a line.
 #[must_use]
 pub fn one_line(text: String) -> String {
-    escaped(text, is_obeyed)
+    escaped(text, is_terminal_control)
 }
 
 /// Whether two names differ by a likely typo: an edit distance of at most two, and at most half their length.
 #[must_use]
-pub fn is_near(one: &str, other: &str) -> bool {
+pub fn is_likely_typo(one: &str, other: &str) -> bool {
     // Levenshtein distances between the prefixes of the two names.
     let mut before: Vec<usize> = (0..=other.len()).collect();
     for (row, letter) in one.bytes().enumerate() {
@@ -38,22 +38,22 @@ pub fn is_near(one: &str, other: &str) -> bool {
     before.last().is_some_and(|changes| *changes <= 2 && changes * 2 <= one.len().min(other.len()))
 }
 
-fn is_obeyed(c: char) -> bool {
+fn is_terminal_control(c: char) -> bool {
     // Bidi marks, embeddings and isolates, and the line and paragraph separators.
-    let turns =
+    let is_bidi_or_separator =
         matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    turns || c.is_control()
+    is_bidi_or_separator || c.is_control()
 }
 
-fn escaped(text: String, is_obeyed: impl Fn(char) -> bool) -> String {
-    if !text.chars().any(&is_obeyed) {
+fn escaped(text: String, needs_escape: impl Fn(char) -> bool) -> String {
+    if !text.chars().any(&needs_escape) {
         return text;
     }
     let mut shown = String::with_capacity(text.len() + 16);
     for c in text.chars() {
         match c {
-            '\n' if is_obeyed(c) => shown.push_str("\\n"),
-            _ if is_obeyed(c) => {
+            '\n' if needs_escape(c) => shown.push_str("\\n"),
+            _ if needs_escape(c) => {
                 // Writing to a `String` cannot fail.
                 let _ = write!(shown, "\\u{:04x}", u32::from(c));
             }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_obeys_is_shown_and_not_done() {
+    fn terminal_control_characters_are_escaped() {
         let table = [
             ("für 三 🚢", "für 三 🚢", "für 三 🚢"),
             ("a\u{1b}[2J\u{7f}\u{9b}1m", "a\\u001b[2J\\u007f\\u009b1m", "a\\u001b[2J\\u007f\\u009b1m"),
@@ -76,7 +76,7 @@ mod tests {
             ("\u{202e}lmay.a\u{2066}\u{200f}", "\\u202elmay.a\\u2066\\u200f", "\\u202elmay.a\\u2066\\u200f"),
         ];
         for (text, lines, line) in table {
-            assert_eq!(visible(text.to_owned()), lines, "{text:?}");
+            assert_eq!(escape_control(text.to_owned()), lines, "{text:?}");
             assert_eq!(one_line(text.to_owned()), line, "{text:?}");
         }
     }

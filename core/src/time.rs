@@ -25,7 +25,7 @@ impl Millis {
 
 /// Formats a duration in the largest unit that gives a value of at least two.
 #[must_use]
-pub fn spoken(seconds: u64) -> String {
+pub fn humanize_seconds(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} minutes", seconds / 60),
@@ -103,8 +103,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_has_the_unit_that_people_would_take() {
-        let said = [0, 119, 120, 7_199, 7_200, 40 * 86_400].map(spoken);
+    fn duration_is_formatted_in_largest_fitting_unit() {
+        let said = [0, 119, 120, 7_199, 7_200, 40 * 86_400].map(humanize_seconds);
         assert_eq!(said, ["0 s", "119 s", "2 minutes", "119 minutes", "2 hours", "40 days"]);
     }
 

@@ -5,7 +5,7 @@
 
 mod unreached;
 
-pub use unreached::Unreached;
+pub use unreached::UnreachableReason;
 
 use crate::identity::{ClusterId, SpiffeId};
 use crate::model::endpoint::{Gateway, GatewayAddress, Locality};
@@ -74,7 +74,7 @@ pub struct Import {
     /// The possible targets for connections, best tier first, in a stable order.
     pub candidates: Vec<Candidate>,
     /// The exporters that are not withdrawn and have ready endpoints, but yield no candidate.
-    pub unreached: BTreeMap<ClusterName, Unreached>,
+    pub unreached: BTreeMap<ClusterName, UnreachableReason>,
 }
 
 impl Import {
@@ -86,7 +86,7 @@ impl Import {
 }
 
 /// The weight of one endpoint in the `milli_weights` of a [`CandidateRoute::Gateway`].
-pub const MILLI: u32 = 1_000;
+pub const MILLI_WEIGHT: u32 = 1_000;
 
 /// One possible target for connections to an import. Candidates sort best tier first, with draining ones last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,12 +98,12 @@ pub struct Candidate {
     /// The candidate's cluster.
     pub cluster: ClusterName,
     /// The route to the candidate.
-    pub path: Path,
+    pub path: CandidateRoute,
 }
 
 /// The route to a candidate: direct or through a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Path {
+pub enum CandidateRoute {
     /// A direct connection to an endpoint in the same cluster or network.
     Direct {
         /// The endpoint's ID.
@@ -138,7 +138,7 @@ pub enum Path {
         /// The identities that may appear behind the gateway: those that its endpoints publish.
         identities: BTreeSet<SpiffeId>,
         /// Who terminates TLS for each Service port name, if the gateway has endpoints both with and without a sidecar.
-        answered: BTreeMap<PortName, Answered>,
+        answered: BTreeMap<PortName, TlsTerminationCounts>,
         /// The endpoints that a caller can request by name, with their hostnames. Set for headless imports and imports with
         /// session affinity.
         endpoints: Vec<(EndpointId, Option<Hostname>)>,
@@ -148,7 +148,7 @@ pub enum Path {
 /// How many endpoints of a port terminate TLS themselves, and for how many the gateway does. At least one endpoint has a
 /// sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Answered {
+pub struct TlsTerminationCounts {
     /// The number of endpoints with a sidecar. No other proxy may terminate TLS for them.
     pub by_proxies: u32,
     /// The number of endpoints without a sidecar, for which the gateway terminates TLS.

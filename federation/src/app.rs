@@ -9,14 +9,14 @@ mod recover;
 mod restore;
 mod serve;
 
-pub use data_dir::{Directory, Identity};
+pub use data_dir::{ServerDirectory, ServerIdentity};
 pub use init::init;
 pub use join::join;
 pub use recover::recover;
 pub use restore::restore;
-pub use serve::{Listeners, Running, Settings, start, start_with};
+pub use serve::{RunningServer, ServerListeners, ServerSettings, start, start_with};
 
-use crate::args::{Args, Command, RunArgs};
+use crate::args::{Args, RunArgs, ServerSubcommand};
 use anyhow::Context;
 use sealane_federation_consensus::{NodeConfig, WalConfig};
 use sealane_runtime::acceptor;
@@ -30,24 +30,24 @@ use tokio::signal::unix::{SignalKind, signal};
 pub async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     match args.command {
-        Command::Init(args) => init(args).await,
-        Command::Join(args) => join(args).await,
-        Command::Run(args) => serve_until_told(*args).await,
-        Command::Recover(args) => recover(args).await,
+        ServerSubcommand::Init(args) => init(args).await,
+        ServerSubcommand::Join(args) => join(args).await,
+        ServerSubcommand::Run(args) => serve_until_signal(*args).await,
+        ServerSubcommand::Recover(args) => recover(args).await,
     }
 }
 
-async fn serve_until_told(args: RunArgs) -> anyhow::Result<()> {
+async fn serve_until_signal(args: RunArgs) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let directory = Directory::load(&args.dir)?;
+    let directory = ServerDirectory::load(&args.dir)?;
     let listeners = listen(&args, &directory).await?;
     let defaults = NodeConfig::default();
     let tail_entries = defaults.tail_entries.min(args.snapshot_entries / 2);
     let node = NodeConfig { snapshot_entries: args.snapshot_entries, tail_entries, ..defaults };
     let wal = WalConfig { segment_bytes: args.segment_bytes, ..WalConfig::default() };
     let (certificate_ttl, renew_admin, web) = (args.certificate_ttl, args.renew_admin, args.web.config()?);
-    let settings = Settings { node, wal, certificate_ttl, renew_admin, web };
+    let settings = ServerSettings { node, wal, certificate_ttl, renew_admin, web };
     let mut running = start_with(directory, listeners, settings).await?;
     tracing::info!(
         address = %running.address,
@@ -69,7 +69,7 @@ async fn serve_until_told(args: RunArgs) -> anyhow::Result<()> {
 }
 
 /// Resolves a name and binds the first address that is local and free.
-async fn bind_named(name: &str) -> std::io::Result<TcpListener> {
+async fn bind_hostname(name: &str) -> std::io::Result<TcpListener> {
     let mut refused = std::io::Error::other("DNS has no address for this name");
     for address in tokio::net::lookup_host(name).await? {
         match acceptor::bind(address) {
@@ -80,22 +80,22 @@ async fn bind_named(name: &str) -> std::io::Result<TcpListener> {
     Err(refused)
 }
 
-async fn listen(args: &RunArgs, directory: &Directory) -> anyhow::Result<Listeners> {
+async fn listen(args: &RunArgs, directory: &ServerDirectory) -> anyhow::Result<ServerListeners> {
     let me = &directory.identity;
     let bind = async |flag, given: Option<std::net::SocketAddr>, advertised: &str| match given {
         Some(address) => {
             acceptor::bind(address).with_context(|| format!("{flag}: cannot listen on {address}"))
         }
-        None => bind_named(advertised).await.with_context(|| {
+        None => bind_hostname(advertised).await.with_context(|| {
             format!(
                 "cannot listen on {advertised}, this server's advertised address (to listen on another \
                  address, use {flag})"
             )
         }),
     };
-    Ok(Listeners {
-        grpc: bind("--listen", args.listen, &me.address).await?,
-        status: bind("--status-listen", args.status_listen, &me.status_address).await?,
+    Ok(ServerListeners {
+        grpc_acceptor: bind("--listen", args.listen, &me.address).await?,
+        status_acceptor: bind("--status-listen", args.status_listen, &me.status_address).await?,
         metrics: bind("--metrics-listen", Some(args.metrics_listen), "").await?,
     })
 }

@@ -1,6 +1,6 @@
 //! The command line. Defaults and the environment are read here and nowhere else.
 
-use crate::identity::pki::{MAX_FILE, MEMBER_VALIDITY};
+use crate::identity::pki::{MAX_PEM_FILE_BYTES, MEMBER_CERT_TTL};
 use crate::web;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -20,7 +20,7 @@ use std::time::Duration;
 pub struct Args {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: ServerSubcommand,
     /// Logging options.
     #[command(flatten)]
     pub log: LogArgs,
@@ -28,41 +28,41 @@ pub struct Args {
 
 /// The server's subcommands.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ServerSubcommand {
     /// Create a new federation, with this server as its first one.
     ///
     /// The command creates the federation's root certificate, the server's own issuer, and a context for an
     /// administrator whose certificate is valid for 90 days.
     ///
     /// Keep DIR/pki/root.key safe: it is needed to admit further servers.
-    #[command(after_help = INIT)]
+    #[command(after_help = INIT_EXAMPLES)]
     Init(InitArgs),
     /// Add this server to an existing federation, with a token from `sealane token create --server`.
-    #[command(after_help = JOIN)]
+    #[command(after_help = JOIN_EXAMPLES)]
     Join(JoinArgs),
     /// Run the server.
-    #[command(after_help = RUN)]
+    #[command(after_help = RUN_EXAMPLES)]
     Run(Box<RunArgs>),
     /// Recover a federation that permanently lost the majority of its servers, from a surviving server's disk.
-    #[command(after_help = RECOVER)]
+    #[command(after_help = RECOVER_EXAMPLES)]
     Recover(RecoverArgs),
 }
 
-const INIT: &str = "\
+const INIT_EXAMPLES: &str = "\
 Example:
   sealane federation init --dir s1 --address s1.example.org:7443 --status-address s1.example.org:7444 --admin-out admin";
 
-const JOIN: &str = "\
+const JOIN_EXAMPLES: &str = "\
 Example:
   sealane token create --server --out s2.token
   sealane federation join --dir s2 --token-file s2.token --address s2.example.org:7443 --status-address s2.example.org:7444";
 
-const RUN: &str = "\
+const RUN_EXAMPLES: &str = "\
 Examples:
   sealane federation run --dir s1
   sealane federation run --dir s1 --listen 0.0.0.0:7443 --status-listen 0.0.0.0:7444 --metrics-listen 127.0.0.1:7445";
 
-const RECOVER: &str = "\
+const RECOVER_EXAMPLES: &str = "\
 Example:
   sealane federation recover --dir s1 --force-new-cluster
 
@@ -70,7 +70,7 @@ On Kubernetes, use the Pod in charts/sealane-federation/recover.yaml, as docs/ku
 
 /// The addresses that a server advertises.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Addresses {
+pub struct AdvertisedAddresses {
     /// The address at which other servers, agents and administrators connect to this server.
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     pub address: String,
@@ -79,7 +79,7 @@ pub struct Addresses {
     pub status_address: String,
 }
 
-impl Addresses {
+impl AdvertisedAddresses {
     /// Checks that the two addresses differ.
     ///
     /// # Errors
@@ -102,7 +102,7 @@ pub struct InitArgs {
     pub dir: PathBuf,
     /// The advertised addresses.
     #[command(flatten)]
-    pub addresses: Addresses,
+    pub addresses: AdvertisedAddresses,
     /// The trust domain of servers, agents and administrators.
     #[arg(long, default_value = "sealane.local")]
     pub trust_domain: TrustDomain,
@@ -123,7 +123,7 @@ pub struct JoinArgs {
     pub token_file: PathBuf,
     /// The advertised addresses.
     #[command(flatten)]
-    pub addresses: Addresses,
+    pub addresses: AdvertisedAddresses,
 }
 
 /// Arguments of `run`.
@@ -133,15 +133,15 @@ pub struct RunArgs {
     #[arg(long)]
     pub dir: PathBuf,
     /// The local address to listen on, if it is not the --address that was given to `init` or `join`.
-    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub listen: Option<SocketAddr>,
     /// The local address to listen on for the status API, if it is not the --status-address that was given to `init` or
     /// `join`.
-    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub status_listen: Option<SocketAddr>,
     /// The address to serve metrics on, over plain HTTP: use a loopback address. With port 0 the system chooses a free
     /// port.
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub metrics_listen: SocketAddr,
     /// The number of new log entries that triggers a snapshot. The log is then compacted, but half of this number is kept
     /// for servers that were briefly offline.
@@ -170,7 +170,7 @@ pub struct RunArgs {
 pub struct WebArgs {
     /// The listen address of the read-only web UI and status API for users who sign in at your identity provider. Requests
     /// need a token from the issuer in `Authorization: Bearer`, as forwarded by an authenticating proxy.
-    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address,
+    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::parse_listen_address,
         requires_all = ["web_certificate", "web_key", "web_issuer", "web_audience"])]
     pub web_listen: Option<SocketAddr>,
     /// The certificate for this address, with its chain, in PEM. The server reloads it when it changes.
@@ -204,7 +204,7 @@ impl WebArgs {
     ///
     /// # Errors
     /// Fails if the issuer's CA file cannot be read.
-    pub fn config(self) -> anyhow::Result<Option<web::Config>> {
+    pub fn config(self) -> anyhow::Result<Option<web::WebListenerConfig>> {
         let (Some(listen), Some(certificate), Some(key), Some(issuer), Some(audience)) =
             (self.web_listen, self.web_certificate, self.web_key, self.web_issuer, self.web_audience)
         else {
@@ -214,7 +214,7 @@ impl WebArgs {
             Some(path) => authorities(path).with_context(|| format!("--web-issuer-ca {}", path.display()))?,
             None => Vec::new(),
         };
-        Ok(Some(web::Config {
+        Ok(Some(web::WebListenerConfig {
             listen,
             certificate,
             key,
@@ -229,7 +229,7 @@ impl WebArgs {
 }
 
 fn authorities(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
-    let found = pem::certificates(&file::read(path, MAX_FILE)?)?;
+    let found = pem::certificates(&file::read(path, MAX_PEM_FILE_BYTES)?)?;
     Ok(found.iter().map(|certificate| certificate.to_vec()).collect())
 }
 
@@ -252,7 +252,7 @@ pub struct RestoreArgs {
     pub dir: PathBuf,
     /// The advertised addresses.
     #[command(flatten)]
-    pub addresses: Addresses,
+    pub addresses: AdvertisedAddresses,
     /// The file with the federation's root key, which only its owner may read (mode 0600): a copy of DIR/pki/root.key of the
     /// server that created the federation. No backup contains it.
     #[arg(long, value_name = "FILE", required_unless_present = "new_identity")]
@@ -268,7 +268,7 @@ pub struct RestoreArgs {
 /// Parses a certificate TTL and checks its range.
 fn certificate_ttl(text: &str) -> Result<Duration, String> {
     let span = parse_duration(text).map_err(|error| error.to_string())?;
-    if !(Duration::from_secs(2)..=MEMBER_VALIDITY).contains(&span) {
+    if !(Duration::from_secs(2)..=MEMBER_CERT_TTL).contains(&span) {
         return Err("must be from 2s to 7d".to_owned());
     }
     Ok(span)
@@ -305,10 +305,12 @@ mod tests {
     }
 
     #[test]
-    fn the_listener_for_teams_is_off_or_whole() {
+    fn web_listener_needs_all_its_options() {
         let web = |more: &[&str]| {
             let line = [&["sealane-federation", "run", "--dir", "s1"], more].concat();
-            let Command::Run(run) = Args::try_parse_from(line)?.command else { panic!("another command") };
+            let ServerSubcommand::Run(run) = Args::try_parse_from(line)?.command else {
+                panic!("another command")
+            };
             Ok::<_, clap::Error>(run.web.config().unwrap())
         };
         assert_eq!(web(&[]).unwrap(), None);
@@ -331,8 +333,8 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_lasts_for_seconds_to_a_week() {
-        assert_eq!(certificate_ttl("7d"), Ok(MEMBER_VALIDITY));
+    fn certificate_ttl_is_between_seconds_and_a_week() {
+        assert_eq!(certificate_ttl("7d"), Ok(MEMBER_CERT_TTL));
         assert_eq!(certificate_ttl("2s"), Ok(Duration::from_secs(2)));
         for bad in ["", "1s", "8d", "5", "s", "-1s", "99999999999999999999d"] {
             assert!(certificate_ttl(bad).is_err(), "{bad}");
@@ -345,7 +347,7 @@ mod tests {
             assert!(host_port(bad).is_err(), "{bad}");
         }
         assert!(host_port("0.0.0.0:7443").is_err() && host_port("[::]:7443").is_err());
-        let same = Addresses { address: "a:1".into(), status_address: "a:1".into() };
+        let same = AdvertisedAddresses { address: "a:1".into(), status_address: "a:1".into() };
         assert!(same.check().is_err());
         assert_eq!(host_port("[::1]:7443").unwrap(), "[::1]:7443");
     }

@@ -9,37 +9,39 @@
 pub(crate) mod checkpoint;
 mod stream_check;
 
-pub use stream_check::Passing;
+pub use stream_check::BackupChecksumVerifier;
 
-use crate::identity::pki::Pki;
+use crate::identity::pki::ServerPki;
 use crate::replication::memory_limit;
-use crate::replication::state_machine::Machine;
+use crate::replication::state_machine::FederationMachine;
 use prost::Message;
-use sealane_core::command::VERSION;
+use sealane_core::command::COMMAND_VERSION;
 use sealane_core::identity::{FederationId, Principal};
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
-use sealane_federation_consensus::state_machine::{Fatal, Record, StateMachine};
-use sealane_federation_consensus::store::record_stream::{Decoder, Encoder, Flaw};
-use sealane_proto::BACKUP;
+use sealane_federation_consensus::state_machine::{FatalReplicaError, KeyValueRecord, StateMachine};
+use sealane_federation_consensus::store::record_stream::{
+    RecordStreamDecoder, RecordStreamEncoder, RecordStreamError,
+};
+use sealane_proto::BACKUP_PURPOSE;
 use sealane_proto::store::v1::{BackupHead, BackupSeal};
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::clock;
-use sealane_trust::signed_statement::{Signed, StatementError};
-use sealane_trust::tls::Identity;
+use sealane_trust::signed_statement::{SignedStatement, StatementError};
+use sealane_trust::tls::TlsIdentity;
 use std::io::{self, Read, Write};
 
 /// The magic bytes at the start of a backup in this format version.
-pub const MAGIC: &[u8; 8] = b"SLBKUP1\n";
-const FORMAT: u32 = 1;
+pub const BACKUP_MAGIC: &[u8; 8] = b"SLBKUP1\n";
+const BACKUP_FORMAT_VERSION: u32 = 1;
 
 /// A complete backup with a verified signature.
 #[derive(Debug, Clone)]
-pub struct Backup {
+pub struct VerifiedBackup {
     /// The replicated state.
-    pub(crate) machine: Machine,
+    pub(crate) machine: FederationMachine,
     /// The federation's root certificates.
     pub(crate) roots: Vec<CertificateDer<'static>>,
     /// When the backup was taken.
@@ -50,7 +52,7 @@ pub struct Backup {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// Reading failed.
-    #[error("cannot read the backup: {}", system(.0))]
+    #[error("cannot read the backup: {}", describe_io_error(.0))]
     Io(io::Error),
     /// The backup is truncated or corrupt.
     #[error("the file is not a complete federation backup ({0}): use another backup")]
@@ -70,20 +72,20 @@ pub enum BackupError {
     Roots(#[from] BundleError),
     /// The signature is invalid.
     #[error("the backup was not made by a server of the federation, or was modified: {0}")]
-    Unproven(#[from] StatementError),
+    BadSignature(#[from] StatementError),
     /// The signer is not a server.
     #[error("the backup was not made by a server of the federation: another member signed it")]
     Signer,
     /// The records do not form a valid state.
     #[error("the content of the backup cannot be used: {0}")]
-    Content(#[from] Fatal),
+    Content(#[from] FatalReplicaError),
 }
 
-impl From<Flaw> for BackupError {
-    fn from(flaw: Flaw) -> Self {
+impl From<RecordStreamError> for BackupError {
+    fn from(flaw: RecordStreamError) -> Self {
         match flaw {
-            Flaw::Io(error) => BackupError::Io(error),
-            Flaw::Damaged(why) => BackupError::Damaged(why),
+            RecordStreamError::Io(error) => BackupError::Io(error),
+            RecordStreamError::Damaged(why) => BackupError::Damaged(why),
         }
     }
 }
@@ -92,36 +94,41 @@ impl From<Flaw> for BackupError {
 ///
 /// # Errors
 /// Fails if writing or signing fails.
-pub(crate) fn write(machine: &Machine, pki: &Pki, taken: Millis, out: impl Write) -> io::Result<()> {
-    sealed(machine, pki.roots(), &pki.identity, taken, out)
+pub(crate) fn write(
+    machine: &FederationMachine,
+    pki: &ServerPki,
+    taken: Millis,
+    out: impl Write,
+) -> io::Result<()> {
+    write_signed(machine, pki.roots(), &pki.identity, taken, out)
 }
 
-fn sealed(
-    machine: &Machine,
+fn write_signed(
+    machine: &FederationMachine,
     roots: Vec<Vec<u8>>,
-    identity: &Identity,
+    identity: &TlsIdentity,
     taken: Millis,
     out: impl Write,
 ) -> io::Result<()> {
     let head = BackupHead {
-        format: FORMAT,
+        format: BACKUP_FORMAT_VERSION,
         min_version: machine.min_version(),
         taken_ms: taken.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         roots,
     };
-    let mut out = Encoder::begin(out, MAGIC, &head.encode_to_vec())?;
+    let mut out = RecordStreamEncoder::begin(out, BACKUP_MAGIC, &head.encode_to_vec())?;
     for record in machine.records() {
         out.push(&record)?;
     }
     let digest = out.end_records()?;
-    let signed = Signed::new(identity, BACKUP, digest.to_vec()).map_err(io::Error::other)?;
+    let signed = SignedStatement::new(identity, BACKUP_PURPOSE, digest.to_vec()).map_err(io::Error::other)?;
     let chain = signed.chain.iter().map(|certificate| certificate.to_vec()).collect();
     out.chunk(&BackupSeal { signature: signed.signature, chain }.encode_to_vec())?;
     out.finish()
 }
 
-impl Backup {
+impl VerifiedBackup {
     /// The id of the backed-up federation.
     #[must_use]
     pub fn federation(&self) -> FederationId {
@@ -133,26 +140,26 @@ impl Backup {
     /// # Errors
     /// Fails if the backup is damaged, too new or too large, or no server of its federation signed it.
     pub fn read(input: impl Read) -> Result<Self, BackupError> {
-        Self::read_within(input, memory_limit::for_state())
+        Self::read_within(input, memory_limit::state_capacity())
     }
 
-    fn read_within(input: impl Read, most: u64) -> Result<Self, BackupError> {
-        let mut input = Decoder::begin(input, MAGIC, "the magic bytes are wrong")?;
+    fn read_within(input: impl Read, max: u64) -> Result<Self, BackupError> {
+        let mut input = RecordStreamDecoder::begin(input, BACKUP_MAGIC, "the magic bytes are wrong")?;
         let head = decode::<BackupHead>(input.head())?;
-        if head.format != FORMAT || head.min_version > VERSION {
+        if head.format != BACKUP_FORMAT_VERSION || head.min_version > COMMAND_VERSION {
             // Sanitize the version text, which is not verified yet.
             return Err(BackupError::TooNew(one_line(head.version.chars().take(40).collect())));
         }
         let (mut records, mut size) = (Vec::new(), 0);
         while let Some(record) = input.record()? {
-            size += (size_of::<Record>() + record.0.len() + record.1.len()) as u64;
-            if size > most {
-                return Err(BackupError::TooLarge(most));
+            size += (size_of::<KeyValueRecord>() + record.0.len() + record.1.len()) as u64;
+            if size > max {
+                return Err(BackupError::TooLarge(max));
             }
             records.push(record);
         }
         let statement = input.digest().to_vec();
-        let seal = decode::<BackupSeal>(input.more()?)?;
+        let seal = decode::<BackupSeal>(input.trailer_chunk()?)?;
         input.finish()?;
         let roots = certificates(head.roots);
         if roots.len() > 1 {
@@ -160,18 +167,20 @@ impl Backup {
             // backup.
             return Err(BackupError::Damaged("it has several root certificates"));
         }
-        let bundle = Bundle::of_roots(roots.clone())?;
-        let signed = Signed { statement, signature: seal.signature, chain: certificates(seal.chain) };
+        let bundle = Bundle::from_roots(roots.clone())?;
+        let signed =
+            SignedStatement { statement, signature: seal.signature, chain: certificates(seal.chain) };
         // Accept an expired certificate: the server may be gone for years, and only its identity at that time matters.
-        let signer = signed.verify_expired(&bundle, BACKUP, clock::now())?;
+        let signer = signed.verify_expired(&bundle, BACKUP_PURPOSE, clock::now())?;
         if !matches!(signer.spiffe_id.principal(bundle.trust_domain()), Some(Principal::Server(_))) {
             return Err(BackupError::Signer);
         }
-        let machine = Machine::restore(records.into_iter().map(Ok::<Record, Fatal>))?;
+        let machine =
+            FederationMachine::restore(records.into_iter().map(Ok::<KeyValueRecord, FatalReplicaError>))?;
         if !machine.state.is_founded() {
             return Err(BackupError::Damaged("it contains no federation"));
         }
-        Ok(Backup { machine, roots, taken: Millis(head.taken_ms) })
+        Ok(VerifiedBackup { machine, roots, taken: Millis(head.taken_ms) })
     }
 }
 

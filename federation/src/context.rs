@@ -5,18 +5,18 @@ mod server_events;
 
 pub(crate) use server_events::follow_leaders;
 
-use crate::history::History;
-use crate::identity::jwks::Issuers;
-use crate::identity::pki::Pki;
-use crate::lease::Leasing;
-use crate::metrics::Metrics;
-use crate::publish::Publisher;
-use crate::replication::peers::Peers;
-use crate::replication::state_machine::Machine;
-use crate::replication::writer::Writer;
-use crate::summaries::Summaries;
-use crate::summaries::problem_cache::Found;
-use sealane_core::command::LONG_NAMES;
+use crate::history::ChangeHistory;
+use crate::identity::jwks::JwksCache;
+use crate::identity::pki::ServerPki;
+use crate::lease::LeaseManager;
+use crate::metrics::ServerMetrics;
+use crate::publish::ViewPublisher;
+use crate::replication::peers::PeerChannels;
+use crate::replication::state_machine::FederationMachine;
+use crate::replication::writer::CommandWriter;
+use crate::summaries::SummaryService;
+use crate::summaries::problem_cache::ProblemCache;
+use sealane_core::command::LONG_NAMES_VERSION;
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::state::{Cluster, State};
@@ -30,14 +30,14 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// After a restore, how long agents keep their last view while some cluster has not republished.
-const RESTORED: Duration = Duration::from_secs(60);
+const RESTORE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The state shared by all request handlers. Cheap to clone.
 #[derive(Clone)]
-pub struct Serving(Arc<Parts>);
+pub struct ServerContext(Arc<ServerComponents>);
 
 /// The components of [`ServerContext`].
-pub struct Parts {
+pub struct ServerComponents {
     /// The federation's id.
     pub federation: FederationId,
     /// The peer cluster's trust domain.
@@ -45,27 +45,27 @@ pub struct Parts {
     /// This server's id.
     pub id: ServerId,
     /// This server's keys and certificates.
-    pub pki: Arc<Pki>,
+    pub pki: Arc<ServerPki>,
     /// This server's raft replica.
-    pub replica: Replica<Machine>,
+    pub replica: Replica<FederationMachine>,
     /// The write path.
-    pub writer: Writer,
+    pub writer: CommandWriter,
     /// The channels to other servers.
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerChannels>,
     /// The publisher of the clusters' views.
-    pub publisher: Publisher,
+    pub publisher: ViewPublisher,
     /// The manager of cluster leases and agent contacts.
-    pub leasing: Leasing,
+    pub leasing: LeaseManager,
     /// Agent summaries and server health.
-    pub summaries: Summaries,
+    pub summaries: SummaryService,
     /// The cached diagnosis.
-    pub(crate) found: Found,
+    pub(crate) problem_cache: ProblemCache,
     /// The change history.
-    pub history: History,
+    pub history: ChangeHistory,
     /// The cache of the signing keys of clusters' OIDC issuers.
-    pub(crate) issuers: Issuers,
+    pub(crate) issuers: JwksCache,
     /// The Prometheus metrics.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<ServerMetrics>,
     /// Limits concurrent status API reads, each of which may compute many views.
     pub reads: Arc<Semaphore>,
     /// Limits concurrent backups, each of which lasts as long as its client needs.
@@ -73,18 +73,18 @@ pub struct Parts {
     /// Serializes changes of the servers' membership.
     pub changes: Arc<Semaphore>,
     /// This server's start time, by the wall clock that dates sessions and by the monotonic clock.
-    pub began: (Millis, Instant),
+    pub started_at: (Millis, Instant),
     /// Cancelled to end the agents' streams.
     pub drain: CancellationToken,
     /// Cancelled to end the other servers' streams too, after leadership was transferred.
     pub closing: CancellationToken,
 }
 
-impl Serving {
+impl ServerContext {
     /// Creates the server context from its components.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
-        Serving(Arc::new(parts))
+    pub fn new(parts: ServerComponents) -> Self {
+        ServerContext(Arc::new(parts))
     }
 
     /// The current replicated state.
@@ -101,9 +101,9 @@ impl Serving {
 
     /// After a restore: a cluster that has not yet republished its exports. Serving views now would remove its newer exports
     /// from every cluster. The wait ends after [`RESTORE_GRACE_PERIOD`].
-    pub(crate) fn awaited(&self) -> Option<ClusterName> {
-        let (wall, steady) = self.began;
-        if steady.elapsed() >= RESTORED {
+    pub(crate) fn cluster_awaited_after_restore(&self) -> Option<ClusterName> {
+        let (wall, steady) = self.started_at;
+        if steady.elapsed() >= RESTORE_GRACE_PERIOD {
             return None;
         }
         let machine = self.replica.state();
@@ -112,26 +112,26 @@ impl Serving {
     }
 
     /// Whether every server supports cluster names of more than 40 characters.
-    pub(crate) fn takes_long_names(&self) -> bool {
-        self.replica.state().1.state.meta.cluster_version >= LONG_NAMES
+    pub(crate) fn supports_long_names(&self) -> bool {
+        self.replica.state().1.state.meta.cluster_version >= LONG_NAMES_VERSION
     }
 }
 
-impl Deref for Serving {
-    type Target = Parts;
-    fn deref(&self) -> &Parts {
+impl Deref for ServerContext {
+    type Target = ServerComponents;
+    fn deref(&self) -> &ServerComponents {
         &self.0
     }
 }
 
-impl std::fmt::Debug for Serving {
+impl std::fmt::Debug for ServerContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Serving").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
 /// Renders the current metrics.
-pub(crate) fn scrape(serving: &Serving) -> String {
+pub(crate) fn scrape(serving: &ServerContext) -> String {
     let pki = &serving.pki;
     let root = pki.bundle.roots().first().and_then(Validity::of).map_or(Millis(0), |root| root.not_after);
     serving.metrics.certificates(pki.identity.current().not_after, pki.issuer.not_after(), root);

@@ -14,15 +14,15 @@ pub(crate) mod server_events;
 #[cfg(test)]
 mod tests;
 
-pub use entry_builder::Entry;
+pub use entry_builder::HistoryLogEntry;
 pub(crate) use entry_builder::entry;
 
-use crate::replication::state_machine::Machine;
-use recorder::Keeper;
+use crate::replication::state_machine::FederationMachine;
+use recorder::HistoryWriter;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
 use sealane_federation_consensus::replica::Replica;
-use segments::Segment;
+use segments::HistorySegment;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -32,15 +32,15 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum entries per response.
-pub(crate) const MOST: usize = 10_000;
+pub(crate) const MAX_HISTORY_ENTRIES: usize = 10_000;
 /// How long entries are batched before they are written.
-const PACE: Duration = Duration::from_millis(250);
+const WRITE_BATCH_DELAY: Duration = Duration::from_millis(250);
 /// How often the writer runs without changes, to flush aggregated endpoint changes.
-const IDLE: Duration = Duration::from_secs(15);
+const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A history filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Query {
+pub struct HistoryQuery {
     /// The earliest time.
     pub since: Millis,
     /// Return only the entries about this cluster.
@@ -53,65 +53,65 @@ pub struct Query {
 
 /// The result of a history query on one server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Memory {
+pub struct HistoryPage {
     /// The time since which the history has no gaps; `None` before anything was written.
     pub complete_since: Option<Millis>,
     /// The entries, in order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<HistoryLogEntry>,
     /// Whether earlier entries were omitted because of the limit.
     pub more: bool,
 }
 
 /// The history of this server. Clones share it.
 #[derive(Debug, Clone)]
-pub struct History(Arc<Shared>);
+pub struct ChangeHistory(Arc<HistoryShared>);
 
 #[derive(Debug)]
-struct Shared {
+struct HistoryShared {
     directory: PathBuf,
-    written: Mutex<Written>,
+    written: Mutex<HistoryReadState>,
     /// This server's unwritten observations, and the notification that wakes the writer.
-    seen: Mutex<Vec<Entry>>,
-    news: Notify,
+    pending_observations: Mutex<Vec<HistoryLogEntry>>,
+    wakeup: Notify,
 }
 
 /// The readable part of the history.
 #[derive(Debug, Clone, Default)]
-struct Written {
-    segments: Vec<Segment>,
+struct HistoryReadState {
+    segments: Vec<HistorySegment>,
     /// This server's latest observations.
-    observed: Arc<Vec<Entry>>,
+    observed: Arc<Vec<HistoryLogEntry>>,
     complete_since: Option<Millis>,
     /// Older entries are past retention and hidden.
-    kept_since: Millis,
+    retained_since: Millis,
 }
 
-impl History {
+impl ChangeHistory {
     /// Creates a history in `directory`, which is created at the first write.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
-        History(Arc::new(Shared {
+        ChangeHistory(Arc::new(HistoryShared {
             directory,
             written: Mutex::default(),
-            seen: Mutex::default(),
-            news: Notify::new(),
+            pending_observations: Mutex::default(),
+            wakeup: Notify::new(),
         }))
     }
 
     /// Records what a replica applies, until the token is cancelled.
-    pub async fn follow(self, replica: Replica<Machine>, stop: CancellationToken) {
+    pub async fn follow(self, replica: Replica<FederationMachine>, stop: CancellationToken) {
         let mut applied = replica.applied();
-        let mut keeper = Keeper::new(replica.id(), self.clone());
+        let mut writer = HistoryWriter::new(replica.id(), self.clone());
         loop {
             let is_last = stop.is_cancelled();
             let machine = replica.state().1.clone();
-            let has_room = replica.status().borrow().full.is_none();
+            let has_disk_space = replica.status().borrow().disk_full.is_none();
             let round = spawn_blocking(move || {
-                keeper.round(&machine, has_room, is_last);
-                keeper
+                writer.round(&machine, has_disk_space, is_last);
+                writer
             });
-            keeper = match round.await {
-                Ok(keeper) => keeper,
+            writer = match round.await {
+                Ok(writer) => writer,
                 Err(error) => {
                     tracing::error!(%error, "the change history stopped recording: this is a bug in Sealane, please report it");
                     return;
@@ -122,14 +122,14 @@ impl History {
             }
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = sleep(IDLE) => {}
-                () = self.0.news.notified() => {}
+                () = sleep(IDLE_FLUSH_INTERVAL) => {}
+                () = self.0.wakeup.notified() => {}
                 () = async {
                     // A stopped replica changes nothing more. The rest is written at shutdown.
                     if applied.changed().await.is_err() {
                         std::future::pending::<()>().await;
                     }
-                    sleep(PACE).await;
+                    sleep(WRITE_BATCH_DELAY).await;
                 } => {}
             }
         }
@@ -143,53 +143,54 @@ impl History {
 
     /// Reads the matching entries. Blocks on file I/O, so do not call it on an async thread.
     #[must_use]
-    pub fn read(&self, query: &Query) -> Memory {
-        let Written { segments, complete_since, kept_since, .. } = self.written().clone();
-        let query = Query { since: query.since.max(kept_since), ..query.clone() };
+    pub fn read(&self, query: &HistoryQuery) -> HistoryPage {
+        let HistoryReadState { segments, complete_since, retained_since, .. } = self.written().clone();
+        let query = HistoryQuery { since: query.since.max(retained_since), ..query.clone() };
         let (entries, more) = segments::read(&self.0.directory, &segments, &query);
-        Memory { complete_since, entries, more }
+        HistoryPage { complete_since, entries, more }
     }
 
     /// The matching entries among this server's latest observations. Reads no file.
-    pub(crate) fn observed(&self, query: &Query) -> Vec<Entry> {
+    pub(crate) fn observed(&self, query: &HistoryQuery) -> Vec<HistoryLogEntry> {
         let written = self.written();
         written
             .observed
             .iter()
-            .filter(|entry| entry.at >= written.kept_since.0 && query.has(entry))
+            .filter(|entry| entry.at >= written.retained_since.0 && query.matches(entry))
             .cloned()
             .collect()
     }
 
     /// Queues an observation for writing. The queue is bounded, in case the disk is full.
-    pub(crate) fn put(&self, entry: Entry) {
-        let mut seen = self.seen();
-        if seen.len() < server_events::KEPT {
+    pub(crate) fn record_observation(&self, entry: HistoryLogEntry) {
+        let mut seen = self.pending_observations();
+        if seen.len() < server_events::MAX_CACHED_OBSERVATIONS {
             seen.push(entry);
         }
-        self.0.news.notify_one();
+        self.0.wakeup.notify_one();
     }
 
-    fn seen(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending_observations(&self) -> MutexGuard<'_, Vec<HistoryLogEntry>> {
+        self.0.pending_observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ignores poisoning: nothing panics while holding this lock.
-    fn written(&self) -> MutexGuard<'_, Written> {
+    fn written(&self) -> MutexGuard<'_, HistoryReadState> {
         self.0.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Query {
+impl HistoryQuery {
     /// Whether an entry matches. A gap entry matches every cluster and service.
-    fn has(&self, entry: &Entry) -> bool {
+    fn matches(&self, entry: &HistoryLogEntry) -> bool {
         let is_of = |cluster: &ClusterName| {
             entry.cluster.as_deref() == Some(cluster.as_str())
-                || (entry.kind == entry_builder::CLUSTER && entry.name == cluster.as_str())
+                || (entry.kind == entry_builder::CLUSTER_KIND && entry.name == cluster.as_str())
         };
-        let is_about =
-            |service: &ServiceKey| entry.kind == entry_builder::SERVICE && entry.name == service.to_string();
+        let is_about = |service: &ServiceKey| {
+            entry.kind == entry_builder::SERVICE_KIND && entry.name == service.to_string()
+        };
         let is_meant = self.cluster.as_ref().is_none_or(is_of) && self.service.as_ref().is_none_or(is_about);
-        entry.at >= self.since.0 && (is_meant || entry.code == entry_builder::GAP)
+        entry.at >= self.since.0 && (is_meant || entry.code == entry_builder::GAP_CODE)
     }
 }

@@ -7,7 +7,7 @@
 
 mod monitor;
 
-pub use monitor::{Contact, Contacts, Leasing, LeasingParts};
+pub use monitor::{AgentContacts, LastAgentContact, LeaseManager, LeaseManagerParts};
 
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::state::{Lease, State};
@@ -15,21 +15,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a lease lasts without a heartbeat.
-pub const TTL: Duration = Duration::from_secs(5);
+pub const LEASE_TTL: Duration = Duration::from_secs(5);
 /// How often an agent sends a heartbeat.
-pub const HEARTBEAT: Duration = Duration::from_secs(1);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A loop that paused for longer has missed heartbeats.
-pub const STALL: Duration = Duration::from_secs(1);
+pub const STALL_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the lease loop runs, and a follower relays the heartbeats it received.
-const BEAT: Duration = Duration::from_millis(250);
+const LEASE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Silence for this long is more than jitter, and counts towards self-suspicion.
-const SILENT: Duration = Duration::from_secs(3);
+const SELF_SUSPICION_TIMEOUT: Duration = Duration::from_secs(3);
 /// A proposal without effect is repeated after this delay.
-const REPEAT: Duration = Duration::from_secs(1);
+const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A lease command to propose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum LeaseAction {
     /// The session sent no heartbeat for a full TTL.
     Lapse(ClusterId, SessionId),
     /// The session sent no heartbeat for a full TTL while lease expiry is suspended. Another agent instance may open a
@@ -40,65 +40,67 @@ pub enum Action {
 }
 
 /// An instant of the monotonic clock, counted from the start of the process.
-pub type Instant = Duration;
+pub type MonotonicTime = Duration;
 
 /// Detects process stalls. After one, the sockets hold old heartbeats, including those of agents that have since died.
 #[derive(Debug, Default)]
-struct Pulse {
-    last: Instant,
+struct StallDetector {
+    last: MonotonicTime,
     /// Heartbeats are ignored until this time, while the backlog is read.
-    deaf_until: Instant,
+    ignore_until: MonotonicTime,
 }
 
-impl Pulse {
-    fn late(&self, now: Instant) -> bool {
-        now.saturating_sub(self.last) > BEAT + STALL
+impl StallDetector {
+    fn late(&self, now: MonotonicTime) -> bool {
+        now.saturating_sub(self.last) > LEASE_TICK_INTERVAL + STALL_DETECTION_TIMEOUT
     }
 
     /// Records a loop tick. Returns whether the process stalled before it.
-    fn beat(&mut self, now: Instant) -> bool {
+    fn tick(&mut self, now: MonotonicTime) -> bool {
         let late = self.late(now);
         if late {
-            self.deaf_until = now + BEAT;
+            self.ignore_until = now + LEASE_TICK_INTERVAL;
         }
         self.last = now;
         late
     }
 
     /// Whether a heartbeat read now is fresh.
-    fn hears(&self, now: Instant) -> bool {
-        !self.late(now) && now >= self.deaf_until
+    fn accepts_heartbeats(&self, now: MonotonicTime) -> bool {
+        !self.late(now) && now >= self.ignore_until
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Kept {
+struct LeaseEntry {
     session: SessionId,
     /// The time of the last heartbeat or grant.
-    fresh: Instant,
+    renewed_at: MonotonicTime,
     /// The time of the last heartbeat.
-    heard: Option<Instant>,
+    last_heartbeat: Option<MonotonicTime>,
     /// Whether the replicated log records the lease as live.
     live: bool,
     /// Whether the replicated log records the session's stream as closed.
     closed: bool,
     /// The time when the lease expired, kept while the expiry counts towards the leader's self-suspicion.
-    lapsed_at: Option<Instant>,
-    proposed: Option<Instant>,
+    lapsed_at: Option<MonotonicTime>,
+    proposed: Option<MonotonicTime>,
     /// An operator confirmed that the cluster is gone, so its silence does not count towards self-suspicion.
     confirmed: bool,
 }
 
-impl Kept {
+impl LeaseEntry {
     /// Whether the lease has had no heartbeat for a full TTL and no recent proposal.
-    fn overdue(&self, now: Instant) -> bool {
-        self.live && now >= self.fresh + TTL && self.proposed.is_none_or(|at| now >= at + REPEAT)
+    fn overdue(&self, now: MonotonicTime) -> bool {
+        self.live
+            && now >= self.renewed_at + LEASE_TTL
+            && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY)
     }
 
     /// Whether the lease is due to be revived. If so, marks the revival as proposed.
-    fn revival(&mut self, now: Instant) -> bool {
-        let heard = self.heard.is_some_and(|at| now < at + TTL);
-        let due = !self.live && heard && self.proposed.is_none_or(|at| now >= at + REPEAT);
+    fn revival(&mut self, now: MonotonicTime) -> bool {
+        let heard = self.last_heartbeat.is_some_and(|at| now < at + LEASE_TTL);
+        let due = !self.live && heard && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY);
         if due {
             self.proposed = Some(now);
         }
@@ -108,60 +110,65 @@ impl Kept {
 
 /// The leader's table of leases.
 #[derive(Debug, Default)]
-pub struct Leases {
+pub struct LeaseTable {
     /// The term that this server leads. `None` on a follower.
     term: Option<u64>,
-    last_tick: Instant,
-    kept: BTreeMap<ClusterId, Kept>,
-    suspected: Option<Instant>,
+    last_tick: MonotonicTime,
+    entries: BTreeMap<ClusterId, LeaseEntry>,
+    suspected: Option<MonotonicTime>,
 }
 
-impl Leases {
+impl LeaseTable {
     /// Starts a term as leader: every lease gets a full TTL.
-    pub fn lead(&mut self, now: Instant, term: u64, state: &State) {
-        *self = Leases { term: Some(term), last_tick: now, kept: BTreeMap::new(), suspected: None };
+    pub fn lead(&mut self, now: MonotonicTime, term: u64, state: &State) {
+        *self = LeaseTable { term: Some(term), last_tick: now, entries: BTreeMap::new(), suspected: None };
         self.reconcile(now, state);
     }
 
     /// Clears the table after losing leadership.
     pub fn follow(&mut self) {
-        *self = Leases::default();
+        *self = LeaseTable::default();
     }
 
     /// The term that this server leads.
     #[must_use]
-    pub fn leads(&self) -> Option<u64> {
+    pub fn leader_term(&self) -> Option<u64> {
         self.term
     }
 
     /// The time when this server began to suspect that it is the one that is cut off.
     #[must_use]
-    pub fn suspected(&self) -> Option<Instant> {
+    pub fn suspected(&self) -> Option<MonotonicTime> {
         self.suspected
     }
 
     /// Records a heartbeat. One from a lapsed session revives it.
-    pub fn heard(&mut self, now: Instant, cluster: ClusterId, session: SessionId) -> Option<Action> {
-        let kept = self.kept.get_mut(&cluster).filter(|k| k.session == session)?;
-        kept.fresh = now;
-        kept.heard = Some(now);
-        kept.lapsed_at = None;
-        kept.confirmed = false;
-        kept.revival(now).then_some(Action::Revive(cluster, session))
+    pub fn on_heartbeat(
+        &mut self,
+        now: MonotonicTime,
+        cluster: ClusterId,
+        session: SessionId,
+    ) -> Option<LeaseAction> {
+        let entry = self.entries.get_mut(&cluster).filter(|k| k.session == session)?;
+        entry.renewed_at = now;
+        entry.last_heartbeat = Some(now);
+        entry.lapsed_at = None;
+        entry.confirmed = false;
+        entry.revival(now).then_some(LeaseAction::Revive(cluster, session))
     }
 
     /// Runs one tick: syncs with the replicated state and returns the actions that are due.
-    pub fn tick(&mut self, now: Instant, state: &State) -> Vec<Action> {
+    pub fn tick(&mut self, now: MonotonicTime, state: &State) -> Vec<LeaseAction> {
         if self.term.is_none() {
             return Vec::new();
         }
-        let stalled = now.saturating_sub(self.last_tick) > STALL;
+        let stalled = now.saturating_sub(self.last_tick) > STALL_DETECTION_TIMEOUT;
         self.last_tick = now;
         self.reconcile(now, state);
         if stalled {
-            self.kept.values_mut().for_each(|k| k.fresh = now);
+            self.entries.values_mut().for_each(|k| k.renewed_at = now);
         }
-        self.judge(now);
+        self.update_self_suspicion(now);
         let mut actions = self.revivals(now);
         actions.extend(match self.suspected {
             None => self.lapses(now),
@@ -171,48 +178,50 @@ impl Leases {
     }
 
     /// Handles an operator's confirmation that the silent clusters are gone: their leases lapse.
-    pub fn confirm(&mut self, now: Instant) -> Vec<Action> {
+    pub fn confirm(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         self.suspected = None;
-        let overdue = |k: &&mut Kept| k.live && now >= k.fresh + TTL;
-        self.kept.values_mut().filter(overdue).for_each(|k| k.confirmed = true);
+        let overdue = |k: &&mut LeaseEntry| k.live && now >= k.renewed_at + LEASE_TTL;
+        self.entries.values_mut().filter(overdue).for_each(|k| k.confirmed = true);
         self.lapses(now)
     }
 
-    fn reconcile(&mut self, now: Instant, state: &State) {
-        self.kept.retain(|id, kept| {
+    fn reconcile(&mut self, now: MonotonicTime, state: &State) {
+        self.entries.retain(|id, entry| {
             let session = state.clusters.get(id).and_then(|c| c.session.as_ref());
-            session.is_some_and(|s| s.id == kept.session)
+            session.is_some_and(|s| s.id == entry.session)
         });
         for cluster in state.clusters.values() {
             let Some(session) = &cluster.session else { continue };
             let live = matches!(cluster.lease, Lease::Live { .. });
-            let kept = self.kept.entry(cluster.id).or_insert_with(|| Kept {
+            let entry = self.entries.entry(cluster.id).or_insert_with(|| LeaseEntry {
                 session: session.id,
-                fresh: now,
-                heard: None,
+                renewed_at: now,
+                last_heartbeat: None,
                 live,
                 closed: session.closed,
                 lapsed_at: None,
                 proposed: None,
                 confirmed: false,
             });
-            kept.closed = session.closed;
-            if kept.live != live {
-                kept.proposed = None;
-                kept.lapsed_at = (!live && !kept.confirmed).then_some(now);
-                kept.live = live;
+            entry.closed = session.closed;
+            if entry.live != live {
+                entry.proposed = None;
+                entry.lapsed_at = (!live && !entry.confirmed).then_some(now);
+                entry.live = live;
             }
         }
     }
 
-    fn judge(&mut self, now: Instant) {
-        let recent = |k: &Kept| k.lapsed_at.is_some_and(|at| now < at + TTL);
-        let evidence = || self.kept.values().filter(|k| !k.confirmed);
+    fn update_self_suspicion(&mut self, now: MonotonicTime) {
+        let recent = |k: &LeaseEntry| k.lapsed_at.is_some_and(|at| now < at + LEASE_TTL);
+        let evidence = || self.entries.values().filter(|k| !k.confirmed);
         let counted = evidence().filter(|k| k.live || recent(k)).count();
-        let silent = evidence().filter(|k| recent(k) || k.live && now >= k.fresh + SILENT).count();
-        let overdue = evidence().any(|k| k.live && now >= k.fresh + TTL);
-        let most = silent >= 2 && silent * 2 > counted;
-        self.suspected = match (most, self.suspected) {
+        let silent = evidence()
+            .filter(|k| recent(k) || k.live && now >= k.renewed_at + SELF_SUSPICION_TIMEOUT)
+            .count();
+        let overdue = evidence().any(|k| k.live && now >= k.renewed_at + LEASE_TTL);
+        let majority_silent = silent >= 2 && silent * 2 > counted;
+        self.suspected = match (majority_silent, self.suspected) {
             // Self-suspicion begins when a lease would expire, not at the first late heartbeat.
             (true, None) => overdue.then_some(now),
             (true, since) => since,
@@ -221,26 +230,26 @@ impl Leases {
     }
 
     /// Revives sessions that sent a heartbeat while their lapse was being committed.
-    fn revivals(&mut self, now: Instant) -> Vec<Action> {
-        let due = self.kept.iter_mut().filter_map(|(id, k)| k.revival(now).then_some((id, k)));
-        due.map(|(id, kept)| Action::Revive(*id, kept.session)).collect()
+    fn revivals(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
+        let due = self.entries.iter_mut().filter_map(|(id, k)| k.revival(now).then_some((id, k)));
+        due.map(|(id, entry)| LeaseAction::Revive(*id, entry.session)).collect()
     }
 
-    fn lapses(&mut self, now: Instant) -> Vec<Action> {
-        let due = self.kept.iter_mut().filter(|(_, k)| k.overdue(now));
-        due.map(|(id, kept)| {
-            kept.proposed = Some(now);
-            Action::Lapse(*id, kept.session)
+    fn lapses(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
+        let due = self.entries.iter_mut().filter(|(_, k)| k.overdue(now));
+        due.map(|(id, entry)| {
+            entry.proposed = Some(now);
+            LeaseAction::Lapse(*id, entry.session)
         })
         .collect()
     }
 
     /// Closes silent sessions. Left open, they would fence every agent that restarted together with the servers.
-    fn closes(&mut self, now: Instant) -> Vec<Action> {
-        let due = self.kept.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));
-        due.map(|(id, kept)| {
-            kept.proposed = Some(now);
-            Action::Close(*id, kept.session)
+    fn closes(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
+        let due = self.entries.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));
+        due.map(|(id, entry)| {
+            entry.proposed = Some(now);
+            LeaseAction::Close(*id, entry.session)
         })
         .collect()
     }

@@ -3,9 +3,9 @@
 
 mod gauges;
 
-pub use gauges::Watched;
+pub use gauges::FederationHealthSample;
 
-use gauges::Gauges;
+use gauges::FederationGauges;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -14,14 +14,14 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use sealane_core::state::{Lease, State};
 use sealane_core::time::Millis;
-use sealane_federation_consensus::status::{RaftStatus, Role};
+use sealane_federation_consensus::status::{RaftRole, RaftStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The publisher's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
+pub struct PublisherCounts {
     /// The number of open view watchers.
     pub watchers: usize,
     /// The number of view items recomputed because of changes, counted per cluster.
@@ -30,7 +30,7 @@ pub struct Counts {
 
 /// The outcome of a write, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Outcome {
+pub enum WriteOutcome {
     /// The write was applied.
     Applied,
     /// There was no leader.
@@ -45,12 +45,12 @@ pub enum Outcome {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OutcomeLabel {
-    outcome: Outcome,
+    outcome: WriteOutcome,
 }
 
 /// The kind of gRPC call or stream, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Call {
+pub enum RpcKind {
     /// The `Enroll.Join` RPC.
     Join,
     /// The `Enroll.Renew` RPC.
@@ -67,7 +67,7 @@ pub enum Call {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CallLabel {
-    call: Call,
+    call: RpcKind,
 }
 
 /// The kind of a message to a view watcher.
@@ -101,7 +101,7 @@ struct LeaseLabel {
 
 /// The Prometheus metrics of a server.
 #[derive(Debug)]
-pub struct Metrics {
+pub struct ServerMetrics {
     registry: Registry,
     term: Gauge,
     leader: Gauge,
@@ -124,14 +124,14 @@ pub struct Metrics {
     leaf_not_after: Gauge<f64, AtomicU64>,
     issuer_not_after: Gauge<f64, AtomicU64>,
     root_not_after: Gauge<f64, AtomicU64>,
-    federation: Gauges,
+    federation: FederationGauges,
 }
 
-impl Metrics {
+impl ServerMetrics {
     /// Creates and registers all metrics.
     #[must_use]
     pub fn new() -> Arc<Self> {
-        let mut metrics = Metrics {
+        let mut metrics = ServerMetrics {
             registry: Registry::with_prefix("sealane_federation"),
             term: Gauge::default(),
             leader: Gauge::default(),
@@ -155,7 +155,7 @@ impl Metrics {
             leaf_not_after: Gauge::default(),
             issuer_not_after: Gauge::default(),
             root_not_after: Gauge::default(),
-            federation: Gauges::default(),
+            federation: FederationGauges::default(),
         };
         metrics.register();
         Arc::new(metrics)
@@ -202,14 +202,14 @@ impl Metrics {
     }
 
     /// Records a write attempt.
-    pub fn proposal(&self, outcome: Outcome, took: Duration) {
+    pub fn proposal(&self, outcome: WriteOutcome, took: Duration) {
         self.writes.get_or_create(&OutcomeLabel { outcome }).inc();
         self.write_seconds.observe(took.as_secs_f64());
     }
 
     /// Counts an open stream until the guard is dropped.
     #[must_use]
-    pub fn stream(&self, call: Call) -> StreamGuard {
+    pub fn stream(&self, call: RpcKind) -> StreamGuard {
         let gauge = self.streams.get_or_create(&CallLabel { call }).clone();
         gauge.inc();
         StreamGuard(gauge)
@@ -223,7 +223,7 @@ impl Metrics {
     }
 
     /// Counts a call that ended with an error.
-    pub fn error(&self, call: Call) {
+    pub fn error(&self, call: RpcKind) {
         self.errors.get_or_create(&CallLabel { call }).inc();
     }
 
@@ -235,27 +235,33 @@ impl Metrics {
     }
 
     /// Updates the gauges from a federation-wide health check.
-    pub fn watched(&self, watched: Watched) {
+    pub fn set_federation_health(&self, watched: FederationHealthSample) {
         self.federation.set(&watched);
     }
 
     /// Records an administrator's request and certificate expiry.
-    pub fn asked_by(&self, name: &str, not_after: Millis) {
-        self.federation.asked_by(name, not_after, Instant::now());
+    pub fn record_admin_request(&self, name: &str, not_after: Millis) {
+        self.federation.record_admin_request(name, not_after, Instant::now());
     }
 
     /// Refreshes the scrape-time gauges and renders all metrics.
     #[must_use]
-    pub fn scrape(&self, raft: &RaftStatus, state: &State, published: Counts, suspected: bool) -> String {
+    pub fn scrape(
+        &self,
+        raft: &RaftStatus,
+        state: &State,
+        published: PublisherCounts,
+        suspected: bool,
+    ) -> String {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         self.term.set(number(raft.term));
-        self.leader.set(i64::from(raft.role == Role::Leader));
+        self.leader.set(i64::from(raft.role == RaftRole::Leader));
         self.commit.set(number(raft.commit));
         self.applied.set(number(raft.applied));
         self.log_entries.set(number((raft.last + 1).saturating_sub(raft.first)));
         self.snapshot.set(number(raft.snapshot));
         self.stalls.set(number(raft.stalls));
-        self.full.set(i64::from(raft.full.is_some()));
+        self.full.set(i64::from(raft.disk_full.is_some()));
         self.watchers.set(i64::try_from(published.watchers).unwrap_or(i64::MAX));
         // The publisher keeps this counter, and it only grows.
         self.recomputed.inner().store(published.recomputed, Ordering::Relaxed);
@@ -307,12 +313,12 @@ mod tests {
 
     #[test]
     fn a_scrape_names_every_metric_under_one_prefix() {
-        let metrics = Metrics::new();
-        metrics.proposal(Outcome::Applied, Duration::from_millis(3));
-        metrics.error(Call::Join);
-        let stream = metrics.stream(Call::Watch);
+        let metrics = ServerMetrics::new();
+        metrics.proposal(WriteOutcome::Applied, Duration::from_millis(3));
+        metrics.error(RpcKind::Join);
+        let stream = metrics.stream(RpcKind::Watch);
         metrics.view_sent(ViewMessage::Delta, 120);
-        let counts = Counts { watchers: 2, recomputed: 5 };
+        let counts = PublisherCounts { watchers: 2, recomputed: 5 };
         let text = metrics.scrape(&RaftStatus::new(ServerId(1)), &State::empty(), counts, true);
         for line in [
             "sealane_federation_raft_term 0",

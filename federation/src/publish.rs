@@ -11,11 +11,13 @@
 
 mod channel;
 
-pub use channel::{Channel, Cursor, Digest, Encoded, Encodings, ResumeError, Round};
+pub use channel::{
+    EncodedViewItem, EncodingBatch, EncodingInterner, ResumeError, ViewChannel, ViewCursor, ViewItemDigest,
+};
 
-use crate::metrics::Counts;
-use crate::replication::state_machine::Machine;
-use sealane_core::compute::{Computation, incremental};
+use crate::metrics::PublisherCounts;
+use crate::replication::state_machine::FederationMachine;
+use sealane_core::compute::{ViewComputation, incremental};
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
@@ -30,45 +32,45 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
 /// How long a cluster's view channel is kept after its last watcher disconnects.
-const LINGER: Duration = Duration::from_secs(60);
+const IDLE_CHANNEL_TTL: Duration = Duration::from_secs(60);
 /// How many published revisions are kept for resuming: at least half a minute's worth on a busy store. An idle agent gets a
 /// newer revision every ten seconds.
-const HEADS: usize = 16 * 1024;
+const MAX_RESUMABLE_REVISIONS: usize = 16 * 1024;
 
 /// The cluster is not a member (any more), as far as this server knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster is not a member of this federation")]
-pub struct NotMember;
+pub struct NotMemberError;
 
 /// The reason why a view subscription ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PullError {
     /// The watcher's cluster is not a member.
     #[error(transparent)]
-    NotMember(#[from] NotMember),
+    NotMemberError(#[from] NotMemberError),
     /// The watcher fell too far behind and must resync.
     #[error("the client read its stream too slowly: {0}")]
-    Outrun(#[from] ResumeError),
+    Lagged(#[from] ResumeError),
 }
 
 /// Publishes views. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Publisher(Arc<Shared>);
+pub struct ViewPublisher(Arc<PublisherShared>);
 
 #[derive(Debug)]
-struct Shared {
+struct PublisherShared {
     /// Serializes blocking computations. Waiters hold no thread, because hundreds may arrive at once.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    compute_permit: Arc<tokio::sync::Mutex<()>>,
     /// Held during a computation, so that advances are serial and no channel starts in the middle of one. Lock it before
     /// `inner`.
-    encodings: Mutex<Encodings>,
+    encodings: Mutex<EncodingInterner>,
     /// Held only briefly.
-    inner: Mutex<Inner>,
+    inner: Mutex<PublisherState>,
 }
 
 /// Which writes trigger a progress message to an idle watcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum News {
+pub enum ProgressTrigger {
     /// Writes of the watcher's own cluster, whose agent waits for a view that covers them.
     Own,
     /// Any write.
@@ -76,22 +78,22 @@ pub enum News {
 }
 
 #[derive(Debug)]
-struct Inner {
-    head: Machine,
-    channels: BTreeMap<ClusterId, Entry>,
+struct PublisherState {
+    head: FederationMachine,
+    channels: BTreeMap<ClusterId, WatchedView>,
     recomputed: u64,
-    ages: Ages,
-    heads: Heads,
+    view_revisions: ViewChangeRevisions,
+    heads: PublishedRevisions,
 }
 
 /// The latest revisions at which this server published. A round can skip several revisions, and a view may change and change
 /// back within them. So a watcher cannot resume from a skipped revision.
 #[derive(Debug)]
-struct Heads(VecDeque<Revision>);
+struct PublishedRevisions(VecDeque<Revision>);
 
-impl Heads {
-    fn pass(&mut self, head: Revision) {
-        if self.0.len() == HEADS {
+impl PublishedRevisions {
+    fn push(&mut self, head: Revision) {
+        if self.0.len() == MAX_RESUMABLE_REVISIONS {
             self.0.pop_front();
         }
         self.0.push_back(head);
@@ -104,18 +106,18 @@ impl Heads {
 
 /// The revision at which each cluster's view last changed.
 #[derive(Debug)]
-struct Ages {
+struct ViewChangeRevisions {
     touched: BTreeMap<ClusterId, Revision>,
     /// The revision assumed for all other clusters.
     rest: Revision,
 }
 
-impl Ages {
+impl ViewChangeRevisions {
     fn new(at: Revision) -> Self {
-        Ages { touched: BTreeMap::new(), rest: at }
+        ViewChangeRevisions { touched: BTreeMap::new(), rest: at }
     }
 
-    fn touch(&mut self, to: &Machine, clusters: BTreeSet<ClusterId>) {
+    fn touch(&mut self, to: &FederationMachine, clusters: BTreeSet<ClusterId>) {
         self.touched.extend(clusters.into_iter().map(|cluster| (cluster, to.revision())));
         if self.touched.len() > to.state.clusters.len() {
             self.touched.retain(|cluster, _| to.state.clusters.contains_key(cluster));
@@ -128,65 +130,66 @@ impl Ages {
 }
 
 #[derive(Debug)]
-struct Entry {
-    channel: Channel,
+struct WatchedView {
+    channel: ViewChannel,
     watchers: usize,
     /// Since when the channel has had no watchers.
     idle: Option<Instant>,
     changed: watch::Sender<()>,
 }
 
-impl Publisher {
+impl ViewPublisher {
     /// Creates a publisher at a state.
     #[must_use]
-    pub fn new(head: Machine) -> Self {
-        let (ages, heads) = (Ages::new(head.revision()), Heads([head.revision()].into()));
-        let inner = Inner { head, channels: BTreeMap::new(), recomputed: 0, ages, heads };
-        let (turn, encodings) = (Arc::default(), Mutex::default());
-        Publisher(Arc::new(Shared { turn, encodings, inner: Mutex::new(inner) }))
+    pub fn new(head: FederationMachine) -> Self {
+        let (view_revisions, heads) =
+            (ViewChangeRevisions::new(head.revision()), PublishedRevisions([head.revision()].into()));
+        let inner = PublisherState { head, channels: BTreeMap::new(), recomputed: 0, view_revisions, heads };
+        let (compute_permit, encodings) = (Arc::default(), Mutex::default());
+        ViewPublisher(Arc::new(PublisherShared { compute_permit, encodings, inner: Mutex::new(inner) }))
     }
 
     /// Ignores poisoning: nothing panics while holding this lock.
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, PublisherState> {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ignores poisoning: a panic under this lock is a bug in `compute`, and the next advance recomputes everything.
-    fn computing(&self) -> MutexGuard<'_, Encodings> {
+    fn lock_encodings(&self) -> MutexGuard<'_, EncodingInterner> {
         self.0.encodings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Advances to a newer state. CPU-heavy, so do not call it on an async thread.
-    pub fn advance(&self, to: Machine) {
-        let mut encodings = self.computing();
+    pub fn advance(&self, to: FederationMachine) {
+        let mut encodings = self.lock_encodings();
         let (head, watched) = {
             let mut inner = self.lock();
             if to.revision() <= inner.head.revision() {
                 return;
             }
-            inner.leave_idle(&to);
+            inner.drop_idle_channels(&to);
             (inner.head.clone(), inner.channels.keys().copied().collect::<BTreeSet<_>>())
         };
-        let update = Update::compute(&head, &to, &watched, &mut encodings);
-        self.lock().take(to, update);
+        let update = ViewUpdate::compute(&head, &to, &watched, &mut encodings);
+        self.lock().apply_update(to, update);
     }
 
     /// Runs `advance` on a blocking thread.
-    pub async fn move_on(&self, to: Machine) {
+    pub async fn advance_async(&self, to: FederationMachine) {
         if to.revision() <= self.head() {
             return;
         }
-        if let Err(error) = self.aside(move |publisher| publisher.advance(to)).await {
+        if let Err(error) = self.run_blocking(move |publisher| publisher.advance(to)).await {
             tracing::error!(%error, "cannot compute the views of a new state: this is a bug in Sealane, please report it");
         }
     }
 
     /// Runs a computation on a blocking thread, one at a time.
-    async fn aside<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         act: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        let turn = self.0.turn.clone().lock_owned().await;
+        let turn = self.0.compute_permit.clone().lock_owned().await;
         let publisher = self.clone();
         let acting = spawn_blocking(move || {
             let _turn = turn;
@@ -203,68 +206,71 @@ impl Publisher {
 
     /// A revision since which a cluster's view has not changed. The last real change may be older.
     #[must_use]
-    pub fn settled(&self, cluster: ClusterId) -> Revision {
-        self.lock().ages.of(cluster)
+    pub fn unchanged_since(&self, cluster: ClusterId) -> Revision {
+        self.lock().view_revisions.of(cluster)
     }
 
     /// The number of watchers and of view items computed for them.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> PublisherCounts {
         let inner = self.lock();
         let watchers = inner.channels.values().map(|entry| entry.watchers).sum();
-        Counts { watchers, recomputed: inner.recomputed }
+        PublisherCounts { watchers, recomputed: inner.recomputed }
     }
 
     /// Starts watching a cluster's view, and computes it if there is no channel yet. Do not call it on an async thread.
     ///
     /// # Errors
     /// Fails if the cluster is not a member.
-    pub fn watch(&self, cluster: ClusterId) -> Result<Watcher, NotMember> {
+    pub fn watch(&self, cluster: ClusterId) -> Result<ViewSubscription, NotMemberError> {
         if let Some(watcher) = self.join(cluster) {
             return Ok(watcher);
         }
-        let mut encodings = self.computing();
+        let mut encodings = self.lock_encodings();
         let begun = {
             let inner = self.lock();
             if !inner.head.state.clusters.contains_key(&cluster) {
-                return Err(NotMember);
+                return Err(NotMemberError);
             }
             let begun = inner.channels.contains_key(&cluster);
-            (!begun).then(|| (inner.head.clone(), inner.ages.of(cluster)))
+            (!begun).then(|| (inner.head.clone(), inner.view_revisions.of(cluster)))
         };
         if let Some((head, since)) = begun {
-            let entry = Entry::compute(&head, &mut encodings, cluster, since);
+            let entry = WatchedView::compute(&head, &mut encodings, cluster, since);
             self.lock().channels.insert(cluster, entry);
         }
-        self.join(cluster).ok_or(NotMember)
+        self.join(cluster).ok_or(NotMemberError)
     }
 
     /// Runs `watch` on a blocking thread.
     ///
     /// # Errors
     /// Fails if the computation panicked.
-    pub async fn begin(&self, cluster: ClusterId) -> Result<Result<Watcher, NotMember>, JoinError> {
+    pub async fn watch_async(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Result<ViewSubscription, NotMemberError>, JoinError> {
         match self.join(cluster) {
             Some(watcher) => Ok(Ok(watcher)),
-            None => self.aside(move |publisher| publisher.watch(cluster)).await,
+            None => self.run_blocking(move |publisher| publisher.watch(cluster)).await,
         }
     }
 
     /// Adds a watcher to an existing channel.
-    fn join(&self, cluster: ClusterId) -> Option<Watcher> {
+    fn join(&self, cluster: ClusterId) -> Option<ViewSubscription> {
         let mut inner = self.lock();
         let entry = inner.channels.get_mut(&cluster)?;
         entry.watchers += 1;
         entry.idle = None;
         let changed = entry.changed.subscribe();
-        Some(Watcher { publisher: self.clone(), cluster, changed, cursor: None, covered: None })
+        Some(ViewSubscription { publisher: self.clone(), cluster, changed, cursor: None, covered: None })
     }
 
     /// Publishes each state that the replica applies, until the replica stops or `stop` is cancelled.
-    pub async fn follow(self, replica: Replica<Machine>, stop: CancellationToken) {
+    pub async fn follow(self, replica: Replica<FederationMachine>, stop: CancellationToken) {
         let mut applied = replica.applied();
         loop {
-            self.move_on(replica.state().1.clone()).await;
+            self.advance_async(replica.state().1.clone()).await;
             tokio::select! {
                 () = stop.cancelled() => return,
                 moved = applied.changed() => if moved.is_err() { return },
@@ -274,28 +280,28 @@ impl Publisher {
 }
 
 /// The changes to the watched views for a newer state.
-enum Update {
+enum ViewUpdate {
     /// Only these items may have changed.
     Items {
         /// The clusters with a possibly changed item, watched or not.
         touched: BTreeSet<ClusterId>,
-        items: Vec<(ClusterId, ViewKey, Option<Arc<Encoded>>)>,
+        items: Vec<(ClusterId, ViewKey, Option<Arc<EncodedViewItem>>)>,
     },
     /// Whole views to diff against the channels, because the intermediate changes are unknown.
-    Views(Vec<(ClusterId, BTreeMap<ViewKey, Arc<Encoded>>)>),
+    Views(Vec<(ClusterId, BTreeMap<ViewKey, Arc<EncodedViewItem>>)>),
 }
 
-impl Update {
+impl ViewUpdate {
     fn compute(
-        from: &Machine,
-        to: &Machine,
+        from: &FederationMachine,
+        to: &FederationMachine,
         watched: &BTreeSet<ClusterId>,
-        encodings: &mut Encodings,
+        encodings: &mut EncodingInterner,
     ) -> Self {
-        let (computation, mut round) = (Computation::new(&to.state), Round::new(encodings));
+        let (computation, mut round) = (ViewComputation::new(&to.state), EncodingBatch::new(encodings));
         match to.changes_since(from) {
             Some(events) if events.is_empty() => {
-                Update::Items { touched: BTreeSet::new(), items: Vec::new() }
+                ViewUpdate::Items { touched: BTreeSet::new(), items: Vec::new() }
             }
             Some(events) if !watched.is_empty() => {
                 let affected = incremental::affected(&from.state, &to.state, &events);
@@ -305,7 +311,7 @@ impl Update {
                     let item = computation.item(cluster, &key).map(|item| round.of(&key, item));
                     (cluster, key, item)
                 });
-                Update::Items { touched, items: items.collect() }
+                ViewUpdate::Items { touched, items: items.collect() }
             }
             // Without watchers, skip the incremental analysis. After a journal gap, the changes are unknown.
             _ => {
@@ -317,27 +323,27 @@ impl Update {
                     });
                     (*cluster, items.collect::<BTreeMap<_, _>>())
                 });
-                Update::Views(views.collect())
+                ViewUpdate::Views(views.collect())
             }
         }
     }
 }
 
-impl Inner {
+impl PublisherState {
     /// Drops the channels of removed members, and those without watchers for too long.
-    fn leave_idle(&mut self, to: &Machine) {
+    fn drop_idle_channels(&mut self, to: &FederationMachine) {
         let now = Instant::now();
         self.channels.retain(|cluster, entry| {
             to.state.clusters.contains_key(cluster)
-                && entry.idle.is_none_or(|since| now.saturating_duration_since(since) <= LINGER)
+                && entry.idle.is_none_or(|since| now.saturating_duration_since(since) <= IDLE_CHANNEL_TTL)
         });
     }
 
-    fn take(&mut self, to: Machine, update: Update) {
+    fn apply_update(&mut self, to: FederationMachine, update: ViewUpdate) {
         let at = to.revision();
         match update {
-            Update::Items { touched, items } => {
-                self.ages.touch(&to, touched);
+            ViewUpdate::Items { touched, items } => {
+                self.view_revisions.touch(&to, touched);
                 self.recomputed += items.len() as u64;
                 for (cluster, key, item) in items {
                     if let Some(entry) = self.channels.get_mut(&cluster)
@@ -347,8 +353,8 @@ impl Inner {
                     }
                 }
             }
-            Update::Views(views) => {
-                self.ages = Ages::new(at);
+            ViewUpdate::Views(views) => {
+                self.view_revisions = ViewChangeRevisions::new(at);
                 for (cluster, view) in views {
                     self.recomputed += view.len() as u64;
                     if let Some(entry) = self.channels.get_mut(&cluster) {
@@ -360,38 +366,43 @@ impl Inner {
         for entry in self.channels.values_mut() {
             entry.channel.advance(at);
         }
-        self.heads.pass(at);
+        self.heads.push(at);
         self.head = to;
     }
 
-    fn last_write(&self, cluster: ClusterId) -> Option<Write> {
+    fn last_write(&self, cluster: ClusterId) -> Option<CatalogWriteId> {
         let session = self.head.state.clusters.get(&cluster)?.session.as_ref()?;
         Some((session.id, session.sequence))
     }
 }
 
-impl Entry {
+impl WatchedView {
     /// Computes a cluster's view at the head. The view has been unchanged since `since`.
-    fn compute(head: &Machine, encodings: &mut Encodings, cluster: ClusterId, since: Revision) -> Self {
-        let mut channel = Channel::new(since);
-        for (key, item) in &Computation::new(&head.state).view(cluster).items {
+    fn compute(
+        head: &FederationMachine,
+        encodings: &mut EncodingInterner,
+        cluster: ClusterId,
+        since: Revision,
+    ) -> Self {
+        let mut channel = ViewChannel::new(since);
+        for (key, item) in &ViewComputation::new(&head.state).view(cluster).items {
             channel.put(since, key, Some(encodings.of(item)));
         }
         channel.advance(head.revision());
-        Entry { channel, watchers: 0, idle: None, changed: watch::Sender::new(()) }
+        WatchedView { channel, watchers: 0, idle: None, changed: watch::Sender::new(()) }
     }
 
     /// Replaces the whole view, and notifies watchers if anything changed.
-    fn replace(&mut self, at: Revision, view: BTreeMap<ViewKey, Arc<Encoded>>) {
+    fn replace(&mut self, at: Revision, view: BTreeMap<ViewKey, Arc<EncodedViewItem>>) {
         let gone: Vec<ViewKey> = self.channel.keys().filter(|key| !view.contains_key(key)).cloned().collect();
-        let mut news = false;
+        let mut changed = false;
         for key in gone {
-            news |= self.channel.put(at, &key, None);
+            changed |= self.channel.put(at, &key, None);
         }
         for (key, item) in view {
-            news |= self.channel.put(at, &key, Some(item));
+            changed |= self.channel.put(at, &key, Some(item));
         }
-        if news {
+        if changed {
             self.changed.send_replace(());
         }
     }
@@ -399,37 +410,37 @@ impl Entry {
 
 /// One subscription to a cluster's view.
 #[derive(Debug)]
-pub struct Watcher {
-    publisher: Publisher,
+pub struct ViewSubscription {
+    publisher: ViewPublisher,
     cluster: ClusterId,
     changed: watch::Receiver<()>,
-    cursor: Option<Cursor>,
+    cursor: Option<ViewCursor>,
     /// The cluster's last own write that the sent view covers.
-    covered: Option<Write>,
+    covered: Option<CatalogWriteId>,
 }
 
 /// Identifies a catalog write by session and sequence number.
-type Write = (SessionId, u64);
+type CatalogWriteId = (SessionId, u64);
 
 /// Whether this message brings the watcher up to `revision`.
 fn reaches(kind: &Kind, revision: Revision) -> bool {
-    let told = match kind {
+    let sent = match kind {
         Kind::Delta(delta) if !delta.more => &delta.revision,
         Kind::Synced(synced) => &synced.revision,
         _ => return false,
     };
-    *told == Some(revision.to_wire())
+    *sent == Some(revision.to_wire())
 }
 
-impl Watcher {
+impl ViewSubscription {
     /// Resumes after a revision.
     ///
     /// # Errors
     /// Fails if the cluster was removed. The inner error means that this server cannot resume from that revision.
-    pub fn resume(&mut self, after: Revision) -> Result<Result<(), ResumeError>, NotMember> {
+    pub fn resume(&mut self, after: Revision) -> Result<Result<(), ResumeError>, NotMemberError> {
         let inner = self.publisher.lock();
-        let entry = inner.channels.get(&self.cluster).ok_or(NotMember)?;
-        let cursor = Cursor::resume(&entry.channel, after);
+        let entry = inner.channels.get(&self.cluster).ok_or(NotMemberError)?;
+        let cursor = ViewCursor::resume(&entry.channel, after);
         let cursor = cursor.and_then(|cursor| match inner.heads.has(after) {
             true => Ok(cursor),
             false => Err(ResumeError::Between { asked: after }),
@@ -441,10 +452,10 @@ impl Watcher {
     ///
     /// # Errors
     /// Fails if the cluster was removed.
-    pub fn restart(&mut self, held: BTreeMap<ViewKey, Digest>) -> Result<(), NotMember> {
+    pub fn restart(&mut self, held: BTreeMap<ViewKey, ViewItemDigest>) -> Result<(), NotMemberError> {
         let inner = self.publisher.lock();
-        let entry = inner.channels.get(&self.cluster).ok_or(NotMember)?;
-        self.cursor = Some(Cursor::full(&entry.channel, held));
+        let entry = inner.channels.get(&self.cluster).ok_or(NotMemberError)?;
+        self.cursor = Some(ViewCursor::full(&entry.channel, held));
         Ok(())
     }
 
@@ -460,18 +471,18 @@ impl Watcher {
     ///
     /// # Errors
     /// As [`ViewSubscription::pull`].
-    pub fn progress(&mut self, of: News) -> Result<Option<Kind>, PullError> {
+    pub fn progress(&mut self, of: ProgressTrigger) -> Result<Option<Kind>, PullError> {
         self.next(Some(of))
     }
 
-    fn next(&mut self, idle: Option<News>) -> Result<Option<Kind>, PullError> {
+    fn next(&mut self, idle: Option<ProgressTrigger>) -> Result<Option<Kind>, PullError> {
         self.changed.mark_unchanged();
         let inner = self.publisher.lock();
-        let entry = inner.channels.get(&self.cluster).ok_or(NotMember)?;
+        let entry = inner.channels.get(&self.cluster).ok_or(NotMemberError)?;
         let Some(cursor) = &mut self.cursor else { return Ok(None) };
         let wrote = inner.last_write(self.cluster);
         let next = cursor.next(&entry.channel)?.or_else(|| {
-            let due = idle.is_some_and(|of| of == News::Any || self.covered != wrote);
+            let due = idle.is_some_and(|of| of == ProgressTrigger::Any || self.covered != wrote);
             due.then(|| cursor.progress()).flatten()
         });
         if next.as_ref().is_some_and(|kind| reaches(kind, inner.head.revision())) {
@@ -484,12 +495,12 @@ impl Watcher {
     ///
     /// # Errors
     /// Fails if the cluster was removed.
-    pub async fn changed(&mut self) -> Result<(), NotMember> {
-        self.changed.changed().await.map_err(|_| NotMember)
+    pub async fn changed(&mut self) -> Result<(), NotMemberError> {
+        self.changed.changed().await.map_err(|_| NotMemberError)
     }
 }
 
-impl Drop for Watcher {
+impl Drop for ViewSubscription {
     fn drop(&mut self) {
         if let Some(entry) = self.publisher.lock().channels.get_mut(&self.cluster) {
             entry.watchers = entry.watchers.saturating_sub(1);

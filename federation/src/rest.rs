@@ -24,11 +24,11 @@ mod trust;
 mod unknown_params;
 mod what_if;
 
-pub(crate) use auth::{Who, ui_authenticator};
-pub use backup::BACKUPS;
+pub(crate) use auth::{ApiCaller, ui_authenticator};
+pub use backup::MAX_CONCURRENT_BACKUPS;
 pub use openapi::document;
 
-use crate::context::Serving;
+use crate::context::ServerContext;
 use axum::extract::{FromRequestParts, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
 use axum::http::request::Parts;
@@ -38,7 +38,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
 use sealane_api::{ApiError, ErrorCode, Freshness};
 use sealane_core::state::State as Facts;
-use sealane_core::text::visible;
+use sealane_core::text::escape_control;
 use sealane_core::time::Millis;
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_trust::clock;
@@ -49,15 +49,15 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 /// How long a consistent read may wait for a leader.
-const CONSISTENT: Duration = Duration::from_secs(5);
+const CONSISTENT_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum concurrent reads. They compute on blocking threads, and streams have priority.
-pub const READS: usize = 8;
+pub const MAX_CONCURRENT_READS: usize = 8;
 /// How long a read may wait for a permit.
-const TURN: Duration = Duration::from_secs(2);
+const READ_PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds the router of the status API.
-pub fn router(serving: Serving) -> Router {
+pub fn router(serving: ServerContext) -> Router {
     let api = Router::new()
         .route("/status", get(status::status))
         .route("/problems", get(problems::problems))
@@ -73,21 +73,21 @@ pub fn router(serving: Serving) -> Router {
         .route("/traffic", get(traffic::traffic))
         .route("/trust", get(trust::trust))
         .route("/backup", get(backup::backup))
-        .route("/events", get(events::events).layer(Extension(events::Feed::default())))
+        .route("/events", get(events::events).layer(Extension(events::EventFeed::default())))
         .route("/ask/{cluster}", post(ask::ask))
         .route("/log", get(introspection::log))
         .route("/metrics", get(introspection::metrics))
         .route("/openapi.json", get(openapi::openapi))
-        .route_layer(middleware::from_fn(etag::unless_held))
+        .route_layer(middleware::from_fn(etag::conditional_get))
         .route_layer(middleware::from_fn(unknown_params::warn))
         .route_layer(middleware::from_fn_with_state(serving.clone(), auth::authorize));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .nest("/api/v1", api)
-        .fallback(|| async { Refused::not_found("path not found; see /api/v1/openapi.json") })
+        .fallback(|| async { ApiErrorResponse::not_found("path not found; see /api/v1/openapi.json") })
         .method_not_allowed_fallback(|| async {
-            Refused(
+            ApiErrorResponse(
                 StatusCode::METHOD_NOT_ALLOWED,
                 ErrorCode::MethodNotAllowed,
                 "method not allowed for this path; see /api/v1/openapi.json".into(),
@@ -98,22 +98,22 @@ pub fn router(serving: Serving) -> Router {
 
 /// A JSON response with control characters escaped, because agents wrote parts of it and curl prints it to a terminal.
 #[derive(Debug)]
-pub(crate) struct Json<T>(pub(crate) T);
+pub(crate) struct ApiJson<T>(pub(crate) T);
 
-impl<T: Serialize> IntoResponse for Json<T> {
+impl<T: Serialize> IntoResponse for ApiJson<T> {
     fn into_response(self) -> Response {
         let answer = |text: String| {
-            let kept = [(ETAG, etag::of(&text)), (CACHE_CONTROL, etag::KEPT.to_owned())];
-            (kept, [(CONTENT_TYPE, JSON)], text).into_response()
+            let kept = [(ETAG, etag::of(&text)), (CACHE_CONTROL, etag::CACHE_CONTROL_VALUE.to_owned())];
+            (kept, [(CONTENT_TYPE, JSON_CONTENT_TYPE)], text).into_response()
         };
         encoded(&self.0).map_or_else(IntoResponse::into_response, answer)
     }
 }
 
-const JSON: &str = "application/json";
+const JSON_CONTENT_TYPE: &str = "application/json";
 
 fn encoded(answer: &impl Serialize) -> Result<String, StatusCode> {
-    serde_json::to_string(answer).map(visible).map_err(|error| {
+    serde_json::to_string(answer).map(escape_control).map_err(|error| {
         tracing::error!(%error, "cannot encode a response");
         StatusCode::INTERNAL_SERVER_ERROR
     })
@@ -121,22 +121,22 @@ fn encoded(answer: &impl Serialize) -> Result<String, StatusCode> {
 
 /// An error response.
 #[derive(Debug)]
-pub(crate) struct Refused(StatusCode, ErrorCode, String);
+pub(crate) struct ApiErrorResponse(StatusCode, ErrorCode, String);
 
-impl Refused {
+impl ApiErrorResponse {
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
-        Refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, message.into())
+        ApiErrorResponse(StatusCode::NOT_FOUND, ErrorCode::NotFound, message.into())
     }
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
-        Refused(StatusCode::BAD_REQUEST, ErrorCode::Invalid, message.into())
+        ApiErrorResponse(StatusCode::BAD_REQUEST, ErrorCode::Invalid, message.into())
     }
 }
 
-impl IntoResponse for Refused {
+impl IntoResponse for ApiErrorResponse {
     fn into_response(self) -> Response {
-        let Refused(status, code, message) = self;
-        let answer = |text: String| (status, [(CONTENT_TYPE, JSON)], text).into_response();
+        let ApiErrorResponse(status, code, message) = self;
+        let answer = |text: String| (status, [(CONTENT_TYPE, JSON_CONTENT_TYPE)], text).into_response();
         encoded(&ApiError { code, message }).map_or_else(IntoResponse::into_response, answer)
     }
 }
@@ -152,9 +152,9 @@ async fn livez() -> &'static str {
 #[utoipa::path(get, path = "/readyz", tag = "probes", security(()),
     responses((status = 200, body = String, content_type = "text/plain"),
               (status = 503, body = String, content_type = "text/plain", description = "The reason why the server is not ready")))]
-async fn readyz(State(serving): State<Serving>) -> Response {
+async fn readyz(State(serving): State<ServerContext>) -> Response {
     let raft = serving.replica.status().borrow().clone();
-    let reason = if raft.full.is_some() {
+    let reason = if raft.disk_full.is_some() {
         "the disk of this server is full: free up space, and the server goes on automatically"
     } else if raft.is_stalled() {
         "the raft loop of this server is stalled: its disk may be slow"
@@ -170,71 +170,76 @@ async fn readyz(State(serving): State<Serving>) -> Response {
 }
 
 #[derive(Debug, Deserialize)]
-struct Consistency {
+struct ConsistencyQuery {
     #[serde(default)]
     consistent: bool,
 }
 
 /// The context of one read: a state snapshot and its freshness.
-pub(crate) struct Reading {
-    pub(crate) serving: Serving,
-    pub(crate) facts: Facts,
+pub(crate) struct ReadContext {
+    pub(crate) serving: ServerContext,
+    pub(crate) state: Facts,
     pub(crate) raft: RaftStatus,
     pub(crate) freshness: Freshness,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Reading {
+impl ReadContext {
     /// Builds a slow response on a blocking thread, away from the threads that serve streams.
     pub(crate) async fn compute<T: Send + 'static>(
         self,
         answer: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<(T, Freshness), Refused> {
+    ) -> Result<(T, Freshness), ApiErrorResponse> {
         let computed = tokio::task::spawn_blocking(move || (answer(&self), self.freshness.clone())).await;
         computed.map_err(|error| {
             tracing::error!(%error, "cannot build a response");
             let message =
                 "the server could not build the response: this is a bug in Sealane, please report it"
                     .to_owned();
-            Refused(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message)
+            ApiErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message)
         })
     }
 
     /// Waits for a read permit, then snapshots the state. Read any request body first, or a slow sender would hold the
     /// permit.
-    async fn begin(serving: &Serving, uri: &Uri) -> Result<Self, Refused> {
-        let Query(asked) = Query::<Consistency>::try_from_uri(uri)
-            .map_err(|_| Refused::invalid("consistent: must be true or false"))?;
+    async fn begin(serving: &ServerContext, uri: &Uri) -> Result<Self, ApiErrorResponse> {
+        let Query(asked) = Query::<ConsistencyQuery>::try_from_uri(uri)
+            .map_err(|_| ApiErrorResponse::invalid("consistent: must be true or false"))?;
         if asked.consistent {
-            serving.replica.read_index(Instant::now() + CONSISTENT).await.map_err(|e| {
-                Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, e.to_string())
+            serving.replica.read_index(Instant::now() + CONSISTENT_READ_TIMEOUT).await.map_err(|e| {
+                ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, e.to_string())
             })?;
         }
         let busy = || {
-            let message = format!("it serves {READS} requests at a time, and too many others are queued");
-            Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message)
+            let message = format!(
+                "it serves {MAX_CONCURRENT_READS} requests at a time, and too many others are queued"
+            );
+            ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message)
         };
-        let turn = timeout(TURN, Arc::clone(&serving.reads).acquire_owned()).await;
-        let turn = turn.ok().and_then(Result::ok).ok_or_else(busy)?;
+        let permit = timeout(READ_PERMIT_TIMEOUT, Arc::clone(&serving.reads).acquire_owned()).await;
+        let permit = permit.ok().and_then(Result::ok).ok_or_else(busy)?;
         let serving = serving.clone();
-        let (facts, raft) = (serving.state(), serving.replica.status().borrow().clone());
+        let (state, raft) = (serving.state(), serving.replica.status().borrow().clone());
         let leader = raft.leader.map(|id| id.0);
-        let age_ms = serving.leasing.current().map(|at| clock::millis(at.elapsed()));
-        let freshness = Freshness { revision: facts.meta.revision.to_string(), age_ms, leader };
-        Ok(Reading { serving, facts, raft, freshness, _turn: turn })
+        let age_ms = serving.leasing.last_leader_contact().map(|at| clock::millis(at.elapsed()));
+        let freshness = Freshness { revision: state.meta.revision.to_string(), age_ms, leader };
+        Ok(ReadContext { serving, state, raft, freshness, _permit: permit })
     }
 
     /// The later of the log time and this server's clock, for computing the ages of log timestamps.
     pub(crate) fn now(&self) -> Millis {
-        self.facts.meta.now.max(clock::now())
+        self.state.meta.now.max(clock::now())
     }
 }
 
-impl FromRequestParts<Serving> for Reading {
-    type Rejection = Refused;
+impl FromRequestParts<ServerContext> for ReadContext {
+    type Rejection = ApiErrorResponse;
 
-    async fn from_request_parts(parts: &mut Parts, serving: &Serving) -> Result<Self, Refused> {
-        Reading::begin(serving, &parts.uri).await
+    async fn from_request_parts(
+        parts: &mut Parts,
+        serving: &ServerContext,
+    ) -> Result<Self, ApiErrorResponse> {
+        ReadContext::begin(serving, &parts.uri).await
     }
 }
 

@@ -17,41 +17,41 @@ mod servers;
 mod stream_limit;
 
 pub use admin::AdminService;
-pub use auth::{AgentIdentity, is_member_server};
+pub use auth::{AuthenticatedAgent, is_member_server};
 pub use catalog::CatalogService;
 pub use discovery::DiscoveryService;
 pub use enroll::EnrollService;
 pub use peer::PeerService;
 pub use servers::ServersService;
 
-use crate::context::Serving;
+use crate::context::ServerContext;
 use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_proto::federation::v1::Hello;
-use sealane_proto::{Invalid, hello};
+use sealane_proto::{InvalidMessage, hello};
 use tonic::Status;
 
 /// The largest request: a command of 1 MiB in its message, or the digests of a whole catalog.
-pub const MAX_REQUEST: usize = 4 << 20;
+pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 
-impl Serving {
+impl ServerContext {
     /// Sends agents to other servers while this one's disk is full, because it can neither write nor replicate.
-    pub(crate) fn has_room(&self) -> Result<(), Status> {
+    pub(crate) fn check_disk_space(&self) -> Result<(), Status> {
         let status = self.replica.status();
         let raft = status.borrow();
-        if raft.full.is_some() && raft.voters.len() > 1 {
+        if raft.disk_full.is_some() && raft.voters.len() > 1 {
             return Err(Status::unavailable("the disk of this server is full: use another server"));
         }
         Ok(())
     }
 
     /// Validates a client's hello and returns this server's.
-    pub(crate) fn greet(&self, theirs: Option<&Hello>) -> Result<Hello, Status> {
+    pub(crate) fn negotiate_hello(&self, theirs: Option<&Hello>) -> Result<Hello, Status> {
         let theirs = theirs.ok_or_else(|| Status::invalid_argument("hello: is missing"))?;
         let mut ours = hello::hello(Some(self.federation));
-        ours.features.extend([hello::SUMMARIES, hello::DRAINING_GATEWAYS].map(str::to_owned));
+        ours.features.extend([hello::FEATURE_SUMMARIES, hello::FEATURE_DRAINING_GATEWAYS].map(str::to_owned));
         // Older servers of the same federation cannot decode long names.
-        if !self.takes_long_names() {
-            ours.features.retain(|feature| feature != hello::LONG_NAMES);
+        if !self.supports_long_names() {
+            ours.features.retain(|feature| feature != hello::FEATURE_LONG_NAMES);
         }
         hello::negotiate(&ours, theirs).map_err(|e| Status::failed_precondition(e.to_string()))?;
         match hello::federation(theirs).map_err(|e| invalid(&e))? {
@@ -64,7 +64,7 @@ impl Serving {
     }
 }
 
-pub(crate) fn invalid(error: &Invalid) -> Status {
+pub(crate) fn invalid(error: &InvalidMessage) -> Status {
     Status::invalid_argument(error.to_string())
 }
 

@@ -15,22 +15,22 @@ mod query_routing;
 mod server_health;
 mod view_lag;
 
-pub(crate) use agent_connection::Connection;
-pub use agent_queries::AskError;
+pub(crate) use agent_connection::AgentConnection;
+pub use agent_queries::AgentQueryError;
 
-use crate::identity::pki::Pki;
-use crate::lease::Leasing;
-use crate::replication::peers::Peers;
-use crate::replication::state_machine::Machine;
-use crate::replication::writer::Writer;
-use agent_queries::Asking;
-use collect::{Gathered, Heard};
-use local_cache::Book;
-use sealane_core::diagnostics::problem::{Seen, Server};
-use sealane_core::diagnostics::summary::Summary;
+use crate::identity::pki::ServerPki;
+use crate::lease::LeaseManager;
+use crate::replication::peers::PeerChannels;
+use crate::replication::state_machine::FederationMachine;
+use crate::replication::writer::CommandWriter;
+use agent_queries::AgentQueryRouter;
+use collect::{CollectionResult, LastResponse};
+use local_cache::SummaryStore;
+use sealane_core::diagnostics::problem::{ClusterObservation, ServerObservation};
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_federation_consensus::replica::Replica;
-use server_health::{Disk, ahead};
+use server_health::{DiskMonitor, clock_offset_ms};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -38,108 +38,108 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
-use view_lag::Sent;
+use view_lag::SentRevisionTracker;
 
 /// Timeout for collecting from the other servers.
-pub const PATIENCE: Duration = Duration::from_millis(500);
+pub const COLLECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a collected result is reused.
-pub const EVERY: Duration = Duration::from_secs(1);
+pub const COLLECT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// Maximum concurrent agent queries relayed by this server.
-const QUESTIONS: usize = 8;
+const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// The observations of all servers, merged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Collected {
+pub struct CollectedObservations {
     /// The observations of each cluster, outside the replicated state.
-    pub clusters: BTreeMap<ClusterId, Seen>,
+    pub clusters: BTreeMap<ClusterId, ClusterObservation>,
     /// The health of each server.
-    pub servers: BTreeMap<ServerId, Server>,
+    pub servers: BTreeMap<ServerId, ServerObservation>,
     /// The servers that did not respond in time. An older server that replies `Unimplemented` counts as responsive.
-    pub silent: Vec<ServerId>,
+    pub unresponsive: Vec<ServerId>,
 }
 
 /// The dependencies of the summary service.
-pub struct SummariesParts {
+pub struct SummaryServiceParts {
     /// This server's raft replica.
-    pub replica: Replica<Machine>,
+    pub replica: Replica<FederationMachine>,
     /// Provides the servers' agreed time.
-    pub writer: Writer,
+    pub writer: CommandWriter,
     /// The channels to the other servers.
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerChannels>,
     /// The lease manager, which tracks the last contact with each cluster.
-    pub leasing: Leasing,
+    pub leasing: LeaseManager,
     /// This server's certificates.
-    pub pki: Arc<Pki>,
+    pub pki: Arc<ServerPki>,
     /// The storage directory, for disk usage.
     pub storage: PathBuf,
 }
 
 /// Stores and collects summaries, and relays queries to agents. Clones share it.
 #[derive(Clone)]
-pub struct Summaries(Arc<Inner>);
+pub struct SummaryService(Arc<SummaryServiceInner>);
 
-struct Inner {
-    parts: SummariesParts,
-    disk: Disk,
-    book: Mutex<Book>,
-    asking: Mutex<Asking>,
-    sent: Mutex<Sent>,
+struct SummaryServiceInner {
+    parts: SummaryServiceParts,
+    disk: DiskMonitor,
+    store: Mutex<SummaryStore>,
+    queries: Mutex<AgentQueryRouter>,
+    sent: Mutex<SentRevisionTracker>,
     /// The last connection number. It starts at a random value, so that it cannot collide with numbers that peers cached
     /// from an earlier run.
     connections: AtomicU64,
     /// Why this server does not serve the web UI with sign-in.
-    pages_closed: Mutex<Option<String>>,
+    ui_error: Mutex<Option<String>>,
     /// The cached collection result, and when it started.
-    gathered: tokio::sync::Mutex<Option<(Instant, Arc<Gathered>)>>,
+    gathered: tokio::sync::Mutex<Option<(Instant, Arc<CollectionResult>)>>,
     /// When each server last answered, or when it was first missed.
-    heard: Mutex<BTreeMap<ServerId, Heard>>,
+    last_responses: Mutex<BTreeMap<ServerId, LastResponse>>,
     questions: Arc<Semaphore>,
 }
 
-impl fmt::Debug for Summaries {
+impl fmt::Debug for SummaryService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Summaries").field("server", &self.0.parts.replica.id()).finish_non_exhaustive()
     }
 }
 
-impl Summaries {
+impl SummaryService {
     /// Creates an empty service.
     #[must_use]
-    pub fn new(parts: SummariesParts) -> Self {
-        Summaries(Arc::new(Inner {
-            disk: Disk::of(parts.storage.clone()),
+    pub fn new(parts: SummaryServiceParts) -> Self {
+        SummaryService(Arc::new(SummaryServiceInner {
+            disk: DiskMonitor::of(parts.storage.clone()),
             parts,
-            book: Mutex::default(),
-            asking: Mutex::default(),
+            store: Mutex::default(),
+            queries: Mutex::default(),
             sent: Mutex::default(),
             connections: AtomicU64::new(rand::random::<u32>().into()),
-            pages_closed: Mutex::default(),
+            ui_error: Mutex::default(),
             gathered: tokio::sync::Mutex::default(),
-            heard: Mutex::default(),
-            questions: Arc::new(Semaphore::new(QUESTIONS)),
+            last_responses: Mutex::default(),
+            questions: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
         }))
     }
 
     /// Stores a summary received from an agent replica on this connection.
-    pub fn put(&self, cluster: ClusterId, connection: u64, summary: Summary) {
-        let clock_ms = ahead(summary.now, self.0.parts.writer.clock().now());
-        self.0.book().put(Instant::now(), (cluster, connection), summary, clock_ms);
+    pub fn put(&self, cluster: ClusterId, connection: u64, summary: ClusterHealthSummary) {
+        let clock_ms = clock_offset_ms(summary.now, self.0.parts.writer.clock().now());
+        self.0.store().put(Instant::now(), (cluster, connection), summary, clock_ms);
     }
 
     /// Handles the end of a connection. Its summary is kept for a minute.
-    pub fn gone(&self, cluster: ClusterId, connection: u64) {
-        self.0.book().gone(Instant::now(), (cluster, connection));
-        self.0.asking().gone((cluster, connection));
-        self.0.sent().gone((cluster, connection));
+    pub fn on_disconnect(&self, cluster: ClusterId, connection: u64) {
+        self.0.store().on_disconnect(Instant::now(), (cluster, connection));
+        self.0.queries().on_disconnect((cluster, connection));
+        self.0.sent().remove_connection((cluster, connection));
     }
 
     /// Sets why the web UI with sign-in is unavailable. `None` once it works.
-    pub(crate) fn pages_closed(&self, why: Option<String>) {
-        *self.0.closed() = why;
+    pub(crate) fn set_ui_error(&self, why: Option<String>) {
+        *self.0.lock_ui_error() = why;
     }
 
     /// Collects the observations of all servers. Peers are asked at most once a second, with a timeout of half a second.
-    pub async fn collect(&self) -> Arc<Collected> {
+    pub async fn collect(&self) -> Arc<CollectedObservations> {
         self.gathered().await.collected.clone()
     }
 
@@ -149,24 +149,24 @@ impl Summaries {
     }
 }
 
-impl Inner {
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+impl SummaryServiceInner {
+    fn store(&self) -> MutexGuard<'_, SummaryStore> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn asking(&self) -> MutexGuard<'_, Asking> {
-        self.asking.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queries(&self) -> MutexGuard<'_, AgentQueryRouter> {
+        self.queries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn sent(&self) -> MutexGuard<'_, Sent> {
+    fn sent(&self) -> MutexGuard<'_, SentRevisionTracker> {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn closed(&self) -> MutexGuard<'_, Option<String>> {
-        self.pages_closed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_ui_error(&self) -> MutexGuard<'_, Option<String>> {
+        self.ui_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<ServerId, Heard>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_responses(&self) -> MutexGuard<'_, BTreeMap<ServerId, LastResponse>> {
+        self.last_responses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,20 +2,20 @@
 //! It uses the operator's certificate, because browsers do not trust the servers' own.
 //!
 //! Invariant: the listener is off by default, serves only reads, and requires a token from the configured issuer for the
-//! configured audience. Handlers get the user as the request extension [`SignedIn`], which a client cannot set.
+//! configured audience. Handlers get the user as the request extension [`SignedInUser`], which a client cannot set.
 
 mod auth;
 
-pub(crate) use auth::{Role, SignedIn};
+pub(crate) use auth::{SignedInUser, WebUserRole};
 
-use crate::identity::jwks::{Issuers, Source};
+use crate::identity::jwks::{JwksCache, JwksSource};
 use anyhow::Context;
-use auth::Door;
+use auth::WebAuthenticator;
 use axum::{Router, middleware};
-use sealane_core::state::Issuer;
+use sealane_core::state::TokenIssuer;
 use sealane_runtime::acceptor::revocation::Revocations;
-use sealane_runtime::acceptor::{self, Acceptor, Limits};
-use sealane_runtime::error_text::causes;
+use sealane_runtime::acceptor::{self, AcceptorLimits, BoundedAcceptor};
+use sealane_runtime::error_text::error_chain;
 use sealane_runtime::file;
 use sealane_runtime::grpc::serve_http;
 use sealane_trust::clock::rfc3339;
@@ -31,16 +31,16 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// The maximum size of a certificate or key file.
-const MAX_FILE: u64 = 256 * 1024;
+const MAX_PEM_FILE_BYTES: u64 = 256 * 1024;
 /// How often the certificate files are polled. A renewal sends no notification.
-const LOOK: Duration = Duration::from_secs(60);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The header size limit. It fits the longest ID token plus the session cookies of a sign-in proxy, which hold the ID token
 /// again and an access token.
-const HEADERS: u32 = 3 * oidc::MAX_ID_TOKEN as u32;
+const MAX_HEADER_LIST_BYTES: u32 = 3 * oidc::MAX_ID_TOKEN as u32;
 
 /// The configuration of the web listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
+pub struct WebListenerConfig {
     /// The listen address.
     pub listen: SocketAddr,
     /// The file with the certificate chain.
@@ -61,14 +61,14 @@ pub struct Config {
     pub administrators: Vec<String>,
 }
 
-impl Config {
+impl WebListenerConfig {
     /// Returns why the configuration is invalid, or `None` if it is valid.
-    fn flaw(&self) -> Option<String> {
+    fn validation_error(&self) -> Option<String> {
         let Ok(url) = self.issuer.parse() else {
             return Some(format!("--web-issuer: {:?} is not a valid issuer URL", self.issuer));
         };
-        let issuer = Issuer::Discovery { url, authorities: self.authorities.clone() };
-        if let Some(flaw) = issuer.flaw() {
+        let issuer = TokenIssuer::Discovery { url, authorities: self.authorities.clone() };
+        if let Some(flaw) = issuer.validation_error() {
             return Some(format!("--web-issuer: {flaw}"));
         }
         if self.audience.is_empty() {
@@ -86,27 +86,27 @@ impl Config {
 
 /// The web listener, before it starts serving.
 #[derive(Debug)]
-pub(crate) struct Web {
+pub(crate) struct WebListener {
     address: SocketAddr,
     /// The socket and certificate, or the error if the certificate is unusable.
-    opened: anyhow::Result<(TcpListener, Served)>,
-    config: Config,
+    opened: anyhow::Result<(TcpListener, LoadedWebCertificate)>,
+    config: WebListenerConfig,
     router: Router,
     stop: CancellationToken,
 }
 
 /// The served certificate, and the hash of its files when they were last read.
 #[derive(Debug)]
-struct Served {
+struct LoadedWebCertificate {
     certificate: WebCertificate,
-    known: [u8; 32],
+    files_hash: [u8; 32],
 }
 
-impl Served {
-    fn read(config: &Config) -> anyhow::Result<Self> {
+impl LoadedWebCertificate {
+    fn read(config: &WebListenerConfig) -> anyhow::Result<Self> {
         let (chain, key) = read(config)?;
         let certificate = WebCertificate::new(&chain, &key).context("--web-certificate, --web-key")?;
-        Ok(Served { certificate, known: hash(&chain, &key) })
+        Ok(LoadedWebCertificate { certificate, files_hash: hash(&chain, &key) })
     }
 }
 
@@ -116,25 +116,25 @@ impl Served {
 /// # Errors
 /// Fails if any other part of the configuration is unusable.
 pub(crate) fn open(
-    config: Config,
-    issuers: Issuers,
+    config: WebListenerConfig,
+    issuers: JwksCache,
     pages: Router,
     stop: &CancellationToken,
-) -> anyhow::Result<Web> {
-    if let Some(flaw) = config.flaw() {
+) -> anyhow::Result<WebListener> {
+    if let Some(flaw) = config.validation_error() {
         anyhow::bail!(flaw);
     }
     let listener = acceptor::bind(config.listen)
         .with_context(|| format!("--web-listen: cannot listen on {}", config.listen))?;
     let address = listener.local_addr()?;
-    let opened = Served::read(&config).map(|served| (listener, served));
-    let source = Source { url: config.issuer.clone(), authorities: config.authorities.clone() };
-    let door = Arc::new(Door { config: config.clone(), issuers, source });
-    let router = pages.layer(middleware::from_fn_with_state(door, auth::admit));
-    Ok(Web { address, opened, config, router, stop: stop.clone() })
+    let opened = LoadedWebCertificate::read(&config).map(|served| (listener, served));
+    let source = JwksSource { url: config.issuer.clone(), authorities: config.authorities.clone() };
+    let authenticator = Arc::new(WebAuthenticator { config: config.clone(), issuers, source });
+    let router = pages.layer(middleware::from_fn_with_state(authenticator, auth::admit));
+    Ok(WebListener { address, opened, config, router, stop: stop.clone() })
 }
 
-impl Web {
+impl WebListener {
     /// The listen address; `None` while the listener is closed.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.opened.is_ok().then_some(self.address)
@@ -143,7 +143,7 @@ impl Web {
     /// Serves until shutdown and reloads the certificate when its files change. Calls `closed` with the reason while the
     /// listener is closed, and with `None` once it opens.
     pub(crate) async fn serve(self, closed: impl Fn(Option<String>) + Send + Sync) {
-        let Web { address, opened, config, router, stop } = self;
+        let WebListener { address, opened, config, router, stop } = self;
         let (listener, served) = match opened {
             Ok(opened) => opened,
             Err(error) => tokio::select! {
@@ -151,23 +151,23 @@ impl Web {
                 opened = reopen(address, &config, error, &closed) => opened,
             },
         };
-        let acceptor = Acceptor {
+        let acceptor = BoundedAcceptor {
             listener,
             tls: web_server_config(&served.certificate, &[ALPN_H2, ALPN_HTTP1]),
             // Clients present no certificate here, and a whole team may connect through one proxy.
-            limits: Limits {
+            limits: AcceptorLimits {
                 anonymous: 512,
                 per_source: 512,
                 streams: 64,
-                header_list: HEADERS,
-                ..Limits::default()
+                header_list: MAX_HEADER_LIST_BYTES,
+                ..AcceptorLimits::default()
             },
             revocations: Revocations::none(),
             shutdown: stop,
         };
         tokio::select! {
             () = serve_http(acceptor, router) => {}
-            () = follow(served, config) => {}
+            () = reload_certificate_loop(served, config) => {}
         }
     }
 }
@@ -175,16 +175,16 @@ impl Web {
 /// Retries until the certificate is usable, then opens the listener.
 async fn reopen(
     address: SocketAddr,
-    config: &Config,
+    config: &WebListenerConfig,
     mut error: anyhow::Error,
     closed: &(impl Fn(Option<String>) + Sync),
-) -> (TcpListener, Served) {
+) -> (TcpListener, LoadedWebCertificate) {
     loop {
-        let why = causes(error.as_ref());
+        let why = error_chain(error.as_ref());
         tracing::error!(error = why, "cannot open the web listener");
         closed(Some(why));
-        sleep(LOOK).await;
-        match Served::read(config).and_then(|served| Ok((acceptor::bind(address)?, served))) {
+        sleep(CERTIFICATE_POLL_INTERVAL).await;
+        match LoadedWebCertificate::read(config).and_then(|served| Ok((acceptor::bind(address)?, served))) {
             Ok(opened) => {
                 tracing::info!(%address, "web listener opened");
                 closed(None);
@@ -195,9 +195,9 @@ async fn reopen(
     }
 }
 
-fn read(config: &Config) -> anyhow::Result<(Vec<u8>, impl Deref<Target = Vec<u8>> + use<>)> {
-    let certificate = file::read(&config.certificate, MAX_FILE).context("--web-certificate")?;
-    let key = file::read_private(&config.key, MAX_FILE).context("--web-key")?;
+fn read(config: &WebListenerConfig) -> anyhow::Result<(Vec<u8>, impl Deref<Target = Vec<u8>> + use<>)> {
+    let certificate = file::read(&config.certificate, MAX_PEM_FILE_BYTES).context("--web-certificate")?;
+    let key = file::read_private(&config.key, MAX_PEM_FILE_BYTES).context("--web-key")?;
     Ok((certificate, key))
 }
 
@@ -208,10 +208,10 @@ fn hash(chain: &[u8], key: &[u8]) -> [u8; 32] {
 
 /// Polls the certificate files and loads a renewed certificate. While the files are unusable, the previous certificate is
 /// served.
-async fn follow(served: Served, config: Config) {
-    let Served { certificate, mut known } = served;
+async fn reload_certificate_loop(served: LoadedWebCertificate, config: WebListenerConfig) {
+    let LoadedWebCertificate { certificate, mut files_hash } = served;
     loop {
-        sleep(LOOK).await;
+        sleep(CERTIFICATE_POLL_INTERVAL).await;
         let (chain, key) = match read(&config) {
             Ok(files) => files,
             Err(error) => {
@@ -220,7 +220,7 @@ async fn follow(served: Served, config: Config) {
             }
         };
         let found = hash(&chain, &key);
-        if found == known {
+        if found == files_hash {
             continue;
         }
         match certificate.replace(&chain, &key) {
@@ -234,7 +234,7 @@ async fn follow(served: Served, config: Config) {
                 continue;
             }
         }
-        known = found;
+        files_hash = found;
     }
 }
 

@@ -3,16 +3,16 @@
 //! them.
 
 use sealane_core::text::url::redact_urls;
-use sealane_core::text::{one_line, visible};
+use sealane_core::text::{escape_control, one_line};
 use std::fmt;
 use std::io::{self, Write};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// Formats an event's message and fields, escaped. Colour codes appear only around them.
-pub(crate) struct Fields;
+pub(crate) struct EscapedFields;
 
-impl<'writer> FormatFields<'writer> for Fields {
+impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
@@ -21,12 +21,12 @@ impl<'writer> FormatFields<'writer> for Fields {
 }
 
 /// Writes JSON log lines, escaping the terminal control characters that JSON allows in strings.
-pub(crate) struct Json<W>(pub(crate) W);
+pub(crate) struct EscapedJsonWriter<W>(pub(crate) W);
 
-impl<W: Write> Write for Json<W> {
+impl<W: Write> Write for EscapedJsonWriter<W> {
     /// Expects one whole line per call, which is how the formatter writes.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = visible(redact_urls(String::from_utf8_lossy(line).into_owned()));
+        let text = escape_control(redact_urls(String::from_utf8_lossy(line).into_owned()));
         self.0.write_all(text.as_bytes())?;
         Ok(line.len())
     }
@@ -43,16 +43,16 @@ mod tests {
 
     const FILE: &str = "a\u{1b}[2J\u{202e}\u{9b}.yaml\nWARN b";
 
-    fn complain() {
+    fn log_warning() {
         tracing::warn!(url = "https://ann:pw@a.test/b?sig=c", file = %FILE, "a mistake");
     }
 
     #[test]
-    fn an_event_is_one_line_that_a_terminal_only_shows() {
+    fn event_is_one_line_without_control_characters() {
         let (mut reader, writer) = pipe().unwrap();
-        let log = tracing_subscriber::fmt().fmt_fields(Fields).with_ansi(true);
+        let log = tracing_subscriber::fmt().fmt_fields(EscapedFields).with_ansi(true);
         let log = log.with_writer(move || writer.try_clone().unwrap()).finish();
-        tracing::subscriber::with_default(log, complain);
+        tracing::subscriber::with_default(log, log_warning);
         let mut said = String::new();
         reader.read_to_string(&mut said).unwrap();
         assert!(said.ends_with("a mistake url=\"https://(removed)@a.test/b?(removed)\" file=a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\n"), "{said:?}");
@@ -62,8 +62,8 @@ mod tests {
     fn an_event_in_json_keeps_its_value() {
         let (mut reader, writer) = pipe().unwrap();
         let log = tracing_subscriber::fmt().json().flatten_event(true);
-        let log = log.with_writer(move || Json(writer.try_clone().unwrap())).finish();
-        tracing::subscriber::with_default(log, complain);
+        let log = log.with_writer(move || EscapedJsonWriter(writer.try_clone().unwrap())).finish();
+        tracing::subscriber::with_default(log, log_warning);
         let mut said = String::new();
         reader.read_to_string(&mut said).unwrap();
         assert!(said.contains("\"url\":\"https://(removed)@a.test/b?(removed)\","), "{said:?}");

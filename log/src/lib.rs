@@ -4,7 +4,7 @@
 mod escape;
 mod ring_buffer;
 
-pub use ring_buffer::{KEPT, last};
+pub use ring_buffer::{MAX_RECENT_LINES, last};
 
 use clap::{Args, ValueEnum};
 use std::io::{IsTerminal, stderr};
@@ -13,25 +13,25 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 /// The environment variable with the log filter, used if `--log` is not given.
-const VARIABLE: &str = "SEALANE_LOG";
+const LOG_ENV_VAR: &str = "SEALANE_LOG";
 
 /// The default log filter.
-const DEFAULT: &str = "info";
+const DEFAULT_FILTER: &str = "info";
 
 /// Log targets that are turned off. Callers of the Kubernetes client report its errors themselves, once. A peer could flood
 /// the log with unsolicited HTTP/2 PING acknowledgements.
-const QUIET: &str = "kube_client=off,h2::proto::ping_pong=off";
+const MUTED_TARGETS: &str = "kube_client=off,h2::proto::ping_pong=off";
 
 /// Command-line options for logging.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
     /// What to log: a level (off, error, warn, info, debug or trace), or a list of levels for parts of the program,
     /// such as `info,sealane_proxy=debug`.
-    #[arg(long = "log", global = true, env = VARIABLE, default_value = DEFAULT, value_name = "FILTER")]
-    filter: Filter,
+    #[arg(long = "log", global = true, env = LOG_ENV_VAR, default_value = DEFAULT_FILTER, value_name = "FILTER")]
+    filter: LogFilter,
     /// The format of log lines.
-    #[arg(long = "log-format", global = true, value_enum, default_value_t = Format::Text)]
-    format: Format,
+    #[arg(long = "log-format", global = true, value_enum, default_value_t = LogFormat::Text)]
+    format: LogFormat,
 }
 
 impl LogArgs {
@@ -46,31 +46,33 @@ impl LogArgs {
 ///
 /// # Errors
 /// Fails if the filter is invalid.
-pub fn start_by_environment(default: &str) -> Result<(), FilterError> {
-    let stated = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
-    start(&stated.as_deref().unwrap_or(default).parse()?, Format::Text);
+pub fn start_from_env(default: &str) -> Result<(), FilterError> {
+    let stated = std::env::var(LOG_ENV_VAR).ok().filter(|text| !text.is_empty());
+    start(&stated.as_deref().unwrap_or(default).parse()?, LogFormat::Text);
     Ok(())
 }
 
-fn start(filter: &Filter, format: Format) {
-    let filter = EnvFilter::new(format!("{QUIET},{}", filter.0));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| ring_buffer::Kept(stderr()));
+fn start(filter: &LogFilter, format: LogFormat) {
+    let filter = EnvFilter::new(format!("{MUTED_TARGETS},{}", filter.0));
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| ring_buffer::RecordingWriter(stderr()));
     // Drop lines that cannot be written (full disk, closed pipe): reporting that on stderr would panic.
     let log = log.with_ansi(stderr().is_terminal()).log_internal_errors(false);
     // An error means that a subscriber is already installed.
     let _ = match format {
-        Format::Text => log.fmt_fields(escape::Fields).try_init(),
-        Format::Json => log
+        LogFormat::Text => log.fmt_fields(escape::EscapedFields).try_init(),
+        LogFormat::Json => log
             .json()
             .flatten_event(true)
-            .with_writer(|| escape::Json(ring_buffer::Kept(stderr())))
+            .with_writer(|| escape::EscapedJsonWriter(ring_buffer::RecordingWriter(stderr())))
             .try_init(),
     };
 }
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum LogFormat {
     /// Human-readable text lines.
     Text,
     /// One JSON object per line.
@@ -79,7 +81,7 @@ enum Format {
 
 /// A validated log filter.
 #[derive(Debug, Clone)]
-struct Filter(String);
+struct LogFilter(String);
 
 /// An invalid log filter.
 #[derive(Debug, thiserror::Error)]
@@ -90,26 +92,26 @@ pub enum FilterError {
         "`{0}` is not a log level (off, error, warn, info, debug or trace). If it is the name of a part of the program, \
          write `{0}=trace` to log everything from it"
     )]
-    Word(String),
+    UnknownLevel(String),
     /// The filter is not a valid list of directives.
     #[error("{0}")]
     Directives(#[from] ParseError),
 }
 
-impl FromStr for Filter {
+impl FromStr for LogFilter {
     type Err = FilterError;
 
     fn from_str(text: &str) -> Result<Self, FilterError> {
         // An empty variable counts as unset.
-        let text = if text.is_empty() { DEFAULT } else { text };
+        let text = if text.is_empty() { DEFAULT_FILTER } else { text };
         let parts: Vec<&str> = text.split(',').map(str::trim).collect();
         let is_word = |part: &&&str| !part.contains(['=', '[']) && part.parse::<LevelFilter>().is_err();
         if let Some(word) = parts.iter().find(is_word) {
-            return Err(FilterError::Word((*word).to_owned()));
+            return Err(FilterError::UnknownLevel((*word).to_owned()));
         }
         let text = parts.join(",");
         EnvFilter::try_new(&text)?;
-        Ok(Filter(text))
+        Ok(LogFilter(text))
     }
 }
 
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_with_a_slip_is_refused_and_not_taken_for_a_target() {
+    fn misspelled_level_is_rejected_not_read_as_target() {
         for good in [
             "info",
             "WARN",
@@ -128,12 +130,12 @@ mod tests {
             "a[b]=info",
             "info, h2=off",
         ] {
-            assert!(good.parse::<Filter>().is_ok(), "{good}");
+            assert!(good.parse::<LogFilter>().is_ok(), "{good}");
         }
         for (bad, word) in [("inf", "inf"), ("info,debgu", "debgu"), ("sealane_proxy", "sealane_proxy")] {
-            let error = bad.parse::<Filter>().expect_err(bad).to_string();
+            let error = bad.parse::<LogFilter>().expect_err(bad).to_string();
             assert!(error.starts_with(&format!("`{word}` is not a log level")), "{error}");
         }
-        assert!(matches!("info,h2=lots".parse::<Filter>(), Err(FilterError::Directives(_))));
+        assert!(matches!("info,h2=lots".parse::<LogFilter>(), Err(FilterError::Directives(_))));
     }
 }

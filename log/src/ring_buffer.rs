@@ -8,30 +8,31 @@ use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 
 /// The maximum number of buffered log lines.
-pub const KEPT: usize = 2_000;
+pub const MAX_RECENT_LINES: usize = 2_000;
 /// The maximum total size of the buffer. It is small because every pod has a sidecar.
-const MOST: usize = 512 * 1024;
+const MAX_BUFFER_BYTES: usize = 512 * 1024;
 /// The maximum size of one line.
-const LONGEST: usize = 8 * 1024;
+const MAX_LINE_BYTES: usize = 8 * 1024;
 /// Appended to a truncated line.
-const CUT: &str = "… (truncated)";
+const TRUNCATION_SUFFIX: &str = "… (truncated)";
 
-static LINES: Mutex<Lines> = Mutex::new(Lines::new(KEPT, MOST));
+static RECENT_LINES: Mutex<LogRingBuffer> =
+    Mutex::new(LogRingBuffer::new(MAX_RECENT_LINES, MAX_BUFFER_BYTES));
 
 /// Returns the most recent log lines, oldest first, without colour codes.
 #[must_use]
 pub fn last(lines: usize) -> Vec<String> {
-    LINES.lock().unwrap_or_else(PoisonError::into_inner).last(lines)
+    RECENT_LINES.lock().unwrap_or_else(PoisonError::into_inner).last(lines)
 }
 
 /// A writer that also records each line in the ring buffer, even if the write fails.
-pub(crate) struct Kept<W>(pub(crate) W);
+pub(crate) struct RecordingWriter<W>(pub(crate) W);
 
-impl<W: Write> Write for Kept<W> {
+impl<W: Write> Write for RecordingWriter<W> {
     /// Expects one whole line per call, which is how the formatter writes.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = plain(&String::from_utf8_lossy(line));
-        LINES.lock().unwrap_or_else(PoisonError::into_inner).add(&text);
+        let text = strip_ansi(&String::from_utf8_lossy(line));
+        RECENT_LINES.lock().unwrap_or_else(PoisonError::into_inner).add(&text);
         self.0.write_all(line)?;
         Ok(line.len())
     }
@@ -42,44 +43,44 @@ impl<W: Write> Write for Kept<W> {
 }
 
 /// A bounded buffer of log lines that evicts the oldest first.
-struct Lines {
+struct LogRingBuffer {
     lines: VecDeque<Box<str>>,
     bytes: usize,
     /// The maximum number of lines.
-    kept: usize,
+    max_lines: usize,
     /// The maximum total size.
-    most: usize,
+    max_bytes: usize,
 }
 
-impl Lines {
-    const fn new(kept: usize, most: usize) -> Self {
-        Lines { lines: VecDeque::new(), bytes: 0, kept, most }
+impl LogRingBuffer {
+    const fn new(max_lines: usize, max_bytes: usize) -> Self {
+        LogRingBuffer { lines: VecDeque::new(), bytes: 0, max_lines, max_bytes }
     }
 
     fn add(&mut self, text: &str) {
         let text = text.trim_end_matches('\n');
-        let line: Box<str> = if text.len() > LONGEST {
-            let end = text.floor_char_boundary(LONGEST - CUT.len());
-            format!("{}{CUT}", &text[..end]).into()
+        let line: Box<str> = if text.len() > MAX_LINE_BYTES {
+            let end = text.floor_char_boundary(MAX_LINE_BYTES - TRUNCATION_SUFFIX.len());
+            format!("{}{TRUNCATION_SUFFIX}", &text[..end]).into()
         } else {
             text.into()
         };
         self.bytes += line.len();
         self.lines.push_back(line);
-        while self.lines.len() > self.kept || self.bytes > self.most {
+        while self.lines.len() > self.max_lines || self.bytes > self.max_bytes {
             let Some(oldest) = self.lines.pop_front() else { return };
             self.bytes -= oldest.len();
         }
     }
 
     fn last(&self, lines: usize) -> Vec<String> {
-        let passed = self.lines.len().saturating_sub(lines);
-        self.lines.iter().skip(passed).map(|line| line.to_string()).collect()
+        let skipped = self.lines.len().saturating_sub(lines);
+        self.lines.iter().skip(skipped).map(|line| line.to_string()).collect()
     }
 }
 
 /// Removes ANSI colour codes from a line. Untrusted text in the line is already escaped.
-fn plain(line: &str) -> String {
+fn strip_ansi(line: &str) -> String {
     let mut parts = line.split("\u{1b}[");
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -93,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_stay_within_bounds_of_number_and_size() {
-        let mut lines = Lines::new(3, 10);
+    fn buffer_is_bounded_by_line_count_and_size() {
+        let mut lines = LogRingBuffer::new(3, 10);
         for text in ["one\n", "two\n", "three\n"] {
             lines.add(text);
         }
@@ -108,19 +109,21 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_between_characters() {
-        let mut lines = Lines::new(2, MOST);
-        lines.add(&"ü".repeat(LONGEST));
-        let kept = &lines.last(1)[0];
-        assert!(kept.len() <= LONGEST && kept.ends_with("ü… (cut)"), "{}", kept.len());
+    fn long_line_is_truncated_at_char_boundary() {
+        let mut lines = LogRingBuffer::new(2, MAX_BUFFER_BYTES);
+        lines.add(&"ü".repeat(MAX_LINE_BYTES));
+        let max_lines = &lines.last(1)[0];
+        assert!(max_lines.len() <= MAX_LINE_BYTES && max_lines.ends_with("ü… (cut)"), "{}", max_lines.len());
     }
 
     #[test]
-    fn what_is_written_is_kept_without_colours() {
+    fn written_lines_are_buffered_without_colours() {
         let mut written = Vec::new();
-        Kept(&mut written).write_all(b"\x1b[2mnow\x1b[0m \x1b[33m WARN\x1b[0m a mistake 7f3a\n").unwrap();
+        RecordingWriter(&mut written)
+            .write_all(b"\x1b[2mnow\x1b[0m \x1b[33m WARN\x1b[0m a mistake 7f3a\n")
+            .unwrap();
         assert!(written.starts_with(b"\x1b[2m"));
         // Other tests of this process may log meanwhile.
-        assert!(last(KEPT).contains(&"now  WARN a mistake 7f3a".to_owned()));
+        assert!(last(MAX_RECENT_LINES).contains(&"now  WARN a mistake 7f3a".to_owned()));
     }
 }

@@ -4,7 +4,7 @@ use crate::summary::v1::answer::Kind;
 use crate::summary::v1::{Answer, LogLines};
 
 /// The approximate maximum size of one part.
-const PART: usize = 32 * 1024;
+const MAX_PART_BYTES: usize = 32 * 1024;
 
 /// An answer that refuses the request with a reason.
 #[must_use]
@@ -17,7 +17,7 @@ pub fn refused(number: u64, why: impl Into<String>) -> Answer {
 pub fn log(number: u64, lines: Vec<String>) -> Vec<Answer> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for line in lines {
-        if bytes + line.len() > PART && !part.is_empty() {
+        if bytes + line.len() > MAX_PART_BYTES && !part.is_empty() {
             parts.push(std::mem::take(&mut part));
             bytes = 0;
         }
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_log_comes_in_parts_of_which_the_last_says_so() {
+    fn long_log_is_split_and_the_last_part_is_marked() {
         let lines: Vec<String> = (0..100).map(|n| format!("{n}{}", "x".repeat(1_000))).collect();
         let parts = log(7, lines.clone());
         assert!(parts.len() > 2 && parts.iter().all(|part| part.number == 7));

@@ -13,19 +13,19 @@ use prost::Message;
 use sealane_core::name::ClusterName;
 
 /// Downgrades a view delta for a legacy agent.
-pub fn view(delta: &mut ViewDelta) {
+pub fn downgrade_view(delta: &mut ViewDelta) {
     use wire::view_item::Kind;
-    let mut gone = Vec::new();
+    let mut removed_imports = Vec::new();
     delta.upserts.retain_mut(|bytes| {
         // Leave undecodable items unchanged.
         let Ok(mut item) = wire::ViewItem::decode(bytes.clone()) else { return true };
         let stays = match &mut item.kind {
             Some(Kind::Import(import)) => {
-                let left = trim(import);
-                if !left {
-                    gone.extend(import.service.clone());
+                let has_exporters = downgrade_import(import);
+                if !has_exporters {
+                    removed_imports.extend(import.service.clone());
                 }
-                left
+                has_exporters
             }
             Some(Kind::Export(status)) => {
                 status.importers.retain(|name| is_short(name));
@@ -42,22 +42,22 @@ pub fn view(delta: &mut ViewDelta) {
         _ => true,
     });
     let deleted = |service| wire::ViewKey { kind: Some(wire::view_key::Kind::Import(service)) };
-    delta.deletes.extend(gone.into_iter().map(deleted));
+    delta.deletes.extend(removed_imports.into_iter().map(deleted));
 }
 
 /// Downgrades a configuration delta for a legacy proxy.
-pub fn proxy(delta: &mut agent::ProxyDelta) {
+pub fn downgrade_proxy_config(delta: &mut agent::ProxyDelta) {
     use agent::proxy_item::Kind;
     use agent::proxy_item_key::Kind as Key;
-    let mut gone = Vec::new();
+    let mut removed_imports = Vec::new();
     delta.upserts.retain_mut(|item| match &mut item.kind {
         Some(Kind::Outbound(outbound)) => {
             let Some(import) = &mut outbound.import else { return true };
-            let left = trim(import);
-            if !left {
-                gone.extend(import.service.clone());
+            let has_exporters = downgrade_import(import);
+            if !has_exporters {
+                removed_imports.extend(import.service.clone());
             }
-            left
+            has_exporters
         }
         Some(Kind::Inbound(inbound)) => {
             inbound.importers.retain(|name| is_short(name));
@@ -70,13 +70,13 @@ pub fn proxy(delta: &mut agent::ProxyDelta) {
         Some(Key::Peer(name)) => is_short(name),
         _ => true,
     });
-    delta
-        .deletes
-        .extend(gone.into_iter().map(|service| agent::ProxyItemKey { kind: Some(Key::Outbound(service)) }));
+    delta.deletes.extend(
+        removed_imports.into_iter().map(|service| agent::ProxyItemKey { kind: Some(Key::Outbound(service)) }),
+    );
 }
 
 /// Downgrades a catalog write for a legacy server.
-pub fn write(write: &mut Write) {
+pub fn downgrade_catalog_write(write: &mut Write) {
     use wire::catalog_change::Kind;
     for change in &mut write.changes {
         match &mut change.kind {
@@ -94,7 +94,7 @@ pub fn write(write: &mut Write) {
 }
 
 /// Removes clusters with long names from an import. Returns whether any exporter remains.
-fn trim(import: &mut wire::Import) -> bool {
+fn downgrade_import(import: &mut wire::Import) -> bool {
     import.clusters.retain(|name| is_short(name));
     import.candidates.retain(|candidate| is_short(&candidate.cluster));
     import.draining.retain(|candidate| is_short(&candidate.cluster));
@@ -109,7 +109,7 @@ fn trim(import: &mut wire::Import) -> bool {
 }
 
 fn is_short(name: &str) -> bool {
-    name.len() <= ClusterName::SHORT
+    name.len() <= ClusterName::MAX_SHORT_LEN
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
         for (ready, draining_after) in [(0, 0), (1, 1)] {
             let (candidates, draining) = (vec![gateway.clone(); ready], vec![gateway.clone()]);
             let mut import = wire::Import { candidates, draining, ..wire::Import::default() };
-            trim(&mut import);
+            downgrade_import(&mut import);
             assert_eq!((import.candidates.len(), import.draining.len()), (1, draining_after));
         }
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_told_of_no_cluster_with_a_long_name() {
+    fn legacy_agent_sees_no_long_cluster_names() {
         use wire::view_item::Kind;
         use wire::view_key::Kind as Key;
         let long = long();
@@ -178,7 +178,7 @@ mod tests {
             deletes: vec![key(Key::Peer("east".to_owned())), key(Key::Peer(long.clone()))],
             ..Default::default()
         };
-        view(&mut delta);
+        downgrade_view(&mut delta);
         let expected = ViewDelta {
             upserts: encoded(&[
                 item(Kind::Import(import("both", &["west"]))),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_told_of_no_cluster_with_a_long_name() {
+    fn legacy_proxy_sees_no_long_cluster_names() {
         use agent::proxy_item::Kind;
         use agent::proxy_item_key::Kind as Key;
         let long = long();
@@ -216,7 +216,7 @@ mod tests {
             deletes: vec![agent::ProxyItemKey { kind: Some(Key::Peer(long.clone())) }],
             ..Default::default()
         };
-        proxy(&mut delta);
+        downgrade_proxy_config(&mut delta);
         let expected = agent::ProxyDelta {
             upserts: vec![item(outbound(import("both", &["west"]))), item(inbound(&["west"]))],
             deletes: vec![agent::ProxyItemKey { kind: Some(Key::Outbound(service("one"))) }],
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_told_of_no_cluster_with_a_long_name() {
+    fn legacy_server_sees_no_long_cluster_names() {
         use wire::catalog_change::Kind;
         let long = long();
         let names =
@@ -241,7 +241,7 @@ mod tests {
             Write { sequence: 1, changes }
         };
         let mut message = sent(&["west", &long]);
-        write(&mut message);
+        downgrade_catalog_write(&mut message);
         assert_eq!(message, sent(&["west"]));
     }
 }

@@ -1,6 +1,6 @@
 //! Conversions between domain types and protobuf messages.
 //!
-//! Invariant: encoding always succeeds and is lossless. Decoding returns a complete domain value, or an [`Invalid`] that
+//! Invariant: encoding always succeeds and is lossless. Decoding returns a complete domain value, or an [`InvalidMessage`] that
 //! names the field. Nothing is guessed: a missing message, an unspecified or unknown enum value, an empty oneof and a
 //! duplicate list entry are all rejected. prost drops unknown fields, so a newer writer's variant reaches an older reader as
 //! an empty oneof.
@@ -23,18 +23,18 @@ use prost::Message;
 /// A validation error in a protobuf message: the field and the rule that it broke.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}{rule}", if field.is_empty() { String::new() } else { format!("{field}: ") })]
-pub struct Invalid {
+pub struct InvalidMessage {
     /// The path of the invalid field, such as `changes[3].put_endpoints.endpoints[7].address`. Empty for the whole message.
     pub field: String,
     /// The violated rule, as a sentence about the field.
     pub rule: String,
 }
 
-impl Invalid {
+impl InvalidMessage {
     /// An error for one field.
     #[must_use]
     pub fn new(field: &str, rule: impl Into<String>) -> Self {
-        Invalid { field: field.to_owned(), rule: rule.into() }
+        InvalidMessage { field: field.to_owned(), rule: rule.into() }
     }
 
     /// Prefixes the field path with the enclosing field.
@@ -46,12 +46,12 @@ impl Invalid {
 
     /// An error for a missing required field.
     pub(crate) fn missing(field: &str) -> Self {
-        Invalid::new(field, "is missing")
+        InvalidMessage::new(field, "is missing")
     }
 
     /// The error for a oneof without a known value.
     pub(crate) fn unknown(field: &str) -> Self {
-        Invalid::new(
+        InvalidMessage::new(
             field,
             "is empty or of an unknown kind; if a newer version wrote it, this version is too old and must \
              be upgraded",
@@ -71,7 +71,7 @@ pub trait Wire: Sized {
     ///
     /// # Errors
     /// Fails if a field is invalid. The error names the field and the rule.
-    fn from_wire(message: Self::Message) -> Result<Self, Invalid>;
+    fn from_wire(message: Self::Message) -> Result<Self, InvalidMessage>;
 
     /// Encodes the value deterministically.
     #[must_use]
@@ -84,7 +84,7 @@ pub trait Wire: Sized {
     ///
     /// # Errors
     /// Fails if the value breaks a rule of its message.
-    fn encode_checked(&self) -> Result<Vec<u8>, Invalid> {
+    fn encode_checked(&self) -> Result<Vec<u8>, InvalidMessage> {
         let bytes = self.encode();
         Self::decode(&bytes)?;
         Ok(bytes)
@@ -94,9 +94,9 @@ pub trait Wire: Sized {
     ///
     /// # Errors
     /// Fails if the bytes are not such a message, or a field is invalid.
-    fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
+    fn decode(bytes: &[u8]) -> Result<Self, InvalidMessage> {
         let message = Self::Message::decode(bytes)
-            .map_err(|e| Invalid::new("", format!("cannot decode the message: {e}")))?;
+            .map_err(|e| InvalidMessage::new("", format!("cannot decode the message: {e}")))?;
         Self::from_wire(message)
     }
 }
@@ -110,7 +110,7 @@ pub trait WireEnum: Sized + Copy {
     ///
     /// # Errors
     /// Fails if the number is 0 (unspecified) or unknown to this build.
-    fn from_number(number: i32, field: &str) -> Result<Self, Invalid>;
+    fn from_number(number: i32, field: &str) -> Result<Self, InvalidMessage>;
 }
 
 macro_rules! wire_enum {
@@ -122,11 +122,11 @@ macro_rules! wire_enum {
                 }
             }
 
-            fn from_number(number: i32, field: &str) -> Result<Self, $crate::convert::Invalid> {
+            fn from_number(number: i32, field: &str) -> Result<Self, $crate::convert::InvalidMessage> {
                 match <$wire>::try_from(number) {
                     $(Ok(<$wire>::$variant) => Ok(Self::$variant),)+
-                    Ok(<$wire>::Unspecified) => Err($crate::convert::Invalid::new(field, "is unspecified")),
-                    Err(_) => Err($crate::convert::Invalid::new(
+                    Ok(<$wire>::Unspecified) => Err($crate::convert::InvalidMessage::new(field, "is unspecified")),
+                    Err(_) => Err($crate::convert::InvalidMessage::new(
                         field,
                         format!("has the unknown value {number}; if a newer version wrote it, this version is \
                              too old and must be upgraded"),

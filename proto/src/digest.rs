@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
 /// Hashes length-prefixed parts, with `kind` for domain separation.
-fn of<P: AsRef<[u8]>>(kind: &str, parts: impl IntoIterator<Item = P>) -> Hash {
+fn hash_parts<P: AsRef<[u8]>>(kind: &str, parts: impl IntoIterator<Item = P>) -> Hash {
     let mut hasher = Sha256::new();
     hasher.update(b"sealane digest 1 ");
     hasher.update(kind);
@@ -36,7 +36,7 @@ fn sorted(parts: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
 /// The digest of an export and its endpoints, independent of their order.
 pub fn shard<'a>(export: &Export, endpoints: impl IntoIterator<Item = &'a Endpoint>) -> Hash {
     let endpoints = sorted(endpoints.into_iter().map(Wire::encode));
-    of("shard", std::iter::once(export.encode()).chain(endpoints))
+    hash_parts("shard", std::iter::once(export.encode()).chain(endpoints))
 }
 
 /// The digest of a stored shard, equal to that of its export and endpoints.
@@ -49,25 +49,25 @@ pub fn of_shard(record: &Shard) -> Hash {
 #[must_use]
 pub fn profile(network: &NetworkName, locality: &Locality, probes: &[GatewayAddress]) -> Hash {
     let head = [network.as_str().as_bytes().to_vec(), locality.encode()];
-    of("profile", head.into_iter().chain(sorted(probes.iter().map(Wire::encode))))
+    hash_parts("profile", head.into_iter().chain(sorted(probes.iter().map(Wire::encode))))
 }
 
 /// The digest of a cluster's gateways.
 #[must_use]
 pub fn gateways(gateways: &[Gateway]) -> Hash {
-    of("gateways", sorted(gateways.iter().map(Wire::encode)))
+    hash_parts("gateways", sorted(gateways.iter().map(Wire::encode)))
 }
 
 /// The digest of a trust bundle, or of its absence.
 #[must_use]
 pub fn bundle(bundle: Option<&Bundle>) -> Hash {
-    of("bundle", bundle.map(Wire::encode))
+    hash_parts("bundle", bundle.map(Wire::encode))
 }
 
 /// The digest of the namespaces that a cluster imports into.
 #[must_use]
 pub fn interest(namespaces: &BTreeSet<Namespace>) -> Hash {
-    of("interest", namespaces.iter().map(|n| n.as_str().as_bytes().to_vec()))
+    hash_parts("interest", namespaces.iter().map(|n| n.as_str().as_bytes().to_vec()))
 }
 
 /// The digest of a view item.
@@ -79,7 +79,7 @@ pub fn view_item(item: &ViewItem) -> Hash {
 /// The digest of an already encoded view item.
 #[must_use]
 pub fn encoded_view_item(bytes: &[u8]) -> Hash {
-    of("view item", [bytes])
+    hash_parts("view item", [bytes])
 }
 
 #[cfg(test)]
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_and_parts_do_not_run_together() {
+    fn digests_separate_kinds_and_parts() {
         let names =
             |texts: &[&str]| texts.iter().map(|t| Namespace::parse(t).unwrap()).collect::<BTreeSet<_>>();
         assert_ne!(interest(&names(&["a", "b"])), interest(&names(&["ab"])));

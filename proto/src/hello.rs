@@ -1,6 +1,6 @@
 //! Protocol negotiation. The first message of every stream gives each side's protocol versions, features and federation.
 
-use crate::Invalid;
+use crate::InvalidMessage;
 use crate::convert::field;
 use crate::federation::v1::Hello;
 use sealane_core::identity::FederationId;
@@ -11,19 +11,19 @@ pub const MIN_PROTOCOL: u32 = 1;
 pub const MAX_PROTOCOL: u32 = 1;
 
 /// Feature: accepts cluster names longer than 40 characters. A server announces it once its federation allows them.
-pub const LONG_NAMES: &str = "cluster-names-63";
+pub const FEATURE_LONG_NAMES: &str = "cluster-names-63";
 /// Protocol feature: the agent stores membership checkpoints, and returns the latest one to restored servers.
-pub const CHECKPOINTS: &str = "checkpoints";
+pub const FEATURE_CHECKPOINTS: &str = "checkpoints";
 /// Feature: a gateway listens on gateway ports for pods without a proxy, or an agent configures such ports.
-pub const GATEWAY_PORTS: &str = "gateway-ports";
+pub const FEATURE_GATEWAY_PORTS: &str = "gateway-ports";
 /// Feature: the proxy enforces access policies. A proxy without it is told to deny all callers where a policy is enforced.
-pub const ACCESS_POLICIES: &str = "access-policies";
+pub const FEATURE_ACCESS_POLICIES: &str = "access-policies";
 /// Feature: accepts connection stats summaries, or answers diagnostic requests.
-pub const SUMMARIES: &str = "summaries";
+pub const FEATURE_SUMMARIES: &str = "summaries";
 /// Protocol feature: the agent reads the servers' addresses from its view stream.
-pub const SERVER_LIST: &str = "server-list";
+pub const FEATURE_SERVER_LIST: &str = "server-list";
 /// Protocol feature: the server keeps draining gateways in views, as a last resort.
-pub const DRAINING_GATEWAYS: &str = "draining-gateways";
+pub const FEATURE_DRAINING_GATEWAYS: &str = "draining-gateways";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +31,7 @@ pub const DRAINING_GATEWAYS: &str = "draining-gateways";
     "this side speaks protocol {ours_min} to {ours_max}, the other {theirs_min} to {theirs_max}; upgrade the {}",
     if theirs_max < ours_min { "other side" } else { "older side, which is this one" }
 )]
-pub struct Incompatible {
+pub struct IncompatibleProtocol {
     /// The oldest protocol version that this side supports.
     pub ours_min: u32,
     /// The newest protocol version that this side supports.
@@ -48,14 +48,14 @@ pub fn hello(federation: Option<FederationId>) -> Hello {
     Hello {
         min_protocol: MIN_PROTOCOL,
         max_protocol: MAX_PROTOCOL,
-        features: vec![LONG_NAMES.to_owned()],
+        features: vec![FEATURE_LONG_NAMES.to_owned()],
         federation: federation.map(|id| id.0.to_vec()).unwrap_or_default(),
     }
 }
 
 /// Whether the hello announces a feature.
 #[must_use]
-pub fn has(hello: &Hello, feature: &str) -> bool {
+pub fn has_feature(hello: &Hello, feature: &str) -> bool {
     hello.features.iter().any(|f| f == feature)
 }
 
@@ -63,12 +63,12 @@ pub fn has(hello: &Hello, feature: &str) -> bool {
 ///
 /// # Errors
 /// Fails if there is no common version. The error says which side to upgrade.
-pub fn negotiate(ours: &Hello, theirs: &Hello) -> Result<u32, Incompatible> {
+pub fn negotiate(ours: &Hello, theirs: &Hello) -> Result<u32, IncompatibleProtocol> {
     let newest = ours.max_protocol.min(theirs.max_protocol);
     if newest >= ours.min_protocol.max(theirs.min_protocol) && newest != 0 {
         return Ok(newest);
     }
-    Err(Incompatible {
+    Err(IncompatibleProtocol {
         ours_min: ours.min_protocol,
         ours_max: ours.max_protocol,
         theirs_min: theirs.min_protocol,
@@ -80,7 +80,7 @@ pub fn negotiate(ours: &Hello, theirs: &Hello) -> Result<u32, Incompatible> {
 ///
 /// # Errors
 /// Fails if the id is neither empty nor 16 bytes.
-pub fn federation(hello: &Hello) -> Result<Option<FederationId>, Invalid> {
+pub fn federation(hello: &Hello) -> Result<Option<FederationId>, InvalidMessage> {
     if hello.federation.is_empty() {
         return Ok(None);
     }
@@ -116,6 +116,9 @@ mod tests {
         assert_eq!(federation(&hello(None)), Ok(None));
         assert_eq!(federation(&hello(Some(FederationId([7; 16])))), Ok(Some(FederationId([7; 16]))));
         let short = Hello { federation: vec![1], ..hello(None) };
-        assert_eq!(federation(&short), Err(Invalid::new("hello.federation", "must be 16 bytes, not 1")));
+        assert_eq!(
+            federation(&short),
+            Err(InvalidMessage::new("hello.federation", "must be 16 bytes, not 1"))
+        );
     }
 }

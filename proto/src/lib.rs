@@ -49,13 +49,13 @@ pub mod service_errors;
 #[cfg(any(test, feature = "strategies"))]
 pub mod strategies;
 
-pub use convert::{Invalid, Wire, WireEnum};
+pub use convert::{InvalidMessage, Wire, WireEnum};
 
 /// The signature purpose (domain separator) of a membership checkpoint.
-pub const CHECKPOINT: &str = "sealane checkpoint 1";
+pub const CHECKPOINT_PURPOSE: &str = "sealane checkpoint 1";
 /// The signature purpose of a `Goodbye`, the notice that a cluster was removed.
-pub const GOODBYE: &str = "sealane goodbye 1";
+pub const GOODBYE_PURPOSE: &str = "sealane goodbye 1";
 /// The signature purpose of a readmitted member's proof of its previous key.
-pub const READMIT: &str = "sealane readmit 1";
+pub const READMIT_PURPOSE: &str = "sealane readmit 1";
 /// The signature purpose of a backup.
-pub const BACKUP: &str = "sealane backup 1";
+pub const BACKUP_PURPOSE: &str = "sealane backup 1";

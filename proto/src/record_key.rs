@@ -3,30 +3,30 @@
 //! A key is one tag byte (in variant order), followed by its fields. Numbers are big-endian. A namespace and a name each end
 //! in a zero byte, which sorts below every character allowed in a name.
 
-use crate::Invalid;
+use crate::InvalidMessage;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::ServiceKey;
 use sealane_core::state::{AdminKey, RecordKey};
 
-const META: u8 = 1;
-const SERVER: u8 = 2;
-const TOKEN: u8 = 3;
-const CLUSTER: u8 = 4;
-const SHARD: u8 = 5;
-const ADMIN_RESULT: u8 = 6;
-const ADMISSION: u8 = 7;
+const TAG_META: u8 = 1;
+const TAG_SERVER: u8 = 2;
+const TAG_TOKEN: u8 = 3;
+const TAG_CLUSTER: u8 = 4;
+const TAG_SHARD: u8 = 5;
+const TAG_ADMIN_RESULT: u8 = 6;
+const TAG_ADMISSION: u8 = 7;
 
 /// Encodes a key.
 #[must_use]
 pub fn encode(key: &RecordKey) -> Vec<u8> {
     let tagged = |tag: u8, rest: &[u8]| [&[tag], rest].concat();
     match key {
-        RecordKey::Meta => vec![META],
-        RecordKey::Server(id) => tagged(SERVER, &id.0.to_be_bytes()),
-        RecordKey::Token(hash) => tagged(TOKEN, hash),
-        RecordKey::Cluster(id) => tagged(CLUSTER, &id.0.to_be_bytes()),
+        RecordKey::FederationMeta => vec![TAG_META],
+        RecordKey::ServerRecord(id) => tagged(TAG_SERVER, &id.0.to_be_bytes()),
+        RecordKey::JoinTokenRecord(hash) => tagged(TAG_TOKEN, hash),
+        RecordKey::Cluster(id) => tagged(TAG_CLUSTER, &id.0.to_be_bytes()),
         RecordKey::Shard(service, cluster) => [
-            &[SHARD],
+            &[TAG_SHARD],
             service.namespace.as_str().as_bytes(),
             &[0],
             service.name.as_str().as_bytes(),
@@ -34,8 +34,8 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
             &cluster.0.to_be_bytes(),
         ]
         .concat(),
-        RecordKey::AdminResult(at) => tagged(ADMIN_RESULT, &at.0.to_be_bytes()),
-        RecordKey::Admission(name) => tagged(ADMISSION, name.as_str().as_bytes()),
+        RecordKey::AdminResult(at) => tagged(TAG_ADMIN_RESULT, &at.0.to_be_bytes()),
+        RecordKey::Admission(name) => tagged(TAG_ADMISSION, name.as_str().as_bytes()),
     }
 }
 
@@ -43,18 +43,18 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the bytes are not a valid key.
-pub fn decode(bytes: &[u8]) -> Result<RecordKey, Invalid> {
-    let refusal = || Invalid::new("key", "is not a known record key");
+pub fn decode(bytes: &[u8]) -> Result<RecordKey, InvalidMessage> {
+    let refusal = || InvalidMessage::new("key", "is not a known record key");
     let (tag, rest) = bytes.split_first().ok_or_else(refusal)?;
     let number = || rest.try_into().map(u64::from_be_bytes).map_err(|_| refusal());
     Ok(match *tag {
-        META if rest.is_empty() => RecordKey::Meta,
-        SERVER => RecordKey::Server(ServerId(number()?)),
-        TOKEN => RecordKey::Token(rest.try_into().map_err(|_| refusal())?),
-        CLUSTER => RecordKey::Cluster(ClusterId(number()?)),
-        SHARD => shard(rest).ok_or_else(refusal)?,
-        ADMIN_RESULT => RecordKey::AdminResult(AdminKey(number()?)),
-        ADMISSION => {
+        TAG_META if rest.is_empty() => RecordKey::FederationMeta,
+        TAG_SERVER => RecordKey::ServerRecord(ServerId(number()?)),
+        TAG_TOKEN => RecordKey::JoinTokenRecord(rest.try_into().map_err(|_| refusal())?),
+        TAG_CLUSTER => RecordKey::Cluster(ClusterId(number()?)),
+        TAG_SHARD => shard(rest).ok_or_else(refusal)?,
+        TAG_ADMIN_RESULT => RecordKey::AdminResult(AdminKey(number()?)),
+        TAG_ADMISSION => {
             let name = std::str::from_utf8(rest).ok().and_then(|text| text.parse().ok());
             RecordKey::Admission(name.ok_or_else(refusal)?)
         }

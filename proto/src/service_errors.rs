@@ -5,111 +5,118 @@
 //! The remaining space reports AccessPolicy decisions and callers that gateways refused. These are not errors. They use
 //! `access namespace/name: sentence`, possibly several lines per service.
 
-pub use sealane_core::diagnostics::problem::NOT_READY;
-use sealane_core::diagnostics::problem::UNREAD;
+pub use sealane_core::diagnostics::problem::IMPORT_NOT_READY_PREFIX;
+use sealane_core::diagnostics::problem::MANIFEST_ERROR_PREFIX;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// The maximum size of a report. Servers keep little more, and those of the first release only a quarter of it.
-pub const MOST: usize = 4_000;
+pub const MAX_REPORT_BYTES: usize = 4_000;
 /// The maximum and minimum length that messages are truncated to. With many errors, a short line for each is more useful
 /// than the full first one.
-const LONGEST: usize = 400;
-const SHORTEST: usize = 100;
+const MAX_MESSAGE_BYTES: usize = 400;
+const MIN_MESSAGE_BYTES: usize = 100;
 /// How much all messages are shortened per step until the report fits.
-const STEP: usize = 20;
+const TRUNCATION_STEP: usize = 20;
 
 /// The prefix of a line about access decisions.
-const ACCESS: &str = "access ";
+const ACCESS_PREFIX: &str = "access ";
 /// The marker line for truncated access lines.
-const CUT: &str = "access cut";
+const ACCESS_TRUNCATED_LINE: &str = "access cut";
 /// The text shown to users in place of that marker.
-const UNTOLD: &str = "the list is truncated: this cluster has more policies and refused callers than its agent can report \
+const ACCESS_TRUNCATED_NOTICE: &str = "the list is truncated: this cluster has more policies and refused callers than its agent can report \
      here. See the conditions of its AccessPolicies";
 
 /// Formats errors about manifests, services and other objects. If they do not all fit, the last line counts the rest.
 #[must_use]
-pub fn say(unread: &[String], troubles: &BTreeMap<ServiceKey, String>, others: &[String]) -> String {
-    let unread = unread.iter().map(|sentence| (UNREAD.to_owned(), sentence));
-    let troubles = troubles.iter().map(|(service, said)| (format!("{service}: "), said));
+pub fn format_report(unread: &[String], errors: &BTreeMap<ServiceKey, String>, others: &[String]) -> String {
+    let unread = unread.iter().map(|sentence| (MANIFEST_ERROR_PREFIX.to_owned(), sentence));
+    let errors = errors.iter().map(|(service, report)| (format!("{service}: "), report));
     let others = others.iter().map(|sentence| (String::new(), sentence));
-    let all: Vec<(String, &String)> = unread.chain(troubles).chain(others).collect();
-    let fits = |longest: &usize| {
+    let all: Vec<(String, &String)> = unread.chain(errors).chain(others).collect();
+    let fits = |max_bytes: &usize| {
         let line = |(about, sentence): &(String, &String)| {
-            about.len() + sentence.len().min(longest + '…'.len_utf8()) + 1
+            about.len() + sentence.len().min(max_bytes + '…'.len_utf8()) + 1
         };
-        all.iter().map(line).sum::<usize>() <= MOST
+        all.iter().map(line).sum::<usize>() <= MAX_REPORT_BYTES
     };
-    let longest = (SHORTEST..=LONGEST).rev().step_by(STEP).find(fits).unwrap_or(SHORTEST);
-    let lines: Vec<String> =
-        all.iter().map(|(about, sentence)| format!("{about}{}\n", shorten(sentence, longest))).collect();
-    let mut said = String::new();
-    for (told, line) in lines.iter().enumerate() {
-        if said.len() + line.len() > MOST {
+    let max_bytes = (MIN_MESSAGE_BYTES..=MAX_MESSAGE_BYTES)
+        .rev()
+        .step_by(TRUNCATION_STEP)
+        .find(fits)
+        .unwrap_or(MIN_MESSAGE_BYTES);
+    let lines: Vec<String> = all
+        .iter()
+        .map(|(about, sentence)| format!("{about}{}\n", truncate_line(sentence, max_bytes)))
+        .collect();
+    let mut report = String::new();
+    for (written, line) in lines.iter().enumerate() {
+        if report.len() + line.len() > MAX_REPORT_BYTES {
             // Writing to a `String` cannot fail.
-            let _ = writeln!(said, "and {} more", lines.len() - told);
+            let _ = writeln!(report, "and {} more", lines.len() - written);
             break;
         }
-        said.push_str(line);
+        report.push_str(line);
     }
-    said.truncate(said.trim_end().len());
-    said
+    report.truncate(report.trim_end().len());
+    report
 }
 
 /// Appends access lines in order, as many as fit.
 #[must_use]
-pub fn with_access(mut said: String, access: &[(ServiceKey, String)]) -> String {
+pub fn append_access_lines(mut report: String, access: &[(ServiceKey, String)]) -> String {
     for (service, sentence) in access {
-        let line = format!("{ACCESS}{service}: {}", shorten(sentence, LONGEST));
-        let is_cut = said.len() + line.len() + 1 > MOST;
-        if !said.is_empty() {
-            said.push('\n');
+        let line = format!("{ACCESS_PREFIX}{service}: {}", truncate_line(sentence, MAX_MESSAGE_BYTES));
+        let is_cut = report.len() + line.len() + 1 > MAX_REPORT_BYTES;
+        if !report.is_empty() {
+            report.push('\n');
         }
-        said.push_str(if is_cut { CUT } else { &line });
+        report.push_str(if is_cut { ACCESS_TRUNCATED_LINE } else { &line });
         if is_cut {
             break;
         }
     }
-    said
+    report
 }
 
 /// The access messages about a service in an exporting agent's report.
-pub fn access<'a>(said: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
-    turned_away(said, service).chain(said.lines().any(|line| line == CUT).then_some(UNTOLD))
+pub fn access_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
+    refusal_messages(report, service)
+        .chain(report.lines().any(|line| line == ACCESS_TRUNCATED_LINE).then_some(ACCESS_TRUNCATED_NOTICE))
 }
 
 /// The callers that an importing cluster's gateways refused, from its agent's report. These lines come first, so truncation
 /// of later lines does not matter.
-pub fn turned_away<'a>(said: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
-    let start = format!("{ACCESS}{service}: ");
-    said.lines().filter_map(move |line| line.strip_prefix(start.as_str()))
+pub fn refusal_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
+    let start = format!("{ACCESS_PREFIX}{service}: ");
+    report.lines().filter_map(move |line| line.strip_prefix(start.as_str()))
 }
 
 /// The report's errors, without the access lines.
 #[must_use]
-pub fn without_access(said: &str) -> String {
-    let troubles: Vec<&str> = said.lines().filter(|line| !line.starts_with(ACCESS)).collect();
-    troubles.join("\n")
+pub fn without_access(report: &str) -> String {
+    let errors: Vec<&str> = report.lines().filter(|line| !line.starts_with(ACCESS_PREFIX)).collect();
+    errors.join("\n")
 }
 
 /// The report's error about a service.
 #[must_use]
-pub fn about<'a>(said: &'a str, service: &ServiceKey) -> Option<&'a str> {
+pub fn service_error<'a>(report: &'a str, service: &ServiceKey) -> Option<&'a str> {
     let start = format!("{service}: ");
-    said.lines().find_map(|line| line.strip_prefix(start.as_str()))
+    report.lines().find_map(|line| line.strip_prefix(start.as_str()))
 }
 
 /// The report's errors about unreadable manifests.
-pub fn unread(said: &str) -> impl Iterator<Item = &str> {
-    said.lines().filter_map(|line| line.strip_prefix(UNREAD))
+pub fn manifest_errors(report: &str) -> impl Iterator<Item = &str> {
+    report.lines().filter_map(|line| line.strip_prefix(MANIFEST_ERROR_PREFIX))
 }
 
 /// Joins a message into one line and truncates it.
-fn shorten(sentence: &str, longest: usize) -> String {
+fn truncate_line(sentence: &str, max_bytes: usize) -> String {
     let mut line = sentence.replace(['\n', '\r'], " ");
-    if line.len() > longest {
-        line.truncate(line.floor_char_boundary(longest));
+    if line.len() > max_bytes {
+        line.truncate(line.floor_char_boundary(max_bytes));
         line.push('…');
     }
     line
@@ -124,65 +131,69 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_a_service_is_found_again() {
-        let troubles = BTreeMap::from([
+    fn service_error_round_trips() {
+        let errors = BTreeMap::from([
             (key("shop/cart"), "somebody's\nobject is in the way".to_owned()),
-            (key("shop/web"), "é".repeat(LONGEST)),
+            (key("shop/web"), "é".repeat(MAX_MESSAGE_BYTES)),
         ]);
         let node = "nodes: of n1 this is left out: its zone".to_owned();
-        let said = say(&["a.yaml: is no YAML".to_owned()], &troubles, std::slice::from_ref(&node));
-        assert_eq!(said.lines().last(), Some(node.as_str()));
-        assert_eq!(unread(&said).collect::<Vec<_>>(), ["a.yaml: is no YAML"]);
-        assert_eq!(about(&said, &key("shop/cart")), Some("somebody's object is in the way"));
-        assert_eq!(about(&said, &key("shop/web")), Some(format!("{}…", "é".repeat(LONGEST / 2)).as_str()));
-        assert_eq!(about(&said, &key("shop/car")), None);
-        assert_eq!(say(&[], &BTreeMap::new(), &[]), "");
+        let report = format_report(&["a.yaml: is no YAML".to_owned()], &errors, std::slice::from_ref(&node));
+        assert_eq!(report.lines().last(), Some(node.as_str()));
+        assert_eq!(manifest_errors(&report).collect::<Vec<_>>(), ["a.yaml: is no YAML"]);
+        assert_eq!(service_error(&report, &key("shop/cart")), Some("somebody's object is in the way"));
+        assert_eq!(
+            service_error(&report, &key("shop/web")),
+            Some(format!("{}…", "é".repeat(MAX_MESSAGE_BYTES / 2)).as_str())
+        );
+        assert_eq!(service_error(&report, &key("shop/car")), None);
+        assert_eq!(format_report(&[], &BTreeMap::new(), &[]), "");
     }
 
     #[test]
-    fn where_there_are_many_each_is_told_in_fewer_words() {
-        let troubles: BTreeMap<ServiceKey, String> =
+    fn many_errors_are_each_shortened() {
+        let errors: BTreeMap<ServiceKey, String> =
             (0..30).map(|n| (key(&format!("shop/web-{n:02}")), "x".repeat(300))).collect();
-        let said = say(&[], &troubles, &[]);
-        assert!(troubles.keys().all(|service| about(&said, service).is_some()), "{said}");
+        let report = format_report(&[], &errors, &[]);
+        assert!(errors.keys().all(|service| service_error(&report, service).is_some()), "{report}");
     }
 
     #[test]
-    fn sentences_are_no_shorter_than_they_must_be() {
-        let troubles: BTreeMap<ServiceKey, String> =
+    fn messages_are_truncated_no_more_than_needed() {
+        let errors: BTreeMap<ServiceKey, String> =
             (0..25).map(|n| (key(&format!("shop/web-{n:02}")), "x".repeat(170))).collect();
-        let said = say(&[], &troubles, &[]);
-        assert_eq!(said.matches(&"x".repeat(140)).count(), 25, "{said}");
+        let report = format_report(&[], &errors, &[]);
+        assert_eq!(report.matches(&"x".repeat(140)).count(), 25, "{report}");
     }
 
     #[test]
-    fn what_policies_do_is_said_where_there_is_room_and_is_no_trouble() {
-        let troubles = BTreeMap::from([(key("access/web"), "is in the way".to_owned())]);
-        let trouble = say(&[], &troubles, &[]);
-        let access_to =
-            |said: &str, service: &str| access(said, &key(service)).map(str::to_owned).collect::<Vec<_>>();
+    fn access_lines_fill_remaining_space_and_are_not_errors() {
+        let errors = BTreeMap::from([(key("access/web"), "is in the way".to_owned())]);
+        let trouble = format_report(&[], &errors, &[]);
+        let access_to = |report: &str, service: &str| {
+            access_messages(report, &key(service)).map(str::to_owned).collect::<Vec<_>>()
+        };
         let line = |service: &str, sentence: &str| (key(service), sentence.to_owned());
         let lines = [line("shop/cart", "refused a\nb"), line("shop/web", "c"), line("shop/cart", "d")];
-        let said = with_access(trouble.clone(), &lines);
-        assert_eq!(access_to(&said, "shop/cart"), ["refused a b", "d"]);
-        assert_eq!(access_to(&said, "access/web"), Vec::<String>::new());
-        assert_eq!((about(&said, &key("shop/cart")), without_access(&said)), (None, trouble));
+        let report = append_access_lines(trouble.clone(), &lines);
+        assert_eq!(access_to(&report, "shop/cart"), ["refused a b", "d"]);
+        assert_eq!(access_to(&report, "access/web"), Vec::<String>::new());
+        assert_eq!((service_error(&report, &key("shop/cart")), without_access(&report)), (None, trouble));
         let many: Vec<_> = (0..100).map(|n| line(&format!("shop/web-{n:02}"), &"x".repeat(100))).collect();
-        let said = with_access(String::new(), &many);
-        assert!(said.len() <= MOST + 20, "{said}");
-        assert_eq!(access_to(&said, "shop/web-00"), ["x".repeat(100), UNTOLD.to_owned()]);
-        assert_eq!(access_to(&said, "shop/web-99"), [UNTOLD]);
-        assert_eq!(turned_away(&said, &key("shop/web-99")).count(), 0);
-        assert_eq!(with_access(String::new(), &[]), "");
+        let report = append_access_lines(String::new(), &many);
+        assert!(report.len() <= MAX_REPORT_BYTES + 20, "{report}");
+        assert_eq!(access_to(&report, "shop/web-00"), ["x".repeat(100), ACCESS_TRUNCATED_NOTICE.to_owned()]);
+        assert_eq!(access_to(&report, "shop/web-99"), [ACCESS_TRUNCATED_NOTICE]);
+        assert_eq!(refusal_messages(&report, &key("shop/web-99")).count(), 0);
+        assert_eq!(append_access_lines(String::new(), &[]), "");
     }
 
     #[test]
-    fn of_too_many_it_is_said_how_many_more_there_are() {
-        let troubles: BTreeMap<ServiceKey, String> =
+    fn omitted_errors_are_counted() {
+        let errors: BTreeMap<ServiceKey, String> =
             (0..100).map(|n| (key(&format!("shop/web-{n:02}")), "x".repeat(100))).collect();
-        let said = say(&[], &troubles, &[]);
-        let lines: Vec<&str> = said.lines().collect();
-        assert!(said.len() <= MOST + 20 && lines.len() > 2, "{said}");
+        let report = format_report(&[], &errors, &[]);
+        let lines: Vec<&str> = report.lines().collect();
+        assert!(report.len() <= MAX_REPORT_BYTES + 20 && lines.len() > 2, "{report}");
         assert_eq!(lines.last().copied(), Some(format!("and {} more", 101 - lines.len()).as_str()));
     }
 }

@@ -9,28 +9,28 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use sealane_core::command::{
-    Action, AddCluster, AdminAction, CatalogChange, Command, FormerKey, Proof, VERSION,
+    Action, AddCluster, AdminAction, COMMAND_VERSION, CatalogChange, Command, IssuerTokenProof, PreviousKey,
 };
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId, SpiffeId};
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, Invalid, IpFamily, Port, Protocol, ServiceType,
+    Export, ExportSpec, InternalTrafficPolicy, InvalidExportReason, IpFamily, Port, Protocol, ServiceType,
     SessionAffinity, Tier,
 };
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{NameError, ServiceKey};
 use sealane_core::reply::{
-    CatalogError, CatalogResult, Joined, OtherCluster, Refusal, RefusalCode, Reply, SessionError,
+    CatalogError, CatalogResult, ClusterUidMismatch, JoinOutcome, Refusal, RefusalCode, Reply, SessionError,
 };
 use sealane_core::state::{
-    AdminKey, AdminResult, Admission, CertificateRecord, Cluster, Consumed, Grant, Hash, Issuer, IssuerKey,
-    Lane, LaneVerdict, Lease, Limits, Meta, Record, RecordKey, Server, Session, Shard, SignatureAlgorithm,
-    Token, TokenScope, UsedToken,
+    AdminKey, AdminResult, Admission, CatalogLimits, CertificateRecord, Cluster, FederationMeta, Hash,
+    IssuerKey, JoinTokenRecord, Lane, LaneVerdict, Lease, NamespaceGrant, Record, RecordKey, ServerRecord,
+    Session, Shard, SignatureAlgorithm, TokenConsumption, TokenIssuer, TokenScope, UsedToken,
 };
 use sealane_core::time::{Millis, Revision};
 use sealane_core::view::{
-    Answered, Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Peer, Standing, Unreached,
-    ViewItem, ViewKey,
+    Candidate, CandidateRoute, Conflict, ConflictField, ExportStatus, Import, Peer, Standing,
+    TlsTerminationCounts, UnreachableReason, ViewItem, ViewKey,
 };
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -203,7 +203,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
 pub fn export() -> impl Strategy<Value = Export> {
     let spec = prop_oneof![
         4 => export_spec().prop_map(Ok),
-        1 => select(vec![Invalid::NoService, Invalid::InvalidServiceType]).prop_map(Err),
+        1 => select(vec![InvalidExportReason::NoService, InvalidExportReason::InvalidServiceType]).prop_map(Err),
     ];
     (spec, option::of(btree_set(label(), 0..3)), millis()).prop_map(|(spec, importers, created)| Export {
         spec,
@@ -259,13 +259,13 @@ pub fn catalog_change() -> impl Strategy<Value = CatalogChange> {
     ]
 }
 
-fn grant() -> impl Strategy<Value = Grant> {
-    vec(text(), 0..3).prop_map(|namespaces| Grant { namespaces })
+fn grant() -> impl Strategy<Value = NamespaceGrant> {
+    vec(text(), 0..3).prop_map(|namespaces| NamespaceGrant { namespaces })
 }
 
-fn limits() -> impl Strategy<Value = Limits> {
+fn limits() -> impl Strategy<Value = CatalogLimits> {
     any::<(u32, u32, u32, u32, u32, u32)>().prop_map(
-        |(services, endpoints, ports, label_bytes, gateways, namespaces)| Limits {
+        |(services, endpoints, ports, label_bytes, gateways, namespaces)| CatalogLimits {
             services,
             endpoints,
             ports,
@@ -281,7 +281,7 @@ fn token_scope() -> impl Strategy<Value = TokenScope> {
         (label(), label(), grant(), grant()).prop_map(|(name, trust_domain, exports, imports)| {
             TokenScope::Cluster { name, trust_domain, exports, imports }
         }),
-        any::<u64>().prop_map(|id| TokenScope::Server { id: ServerId(id) }),
+        any::<u64>().prop_map(|id| TokenScope::ServerRecord { id: ServerId(id) }),
         cluster_id().prop_map(|id| TokenScope::Member { id }),
     ]
 }
@@ -295,15 +295,15 @@ fn principal() -> impl Strategy<Value = Principal> {
     ]
 }
 
-fn issuer() -> impl Strategy<Value = Issuer> {
+fn issuer() -> impl Strategy<Value = TokenIssuer> {
     let algorithm =
         select(vec![SignatureAlgorithm::Rs256, SignatureAlgorithm::Es256, SignatureAlgorithm::Es384]);
     let key = (option::of(text()), algorithm, vec(any::<u8>(), 0..9))
         .prop_map(|(kid, algorithm, key)| IssuerKey { kid, algorithm, key });
     prop_oneof![
-        (option::of(label()), vec(key, 0..3)).prop_map(|(name, keys)| Issuer::Keys { name, keys }),
+        (option::of(label()), vec(key, 0..3)).prop_map(|(name, keys)| TokenIssuer::Keys { name, keys }),
         (label(), vec(vec(any::<u8>(), 0..9), 0..3))
-            .prop_map(|(url, authorities)| Issuer::Discovery { url, authorities }),
+            .prop_map(|(url, authorities)| TokenIssuer::Discovery { url, authorities }),
     ]
 }
 
@@ -322,9 +322,15 @@ fn add_cluster() -> impl Strategy<Value = AddCluster> {
     )
 }
 
-fn proof() -> impl Strategy<Value = Proof> {
+fn proof() -> impl Strategy<Value = IssuerTokenProof> {
     (label(), any::<u64>(), hash(), millis(), option::of(label())).prop_map(
-        |(cluster, admission, token, expires, uid)| Proof { cluster, admission, token, expires, uid },
+        |(cluster, admission, token, expires, uid)| IssuerTokenProof {
+            cluster,
+            admission,
+            token,
+            expires,
+            uid,
+        },
     )
 }
 
@@ -377,7 +383,7 @@ fn action() -> impl Strategy<Value = Action> {
         (hash(), hash(), millis()).prop_map(|(token, key, not_after)| Action::Join { token, key, not_after }),
         (hash(), (cluster_id(), any::<u32>()), hash(), millis()).prop_map(
             |(token, former, key, not_after)| {
-                let former = FormerKey { cluster: former.0, generation: former.1 };
+                let former = PreviousKey { cluster: former.0, generation: former.1 };
                 Action::Readmit { token, former, key, not_after }
             }
         ),
@@ -405,7 +411,7 @@ fn action() -> impl Strategy<Value = Action> {
 
 /// Generates an arbitrary command.
 pub fn command() -> impl Strategy<Value = Command> {
-    (1..=VERSION, millis(), option::of(principal()), action())
+    (1..=COMMAND_VERSION, millis(), option::of(principal()), action())
         .prop_map(|(min_version, at, principal, action)| Command { min_version, at, principal, action })
 }
 
@@ -416,7 +422,7 @@ pub fn reply() -> impl Strategy<Value = Reply> {
         Just(Err(SessionError::NotMember)),
         (instance_id(), any::<u64>()).prop_map(|(by, since_ms)| Err(SessionError::Fenced { by, since_ms })),
         (label(), label(), label()).prop_map(|(name, known, stated)| {
-            Err(SessionError::OtherCluster(OtherCluster { name, known, stated }))
+            Err(SessionError::ClusterUidMismatch(ClusterUidMismatch { name, known, stated }))
         }),
     ];
     let catalog = prop_oneof![
@@ -428,14 +434,14 @@ pub fn reply() -> impl Strategy<Value = Reply> {
     ];
     let joined = prop_oneof![
         (cluster_id(), label(), label(), any::<u32>()).prop_map(|(id, name, trust_domain, generation)| {
-            Joined::Cluster { id, name, trust_domain, generation }
+            JoinOutcome::Cluster { id, name, trust_domain, generation }
         }),
-        server_id().prop_map(|id| Joined::Server { id }),
+        server_id().prop_map(|id| JoinOutcome::Server { id }),
     ];
     prop_oneof![
         Just(Reply::Done),
         option::of(server_id()).prop_map(|server| Reply::TokenCreated { server }),
-        joined.prop_map(Reply::Joined),
+        joined.prop_map(Reply::JoinOutcome),
         session.prop_map(Reply::Session),
         catalog.prop_map(Reply::Catalog),
         refusal().prop_map(Reply::Refused),
@@ -445,9 +451,9 @@ pub fn reply() -> impl Strategy<Value = Reply> {
 /// Generates an arbitrary record key.
 pub fn record_key() -> impl Strategy<Value = RecordKey> {
     prop_oneof![
-        Just(RecordKey::Meta),
-        server_id().prop_map(RecordKey::Server),
-        hash().prop_map(RecordKey::Token),
+        Just(RecordKey::FederationMeta),
+        server_id().prop_map(RecordKey::ServerRecord),
+        hash().prop_map(RecordKey::JoinTokenRecord),
         cluster_id().prop_map(RecordKey::Cluster),
         (service(), cluster_id()).prop_map(|(service, cluster)| RecordKey::Shard(service, cluster)),
         any::<u64>().prop_map(|at| RecordKey::AdminResult(AdminKey(at))),
@@ -455,7 +461,7 @@ pub fn record_key() -> impl Strategy<Value = RecordKey> {
     ]
 }
 
-fn meta() -> impl Strategy<Value = Meta> {
+fn meta() -> impl Strategy<Value = FederationMeta> {
     (any::<[u8; 16]>(), label(), revision(), any::<(u32, u64, u64, u64)>(), (millis(), millis()), limits())
         .prop_map(
             |(
@@ -466,7 +472,7 @@ fn meta() -> impl Strategy<Value = Meta> {
                 (now, admin_floor),
                 limits,
             )| {
-                Meta {
+                FederationMeta {
                     federation: FederationId(federation),
                     trust_domain,
                     revision,
@@ -482,19 +488,17 @@ fn meta() -> impl Strategy<Value = Meta> {
         )
 }
 
-fn server() -> impl Strategy<Value = Server> {
-    (server_id(), text(), text(), any::<u64>()).prop_map(|(id, address, status_address, capacity)| Server {
-        id,
-        address,
-        status_address,
-        capacity,
+fn server() -> impl Strategy<Value = ServerRecord> {
+    (server_id(), text(), text(), any::<u64>()).prop_map(|(id, address, status_address, capacity)| {
+        ServerRecord { id, address, status_address, capacity }
     })
 }
 
-fn token() -> impl Strategy<Value = Token> {
-    let consumed = (hash(), option::of(cluster_id())).prop_map(|(key, cluster)| Consumed { key, cluster });
+fn token() -> impl Strategy<Value = JoinTokenRecord> {
+    let consumed =
+        (hash(), option::of(cluster_id())).prop_map(|(key, cluster)| TokenConsumption { key, cluster });
     (hash(), token_scope(), millis(), option::of(consumed))
-        .prop_map(|(hash, scope, expires, consumed)| Token { hash, scope, expires, consumed })
+        .prop_map(|(hash, scope, expires, consumed)| JoinTokenRecord { hash, scope, expires, consumed })
 }
 
 fn session() -> impl Strategy<Value = Session> {
@@ -555,7 +559,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
 /// Generates an arbitrary state record.
 pub fn record() -> impl Strategy<Value = Record> {
     prop_oneof![
-        meta().prop_map(Record::Meta),
+        meta().prop_map(Record::FederationMeta),
         server().prop_map(|s| Record::Server(Arc::new(s))),
         token().prop_map(|t| Record::Token(Arc::new(t))),
         cluster().prop_map(|c| Record::Cluster(Arc::new(c))),
@@ -572,7 +576,7 @@ pub fn record() -> impl Strategy<Value = Record> {
 }
 
 fn candidate() -> impl Strategy<Value = Candidate> {
-    let direct = endpoint().prop_map(|e| Path::Direct {
+    let direct = endpoint().prop_map(|e| CandidateRoute::Direct {
         id: e.id,
         address: e.address,
         ports: e.ports,
@@ -592,14 +596,16 @@ fn candidate() -> impl Strategy<Value = Candidate> {
         vec((named("e-[a-z2-7]{13}"), option::of(label())), 0..3),
     )
         .prop_map(|(address, locality, weights, milli_weights, identities, answered, endpoints)| {
-            Path::Gateway {
+            CandidateRoute::Gateway {
                 address,
                 locality,
                 weights,
                 milli_weights,
                 identities,
                 answered: (answered.into_iter())
-                    .map(|(port, (by_proxies, by_gateway))| (port, Answered { by_proxies, by_gateway }))
+                    .map(|(port, (by_proxies, by_gateway))| {
+                        (port, TlsTerminationCounts { by_proxies, by_gateway })
+                    })
                     .collect(),
                 endpoints,
             }
@@ -611,7 +617,7 @@ fn candidate() -> impl Strategy<Value = Candidate> {
 
 /// Generates an arbitrary import.
 pub fn import() -> impl Strategy<Value = Import> {
-    let whys = select(Unreached::ALL.to_vec());
+    let whys = select(UnreachableReason::ALL.to_vec());
     let unreached = btree_map(label(), whys, 0..3);
     // Sorted, which puts draining candidates last.
     let candidates = btree_set(candidate(), 0..3).prop_map(|set| set.into_iter().collect::<Vec<_>>());

@@ -3,29 +3,29 @@
 pub(crate) mod admin;
 pub(crate) mod args;
 
-use crate::config::builder::Builder;
-use crate::config::persist::Store;
-use crate::config::snapshot::Current;
-use crate::context::Context;
-use crate::control::discovery::Discovery;
+use crate::config::builder::SnapshotBuilder;
+use crate::config::persist::ConfigStore;
+use crate::config::snapshot::SharedConfig;
+use crate::context::ProxyContext;
+use crate::control::discovery::DiscoveryClient;
 use crate::control::lane_probe;
-use crate::control::queries::Answers;
-use crate::identity::{Behalves, Keeper, Sources};
-use crate::inbound::capture::{self as inbound_capture, AppPorts};
+use crate::control::queries::ProxyQueryHandler;
+use crate::identity::{DelegatedCertCache, IdentityManager, IdentitySources};
+use crate::inbound::capture::{self as inbound_capture, InboundCapture};
 use crate::inbound::revocation;
 use crate::io::drain::Drain;
-use crate::io::splice::Pipes;
+use crate::io::splice::PipePool;
 use crate::listen::app_health;
-use crate::listen::conn_limit::{Gate, Limits};
+use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
 use crate::outbound::{capture, listeners};
-use crate::role::gateway::gateway_port::Porter;
+use crate::role::gateway::gateway_port::GatewayPortServer;
 use crate::role::gateway::port_listeners;
 use crate::role::{gateway, sidecar};
 use crate::session::memory_budget;
 use crate::telemetry::capture_check;
-use crate::telemetry::connection_stats::Teller;
-use crate::telemetry::connections::Connections;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::connection_stats::StatsReporter;
+use crate::telemetry::connections::ConnectionLog;
+use crate::telemetry::metrics::ProxyMetrics;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
 use sealane_proto::agent::v1 as wire;
@@ -41,33 +41,33 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 /// Capacity of the queue of probe results for the agent: a few seconds' worth for many peers.
-const PROBE_RESULTS: usize = 1024;
+const PROBE_RESULT_QUEUE_LEN: usize = 1024;
 
 /// A draining proxy with outbound listeners exits only after it has had no connection for this long, because its application
 /// may be about to open one.
-const QUIET: Duration = Duration::from_secs(1);
+const DRAIN_IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long blocking work, such as a DNS lookup or file I/O, may delay the exit.
-const LEFTOVERS: Duration = Duration::from_secs(1);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a proxy until SIGTERM or SIGINT, then drains it.
 ///
 /// # Errors
 /// Fails if the proxy cannot start: an address is in use, the directory is unusable, or the identity is refused.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    if let Some((flag, why)) = args.of_no_use() {
+    if let Some((flag, why)) = args.inapplicable_flag() {
         bail!("{flag} does not apply to this role, so remove it: {why}");
     }
     let runtime = args.runtime().context("cannot start the runtime")?;
-    let ended = runtime.block_on(run_until_told(args));
-    runtime.shutdown_timeout(LEFTOVERS);
+    let ended = runtime.block_on(run_until_signal(args));
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     ended
 }
 
-async fn run_until_told(args: Args) -> anyhow::Result<()> {
+async fn run_until_signal(args: Args) -> anyhow::Result<()> {
     args.log.start();
     raise_descriptor_limit();
-    let mut signals = Signals::new().context("cannot handle signals")?;
+    let mut signals = ShutdownSignals::new().context("cannot handle signals")?;
     let drain = Drain::default();
     let proxy = serve(args.clone(), drain.clone());
     tokio::pin!(proxy);
@@ -77,12 +77,12 @@ async fn run_until_told(args: Args) -> anyhow::Result<()> {
     };
     tokio::select! {
         () = signals.next() => linger(&drain, args.linger, signals.next()).await,
-        () = drain.began() => {}
+        () = drain.wait_draining() => {}
     }
     drain.begin();
-    let quiet = if args.lets_call() { QUIET } else { Duration::ZERO };
+    let idle_period = if args.has_outbound() { DRAIN_IDLE_PERIOD } else { Duration::ZERO };
     tokio::select! {
-        () = drain.finish(args.drain_timeout, quiet) => {}
+        () = drain.finish(args.drain_timeout, idle_period) => {}
         () = signals.next() => {
             drain.kill();
             drain.finish(args.drain_timeout, Duration::ZERO).await;
@@ -103,18 +103,18 @@ async fn linger(drain: &Drain, time: Duration, signal: impl Future<Output = ()>)
     tokio::select! {
         () = tokio::time::sleep(time) => {}
         () = signal => {}
-        () = drain.began() => {}
+        () = drain.wait_draining() => {}
     }
 }
 
-struct Signals {
+struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Signals {
+impl ShutdownSignals {
     fn new() -> std::io::Result<Self> {
-        Ok(Signals {
+        Ok(ShutdownSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
         })
@@ -130,19 +130,19 @@ impl Signals {
 
 /// Background tasks that stop when the proxy stops.
 #[derive(Debug)]
-pub(crate) struct Background {
+pub(crate) struct BackgroundTasks {
     tasks: Vec<tokio::task::JoinHandle<()>>,
     /// The lock on the state directory.
     _directory: Option<File>,
 }
 
-impl Background {
+impl BackgroundTasks {
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(tokio::spawn(task));
     }
 }
 
-impl Drop for Background {
+impl Drop for BackgroundTasks {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -151,21 +151,21 @@ impl Drop for Background {
 }
 
 /// The listeners. They are bound first, so that an address in use fails the start at once.
-struct Listeners {
+struct ProxyListeners {
     admin: TcpListener,
     probes: Option<TcpListener>,
-    traffic: Traffic,
+    traffic: TrafficListeners,
 }
 
 /// The listeners for peers and applications.
-struct Traffic {
+struct TrafficListeners {
     inbound: TcpListener,
     outbound: Vec<(TcpListener, crate::config::snapshot::ImportPort)>,
     capture: Option<TcpListener>,
     capture_inbound: Option<TcpListener>,
 }
 
-impl Listeners {
+impl ProxyListeners {
     fn bind(args: &Args) -> anyhow::Result<Self> {
         let at = |flag, address: SocketAddr| {
             acceptor::bind(address).with_context(|| format!("{flag}: cannot listen on {address}"))
@@ -174,17 +174,17 @@ impl Listeners {
         let admin = at("--admin", args.admin)?;
         let probes = args.probe_port.map(|port| SocketAddr::new(args.inbound.ip(), port));
         let probes = probes.map(|address| at("--probe-port", address)).transpose()?;
-        let traffic = Traffic {
+        let traffic = TrafficListeners {
             inbound: at("--inbound", args.inbound)?,
             outbound: outbound.collect::<anyhow::Result<_>>()?,
             capture: args.capture.map(|address| at("--capture", address)).transpose()?,
             capture_inbound: args.capture_inbound.map(|a| at("--capture-inbound", a)).transpose()?,
         };
-        Ok(Listeners { admin, probes, traffic })
+        Ok(ProxyListeners { admin, probes, traffic })
     }
 
-    fn own(&self, advertise: Option<SocketAddr>) -> std::io::Result<Vec<SocketAddr>> {
-        let Traffic { inbound, outbound, capture, capture_inbound } = &self.traffic;
+    fn own_addresses(&self, advertise: Option<SocketAddr>) -> std::io::Result<Vec<SocketAddr>> {
+        let TrafficListeners { inbound, outbound, capture, capture_inbound } = &self.traffic;
         let probes = self.probes.as_ref();
         let listeners =
             [Some(&self.admin), probes, Some(inbound), capture.as_ref(), capture_inbound.as_ref()];
@@ -193,25 +193,26 @@ impl Listeners {
     }
 }
 
-impl Traffic {
+impl TrafficListeners {
     /// Starts accepting connections.
     fn open(
         self,
-        background: &mut Background,
-        context: &Arc<Context>,
+        background: &mut BackgroundTasks,
+        context: &Arc<ProxyContext>,
         args: &Args,
-        behalves: Option<Arc<Behalves>>,
+        delegated_certs: Option<Arc<DelegatedCertCache>>,
     ) {
-        let gate = Gate::new(limits(args));
+        let limiter = ConnectionLimiter::new(limits(args));
         match args.role {
-            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), gate, self.inbound)),
-            Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), gate, self.inbound)),
+            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), limiter, self.inbound)),
+            Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), limiter, self.inbound)),
         }
-        if let Some(behalves) = behalves {
-            let gate = Gate::new(limits(args).of_doors());
-            let porter = Porter::new(Arc::clone(context), gate, Arc::clone(&behalves));
-            background.spawn(port_listeners::serve(porter, args.inbound.ip()));
-            background.spawn(behalves.follow());
+        if let Some(delegated_certs) = delegated_certs {
+            let limiter = ConnectionLimiter::new(limits(args).for_gateway_ports());
+            let port_server =
+                GatewayPortServer::new(Arc::clone(context), limiter, Arc::clone(&delegated_certs));
+            background.spawn(port_listeners::serve(port_server, args.inbound.ip()));
+            background.spawn(delegated_certs.run_eviction());
         }
         for (listener, import) in self.outbound {
             let (service, port) = (&import.service, import.port);
@@ -222,45 +223,45 @@ impl Traffic {
             background.spawn(listeners::serve(Arc::clone(context), listener, import));
         }
         if args.listen_imports {
-            background.spawn(listeners::follow(Arc::clone(context)));
+            background.spawn(listeners::sync_listeners(Arc::clone(context)));
         }
         if let Some(listener) = self.capture {
             background.spawn(capture::serve(Arc::clone(context), listener));
             if let Some(trial) = args.test_capture {
-                background.spawn(capture_check::keep(Arc::clone(&context.metrics), trial));
+                background.spawn(capture_check::run_capture_test(Arc::clone(&context.metrics), trial));
             }
         }
         if let Some(listener) = self.capture_inbound {
             // A separate limiter, so that callers without a proxy cannot use up the slots of callers with one.
-            let gate = Gate::new(limits(args));
-            background.spawn(inbound_capture::serve(Arc::clone(context), gate, listener));
+            let limiter = ConnectionLimiter::new(limits(args));
+            background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener));
         }
     }
 }
 
 /// Starts all listeners and tasks, and returns once the proxy is serving.
-async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
-    let directory = args.dir.as_deref().map(take_directory).transpose()?;
-    let mut background = Background { tasks: Vec::new(), _directory: directory };
+async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
+    let directory = args.dir.as_deref().map(lock_state_dir).transpose()?;
+    let mut background = BackgroundTasks { tasks: Vec::new(), _directory: directory };
     warn_without_pod(&args);
-    let listeners = Listeners::bind(&args)?;
-    let own = listeners.own(args.advertise)?;
-    let metrics = Arc::new(Metrics::new());
-    let shown = Arc::new(admin::Shown {
+    let listeners = ProxyListeners::bind(&args)?;
+    let own_addresses = listeners.own_addresses(args.advertise)?;
+    let metrics = Arc::new(ProxyMetrics::new());
+    let admin_state = Arc::new(admin::ProxyAdminState {
         context: OnceLock::new(),
-        awaited: crate::identity::wait_reason::Awaited::default(),
+        wait_reason: crate::identity::wait_reason::IdentityWaitReason::default(),
         metrics: Arc::clone(&metrics),
         drain: drain.clone(),
     });
     let admin_address = listeners.admin.local_addr()?;
     tracing::info!(address = %admin_address, "admin listener started");
-    background.spawn(admin::serve(Arc::clone(&shown), listeners.admin, admin_proxy_header(&args)));
+    background.spawn(admin::serve(Arc::clone(&admin_state), listeners.admin, admin_proxy_header(&args)));
     if let Some(listener) = listeners.probes {
         // Serve app probes even without an identity, which does not affect the application's health.
         background.spawn(app_health::serve(args.app_probe.clone(), listener));
     }
 
-    let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::MARK);
+    let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::SOCKET_MARK);
     if args.capture.is_some() && mark.is_none() {
         tracing::warn!(
             "the proxy cannot mark its sockets (CAP_NET_ADMIN is missing): the redirect rule must exclude \
@@ -268,55 +269,56 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
         );
     }
     let (token, directory, agent) = (args.token_file.clone(), args.dir.clone(), args.agent.clone());
-    let awaited = shown.awaited.clone();
+    let wait_reason = admin_state.wait_reason.clone();
     let (pod, wait) = (args.pod_files(), args.wait_for_token);
-    let sources = Sources { pod, token, wait, directory, agent, mark, awaited };
-    let keeper = Keeper::obtain(sources).await?;
-    args.takes(&keeper.identity.current().spiffe_id)?;
-    let context = Arc::new(Context {
-        current: Current::new(),
-        identity: keeper.identity.clone(),
-        connections: Connections::new(Arc::clone(&metrics)),
+    let sources = IdentitySources { pod, token, wait, directory, agent, mark, wait_reason };
+    let identity_manager = IdentityManager::obtain(sources).await?;
+    args.check_identity(&identity_manager.identity.current().spiffe_id)?;
+    let context = Arc::new(ProxyContext {
+        current: SharedConfig::new(),
+        identity: identity_manager.identity.clone(),
+        connections: ConnectionLog::new(Arc::clone(&metrics)),
         metrics: Arc::clone(&metrics),
         drain,
-        pipes: Pipes::new(args.max_pipes),
+        pipes: PipePool::new(args.max_pipes),
         mark,
-        own,
-        held: Arc::default(),
-        expected: Arc::default(),
+        own_addresses,
+        memory_budget: Arc::default(),
+        pending_migrations: Arc::default(),
         max_outbound: args.max_connections.get(),
     });
-    let behalves = (args.role == Role::Gateway).then(|| keeper.behalves());
+    let delegated_certs = (args.role == Role::Gateway).then(|| identity_manager.delegated_certs());
     let inbound_address = listeners.traffic.inbound.local_addr()?;
-    let mut discovery = Discovery::new(
-        keeper.channel(),
+    let mut discovery = DiscoveryClient::new(
+        identity_manager.channel(),
         hello(&args, inbound_address),
-        Builder::new(keeper.identity.clone()),
+        SnapshotBuilder::new(identity_manager.identity.clone()),
         Arc::clone(&context.current),
         Arc::clone(&metrics),
-        args.dir.as_deref().map(Store::new),
+        args.dir.as_deref().map(ConfigStore::new),
     );
-    discovery.has(AppPorts::taken_at(args.capture_inbound));
-    discovery.answer_by(Answers::new(Arc::clone(&context), behalves.clone()));
+    discovery.set_app_ports(InboundCapture::from_listener(args.capture_inbound));
+    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(&context), delegated_certs.clone()));
     discovery.report_drain(context.drain.clone());
     discovery.restore();
-    discovery.tells(Teller::new(Arc::clone(&context.connections), context.identity.clone()));
-    let (results, probed) = mpsc::channel(PROBE_RESULTS);
-    background.spawn(keeper.keep(metrics, discovery.answered()));
+    discovery
+        .set_stats_reporter(StatsReporter::new(Arc::clone(&context.connections), context.identity.clone()));
+    let (results, probed) = mpsc::channel(PROBE_RESULT_QUEUE_LEN);
+    background.spawn(identity_manager.run_renewal(metrics, discovery.welcomed()));
     background.spawn(discovery.run(probed));
-    background.spawn(revocation::follow(Arc::clone(&context), args.revoked_timeout));
-    background.spawn(memory_budget::follow(Arc::clone(&context.held)));
+    background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
+    background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
     if args.probe || args.role == Role::Gateway {
-        background.spawn(lane_probe::follow(Arc::clone(&context), results));
+        background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }
     // Accept no connection before the first configuration, saved or from the agent, is loaded.
     let mut changes = context.current.changes();
     while !context.current.load().configured() && changes.changed().await.is_ok() {}
-    listeners.traffic.open(&mut background, &context, &args, behalves);
-    port_listeners::tried(&context.current).await;
+    listeners.traffic.open(&mut background, &context, &args, delegated_certs);
+    port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
     // Cannot fail: the context is set only here.
-    let _ = shown.context.set(context);
+    let _ = admin_state.context.set(context);
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
 }
@@ -337,14 +339,14 @@ fn warn_without_pod(args: &Args) {
     }
 }
 
-fn limits(args: &Args) -> Limits {
-    Limits {
+fn limits(args: &Args) -> ListenerLimits {
+    ListenerLimits {
         total: args.max_connections.get(),
         per_source: args.max_connections_per_source.get(),
         rate: args.max_rate_per_source.get(),
         allow: args.allow_from.clone(),
         balancers: args.proxy_protocol_from.clone(),
-        ..Limits::default()
+        ..ListenerLimits::default()
     }
 }
 
@@ -356,10 +358,10 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     let pod = args.pod.as_ref();
     let mut hello = sealane_proto::hello::hello(None);
     if args.role == Role::Gateway {
-        hello.features.push(sealane_proto::hello::GATEWAY_PORTS.to_owned());
+        hello.features.push(sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned());
     }
-    hello.features.push(sealane_proto::hello::ACCESS_POLICIES.to_owned());
-    hello.features.push(sealane_proto::hello::SUMMARIES.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_ACCESS_POLICIES.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     wire::ProxyHello {
         hello: Some(hello),
         role: role.into(),
@@ -370,7 +372,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
 }
 
 /// Creates the state directory if needed, and locks it.
-fn take_directory(directory: &Path) -> anyhow::Result<File> {
+fn lock_state_dir(directory: &Path) -> anyhow::Result<File> {
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)

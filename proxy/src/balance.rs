@@ -7,5 +7,5 @@ mod preauth_limit;
 pub(crate) mod reprobe;
 pub(crate) mod retry;
 
-pub(crate) use outlier::{Health, Standing};
-pub(crate) use preauth_limit::{Caller, Strangers, Visit};
+pub(crate) use outlier::{EjectionState, EndpointHealth};
+pub(crate) use preauth_limit::{CallerAuth, PreauthLimiter, PreauthPermit};

@@ -1,52 +1,52 @@
 //! The state that all stages of a connection share.
 
-use crate::config::snapshot::Current;
+use crate::config::snapshot::SharedConfig;
 use crate::io::drain::Drain;
-use crate::io::splice::Pipes;
-use crate::session::memory_budget::Held;
-use crate::session::migration::pending::Expected;
-use crate::telemetry::connections::Connections;
-use crate::telemetry::metrics::{Direction, Metrics};
-use sealane_trust::tls::Identity;
+use crate::io::splice::PipePool;
+use crate::session::memory_budget::MemoryBudget;
+use crate::session::migration::pending::MigrationRegistry;
+use crate::telemetry::connections::ConnectionLog;
+use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
+use sealane_trust::tls::TlsIdentity;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The state that all connection handlers share.
 #[derive(Debug)]
-pub(crate) struct Context {
+pub(crate) struct ProxyContext {
     /// The current configuration snapshot.
-    pub(crate) current: Arc<Current>,
+    pub(crate) current: Arc<SharedConfig>,
     /// The proxy's own identity.
-    pub(crate) identity: Identity,
+    pub(crate) identity: TlsIdentity,
     /// The connection log.
-    pub(crate) connections: Arc<Connections>,
+    pub(crate) connections: Arc<ConnectionLog>,
     /// The metrics.
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<ProxyMetrics>,
     /// The shutdown state.
     pub(crate) drain: Drain,
     /// The pipe pool for splicing.
-    pub(crate) pipes: Arc<Pipes>,
+    pub(crate) pipes: Arc<PipePool>,
     /// The mark for our own sockets, if capture is on and we have the permission to set it.
     pub(crate) mark: Option<u32>,
     /// The addresses of our own listeners, which the proxy never dials.
-    pub(crate) own: Vec<SocketAddr>,
+    pub(crate) own_addresses: Vec<SocketAddr>,
     /// The memory budget of session streams.
-    pub(crate) held: Arc<Held>,
+    pub(crate) memory_budget: Arc<MemoryBudget>,
     /// The streams that callers may migrate to a dedicated connection.
-    pub(crate) expected: Arc<Expected>,
+    pub(crate) pending_migrations: Arc<MigrationRegistry>,
     /// The limit for connections of local applications. It applies separately to imports and to passthrough.
     pub(crate) max_outbound: usize,
 }
 
-impl Context {
+impl ProxyContext {
     /// Whether the connection limit of a direction is reached.
-    pub(crate) fn is_full(&self, direction: Direction) -> bool {
+    pub(crate) fn is_full(&self, direction: TrafficDirection) -> bool {
         usize::try_from(self.metrics.active(direction).get()).unwrap_or(0) >= self.max_outbound
     }
 
     /// Whether an address is one of our own listeners.
     pub(crate) fn is_own(&self, address: SocketAddr) -> bool {
-        self.own.iter().any(|own| {
+        self.own_addresses.iter().any(|own| {
             own.port() == address.port()
                 && (own.ip() == address.ip() || own.ip().is_unspecified() && address.ip().is_loopback())
         })

@@ -13,66 +13,66 @@ mod token_file;
 pub(crate) mod wait_reason;
 
 pub(crate) use attestation::PodFiles;
-pub(crate) use delegated::Behalves;
-pub(crate) use expiry::{expired, turns_away};
-pub(crate) use token_file::{Agent, TokenError};
+pub(crate) use delegated::DelegatedCertCache;
+pub(crate) use expiry::{expiry_message, not_ready_reason};
+pub(crate) use token_file::{AgentContact, WorkloadTokenError};
 
-use crate::telemetry::metrics::Metrics;
-use attestation::{PodFileError, Proof, Unissued};
-use expiry::Standing;
+use crate::telemetry::metrics::ProxyMetrics;
+use attestation::{EnrollCredential, IssueFailure, PodFileError};
+use expiry::CertValidity;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
 use sealane_runtime::backoff::{self, Jitter};
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_runtime::grpc::{ChannelError, DialOptions, channel};
 use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::csr::{Csr, CsrError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::svid::Svid;
-use sealane_trust::tls::{self, FederationPeers, Identity, IdentityError};
+use sealane_trust::tls::{self, IdentityError, TlsIdentity, TrustDomainPolicy};
 use sealane_trust::{clock, pem};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
-use wait_reason::Awaited;
+use wait_reason::IdentityWaitReason;
 use zeroize::Zeroizing;
 
 /// The file with the key that the token is bound to, until there is an SVID.
-const TOKEN_KEY: &str = "token.key";
+const TOKEN_KEY_FILE: &str = "token.key";
 /// The file with the SVID. Chain and key share one file, so that they always match.
-const SVID: &str = "svid.pem";
-const MAX_CHAIN_FILE: u64 = 128 * 1024;
-const CALL: Duration = Duration::from_secs(10);
+const SVID_FILE: &str = "svid.pem";
+const MAX_CHAIN_FILE_SIZE: u64 = 128 * 1024;
+const AGENT_RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long startup waits for a new identity before it falls back to the saved one.
-const EXCHANGE: Duration = Duration::from_secs(5);
+const IDENTITY_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shorter wait at startup if the saved identity is still valid. Connections are delayed meanwhile.
-const RESTART: Duration = Duration::from_millis(500);
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const RESTART_ISSUE_TIMEOUT: Duration = Duration::from_millis(500);
+const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(10);
 /// Minimum time between two renewals. A certificate that is cut short by its issuer's expiry may already be past half-life
 /// on arrival.
-const LEAST_BETWEEN: Duration = Duration::from_millis(500);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to check for a missing token file.
-const TOKEN_LOOK: Duration = Duration::from_secs(1);
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the wall clock and the pod's root certificates are rechecked. The clock may jump, and timers do not follow it.
-const LOOK: Duration = Duration::from_secs(15);
+const RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The log message when a certificate cannot be saved.
-const UNSAVED: &str = "cannot save the proxy's new certificate: the proxy uses it now, but must get another from the agent \
+const SAVE_FAILED_MESSAGE: &str = "cannot save the proxy's new certificate: the proxy uses it now, but must get another from the agent \
      after a restart";
 
 /// A permanent failure to get an identity.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IdentityRefused {
+pub(crate) enum ProxyIdentityError {
     /// The token file is unusable.
     #[error(transparent)]
-    Token(#[from] TokenError),
+    Token(#[from] WorkloadTokenError),
     /// The private key cannot be generated, read or saved.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -115,11 +115,11 @@ pub(crate) enum IdentityRefused {
 
 /// Obtains the proxy's identity and renews it.
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct IdentityManager {
     /// The identity that the proxy presents.
-    pub(crate) identity: Identity,
-    agent: Agent,
-    policy: Arc<FederationPeers>,
+    pub(crate) identity: TlsIdentity,
+    agent: AgentContact,
+    policy: Arc<TrustDomainPolicy>,
     channel: Channel,
     mark: Option<u32>,
     directory: Option<PathBuf>,
@@ -129,7 +129,7 @@ pub(crate) struct Keeper {
 
 /// The inputs for obtaining an identity.
 #[derive(Debug, Clone)]
-pub(crate) struct Sources {
+pub(crate) struct IdentitySources {
     /// The pod's ServiceAccount token and roots. If set, the token file is ignored.
     pub(crate) pod: Option<PodFiles>,
     /// The path of the workload token file.
@@ -143,57 +143,64 @@ pub(crate) struct Sources {
     /// The socket mark on connections to the agent.
     pub(crate) mark: Option<u32>,
     /// Receives the reason for waiting, which `/readyz` shows.
-    pub(crate) awaited: Awaited,
+    pub(crate) wait_reason: IdentityWaitReason,
 }
 
 /// Creates a channel to the agent. Without an identity it presents no client certificate.
 fn dial(
-    agent: &Agent,
-    identity: Option<&Identity>,
-    policy: &Arc<FederationPeers>,
+    agent: &AgentContact,
+    identity: Option<&TlsIdentity>,
+    policy: &Arc<TrustDomainPolicy>,
     mark: Option<u32>,
 ) -> Result<Channel, ChannelError> {
     let tls = tls::client_config(identity, Arc::clone(policy) as _, &[tls::ALPN_H2]);
     channel(&agent.addresses, tls, &DialOptions { mark, ..DialOptions::default() })
 }
 
-fn policy(bundle: Bundle) -> Arc<FederationPeers> {
+fn policy(bundle: Bundle) -> Arc<TrustDomainPolicy> {
     let agent = SpiffeId::cluster_agent(bundle.trust_domain());
-    Arc::new(FederationPeers::matching(bundle, move |svid| svid.spiffe_id == agent))
+    Arc::new(TrustDomainPolicy::matching(bundle, move |svid| svid.spiffe_id == agent))
 }
 
 /// How long startup waits for a new identity before it falls back to this one.
-fn patience(saved: &Identity, policy: &FederationPeers) -> Duration {
-    if expiry::stands(saved, &policy.bundle()) { RESTART } else { EXCHANGE }
+fn issue_timeout(saved: &TlsIdentity, policy: &TrustDomainPolicy) -> Duration {
+    if expiry::is_trusted_by(saved, &policy.bundle()) {
+        RESTART_ISSUE_TIMEOUT
+    } else {
+        IDENTITY_EXCHANGE_TIMEOUT
+    }
 }
 
-impl Keeper {
+impl IdentityManager {
     /// Loads the saved identity, or enrolls with the token. Waits for the agent as long as necessary.
     ///
     /// # Errors
     /// Fails on permanent errors, such as a rejected token or an unusable file.
-    pub(crate) async fn obtain(sources: Sources) -> Result<Self, IdentityRefused> {
+    pub(crate) async fn obtain(sources: IdentitySources) -> Result<Self, ProxyIdentityError> {
         match sources.pod.clone() {
-            Some(files) => Self::of_pod(files, sources).await,
-            None => Self::of_token(sources).await,
+            Some(files) => Self::from_service_account(files, sources).await,
+            None => Self::from_workload_token(sources).await,
         }
     }
 
     /// Enrolls with the pod's ServiceAccount token. A saved identity is the fallback while the agent is down.
-    async fn of_pod(files: PodFiles, sources: Sources) -> Result<Self, IdentityRefused> {
-        let Sources { directory, agent: addresses, mark, awaited, .. } = sources;
+    async fn from_service_account(
+        files: PodFiles,
+        sources: IdentitySources,
+    ) -> Result<Self, ProxyIdentityError> {
+        let IdentitySources { directory, agent: addresses, mark, wait_reason, .. } = sources;
         // Fail at once if the token path is wrong.
         files.token()?;
         let policy = policy(files.roots(None)?);
-        let agent = Agent::known(addresses, &policy.bundle());
-        let saved = directory.as_deref().and_then(saved);
+        let agent = AgentContact::new(addresses, &policy.bundle());
+        let saved = directory.as_deref().and_then(load_saved);
         let saved =
             saved.filter(|identity| identity.current().spiffe_id.trust_domain() == &agent.trust_domain);
-        let proof = Proof::Pod(&files);
-        let issuing = issue(&agent, &policy, &proof, directory.as_deref(), (mark, &awaited));
+        let proof = EnrollCredential::Pod(&files);
+        let issuing = issue(&agent, &policy, &proof, directory.as_deref(), (mark, &wait_reason));
         let identity = match saved {
             None => issuing.await?,
-            Some(saved) => match tokio::time::timeout(patience(&saved, &policy), issuing).await {
+            Some(saved) => match tokio::time::timeout(issue_timeout(&saved, &policy), issuing).await {
                 Ok(issued) => issued?,
                 Err(_) => {
                     let spiffe_id = saved.current().spiffe_id;
@@ -203,18 +210,18 @@ impl Keeper {
             },
         };
         let channel = dial(&agent, Some(&identity), &policy, mark)?;
-        Ok(Keeper { identity, agent, policy, channel, mark, directory, pod: Some(files) })
+        Ok(IdentityManager { identity, agent, policy, channel, mark, directory, pod: Some(files) })
     }
 
-    async fn of_token(sources: Sources) -> Result<Self, IdentityRefused> {
-        let Sources { token, wait, directory, agent: addresses, mark, awaited, pod: _ } = sources;
-        let saved = directory.as_deref().and_then(saved);
-        let known = directory.as_deref().and_then(Agent::load);
+    async fn from_workload_token(sources: IdentitySources) -> Result<Self, ProxyIdentityError> {
+        let IdentitySources { token, wait, directory, agent: addresses, mark, wait_reason, pod: _ } = sources;
+        let saved = directory.as_deref().and_then(load_saved);
+        let known = directory.as_deref().and_then(AgentContact::load);
         if let Some(token) = token.as_deref().filter(|_| wait && (saved.is_none() || known.is_none())) {
-            appears(token, &awaited).await;
+            wait_for_token_file(token, &wait_reason).await;
         }
-        let token = token.as_deref().map_or(Err(TokenError::Absent), token_file::Token::read);
-        let has_expired = |identity: &Identity| identity.current().is_expired(clock::now());
+        let token = token.as_deref().map_or(Err(WorkloadTokenError::Absent), token_file::ProxyToken::read);
+        let has_expired = |identity: &TlsIdentity| identity.current().is_expired(clock::now());
         let (saved, known) = match (&token, saved, directory.as_deref()) {
             // Prefer a new token to an expired identity.
             (Ok(token), Some(saved), Some(directory)) if has_expired(&saved) && token.is_new(directory) => {
@@ -222,7 +229,7 @@ impl Keeper {
             }
             // A new token asks for a new identity, as for another account or a cluster that joined again.
             (Ok(token), Some(saved), Some(directory)) if token.is_new(directory) => {
-                match exchange(token, &addresses, directory, (mark, &awaited)).await {
+                match exchange(token, &addresses, directory, (mark, &wait_reason)).await {
                     Ok(issued) => (Some(issued), None),
                     Err(error) => {
                         let spiffe_id = saved.current().spiffe_id;
@@ -241,18 +248,18 @@ impl Keeper {
             (Err(error), Some(known)) => (known, Err(error)),
             (Err(error), None) => return Err(error.into()),
         };
-        let agent = agent.at(addresses);
+        let agent = agent.with_addresses(addresses);
         let policy = policy(agent.bundle()?);
         let usable =
             saved.filter(|identity| identity.current().spiffe_id.trust_domain() == &agent.trust_domain);
         let identity = match (usable, token) {
             (Some(identity), _) => identity,
             (None, Ok(token)) => {
-                let proof = Proof::Token(&token);
-                issue(&agent, &policy, &proof, directory.as_deref(), (mark, &awaited)).await?
+                let proof = EnrollCredential::Token(&token);
+                issue(&agent, &policy, &proof, directory.as_deref(), (mark, &wait_reason)).await?
             }
             (None, Err(error)) if error.is_absent() => {
-                return Err(IdentityRefused::NoToken(
+                return Err(ProxyIdentityError::NoToken(
                     "it is missing, damaged, too old to be renewed or from another trust domain",
                 ));
             }
@@ -260,7 +267,7 @@ impl Keeper {
             (None, Err(error)) => return Err(error.into()),
         };
         let channel = dial(&agent, Some(&identity), &policy, mark)?;
-        Ok(Keeper { identity, agent, policy, channel, mark, directory, pod: None })
+        Ok(IdentityManager { identity, agent, policy, channel, mark, directory, pod: None })
     }
 
     /// The channel to the agent, authenticated with our identity.
@@ -269,17 +276,17 @@ impl Keeper {
     }
 
     /// Creates the cache of delegated certificates, with which this gateway calls for pods without a proxy.
-    pub(crate) fn behalves(&self) -> Arc<Behalves> {
-        Behalves::of_agent(self.channel(), self.identity.clone(), Arc::clone(&self.policy))
+    pub(crate) fn delegated_certs(&self) -> Arc<DelegatedCertCache> {
+        DelegatedCertCache::from_agent(self.channel(), self.identity.clone(), Arc::clone(&self.policy))
     }
 
     /// Renews the certificate at half-life, forever, and saves the agent's address once the agent has answered there. A
     /// pod's certificate is also renewed as soon as the cluster drops the root that signed it.
-    pub(crate) async fn keep(self, metrics: Arc<Metrics>, answered: CancellationToken) {
+    pub(crate) async fn run_renewal(self, metrics: Arc<ProxyMetrics>, answered: CancellationToken) {
         let mut failures = 0u32;
         let mut is_remembered = false;
         let mut roots = match &self.pod {
-            Some(files) => files.given().await,
+            Some(files) => files.current_roots().await,
             None => None,
         };
         loop {
@@ -288,13 +295,13 @@ impl Keeper {
             if failures == 0 {
                 tokio::select! {
                     () = wait_until_due(&svid) => {}
-                    () = self.disowned(&mut roots) => {
+                    () = self.wait_root_dropped(&mut roots) => {
                         tracing::warn!("the cluster removed the root certificate that signed this proxy's \
                              certificate: requesting a new certificate");
                     }
                     () = answered.cancelled(), if !is_remembered => {
                         is_remembered = true;
-                        self.remember_agent().await;
+                        self.save_agent().await;
                         continue;
                     }
                 }
@@ -302,33 +309,33 @@ impl Keeper {
             match self.renew().await {
                 Ok(()) => {
                     failures = 0;
-                    tokio::time::sleep(LEAST_BETWEEN).await;
+                    tokio::time::sleep(MIN_RENEWAL_INTERVAL).await;
                 }
                 Err(error) => {
                     failures = failures.saturating_add(1);
                     let now = clock::now();
-                    match expired(&svid, now) {
-                        Some(said) => tracing::error!(error, "{said}"),
+                    match expiry_message(&svid, now) {
+                        Some(message) => tracing::error!(error, "{message}"),
                         None => {
                             let left_s = svid.not_after.since(now) / 1000;
                             tracing::warn!(error, left_s, "cannot renew the proxy's certificate yet");
                         }
                     }
                     // Retry sooner: peers reject this proxy until the agent has renewed its expired certificate.
-                    let longest = match Standing::of(&svid, now) {
-                        Standing::Renewable => LONGEST_PAUSE,
-                        Standing::Valid | Standing::Over => Duration::from_secs(60),
+                    let max_backoff = match CertValidity::of(&svid, now) {
+                        CertValidity::Renewable => MAX_RETRY_BACKOFF,
+                        CertValidity::Valid | CertValidity::Unrenewable => Duration::from_secs(60),
                     };
-                    tokio::time::sleep(pause(failures, longest)).await;
+                    tokio::time::sleep(backoff(failures, max_backoff)).await;
                 }
             }
         }
     }
 
     /// Waits until the cluster drops the root of our certificate. Never returns without a pod token to get a new one.
-    async fn disowned(&self, roots: &mut Option<Bundle>) {
+    async fn wait_root_dropped(&self, roots: &mut Option<Bundle>) {
         match &self.pod {
-            Some(files) => files.disown(&self.identity, roots).await,
+            Some(files) => files.wait_root_dropped(&self.identity, roots).await,
             None => std::future::pending().await,
         }
     }
@@ -337,85 +344,94 @@ impl Keeper {
         let key = PrivateKey::generate().map_err(|e| e.to_string())?;
         let csr = Csr::create(&key).map_err(|e| e.to_string())?;
         let reply = match &self.pod {
-            Some(files) => self.renewed_to_pod(files, &csr).await?,
-            None => self.renewed(&csr).await?,
+            Some(files) => self.renew_for_pod(files, &csr).await?,
+            None => self.renew_with_certificate(&csr).await?,
         };
         let chain: Vec<CertificateDer<'static>> = reply.chain.into_iter().map(CertificateDer::from).collect();
-        let issued = Identity::new(chain.clone(), &key).map_err(|e| e.to_string())?.current();
+        let issued = TlsIdentity::new(chain.clone(), &key).map_err(|e| e.to_string())?.current();
         if issued.spiffe_id != self.identity.current().spiffe_id {
             return Err(format!("the agent issued {} instead", issued.spiffe_id));
         }
         self.identity.replace(chain.clone(), &key).map_err(|e| e.to_string())?;
         tracing::info!(spiffe_id = %issued.spiffe_id, serial = %issued.serial, "renewed the proxy's certificate");
-        self.take_bundle(reply.bundle).await;
+        self.update_bundle(reply.bundle).await;
         if let Some(directory) = self.directory.clone() {
-            let saved = beside(move || save(&directory, &chain, &key)).await;
+            let saved = run_blocking(move || save(&directory, &chain, &key)).await;
             if let Err(error) = saved.and_then(|saved| saved.map_err(|e| e.to_string())) {
-                tracing::warn!(error, "{UNSAVED}");
+                tracing::warn!(error, "{SAVE_FAILED_MESSAGE}");
             }
         }
         Ok(())
     }
 
     /// Renews by authenticating with the current certificate.
-    async fn renewed(&self, csr: &Csr) -> Result<wire::IssueReply, String> {
+    async fn renew_with_certificate(&self, csr: &Csr) -> Result<wire::IssueReply, String> {
         // Use a separate channel: the agent closes connections of expired certificates, and other requests on the shared one
         // must not interfere.
         let channel = dial(&self.agent, Some(&self.identity), &self.policy, self.mark);
         let mut client = IdentityClient::new(channel.map_err(|e| e.to_string())?);
         let call = client.renew(wire::RenewRequest { csr: csr.der().to_vec(), behalf: None });
-        let reply =
-            tokio::time::timeout(CALL, call).await.map_err(|_| "the agent does not answer".to_owned())?;
-        Ok(reply.map_err(|status| sealane_runtime::error_text::causes(&status))?.into_inner())
+        let reply = tokio::time::timeout(AGENT_RPC_TIMEOUT, call)
+            .await
+            .map_err(|_| "the agent does not answer".to_owned())?;
+        Ok(reply.map_err(|status| sealane_runtime::error_text::error_chain(&status))?.into_inner())
     }
 
     /// Renews with the pod's token. If the token cannot be checked now, falls back to the current certificate: an API server
     /// outage may outlast a certificate.
-    async fn renewed_to_pod(&self, files: &PodFiles, csr: &Csr) -> Result<wire::IssueReply, String> {
-        let why = match self.attested(files, csr).await {
+    async fn renew_for_pod(&self, files: &PodFiles, csr: &Csr) -> Result<wire::IssueReply, String> {
+        let why = match self.issue_with_pod_token(files, csr).await {
             Ok(reply) => return Ok(reply),
-            Err(Unissued::Refused(why)) => return Err(why),
-            Err(Unissued::Later(why)) => why,
+            Err(IssueFailure::Refused(why)) => return Err(why),
+            Err(IssueFailure::Transient(why)) => why,
         };
-        self.renewed(csr).await.map_err(|also| if also == why { also } else { format!("{why}; {also}") })
+        self.renew_with_certificate(csr)
+            .await
+            .map_err(|also| if also == why { also } else { format!("{why}; {also}") })
     }
 
-    async fn attested(&self, files: &PodFiles, csr: &Csr) -> Result<wire::IssueReply, Unissued> {
-        let (read, told) = (files.clone(), self.policy.bundle());
-        let roots = beside(move || read.roots(Some(&told)).map_err(|e| e.to_string())).await;
-        let policy = policy(roots.flatten().map_err(Unissued::Later)?);
+    async fn issue_with_pod_token(
+        &self,
+        files: &PodFiles,
+        csr: &Csr,
+    ) -> Result<wire::IssueReply, IssueFailure> {
+        let (read, agent_roots) = (files.clone(), self.policy.bundle());
+        let roots = run_blocking(move || read.roots(Some(&agent_roots)).map_err(|e| e.to_string())).await;
+        let policy = policy(roots.flatten().map_err(IssueFailure::Transient)?);
         // Present no client certificate: an agent with a new root would reject ours.
         let channel = dial(&self.agent, None, &policy, self.mark);
-        Proof::Pod(files).show(channel.map_err(|e| Unissued::Later(e.to_string()))?, csr).await
+        EnrollCredential::Pod(files)
+            .request_cert(channel.map_err(|e| IssueFailure::Transient(e.to_string()))?, csr)
+            .await
     }
 
     /// Adopts new roots of our cluster, which verify the agent from now on.
-    async fn take_bundle(&self, message: Option<sealane_proto::types::v1::Bundle>) {
+    async fn update_bundle(&self, message: Option<sealane_proto::types::v1::Bundle>) {
         let Some(bundle) = message.and_then(|m| own_bundle(m, &self.agent.trust_domain)) else { return };
         if self.policy.replace(bundle) {
-            self.remember_agent().await;
+            self.save_agent().await;
         }
     }
 
-    async fn remember_agent(&self) {
+    async fn save_agent(&self) {
         if let Some(directory) = &self.directory {
-            remember(&self.agent, &self.policy, directory).await;
+            save_agent_info(&self.agent, &self.policy, directory).await;
         }
     }
 }
 
 /// Saves the agent's addresses and roots for a start without a token. Call it only after the agent has answered there, so
 /// that a mistyped address does not outlive its flag.
-async fn remember(agent: &Agent, policy: &FederationPeers, directory: &Path) {
+async fn save_agent_info(agent: &AgentContact, policy: &TrustDomainPolicy, directory: &Path) {
     let (agent, directory) = (agent.clone().with_roots(&policy.bundle()), directory.to_owned());
-    let saved = beside(move || agent.save(&directory)).await;
+    let saved = run_blocking(move || agent.save(&directory)).await;
     if let Err(error) = saved.and_then(|saved| saved.map_err(|e| e.to_string())) {
         tracing::warn!(error, "cannot save the address of the agent");
     }
 }
 
 /// Runs blocking disk I/O off the runtime workers.
-async fn beside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
     tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())
 }
 
@@ -429,54 +445,55 @@ fn own_bundle(message: sealane_proto::types::v1::Bundle, own: &TrustDomain) -> O
 }
 
 /// Waits until the token file exists, whatever it contains.
-async fn appears(token: &Path, awaited: &Awaited) {
+async fn wait_for_token_file(token: &Path, wait_reason: &IdentityWaitReason) {
     // Do not wait if the check itself fails: reading the file will report the error.
     let is_missing = || matches!(token.try_exists(), Ok(false));
     if !is_missing() {
         return;
     }
     tracing::warn!(path = %token.display(), "waiting for the token file: create it with `sealane agent workload-token`");
-    awaited.tell(format!(
+    wait_reason.set(format!(
         "waiting for the token file {}: create it with `sealane agent workload-token`",
         token.display()
     ));
     while is_missing() {
-        tokio::time::sleep(TOKEN_LOOK).await;
+        tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
     }
 }
 
 /// Loads the saved identity, if it is valid or renewable. Logs why an existing one is unusable.
-fn saved(directory: &Path) -> Option<Identity> {
-    let path = directory.join(SVID);
-    let text = match file::read_private(&path, MAX_CHAIN_FILE) {
+fn load_saved(directory: &Path) -> Option<TlsIdentity> {
+    let path = directory.join(SVID_FILE);
+    let text = match file::read_private(&path, MAX_CHAIN_FILE_SIZE) {
         Err(error) if error.is_missing() => return None,
         read => read.map_err(|e| e.to_string()),
     };
-    let identity = text.and_then(|text| usable(&text).map_err(|why| format!("{}: {why}", path.display())));
+    let identity =
+        text.and_then(|text| parse_usable(&text).map_err(|why| format!("{}: {why}", path.display())));
     identity.inspect_err(|error| tracing::warn!(error, "cannot use the saved identity")).ok()
 }
 
-fn usable(text: &[u8]) -> Result<Identity, String> {
+fn parse_usable(text: &[u8]) -> Result<TlsIdentity, String> {
     let chain = pem::certificates(text).map_err(|e| e.to_string())?;
     let key = PrivateKey::from_pem(text).map_err(|e| e.to_string())?;
-    let identity = Identity::new(chain, &key).map_err(|e| e.to_string())?;
+    let identity = TlsIdentity::new(chain, &key).map_err(|e| e.to_string())?;
     let (svid, now) = (identity.current(), clock::now());
-    match Standing::of(&svid, now) {
-        Standing::Over => Err(expired(&svid, now).unwrap_or_default()),
-        Standing::Valid | Standing::Renewable => Ok(identity),
+    match CertValidity::of(&svid, now) {
+        CertValidity::Unrenewable => Err(expiry_message(&svid, now).unwrap_or_default()),
+        CertValidity::Valid | CertValidity::Renewable => Ok(identity),
     }
 }
 
 fn save(directory: &Path, chain: &[CertificateDer<'static>], key: &PrivateKey) -> Result<(), FileError> {
     let mut text = Zeroizing::new(pem::encode_certificates(chain));
     text.push_str(&key.to_pem());
-    file::write(&directory.join(SVID), text.as_bytes(), Access::Private)
+    file::write(&directory.join(SVID_FILE), text.as_bytes(), FileAccess::Private)
 }
 
 /// Loads or creates the key that the token is bound to. Only the same key may retry after a crash, so the token is used only
 /// once the key is saved.
-fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused> {
-    let Some(path) = directory.map(|d| d.join(TOKEN_KEY)) else { return Ok(PrivateKey::generate()?) };
+fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, ProxyIdentityError> {
+    let Some(path) = directory.map(|d| d.join(TOKEN_KEY_FILE)) else { return Ok(PrivateKey::generate()?) };
     if path.exists() {
         return Ok(key_file::read(&path)?);
     }
@@ -487,83 +504,88 @@ fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused
 
 /// Replaces a working identity by using a new token. Gives up after a timeout if the agent is down.
 async fn exchange(
-    token: &token_file::Token,
+    token: &token_file::ProxyToken,
     addresses: &[String],
     directory: &Path,
-    (mark, awaited): (Option<u32>, &Awaited),
-) -> Result<Identity, String> {
-    let agent = token.agent.clone().at(addresses.to_vec());
+    (mark, wait_reason): (Option<u32>, &IdentityWaitReason),
+) -> Result<TlsIdentity, String> {
+    let agent = token.agent.clone().with_addresses(addresses.to_vec());
     let policy = policy(agent.bundle().map_err(|e| e.to_string())?);
-    let proof = Proof::Token(token);
-    let issued = issue(&agent, &policy, &proof, Some(directory), (mark, awaited));
-    let issued =
-        tokio::time::timeout(EXCHANGE, issued).await.map_err(|_| "the agent does not answer".to_owned())?;
+    let proof = EnrollCredential::Token(token);
+    let issued = issue(&agent, &policy, &proof, Some(directory), (mark, wait_reason));
+    let issued = tokio::time::timeout(IDENTITY_EXCHANGE_TIMEOUT, issued)
+        .await
+        .map_err(|_| "the agent does not answer".to_owned())?;
     issued.map_err(|e| e.to_string())
 }
 
 async fn issue(
-    agent: &Agent,
-    policy: &Arc<FederationPeers>,
-    proof: &Proof<'_>,
+    agent: &AgentContact,
+    policy: &Arc<TrustDomainPolicy>,
+    proof: &EnrollCredential<'_>,
     directory: Option<&Path>,
-    (mark, awaited): (Option<u32>, &Awaited),
-) -> Result<Identity, IdentityRefused> {
+    (mark, wait_reason): (Option<u32>, &IdentityWaitReason),
+) -> Result<TlsIdentity, ProxyIdentityError> {
     let key = match proof {
-        Proof::Token(_) => key_for_token(directory)?,
-        Proof::Pod(_) => PrivateKey::generate()?,
+        EnrollCredential::Token(_) => key_for_token(directory)?,
+        EnrollCredential::Pod(_) => PrivateKey::generate()?,
     };
     let csr = Csr::create(&key)?;
     let channel = dial(agent, None, policy, mark)?;
-    let reply = ask(&channel, proof, &csr, awaited).await?;
+    let reply = request_with_retry(&channel, proof, &csr, wait_reason).await?;
     let chain: Vec<CertificateDer<'static>> = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let identity = Identity::new(chain.clone(), &key)?;
+    let identity = TlsIdentity::new(chain.clone(), &key)?;
     let spiffe_id = identity.current().spiffe_id;
     if spiffe_id.trust_domain() != &agent.trust_domain {
-        return Err(IdentityRefused::ForeignIdentity(spiffe_id));
+        return Err(ProxyIdentityError::ForeignIdentity(spiffe_id));
     }
     if let Some(directory) = directory {
         let saved = save(directory, &chain, &key).and_then(|()| match proof {
-            Proof::Token(token) => token.spend(directory),
-            Proof::Pod(_) => Ok(()),
+            EnrollCredential::Token(token) => token.mark_spent(directory),
+            EnrollCredential::Pod(_) => Ok(()),
         });
         if let Err(error) = saved {
-            tracing::warn!(%error, "{UNSAVED}");
+            tracing::warn!(%error, "{SAVE_FAILED_MESSAGE}");
         }
     }
     if let Some(bundle) = reply.bundle.and_then(|b| own_bundle(b, &agent.trust_domain)) {
         policy.replace(bundle);
     }
     if let Some(directory) = directory {
-        remember(agent, policy, directory).await;
+        save_agent_info(agent, policy, directory).await;
     }
     tracing::info!(%spiffe_id, "got an identity from the agent");
     Ok(identity)
 }
 
 /// Retries until the agent answers. A refusal is final.
-async fn ask(
+async fn request_with_retry(
     channel: &Channel,
-    proof: &Proof<'_>,
+    proof: &EnrollCredential<'_>,
     csr: &Csr,
-    awaited: &Awaited,
-) -> Result<wire::IssueReply, IdentityRefused> {
+    wait_reason: &IdentityWaitReason,
+) -> Result<wire::IssueReply, ProxyIdentityError> {
     let mut failures = 0u32;
     loop {
-        let why = match (proof.show(channel.clone(), csr).await, proof) {
+        let why = match (proof.request_cert(channel.clone(), csr).await, proof) {
             (Ok(reply), _) => return Ok(reply),
-            (Err(Unissued::Refused(why)), Proof::Token(_)) => return Err(IdentityRefused::Agent(why)),
-            (Err(Unissued::Refused(why)), Proof::Pod(_)) => return Err(IdentityRefused::Pod(why)),
-            (Err(Unissued::Later(why)), _) => why,
+            (Err(IssueFailure::Refused(why)), EnrollCredential::Token(_)) => {
+                return Err(ProxyIdentityError::Agent(why));
+            }
+            (Err(IssueFailure::Refused(why)), EnrollCredential::Pod(_)) => {
+                return Err(ProxyIdentityError::Pod(why));
+            }
+            (Err(IssueFailure::Transient(why)), _) => why,
         };
         failures = failures.saturating_add(1);
         tracing::warn!(error = why, failures, "cannot get an identity from the agent yet");
-        awaited.tell(format!("cannot get one from the agent yet: {why}"));
-        tokio::time::sleep(pause(failures, LONGEST_PAUSE)).await;
+        wait_reason.set(format!("cannot get one from the agent yet: {why}"));
+        tokio::time::sleep(backoff(failures, MAX_RETRY_BACKOFF)).await;
     }
 }
 
-fn pause(failures: u32, longest: Duration) -> Duration {
-    backoff::delay(FIRST_PAUSE, longest, failures, Jitter::Equal)
+fn backoff(failures: u32, max_backoff: Duration) -> Duration {
+    backoff::delay(INITIAL_RETRY_BACKOFF, max_backoff, failures, Jitter::Equal)
 }
 
 /// Waits until half-life, minus up to 10 % jitter so that proxies started together do not renew together.
@@ -577,6 +599,6 @@ async fn wait_until_due(svid: &Svid) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LOOK)).await;
+        tokio::time::sleep(left.min(RENEWAL_POLL_INTERVAL)).await;
     }
 }

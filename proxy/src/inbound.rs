@@ -10,27 +10,30 @@ pub(crate) mod revocation;
 pub(crate) mod route;
 mod session;
 
-use crate::authz::audit::{Call, Outcome};
-use crate::authz::peer::Peer;
-use crate::balance::{Caller, Visit, reprobe};
-use crate::config::snapshot::{Inbound, Place};
-use crate::context::Context;
-use crate::identity::expired;
+use crate::authz::audit::{AuditEvent, AuditOutcome};
+use crate::authz::peer::PeerCluster;
+use crate::balance::{CallerAuth, PreauthPermit, reprobe};
+use crate::config::snapshot::{Backend, InboundConfig};
+use crate::context::ProxyContext;
+use crate::identity::expiry_message;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
-use crate::io::relay::{Opening, Side, relay};
-use crate::io::tcp_stream::{Far, ServerStream};
-use crate::listen::conn_limit::{Gate, Pass};
-use crate::telemetry::connection_stats::{End, Failure};
-use crate::telemetry::connections::{Connection, Over};
-use crate::telemetry::metrics::{Direction, Route, Verdict};
+use crate::io::relay::{RelaySide, ReplayBuffer, relay};
+use crate::io::tcp_stream::{PeerStream, ServerStream};
+use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
+use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::timeouts::APP_HEDGE_DELAY;
-use crate::tls::client_hello::Alert;
-use crate::tls::read_hello::{Hello, ReadError, refuse};
+use crate::tls::client_hello::TlsAlert;
+use crate::tls::read_hello::{HelloReadError, ReceivedHello, refuse};
 use crate::tls::{self, ALPN_CONTINUE};
-use connect_retry::{AttemptError, Fallback, Load, StopReason, Tries, Unserved, more_from_caller};
-use handshake_authz::Hearing;
-use sealane_core::diagnostics::summary::Reason;
+use connect_retry::{
+    AttemptsFailed, BackendAttemptError, BackendAttempts, BackendFallback, LoadGuard, StopReason,
+    more_from_caller,
+};
+use handshake_authz::HandshakeAuthorizer;
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use std::io;
 use std::net::SocketAddr;
@@ -46,69 +49,69 @@ const RECONNECT_INTERVAL_MS: std::ops::Range<u64> = 1_100..1_900;
 
 /// A connection whose ClientHello was read.
 #[derive(Debug)]
-pub(crate) struct Arrived {
+pub(crate) struct IncomingTls {
     /// The accepted TCP connection.
     pub(crate) stream: TcpStream,
     /// The ClientHello.
-    pub(crate) hello: Hello,
+    pub(crate) hello: ReceivedHello,
     /// The source address.
     pub(crate) from: SocketAddr,
 }
 
-impl Arrived {
+impl IncomingTls {
     /// Sends the alert `internal_error`, so that the caller retries elsewhere.
-    pub(crate) async fn unanswered(self) {
-        let Arrived { stream, hello, .. } = self;
+    pub(crate) async fn refuse_unavailable(self) {
+        let IncomingTls { stream, hello, .. } = self;
         drop(hello);
-        refuse(stream, Alert::InternalError).await;
+        refuse(stream, TlsAlert::InternalError).await;
     }
 }
 
 /// Applies the connection limits and reads the ClientHello; `None` if the connection was rejected.
-pub(crate) async fn named(
-    context: &Context,
-    gate: &Arc<Gate>,
+pub(crate) async fn accept_hello(
+    context: &ProxyContext,
+    limiter: &Arc<ConnectionLimiter>,
     mut stream: TcpStream,
     from: SocketAddr,
-) -> Option<(Pass, TcpStream, Hello)> {
-    let pass = match gate.enter(from.ip()) {
-        Ok(pass) => pass,
-        Err(closed) => {
-            context.metrics.turned_away(closed.reason());
+) -> Option<(ConnectionPermit, TcpStream, ReceivedHello)> {
+    let permit = match limiter.acquire(from.ip()) {
+        Ok(permit) => permit,
+        Err(rejection) => {
+            context.metrics.rejected(rejection.reason());
             reset_on_drop(&stream);
             return None;
         }
     };
     let read = tokio::select! {
         read = tls::read_hello::hello(&mut stream) => read,
-        _ = evicted(context, &pass) => {
+        _ = evicted(context, &permit) => {
             reset_on_drop(&stream);
             return None;
         }
     };
     let alert = match read {
-        Ok(hello) if !hello.asks.tls13 => Alert::ProtocolVersion,
+        Ok(hello) if !hello.parsed.tls13 => TlsAlert::ProtocolVersion,
         // A forwarded ALPN protocol need not be known here. For terminated connections the handshake negotiates it.
-        Ok(hello) if !hello.asks.is_ours() => Alert::NoApplicationProtocol,
-        Ok(hello) => return Some((pass, stream, hello)),
+        Ok(hello) if !hello.parsed.offers_sealane_protocol() => TlsAlert::NoApplicationProtocol,
+        Ok(hello) => return Some((permit, stream, hello)),
         Err(error) => {
             tracing::debug!(%from, %error, "a connection did not begin with a TLS ClientHello");
-            context.metrics.turned_away(error.reason());
-            if matches!(error, ReadError::Hello(_)) {
-                refuse(stream, Alert::DecodeError).await;
+            context.metrics.rejected(error.reason());
+            if matches!(error, HelloReadError::ReceivedHello(_)) {
+                refuse(stream, TlsAlert::DecodeError).await;
             }
             return None;
         }
     };
-    context.metrics.turned_away("not_our_protocol");
+    context.metrics.rejected("not_our_protocol");
     refuse(stream, alert).await;
     None
 }
 
 /// Waits until the limiter evicts the connection.
-pub(crate) async fn evicted(context: &Context, pass: &Pass) -> io::Error {
-    pass.evicted().await;
-    context.metrics.turned_away("evicted");
+pub(crate) async fn evicted(context: &ProxyContext, permit: &ConnectionPermit) -> io::Error {
+    permit.evicted().await;
+    context.metrics.rejected("evicted");
     io::Error::other("closed, because its source address opened too many connections")
 }
 
@@ -119,213 +122,241 @@ pub(crate) async fn evicted(context: &Context, pass: &Pass) -> io::Error {
 ///
 /// A connection that migrates a stream is handed to that stream.
 pub(crate) async fn terminate(
-    context: &Arc<Context>,
-    pass: &Pass,
-    arrived: Arrived,
-    service: &Inbound,
-    places: &[Arc<Place>],
-    fallback: Fallback,
-) -> Option<Arrived> {
-    if arrived.hello.asks.offers(ALPN_CONTINUE) {
-        Box::pin(migration::serve(context, pass, arrived, service)).await;
+    context: &Arc<ProxyContext>,
+    permit: &ConnectionPermit,
+    incoming: IncomingTls,
+    service: &InboundConfig,
+    backends: &[Arc<Backend>],
+    fallback: BackendFallback,
+) -> Option<IncomingTls> {
+    if incoming.hello.parsed.offers(ALPN_CONTINUE) {
+        Box::pin(migration::serve(context, permit, incoming, service)).await;
         return None;
     }
-    let Arrived { stream, hello, from } = arrived;
-    let connection = context.connections.begin(Direction::Inbound, Some(&service.service), from);
-    connection.note(|facts| {
-        facts.sni.clone_from(&hello.asks.server_name);
-        facts.route = Some(Route::Terminated);
+    let IncomingTls { stream, hello, from } = incoming;
+    let connection = context.connections.begin(TrafficDirection::Inbound, Some(&service.service), from);
+    connection.update(|info| {
+        info.sni.clone_from(&hello.parsed.server_name);
+        info.route = Some(ConnectionPath::Terminated);
     });
-    if let Some(why) = expired(&context.identity.current(), clock::now()) {
-        let failure = Failure::new(Reason::Certificate, &why);
-        connection.fail(Verdict::Failed, why, &[failure]);
-        return Some(Arrived { stream, hello, from });
+    if let Some(why) = expiry_message(&context.identity.current(), clock::now()) {
+        let failure = ConnectFailure::new(CallFailureReason::Certificate, &why);
+        connection.fail(ConnectionResult::Failed, why, &[failure]);
+        return Some(IncomingTls { stream, hello, from });
     }
-    let dialled = match dial(context, places, &connection, fallback, Some((&stream, pass))).await {
+    let dialled = match dial(context, backends, &connection, fallback, Some((&stream, permit))).await {
         Ok(dialled) => Some(dialled),
-        Err(Undialled::ProveFirst) => None,
-        Err(Undialled::Dead(Unserved { stop: StopReason::Cancelled, why, failures })) => {
+        Err(AppConnectError::AuthRequired) => None,
+        Err(AppConnectError::Unreachable(AttemptsFailed { stop: StopReason::Cancelled, why, failures })) => {
             reset_on_drop(&stream);
-            connection.fail(Verdict::Failed, why, &failures);
+            connection.fail(ConnectionResult::Failed, why, &failures);
             return None;
         }
-        Err(dead @ Undialled::Dead(_)) => {
-            connection.fail(Verdict::Failed, dead.to_string(), dead.failures());
-            return Some(Arrived { stream, hello, from });
+        Err(dead @ AppConnectError::Unreachable(_)) => {
+            connection.fail(ConnectionResult::Failed, dead.to_string(), dead.failures());
+            return Some(IncomingTls { stream, hello, from });
         }
     };
-    let hearing = Hearing::new(service, places);
-    let config = match &hearing {
-        Some(hearing) => hearing.config(&context.identity),
+    let authorizer = HandshakeAuthorizer::new(service, backends);
+    let config = match &authorizer {
+        Some(authorizer) => authorizer.config(&context.identity),
         None => Arc::clone(&service.tls),
     };
-    let config = if context.held.is_much() { tls::server::single(&config) } else { config };
+    let config =
+        if context.memory_budget.under_pressure() { tls::server::without_sessions(&config) } else { config };
     let handshake = tokio::select! {
         handshake = tls::server::finish(stream, hello.bytes, config) => handshake,
-        error = evicted(context, pass) => Err(error),
+        error = evicted(context, permit) => Err(error),
     };
     let mut stream = match handshake {
         Ok(stream) => stream,
         Err(error) => {
-            let refused = hearing.and_then(|hearing| refused(context, service, &hearing));
+            let refused = authorizer.and_then(|authorizer| record_denial(context, service, &authorizer));
             fail_handshake(connection, refused, &error);
             return None;
         }
     };
-    pass.settle();
+    permit.end_handshake();
     // Use the peer that verified the caller: its root may have been replaced during the handshake.
-    let verified = |_| service.admission.cluster_of(&tls::server::peer(&stream)?).cloned();
+    let verified = |_| service.verifier.cluster_of(&tls::server::peer(&stream)?).cloned();
     let Some(peer) = identify(context, &stream, &connection).and_then(verified) else {
         let why = "the peer's cluster was removed during the handshake";
-        connection.fail(Verdict::Refused, why, &[Failure::new(Reason::NotAllowed, why)]);
+        connection.fail(
+            ConnectionResult::Refused,
+            why,
+            &[ConnectFailure::new(CallFailureReason::NotAllowed, why)],
+        );
         return None;
     };
-    let dialled = match (dialled, hearing) {
-        (dialled, Some(hearing)) => {
-            heard(context, service, &hearing, dialled, &connection, Fallback::None).await
+    let dialled = match (dialled, authorizer) {
+        (dialled, Some(authorizer)) => {
+            dial_allowed_backend(context, service, &authorizer, dialled, &connection, BackendFallback::None)
+                .await
         }
         (Some(dialled), None) => Ok(dialled),
-        (None, None) => dial(context, places, &connection, Fallback::None, None).await,
+        (None, None) => dial(context, backends, &connection, BackendFallback::None, None).await,
     };
     let dialled = match dialled {
         Ok(dialled) => dialled,
-        Err(undialled) => {
+        Err(connect_error) => {
             reset_on_drop(stream.get_ref().0.socket());
-            connection.fail(Verdict::Failed, undialled.to_string(), undialled.failures());
+            connection.fail(ConnectionResult::Failed, connect_error.to_string(), connect_error.failures());
             return None;
         }
     };
     if tls::server::is_session(&stream) {
-        let (name, first) = (hello.asks.server_name, session::First { connection, dialled });
-        Box::pin(session::serve(context, pass, stream, (name, from, peer), first)).await;
+        let (name, first) = (hello.parsed.server_name, session::FirstStream { connection, dialled });
+        Box::pin(session::serve(context, permit, stream, (name, from, peer), first)).await;
     } else {
-        dialled.carry(&mut stream, &peer, connection).await;
+        dialled.relay_to_app(&mut stream, &peer, connection).await;
     }
     None
 }
 
 /// Records a failed handshake. `refused` is the reason, if access policies denied the caller.
-fn fail_handshake(connection: Connection, refused: Option<String>, error: &io::Error) {
+fn fail_handshake(connection: ConnectionGuard, refused: Option<String>, error: &io::Error) {
     let failure = match &refused {
-        Some(why) => Some(Failure::new(Reason::NotAllowed, why)),
-        None => Failure::arriving(error),
+        Some(why) => Some(ConnectFailure::new(CallFailureReason::NotAllowed, why)),
+        None => ConnectFailure::from_handshake_error(error),
     };
-    let why = refused.unwrap_or_else(|| format!("handshake: {}", tls::why(error)));
-    connection.fail(Verdict::Refused, why, failure.as_slice());
+    let why = refused.unwrap_or_else(|| format!("handshake: {}", tls::error_text(error)));
+    connection.fail(ConnectionResult::Refused, why, failure.as_slice());
 }
 
 /// Counts a caller that access policies denied in the handshake, and returns the reason; `None` if the handshake failed
 /// otherwise.
-fn refused(context: &Context, service: &Inbound, hearing: &Hearing) -> Option<String> {
-    let ruling = hearing.ruling()?;
-    let (caller, policies) = (&ruling.caller, ruling.refusal()?);
-    let (service, outcome) = (Some(&service.service), Outcome::Refused);
-    context.metrics.judged.note(Call { service, caller, policies: &policies, outcome }, clock::now());
+fn record_denial(
+    context: &ProxyContext,
+    service: &InboundConfig,
+    authorizer: &HandshakeAuthorizer,
+) -> Option<String> {
+    let decisions = authorizer.decisions()?;
+    let (caller, policies) = (&decisions.caller, decisions.denying_policies()?);
+    let (service, outcome) = (Some(&service.service), AuditOutcome::Refused);
+    context
+        .metrics
+        .authz_audit
+        .record(AuditEvent { service, caller, policies: &policies, outcome }, clock::now());
     Some(format!("{caller} is denied by AccessPolicy {}", policies.join(", ")))
 }
 
 /// Connects an authenticated caller to a backend that allows it: the one already dialled, or else another.
-async fn heard(
-    context: &Context,
-    service: &Inbound,
-    hearing: &Hearing,
-    dialled: Option<Dialled>,
-    connection: &Connection,
-    fallback: Fallback,
-) -> Result<Dialled, Undialled> {
-    let open = hearing.open();
-    let dialled = match dialled.filter(|dialled| open.iter().any(|place| Arc::ptr_eq(place, &dialled.place)))
+async fn dial_allowed_backend(
+    context: &ProxyContext,
+    service: &InboundConfig,
+    authorizer: &HandshakeAuthorizer,
+    dialled: Option<AppConnection>,
+    connection: &ConnectionGuard,
+    fallback: BackendFallback,
+) -> Result<AppConnection, AppConnectError> {
+    let allowed = authorizer.allowed_backends();
+    let dialled = match dialled
+        .filter(|dialled| allowed.iter().any(|backend| Arc::ptr_eq(backend, &dialled.backend)))
     {
         Some(dialled) => dialled,
-        None => dial(context, &open, connection, fallback, None).await?,
+        None => dial(context, &allowed, connection, fallback, None).await?,
     };
-    let policies = hearing.tried(&dialled.place);
-    if let Some(ruling) = hearing.ruling().filter(|_| !policies.is_empty()) {
-        let (service, outcome) = (Some(&service.service), Outcome::Passed);
+    let policies = authorizer.audit_violations(&dialled.backend);
+    if let Some(decisions) = authorizer.decisions().filter(|_| !policies.is_empty()) {
+        let (service, outcome) = (Some(&service.service), AuditOutcome::Passed);
         context
             .metrics
-            .judged
-            .note(Call { service, caller: &ruling.caller, policies, outcome }, clock::now());
+            .authz_audit
+            .record(AuditEvent { service, caller: &decisions.caller, policies, outcome }, clock::now());
     }
     Ok(dialled)
 }
 
 /// A connection to an application.
-struct Dialled {
-    place: Arc<Place>,
+struct AppConnection {
+    backend: Arc<Backend>,
     application: TcpStream,
-    visit: Visit,
-    _load: Load,
+    preauth_permit: PreauthPermit,
+    _load: LoadGuard,
 }
 
 /// An error connecting to an application.
 #[derive(Debug, thiserror::Error)]
-enum Undialled {
+enum AppConnectError {
     /// The pre-authentication limit is reached.
     #[error("the caller must authenticate first")]
-    ProveFirst,
+    AuthRequired,
     /// No backend answers.
     #[error("the application is not responding: {}", .0.why)]
-    Dead(Unserved),
+    Unreachable(AttemptsFailed),
 }
 
-impl Undialled {
+impl AppConnectError {
     /// The failure at each backend.
-    fn failures(&self) -> &[Failure] {
+    fn failures(&self) -> &[ConnectFailure] {
         match self {
-            Undialled::ProveFirst => &[],
-            Undialled::Dead(unserved) => &unserved.failures,
+            AppConnectError::AuthRequired => &[],
+            AppConnectError::Unreachable(unserved) => &unserved.failures,
         }
     }
 }
 
 /// Connects to one of the applications. `unauthenticated` is the caller's connection while its handshake is not finished.
 async fn dial(
-    context: &Context,
-    places: &[Arc<Place>],
-    connection: &Connection,
-    fallback: Fallback,
-    unauthenticated: Option<(&TcpStream, &Pass)>,
-) -> Result<Dialled, Undialled> {
-    let (tries, mark) = (Tries::new(context, places, End::Application, fallback), context.mark);
+    context: &ProxyContext,
+    backends: &[Arc<Backend>],
+    connection: &ConnectionGuard,
+    fallback: BackendFallback,
+    unauthenticated: Option<(&TcpStream, &ConnectionPermit)>,
+) -> Result<AppConnection, AppConnectError> {
+    let (attempts, mark) =
+        (BackendAttempts::new(context, backends, TargetKind::Application, fallback), context.mark);
     // Box the future, so that an open connection does not keep the memory for its connect attempts.
-    let dialling = Box::pin(tries.run(
-        |place, _| async move {
-            let Some((caller, pass)) = unauthenticated else {
-                return dial_one(place, mark, Caller::Proven).await;
+    let dialling = Box::pin(attempts.run(
+        |backend, _| async move {
+            let Some((caller, permit)) = unauthenticated else {
+                return dial_one(backend, mark, CallerAuth::Authenticated).await;
             };
-            let dialled =
-                until(dial_one(place, mark, Caller::Unknown), caller_gone(context, caller, pass)).await;
-            dialled.map_err(AttemptError::Cancelled)?
+            let dialled = until(
+                dial_one(backend, mark, CallerAuth::Unauthenticated),
+                caller_gone(context, caller, permit),
+            )
+            .await;
+            dialled.map_err(BackendAttemptError::Cancelled)?
         },
-        |place, to| {
+        |backend, to| {
             let probe = move || async move { matches!(connect_once(to, mark).await, Some(Ok(_))) };
-            reprobe::spawn(&place.health, APP_HEDGE_DELAY, probe);
+            reprobe::spawn(&backend.health, APP_HEDGE_DELAY, probe);
         },
     ));
     let dialled = dialling.await.map_err(|unserved| match unserved.stop {
-        StopReason::Unauthenticated => Undialled::ProveFirst,
-        StopReason::Exhausted | StopReason::Cancelled => Undialled::Dead(unserved),
+        StopReason::Unauthenticated => AppConnectError::AuthRequired,
+        StopReason::Exhausted | StopReason::Cancelled => AppConnectError::Unreachable(unserved),
     })?;
-    connection.note(|facts| facts.upstream = Some(dialled.place.application().to_string()));
+    connection.update(|info| info.upstream = Some(dialled.backend.application().to_string()));
     Ok(dialled)
 }
 
-/// Connects to one application. It keeps trying while the listen queue is full: [`Tries`] sets the deadline.
-async fn dial_one(place: &Arc<Place>, mark: Option<u32>, caller: Caller) -> Result<Dialled, AttemptError> {
-    let mut visit = place.strangers.admit(caller).await.ok_or(AttemptError::Unauthenticated)?;
-    let load = Load::on(place);
+/// Connects to one application. It keeps trying while the listen queue is full: [`BackendAttempts`] sets the deadline.
+async fn dial_one(
+    backend: &Arc<Backend>,
+    mark: Option<u32>,
+    caller: CallerAuth,
+) -> Result<AppConnection, BackendAttemptError> {
+    let mut preauth_permit =
+        backend.preauth.acquire(caller).await.ok_or(BackendAttemptError::Unauthenticated)?;
+    let load = LoadGuard::acquire(backend);
     loop {
-        match connect_once(place.application(), mark).await {
+        match connect_once(backend.application(), mark).await {
             None => {}
             Some(Ok(application)) => {
-                visit.connected();
-                place.health.served();
-                return Ok(Dialled { place: Arc::clone(place), application, visit, _load: load });
+                preauth_permit.connected();
+                backend.health.record_success();
+                return Ok(AppConnection {
+                    backend: Arc::clone(backend),
+                    application,
+                    preauth_permit,
+                    _load: load,
+                });
             }
             Some(Err(error)) => {
-                visit.was_harmless();
-                return Err(AttemptError::Connect(error));
+                preauth_permit.mark_harmless();
+                return Err(BackendAttemptError::Connect(error));
             }
         }
     }
@@ -338,66 +369,77 @@ async fn connect_once(to: SocketAddr, mark: Option<u32>) -> Option<io::Result<Tc
 }
 
 /// Waits until the caller closes its connection or is evicted, while a slow application is being connected.
-async fn caller_gone(context: &Context, caller: &TcpStream, pass: &Pass) -> io::Error {
+async fn caller_gone(context: &ProxyContext, caller: &TcpStream, permit: &ConnectionPermit) -> io::Error {
     // Never cancel a fast connect: the application would get an empty connection that is not counted.
     sleep(APP_HEDGE_DELAY).await;
     tokio::select! {
         Err(error) = more_from_caller(caller) => error,
-        error = evicted(context, pass) => error,
+        error = evicted(context, permit) => error,
     }
 }
 
 /// Records the identities from this connection's certificates. Returns the peer's cluster; `None` if it has been removed.
 pub(crate) fn identify(
-    context: &Context,
+    context: &ProxyContext,
     stream: &ServerStream,
-    connection: &Connection,
-) -> Option<Arc<Peer>> {
+    connection: &ConnectionGuard,
+) -> Option<Arc<PeerCluster>> {
     let peer = tls::server::peer(stream)?;
     let snapshot = context.current.load();
     let cluster = snapshot.peers.values().find(|p| p.trust_domain == *peer.trust_domain()).cloned();
-    connection.note(|facts| {
-        facts.local = Some(context.identity.current().spiffe_id);
-        facts.peer = Some(peer);
-        facts.cluster = cluster.as_ref().map(|c| c.name.clone());
+    connection.update(|info| {
+        info.local = Some(context.identity.current().spiffe_id);
+        info.peer = Some(peer);
+        info.cluster = cluster.as_ref().map(|c| c.name.clone());
     });
     cluster
 }
 
-impl Dialled {
+impl AppConnection {
     /// Relays bytes between the caller and the application.
-    async fn carry(self, stream: &mut impl Far, peer: &Peer, connection: Connection) {
-        let Dialled { place, mut application, visit, _load } = self;
-        connection.note(|facts| facts.application = Some(place.application()));
-        connection.made();
-        visit.was_harmless();
-        carry(&mut application, stream, peer, connection).await;
+    async fn relay_to_app(
+        self,
+        stream: &mut impl PeerStream,
+        peer: &PeerCluster,
+        connection: ConnectionGuard,
+    ) {
+        let AppConnection { backend, mut application, preauth_permit, _load } = self;
+        connection.update(|info| info.application = Some(backend.application()));
+        connection.established();
+        preauth_permit.mark_harmless();
+        relay_and_record(&mut application, stream, peer, connection).await;
     }
 }
 
-async fn carry(application: &mut TcpStream, stream: &mut impl Far, peer: &Peer, connection: Connection) {
-    let mut opening = Opening::none();
+async fn relay_and_record(
+    application: &mut TcpStream,
+    stream: &mut impl PeerStream,
+    peer: &PeerCluster,
+    connection: ConnectionGuard,
+) {
+    let mut opening = ReplayBuffer::none();
     let relaying = relay(application, stream, connection.traffic(), &mut opening, || ());
-    let relayed = match until(relaying, connection.over(&peer.gone)).await {
+    let relayed = match until(relaying, connection.wait_revoked(&peer.removed)).await {
         Ok(relayed) => relayed,
-        Err(Over { why, reason }) => {
+        Err(RevocationReason { why, reason }) => {
             reset_on_drop(application);
-            stream.cut();
-            return connection.fail(Verdict::Failed, why, &[Failure::new(reason, why)]);
+            stream.abort();
+            return connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
         }
     };
     match relayed {
-        Ok(()) => connection.end(Verdict::Closed, ""),
+        Ok(()) => connection.end(ConnectionResult::Closed, ""),
         Err(broken) => {
             // Reset the other side, so that it does not mistake a truncated stream for a complete one.
             match broken.side {
-                Side::Plain => stream.cut(),
-                Side::Tls => reset_on_drop(application),
+                RelaySide::Plain => stream.abort(),
+                RelaySide::Tls => reset_on_drop(application),
             }
             let why = broken.to_string();
             // A caller that disconnects is not a failure.
-            let failure = (broken.side == Side::Plain).then(|| Failure::new(Reason::Broken, &why));
-            connection.fail(Verdict::Failed, why, failure.as_slice());
+            let failure = (broken.side == RelaySide::Plain)
+                .then(|| ConnectFailure::new(CallFailureReason::Broken, &why));
+            connection.fail(ConnectionResult::Failed, why, failure.as_slice());
         }
     }
 }

@@ -5,11 +5,11 @@ pub(crate) mod conn_limit;
 pub(crate) mod original_dst;
 pub(crate) mod proxy_protocol;
 
-use crate::context::Context;
+use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::{source_addr, tcp_stream};
 use sealane_runtime::acceptor::accept_backoff;
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
@@ -17,14 +17,14 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Whether a connection to an import comes from a local application. Others are reset, since they would call under this
 /// proxy's identity.
-pub(crate) fn is_ours(context: &Context, stream: &TcpStream, from: SocketAddr) -> bool {
-    let ours = stream.local_addr().is_ok_and(|to| is_local(from, to));
-    if !ours {
+pub(crate) fn accept_if_local(context: &ProxyContext, stream: &TcpStream, from: SocketAddr) -> bool {
+    let is_local_client = stream.local_addr().is_ok_and(|to| is_local(from, to));
+    if !is_local_client {
         tracing::debug!(%from, "rejected a connection from another host: only local applications may call imports");
-        context.metrics.turned_away("from_another_host");
+        context.metrics.rejected("from_another_host");
         reset_on_drop(stream);
     }
-    ours
+    is_local_client
 }
 
 /// Whether a connection to one of our addresses started in this network namespace. Only then is its source address also the
@@ -40,14 +40,14 @@ fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
     };
     // These are documentation addresses. If they can be bound, any address can (`ip_nonlocal_bind`), and the bind test
     // proves nothing.
-    let nobodys: IpAddr = match ip {
+    let unassigned: IpAddr = match ip {
         IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
         IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
     };
     ip.is_loopback()
         || ip == to.ip().to_canonical()
-        || source_addr::source(from) == Some(ip)
-        || binds(from) && !binds(SocketAddr::new(nobodys, 0))
+        || source_addr::source_address(from) == Some(ip)
+        || binds(from) && !binds(SocketAddr::new(unassigned, 0))
 }
 
 /// Accepts connections until `end` completes, then closes the port.
@@ -57,7 +57,7 @@ pub(crate) async fn accept(
     serve: impl Fn(TcpStream, SocketAddr),
 ) {
     // If this fails, each connection sets its own socket options.
-    let _ = tcp_stream::tune(&listener);
+    let _ = tcp_stream::set_socket_options(&listener);
     let mut end = pin!(end);
     let mut backoff = accept_backoff();
     loop {
@@ -69,15 +69,15 @@ pub(crate) async fn accept(
         match accepted {
             Ok((stream, from)) => {
                 backoff.reset();
-                if tcp_stream::inherit(&stream).is_ok() {
+                if tcp_stream::ensure_socket_options(&stream).is_ok() {
                     serve(stream, from);
                 }
             }
             // The peer disconnected before the accept.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                tracing::warn!(error = system(&error), "cannot accept a connection");
-                tokio::time::sleep(backoff.pause()).await;
+                tracing::warn!(error = describe_io_error(&error), "cannot accept a connection");
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
@@ -89,7 +89,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn connections_are_tuned_whether_they_came_before_the_first_accept_or_after_it() {
+    async fn socket_options_apply_to_connections_before_and_after_first_accept() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let _early = TcpStream::connect(address).await.unwrap();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_from_here_if_its_address_is_ours() {
+    fn connection_is_local_if_its_source_address_is_ours() {
         let to: SocketAddr = "127.0.0.1:15001".parse().unwrap();
         for (from, expected) in [
             ("127.0.0.1:1", true),

@@ -18,30 +18,30 @@ mod migration;
 pub(crate) mod test_call;
 mod upstream;
 
-use crate::balance::Standing;
-use crate::balance::picker::{Lot, Seen, mark, pick};
-use crate::balance::retry::{Broke, Taken, Then, judge};
-use crate::config::app_protocol::Speaks;
-use crate::config::snapshot::{Choice, Dial, ImportPort, Via};
-use crate::context::Context;
+use crate::balance::EjectionState;
+use crate::balance::picker::{CandidateState, PickSeed, pick, stable_hash};
+use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
+use crate::config::app_protocol::AppProtocol;
+use crate::config::snapshot::{DialConfig, ImportPort, UpstreamChoice, UpstreamRoute};
+use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
-use crate::io::relay::{Opening, Side, abandoned, relay};
-use crate::io::tcp_stream::Far;
-use crate::session::pool::{Reached, Whose};
-use crate::session::proxy_status::Ending;
-use crate::telemetry::connection_stats::Failure;
-use crate::telemetry::connections::{Connection, Over};
-use crate::telemetry::metrics::{Direction, Route, Verdict};
+use crate::io::relay::{RelaySide, ReplayBuffer, relay, wait_client_reset};
+use crate::io::tcp_stream::PeerStream;
+use crate::session::pool::{PoolKey, RemotePeer};
+use crate::session::proxy_status::UnacceptedStream;
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::timeouts::{CALL_TIMEOUT, CALLER_HEDGE_DELAY, CANDIDATE_TIMEOUT, SILENT_CANDIDATE_TIMEOUT};
 use crate::tls;
 use crate::tls::client::DialError;
-use sealane_core::diagnostics::summary::Reason;
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
-use sealane_runtime::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::clock;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::fmt::Write as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -50,143 +50,154 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use upstream::{Line, Opened, PoolPolicy, Prepared};
+use upstream::{OpenedUpstream, PoolPolicy, PreparedAttempt, Upstream};
 
 /// The maximum number of attempts for one connection.
 const MAX_ATTEMPTS: usize = 8;
 
 /// The caller's source address was released or reassigned.
-const LEFT: Over = Over {
+const SOURCE_REASSIGNED: RevocationReason = RevocationReason {
     why: "the caller's address was released or now belongs to another workload",
-    reason: Reason::NotAllowed,
+    reason: CallFailureReason::NotAllowed,
 };
 
 /// The parameters of one connection to an import.
 #[derive(Debug)]
-pub(crate) struct Call<'a> {
+pub(crate) struct OutboundCall<'a> {
     /// The candidates.
-    pub(crate) choices: &'a [Arc<Choice>],
+    pub(crate) choices: &'a [Arc<UpstreamChoice>],
     /// The client's hash, with ClientIP affinity.
     pub(crate) client: Option<u64>,
     /// The pod for which a gateway calls. `None` in a sidecar.
-    pub(crate) behalf: Option<Behalf>,
+    pub(crate) delegated: Option<DelegatedCaller>,
 }
 
 /// A pod without a proxy, on whose behalf a gateway calls.
 #[derive(Debug)]
-pub(crate) struct Behalf {
+pub(crate) struct DelegatedCaller {
     /// The delegated identity to present.
-    pub(crate) identity: Identity,
+    pub(crate) identity: TlsIdentity,
     /// The pod's address; `None` for a test call.
     pub(crate) source: Option<IpAddr>,
     /// Cancelled when the address is released or reassigned.
-    pub(crate) over: CancellationToken,
+    pub(crate) revoked: CancellationToken,
 }
 
-impl Call<'_> {
+impl OutboundCall<'_> {
     /// The identity presented to peers.
-    fn identity<'a>(&'a self, context: &'a Context) -> &'a Identity {
-        self.behalf.as_ref().map_or(&context.identity, |behalf| &behalf.identity)
+    fn identity<'a>(&'a self, context: &'a ProxyContext) -> &'a TlsIdentity {
+        self.delegated.as_ref().map_or(&context.identity, |delegated| &delegated.identity)
     }
 
-    fn tls(&self, dial: &Dial) -> Arc<rustls::ClientConfig> {
-        match &self.behalf {
-            Some(behalf) => tls::client::as_whom(&dial.tls, &behalf.identity),
+    fn tls(&self, dial: &DialConfig) -> Arc<rustls::ClientConfig> {
+        match &self.delegated {
+            Some(delegated) => tls::client::with_identity(&dial.tls, &delegated.identity),
             None => Arc::clone(&dial.tls),
         }
     }
 
     /// The pool key: only streams with the same key share a session.
-    fn whose(&self, context: &Context) -> Whose {
-        let origin = self.behalf.as_ref().and_then(|behalf| behalf.source);
-        Whose { origin, shown: self.identity(context).certified() }
+    fn pool_key(&self, context: &ProxyContext) -> PoolKey {
+        let origin = self.delegated.as_ref().and_then(|delegated| delegated.source);
+        PoolKey { origin, certificate: self.identity(context).certified() }
     }
 
     /// Waits until the connection is revoked, and returns the reason.
-    async fn over(&self, dial: &Dial, connection: &Connection) -> Over {
-        let Some(behalf) = &self.behalf else { return connection.over(&dial.gone).await };
+    async fn wait_revoked(&self, dial: &DialConfig, connection: &ConnectionGuard) -> RevocationReason {
+        let Some(delegated) = &self.delegated else {
+            return connection.wait_revoked(&dial.cluster_removed).await;
+        };
         tokio::select! {
-            over = connection.over(&dial.gone) => over,
-            () = behalf.over.cancelled() => LEFT,
+            over = connection.wait_revoked(&dial.cluster_removed) => over,
+            () = delegated.revoked.cancelled() => SOURCE_REASSIGNED,
         }
     }
 }
 
 /// Serves a connection of a local application.
-pub(crate) async fn serve(context: Arc<Context>, client: TcpStream, from: SocketAddr, import: ImportPort) {
-    if context.is_full(Direction::Outbound) {
-        context.metrics.turned_away("too_many_connections");
+pub(crate) async fn serve(
+    context: Arc<ProxyContext>,
+    client: TcpStream,
+    from: SocketAddr,
+    import: ImportPort,
+) {
+    if context.is_full(TrafficDirection::Outbound) {
+        context.metrics.rejected("too_many_connections");
         let why = "this proxy has reached its limit of outbound connections (--max-connections)";
-        let failure = Failure::new(Reason::OwnLimit, why);
-        context.connections.failed(Direction::Outbound, &import.service, failure);
+        let failure = ConnectFailure::new(CallFailureReason::OwnLimit, why);
+        context.connections.failed(TrafficDirection::Outbound, &import.service, failure);
         return reset_on_drop(&client);
     }
     let snapshot = context.current.load();
     let outbound = snapshot.outbound.get(&import.service).cloned();
     drop(snapshot);
     let connection =
-        context.connections.begin(Direction::Outbound, outbound.as_ref().map(|o| &o.service), from);
+        context.connections.begin(TrafficDirection::Outbound, outbound.as_ref().map(|o| &o.service), from);
     let Some(port) = outbound.as_deref().and_then(|o| o.ports.get(&import.port)) else {
         reset_on_drop(&client);
         let ImportPort { service, port } = &import;
         let why = format!("port {port} of {service} is not imported here");
         // The connection record names only imported services, so count the failure separately.
-        let failure = Failure::new(Reason::NowhereToGo, &why);
-        context.connections.failed(Direction::Outbound, service, failure);
-        return connection.end(Verdict::Refused, why);
+        let failure = ConnectFailure::new(CallFailureReason::NowhereToGo, &why);
+        context.connections.failed(TrafficDirection::Outbound, service, failure);
+        return connection.end(ConnectionResult::Refused, why);
     };
-    match port.speaks {
-        Speaks::Opaque => {
-            let keeps = outbound.as_deref().is_some_and(|o| o.affinity == SessionAffinity::ClientIp);
-            let place = keeps.then(|| mark_of(from.ip()));
-            let call = Call { choices: &port.choices, client: place, behalf: None };
-            opaque(&context, client, &call, connection).await;
+    match port.protocol {
+        AppProtocol::Opaque => {
+            let has_affinity = outbound.as_deref().is_some_and(|o| o.affinity == SessionAffinity::ClientIp);
+            let affinity_hash = has_affinity.then(|| client_hash(from.ip()));
+            let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
+            proxy_opaque(&context, client, &call, connection).await;
         }
     }
 }
 
 /// The affinity hash of an application: that of its pod's address. The loopback address is the same in every pod, so a
 /// random number of this proxy replaces it.
-fn mark_of(application: IpAddr) -> u64 {
+fn client_hash(application: IpAddr) -> u64 {
     static OWN: LazyLock<u64> = LazyLock::new(rand::random);
     let address = application.to_canonical();
-    if address.is_loopback() { *OWN } else { mark(address.to_string().as_bytes()) }
+    if address.is_loopback() { *OWN } else { stable_hash(address.to_string().as_bytes()) }
 }
 
 /// Proxies opaque TCP: one upstream connection or stream for each client connection.
-pub(crate) async fn opaque(
-    context: &Context,
+pub(crate) async fn proxy_opaque(
+    context: &ProxyContext,
     mut client: TcpStream,
-    call: &Call<'_>,
-    connection: Connection,
+    call: &OutboundCall<'_>,
+    connection: ConnectionGuard,
 ) {
-    let mut attempts = Attempts::new(call);
-    let mut opening = Opening::default();
+    let mut attempts = ConnectAttempts::new(call);
+    let mut opening = ReplayBuffer::default();
     loop {
-        let next = match until(attempts.next(context, &connection), abandoned(&client)).await {
+        let next = match until(attempts.next(context, &connection), wait_client_reset(&client)).await {
             Ok(next) => next,
-            Err(why) => return connection.end(Verdict::Failed, why),
+            Err(why) => return connection.end(ConnectionResult::Failed, why),
         };
         // Keep only the address, so that the connection stays small.
-        let next = next
-            .map(|(opened, choice, dial)| (opened.line, opened.lease, opened.reached.address, choice, dial));
-        let Some((line, _lease, address, choice, dial)) = next else {
+        let next = next.map(|(opened, choice, dial)| {
+            (opened.upstream, opened.lease, opened.reached.address, choice, dial)
+        });
+        let Some((upstream, _lease, address, choice, dial)) = next else {
             reset_on_drop(&client);
-            return connection.fail(Verdict::Refused, attempts.reasons, &attempts.failures);
+            return connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         };
         let carried =
-            carry(context, call, &mut client, (line, choice, dial), &connection, &mut opening).await;
-        let Err(Ended { then, verdict, why, reason }) = carried else {
-            return connection.end(Verdict::Closed, "");
+            relay_upstream(context, call, &mut client, (upstream, choice, dial), &connection, &mut opening)
+                .await;
+        let Err(RelayFailure { decision, verdict, why, reason }) = carried else {
+            return connection.end(ConnectionResult::Closed, "");
         };
-        let failure = reason.map(|reason| Failure::new(reason, &why).at(address));
-        if let (Some(failure), Then::Elsewhere | Then::Blamed) = (&failure, then) {
-            attempts.failed(context, choice, &why, failure.clone());
+        let failure = reason.map(|reason| ConnectFailure::new(reason, &why).at(address));
+        if let (Some(failure), RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail) =
+            (&failure, decision)
+        {
+            attempts.eject_and_record(context, choice, &why, failure.clone());
         }
-        match then {
-            Then::Elsewhere => {}
-            Then::Again => attempts.again(choice, &why),
-            Then::Blamed | Then::Over => {
+        match decision {
+            RetryDecision::EjectAndRetry => {}
+            RetryDecision::RetrySameEndpoint => attempts.allow_retry(choice, &why),
+            RetryDecision::EjectAndFail | RetryDecision::Fail => {
                 reset_on_drop(&client);
                 return connection.fail(verdict, why, failure.as_slice());
             }
@@ -195,91 +206,95 @@ pub(crate) async fn opaque(
 }
 
 /// How a connection to a peer ended early.
-struct Ended {
-    then: Then,
-    verdict: Verdict,
+struct RelayFailure {
+    decision: RetryDecision,
+    verdict: ConnectionResult,
     why: String,
     /// `None` if the client itself disconnected, which is not a failure.
-    reason: Option<Reason>,
+    reason: Option<CallFailureReason>,
 }
 
-async fn carry(
-    context: &Context,
-    call: &Call<'_>,
+async fn relay_upstream(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
     client: &mut TcpStream,
-    (mut line, choice, dial): (Line, &Choice, &Dial),
-    connection: &Connection,
-    opening: &mut Opening,
-) -> Result<(), Ended> {
+    (mut upstream, choice, dial): (Upstream, &UpstreamChoice, &DialConfig),
+    connection: &ConnectionGuard,
+    opening: &mut ReplayBuffer,
+) -> Result<(), RelayFailure> {
     let traffic = connection.traffic();
-    let wish = line.asks(context);
-    let taken = || served(choice, connection);
-    let relaying = relay(client, &mut line, traffic, opening, taken);
+    let migration = upstream.migration_requests(context);
+    let taken = || record_success(choice, connection);
+    let relaying = relay(client, &mut upstream, traffic, opening, taken);
     let over = async {
         tokio::select! {
-            why = call.over(dial, connection) => why,
-            why = migration::follow(context, call, dial, wish) => why,
+            why = call.wait_revoked(dial, connection) => why,
+            why = migration::migrate_on_request(context, call, dial, migration) => why,
         }
     };
     let result = match until(relaying, over).await {
         Ok(result) => result,
         Err(over) => {
-            line.cut();
+            upstream.abort();
             // Only the called side reports authorization failures.
-            let reason = if over.reason == Reason::NotAllowed { Reason::Broken } else { over.reason };
-            let (then, verdict) = (Then::Over, Verdict::Failed);
-            return Err(Ended { then, verdict, why: over.why.into(), reason: Some(reason) });
+            let reason = if over.reason == CallFailureReason::NotAllowed {
+                CallFailureReason::Broken
+            } else {
+                over.reason
+            };
+            let (decision, verdict) = (RetryDecision::Fail, ConnectionResult::Failed);
+            return Err(RelayFailure { decision, verdict, why: over.why.into(), reason: Some(reason) });
         }
     };
     let Err(broken) = result else { return Ok(()) };
     let ours = call.identity(context).current();
-    let taken = match broken.touched {
-        false => Taken::Nothing,
-        true if opening.is_kept(traffic) => Taken::Kept,
-        true => Taken::Lost,
+    let taken = match broken.has_read_data {
+        false => ReplayState::NothingRead,
+        true if opening.can_replay(traffic) => ReplayState::Buffered,
+        true => ReplayState::Unreplayable,
     };
-    let broke = match (broken.side, Ending::of(&broken.source)) {
-        (Side::Plain, _) => Broke::Application,
-        (Side::Tls, Some(ending)) => ending.broke(taken),
-        (Side::Tls, None) if !tls::is_refusal(&broken.source) => Broke::Peer,
-        (Side::Tls, None) if ours.is_expired(clock::now()) => Broke::Expired,
-        (Side::Tls, None) => Broke::Refused,
+    let cause = match (broken.side, UnacceptedStream::of(&broken.source)) {
+        (RelaySide::Plain, _) => FailureCause::Application,
+        (RelaySide::Tls, Some(ending)) => ending.failure_cause(taken),
+        (RelaySide::Tls, None) if !tls::is_cert_rejection(&broken.source) => FailureCause::Peer,
+        (RelaySide::Tls, None) if ours.is_expired(clock::now()) => FailureCause::CertExpired,
+        (RelaySide::Tls, None) => FailureCause::CertRejected,
     };
-    let then = judge(broke, taken);
-    let reason = match broke {
-        Broke::Application => None,
-        Broke::Expired => Some(Reason::Certificate),
-        Broke::Refused => Some(Reason::FarEnd),
+    let decision = decide_retry(cause, taken);
+    let reason = match cause {
+        FailureCause::Application => None,
+        FailureCause::CertExpired => Some(CallFailureReason::Certificate),
+        FailureCause::CertRejected => Some(CallFailureReason::FarEnd),
         // From the peer's side this is still the handshake. It refuses for a reason other than our certificate.
-        Broke::Peer if tls::alert_of(&broken.source).is_some() => Some(Reason::FarEnd),
-        Broke::Session | Broke::Peer => Some(Reason::Broken),
+        FailureCause::Peer if tls::alert_of(&broken.source).is_some() => Some(CallFailureReason::FarEnd),
+        FailureCause::SessionClosed | FailureCause::Peer => Some(CallFailureReason::Broken),
     };
-    let why = tls::why(&broken.source);
-    let (verdict, why) = match broke {
-        Broke::Application => {
+    let why = tls::error_text(&broken.source);
+    let (verdict, why) = match cause {
+        FailureCause::Application => {
             // Reset, so that the peer does not mistake a truncated stream for a complete one.
-            line.cut();
-            (Verdict::Failed, broken.to_string())
+            upstream.abort();
+            (ConnectionResult::Failed, broken.to_string())
         }
-        Broke::Expired => {
+        FailureCause::CertExpired => {
             let ended = clock::rfc3339(ours.not_after);
             (
-                Verdict::Refused,
+                ConnectionResult::Refused,
                 format!("this proxy's own certificate expired at {ended}, so no peer accepts it"),
             )
         }
-        Broke::Refused => (Verdict::Refused, why),
-        Broke::Peer if then == Then::Elsewhere => {
-            (Verdict::Failed, format!("the connection ended after the handshake: {why}"))
+        FailureCause::CertRejected => (ConnectionResult::Refused, why),
+        FailureCause::Peer if decision == RetryDecision::EjectAndRetry => {
+            (ConnectionResult::Failed, format!("the connection ended after the handshake: {why}"))
         }
-        Broke::Session | Broke::Peer => (Verdict::Failed, broken.to_string()),
+        FailureCause::SessionClosed | FailureCause::Peer => (ConnectionResult::Failed, broken.to_string()),
     };
-    Err(Ended { then, verdict, why, reason })
+    Err(RelayFailure { decision, verdict, why, reason })
 }
 
 /// The connect attempts of one connection: retries, hedging and their results.
-struct Attempts<'a> {
-    call: &'a Call<'a>,
+struct ConnectAttempts<'a> {
+    call: &'a OutboundCall<'a>,
     tried: Vec<bool>,
     count: usize,
     /// The start time of the attempt that connected last.
@@ -288,29 +303,29 @@ struct Attempts<'a> {
     /// The timeout for one candidate.
     candidate_timeout: Duration,
     reasons: String,
-    failures: Vec<Failure>,
+    failures: Vec<ConnectFailure>,
     /// The first failed attempt, for the report of a test call.
-    first: Option<Box<Missed<'a>>>,
+    first_failure: Option<Box<FailedAttempt<'a>>>,
     /// The TCP connect time of the successful attempt.
-    connected: Duration,
+    connect_time: Duration,
     /// A pooled session refused the stream. Others may be just as stale, so open a new one.
-    opens: bool,
+    needs_new_session: bool,
 }
 
 /// A failed attempt to reach a candidate.
-struct Missed<'a> {
-    choice: &'a Choice,
-    dial: &'a Dial,
+struct FailedAttempt<'a> {
+    choice: &'a UpstreamChoice,
+    dial: &'a DialConfig,
     error: DialError,
     took: Duration,
 }
 
 /// An upstream candidate that has a valid dial configuration.
 #[derive(Clone, Copy)]
-struct Candidate<'a> {
+struct DialCandidate<'a> {
     index: usize,
-    choice: &'a Choice,
-    dial: &'a Dial,
+    choice: &'a UpstreamChoice,
+    dial: &'a DialConfig,
 }
 
 /// The event that completes a connection attempt.
@@ -323,31 +338,35 @@ enum AttemptKind {
 }
 
 /// Why an attempt failed.
-enum AttemptError {
+enum OutboundAttemptError {
     Stream(io::Error),
     Handshake(DialError),
 }
 
-type RunningAttempts<'a, 'f> = HedgedAttempts<'f, (Candidate<'a>, AttemptKind), Result<Opened, AttemptError>>;
-type CandidateAttempt<'a> = Attempt<(Candidate<'a>, AttemptKind)>;
+type RunningAttempts<'a, 'f> =
+    HedgedAttempts<'f, (DialCandidate<'a>, AttemptKind), Result<OpenedUpstream, OutboundAttemptError>>;
+type CandidateAttempt<'a> = HedgedAttempt<(DialCandidate<'a>, AttemptKind)>;
 
-impl<'a> Attempts<'a> {
-    fn new(call: &'a Call<'a>) -> Self {
+impl<'a> ConnectAttempts<'a> {
+    fn new(call: &'a OutboundCall<'a>) -> Self {
         let choices = call.choices;
         // A candidate that can not be dialled counts as tried.
         let tried: Vec<bool> = choices.iter().map(|c| c.dial.is_err()).collect();
         let mut reasons = String::new();
         for choice in choices {
             if let Err(unusable) = &choice.dial {
-                note(&mut reasons, &format!("{} {}: {unusable}", choice.cluster, choice.via));
+                append_reason(&mut reasons, &format!("{} {}: {unusable}", choice.cluster, choice.via));
             }
         }
         if choices.is_empty() {
             reasons.push_str("this cluster has no route to any of its endpoints");
         }
-        let nowhere = tried.iter().all(|tried| *tried);
-        let failures = nowhere.then(|| Failure::new(Reason::NowhereToGo, &reasons)).into_iter().collect();
-        Attempts {
+        let none_usable = tried.iter().all(|tried| *tried);
+        let failures = none_usable
+            .then(|| ConnectFailure::new(CallFailureReason::NowhereToGo, &reasons))
+            .into_iter()
+            .collect();
+        ConnectAttempts {
             call,
             tried,
             count: 0,
@@ -356,28 +375,28 @@ impl<'a> Attempts<'a> {
             candidate_timeout: CANDIDATE_TIMEOUT,
             reasons,
             failures,
-            first: None,
-            connected: Duration::ZERO,
-            opens: false,
+            first_failure: None,
+            connect_time: Duration::ZERO,
+            needs_new_session: false,
         }
     }
 
     /// Connects to the next candidate that responds; `None` if none is left.
     async fn next(
         &mut self,
-        context: &Context,
-        connection: &Connection,
-    ) -> Option<(Opened, &'a Choice, &'a Dial)> {
+        context: &ProxyContext,
+        connection: &ConnectionGuard,
+    ) -> Option<(OpenedUpstream, &'a UpstreamChoice, &'a DialConfig)> {
         let (candidate, prepared) = self.prepare(context, connection, None).await?;
-        let (opened, Candidate { choice, dial, .. }) = match prepared {
-            Prepared::Ready(opened) => (opened, candidate),
+        let (opened, DialCandidate { choice, dial, .. }) = match prepared {
+            PreparedAttempt::Ready(opened) => (opened, candidate),
             // Boxed, so that a connection does not keep memory for its attempts.
             prepared => Box::pin(self.race(context, connection, (candidate, prepared))).await?,
         };
-        self.connected = opened.connected;
-        connected(connection, choice, self.call.identity(context), &opened.reached);
-        if opened.line.is_taken() {
-            served(choice, connection);
+        self.connect_time = opened.connect_time;
+        record_upstream(connection, choice, self.call.identity(context), &opened.reached);
+        if opened.upstream.is_accepted() {
+            record_success(choice, connection);
         }
         Some((opened, choice, dial))
     }
@@ -385,14 +404,14 @@ impl<'a> Attempts<'a> {
     /// Prepares the next attempt: the given one, or one with the next candidate. `None` when no attempt or no time is left.
     async fn prepare(
         &mut self,
-        context: &Context,
-        connection: &Connection,
-        given: Option<(Candidate<'a>, PoolPolicy)>,
-    ) -> Option<(Candidate<'a>, Prepared)> {
+        context: &ProxyContext,
+        connection: &ConnectionGuard,
+        given: Option<(DialCandidate<'a>, PoolPolicy)>,
+    ) -> Option<(DialCandidate<'a>, PreparedAttempt)> {
         if self.count >= MAX_ATTEMPTS || Instant::now() >= self.deadline {
             return None;
         }
-        let policy = if self.opens { PoolPolicy::Bypass(None) } else { PoolPolicy::Reuse };
+        let policy = if self.needs_new_session { PoolPolicy::Bypass(None) } else { PoolPolicy::Reuse };
         let (candidate, policy) = given.or_else(|| Some((self.choose()?, policy)))?;
         self.count += 1;
         let prepared =
@@ -404,29 +423,29 @@ impl<'a> Attempts<'a> {
     /// Runs hedged attempts until one connects, beginning with the prepared one.
     async fn race(
         &mut self,
-        context: &Context,
-        connection: &Connection,
-        first: (Candidate<'a>, Prepared),
-    ) -> Option<(Opened, Candidate<'a>)> {
+        context: &ProxyContext,
+        connection: &ConnectionGuard,
+        first: (DialCandidate<'a>, PreparedAttempt),
+    ) -> Option<(OpenedUpstream, DialCandidate<'a>)> {
         let (mut attempts, mut next) = (RunningAttempts::new(), Some(first));
         // Hedge a stalled stream with a new connection to the same candidate and slot. That shows whether the candidate
         // itself or only an endpoint behind it is unresponsive, and lets a gateway eject that endpoint.
         let (mut reconnect, mut has_stream) = (None, false);
         // The candidate of a stream that failed after it was hedged. It is retried when no other attempt is running.
-        let mut deferred: Option<(Candidate<'a>, String)> = None;
+        let mut deferred: Option<(DialCandidate<'a>, String)> = None;
         // Another slot of a slow gateway, tried once when no other candidate is left. Released gateways do not hedge.
         let (mut other_slot, mut has_changed_slot) = (None, false);
         loop {
             if let Some((candidate, prepared)) = next.take() {
                 // A new session replaces a waiting stream only once its own stream is accepted.
-                let must_confirm = std::mem::take(&mut has_stream) && !self.opens;
+                let must_confirm = std::mem::take(&mut has_stream) && !self.needs_new_session;
                 match &prepared {
-                    Prepared::Ready(_) => {}
-                    Prepared::Unconfirmed(opened, _) => {
+                    PreparedAttempt::Ready(_) => {}
+                    PreparedAttempt::Unconfirmed(opened, _) => {
                         (reconnect, has_stream) =
                             (Some((candidate, PoolPolicy::Bypass(opened.reached.slot))), true);
                     }
-                    Prepared::Connect(plan) => {
+                    PreparedAttempt::Connect(plan) => {
                         other_slot = (plan.has_slot() && !has_changed_slot)
                             .then_some((candidate, PoolPolicy::Bypass(None)));
                     }
@@ -439,22 +458,22 @@ impl<'a> Attempts<'a> {
                 HedgeEvent::Slow => {}
                 HedgeEvent::Exhausted => {
                     let (candidate, why) = deferred.take()?;
-                    self.again(candidate.choice, &why);
+                    self.allow_retry(candidate.choice, &why);
                 }
                 HedgeEvent::Finished(winner, Ok(opened)) => {
                     attempts.cancel().for_each(|loser| self.cancelled(context, &loser, &winner));
                     self.began = winner.started_ms;
                     return Some((opened, winner.key.0));
                 }
-                HedgeEvent::Finished(attempt, Err(AttemptError::Stream(error))) => {
+                HedgeEvent::Finished(attempt, Err(OutboundAttemptError::Stream(error))) => {
                     let failed = attempt.key.0;
                     if reconnect.take_if(|(candidate, _)| candidate.index == failed.index).is_some() {
-                        self.again(failed.choice, &tls::why(&error));
+                        self.allow_retry(failed.choice, &tls::error_text(&error));
                     } else {
-                        deferred = Some((failed, tls::why(&error)));
+                        deferred = Some((failed, tls::error_text(&error)));
                     }
                 }
-                HedgeEvent::Finished(attempt, Err(AttemptError::Handshake(error))) => {
+                HedgeEvent::Finished(attempt, Err(OutboundAttemptError::Handshake(error))) => {
                     other_slot = None;
                     self.dial_failed(context, &attempt, error);
                 }
@@ -471,72 +490,86 @@ impl<'a> Attempts<'a> {
     fn start<'f>(
         &self,
         attempts: &mut RunningAttempts<'a, 'f>,
-        (context, connection): (&'f Context, &'f Connection),
-        (candidate, prepared): (Candidate<'a>, Prepared),
+        (context, connection): (&'f ProxyContext, &'f ConnectionGuard),
+        (candidate, prepared): (DialCandidate<'a>, PreparedAttempt),
         must_confirm: bool,
     ) where
         'a: 'f,
     {
         match prepared {
-            Prepared::Ready(opened) => {
+            PreparedAttempt::Ready(opened) => {
                 attempts.start(
                     (candidate, AttemptKind::Stream),
                     CALLER_HEDGE_DELAY,
                     std::future::ready(Ok(opened)),
                 );
             }
-            Prepared::Unconfirmed(opened, stall_timeout) => {
+            PreparedAttempt::Unconfirmed(opened, stall_timeout) => {
                 attempts.start((candidate, AttemptKind::Stream), stall_timeout, confirm(opened));
             }
-            Prepared::Connect(plan) => {
-                let Candidate { choice, dial, .. } = candidate;
+            PreparedAttempt::Connect(plan) => {
+                let DialCandidate { choice, dial, .. } = candidate;
                 let (call, deadline) = (self.call, self.deadline_for(choice));
                 attempts.start((candidate, AttemptKind::Handshake), CALLER_HEDGE_DELAY, async move {
                     let connecting =
                         upstream::connect(context, call, connection, (choice, dial), plan, deadline);
-                    let opened = connecting.await.map_err(AttemptError::Handshake)?;
+                    let opened = connecting.await.map_err(OutboundAttemptError::Handshake)?;
                     if must_confirm { confirm(opened).await } else { Ok(opened) }
                 });
             }
         }
     }
 
-    fn deadline_for(&self, choice: &Choice) -> Instant {
+    fn deadline_for(&self, choice: &UpstreamChoice) -> Instant {
         let timeout =
             if choice.health.is_silent() { SILENT_CANDIDATE_TIMEOUT } else { self.candidate_timeout };
         self.deadline.min(Instant::now() + timeout)
     }
 
     /// Handles an attempt that lost to another. Its candidate can be tried again if the winner fails after all.
-    fn cancelled(&mut self, context: &Context, loser: &CandidateAttempt<'a>, winner: &CandidateAttempt<'a>) {
-        let (Candidate { index, choice, dial }, kind) = loser.key;
+    fn cancelled(
+        &mut self,
+        context: &ProxyContext,
+        loser: &CandidateAttempt<'a>,
+        winner: &CandidateAttempt<'a>,
+    ) {
+        let (DialCandidate { index, choice, dial }, kind) = loser.key;
         self.tried[index] = index == winner.key.0.index;
         if kind == AttemptKind::Handshake && index != winner.key.0.index && loser.is_overtaken_by(winner) {
             let why = "another candidate responded first";
             self.eject(context, loser, why);
-            self.missed(choice, why, Failure::new(Reason::PlaceUnreachable, why).at(&dial.address));
+            self.record_failure(
+                choice,
+                why,
+                ConnectFailure::new(CallFailureReason::PlaceUnreachable, why).at(&dial.address),
+            );
         }
     }
 
-    fn dial_failed(&mut self, context: &Context, attempt: &CandidateAttempt<'a>, error: DialError) {
-        let Candidate { choice, dial, .. } = attempt.key.0;
+    fn dial_failed(&mut self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, error: DialError) {
+        let DialCandidate { choice, dial, .. } = attempt.key.0;
         let hint =
             if error.is_unrecognized() { " (the service is not, or no longer, exported there)" } else { "" };
         let why = format!("{error}{hint}");
         let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
-        if !error.is_ours() && !had_no_time {
+        if !error.is_local_exhaustion() && !had_no_time {
             self.eject(context, attempt, &why);
         }
-        self.missed(choice, &why, Failure { said: why.clone(), ..Failure::dialling(&error) });
-        self.first.get_or_insert_with(|| Box::new(Missed { choice, dial, error, took: attempt.elapsed() }));
+        self.record_failure(
+            choice,
+            &why,
+            ConnectFailure { message: why.clone(), ..ConnectFailure::from_dial_error(&error) },
+        );
+        self.first_failure
+            .get_or_insert_with(|| Box::new(FailedAttempt { choice, dial, error, took: attempt.elapsed() }));
     }
 
     /// Ejects the candidate of a failed attempt. If the attempt was slow, only a background probe tries the candidate again.
-    fn eject(&self, context: &Context, attempt: &CandidateAttempt<'a>, why: &str) {
-        let Candidate { choice, dial, .. } = attempt.key.0;
+    fn eject(&self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, why: &str) {
+        let DialCandidate { choice, dial, .. } = attempt.key.0;
         eject(context, choice, attempt.started_ms, why);
         if attempt.is_slow() {
-            let (address, addresses) = (dial.address.clone(), Arc::clone(&dial.shelf.addresses));
+            let (address, addresses) = (dial.address.clone(), Arc::clone(&dial.pool.addresses));
             upstream::dialer(context, self.call, dial).reprobe(
                 &choice.health,
                 CALLER_HEDGE_DELAY,
@@ -546,40 +579,49 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    fn choose(&mut self) -> Option<Candidate<'a>> {
+    fn choose(&mut self) -> Option<DialCandidate<'a>> {
         loop {
             let now = now_ms();
-            let seen: Vec<Seen> = (self.call.choices.iter().zip(&self.tried))
-                .map(|(c, tried)| Seen {
-                    turn: c.turn,
+            let states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
+                .map(|(c, tried)| CandidateState {
+                    priority: c.priority,
                     weight: c.share,
-                    standing: c.health.standing(now),
+                    state: c.health.state(now),
                     tried: *tried,
-                    mark: c.mark,
+                    affinity_hash: c.affinity_hash,
                 })
                 .collect();
-            let at = pick(&seen, self.call.client.map_or_else(|| Lot::Roll(rand::random()), Lot::Client))?;
+            let at = pick(
+                &states,
+                self.call.client.map_or_else(|| PickSeed::Random(rand::random()), PickSeed::Client),
+            )?;
             let choice = &self.call.choices[at];
-            if seen[at].standing == Standing::HalfOpen && !choice.health.claim_trial(now) {
+            if states[at].state == EjectionState::HalfOpen && !choice.health.claim_trial(now) {
                 // Another connection has the trial. The candidate counts as ejected until that ends.
                 continue;
             }
             (self.tried[at], self.began) = (true, now);
             if let Ok(dial) = &choice.dial {
-                return Some(Candidate { index: at, choice, dial });
+                return Some(DialCandidate { index: at, choice, dial });
             }
         }
     }
 
-    fn failed(&mut self, context: &Context, choice: &Choice, why: &str, failure: Failure) {
+    fn eject_and_record(
+        &mut self,
+        context: &ProxyContext,
+        choice: &UpstreamChoice,
+        why: &str,
+        failure: ConnectFailure,
+    ) {
         eject(context, choice, self.began, why);
-        self.missed(choice, why, failure);
+        self.record_failure(choice, why, failure);
     }
 
     /// Allows a retry of this candidate on a new session. The end of the last session is not its fault.
-    fn again(&mut self, choice: &Choice, why: &str) {
-        note(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
-        self.opens = true;
+    fn allow_retry(&mut self, choice: &UpstreamChoice, why: &str) {
+        append_reason(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
+        self.needs_new_session = true;
         let at = self.call.choices.iter().position(|one| std::ptr::eq(&**one, choice));
         if let Some(tried) = at.and_then(|at| self.tried.get_mut(at)) {
             *tried = false;
@@ -587,47 +629,55 @@ impl<'a> Attempts<'a> {
     }
 
     /// Records a failed candidate without ejecting it.
-    fn missed(&mut self, choice: &Choice, why: &str, failure: Failure) {
-        note(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
-        self.failures.push(failure.of(&choice.cluster));
+    fn record_failure(&mut self, choice: &UpstreamChoice, why: &str, failure: ConnectFailure) {
+        append_reason(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
+        self.failures.push(failure.in_cluster(&choice.cluster));
     }
 }
 
 /// Waits until the peer has accepted the stream.
-async fn confirm(mut opened: Opened) -> Result<Opened, AttemptError> {
-    opened.line.taken().await.map_err(AttemptError::Stream)?;
+async fn confirm(mut opened: OpenedUpstream) -> Result<OpenedUpstream, OutboundAttemptError> {
+    opened.upstream.wait_accepted().await.map_err(OutboundAttemptError::Stream)?;
     Ok(opened)
 }
 
-fn eject(context: &Context, choice: &Choice, began: u64, why: &str) {
-    if choice.health.failed(began, now_ms()) {
+fn eject(context: &ProxyContext, choice: &UpstreamChoice, began: u64, why: &str) {
+    if choice.health.record_failure(began, now_ms()) {
         context.metrics.ejections.inc();
         tracing::info!(cluster = %choice.cluster, via = %choice.via, why, "ejected a candidate after a failure");
     }
 }
 
-fn note(reasons: &mut String, reason: &str) {
+fn append_reason(reasons: &mut String, reason: &str) {
     let separator = if reasons.is_empty() { "" } else { "; " };
     // Writing to a String does not fail.
     let _ = write!(reasons, "{separator}{reason}");
 }
 
 /// Records that the application at the other end accepted the connection.
-fn served(choice: &Choice, connection: &Connection) {
-    choice.health.served();
-    connection.made();
+fn record_success(choice: &UpstreamChoice, connection: &ConnectionGuard) {
+    choice.health.record_success();
+    connection.established();
 }
 
-fn connected(connection: &Connection, choice: &Choice, identity: &Identity, reached: &Reached) {
-    connection.note(|facts| {
-        facts.sni = Some(reached.name.clone());
-        facts.local = Some(identity.current().spiffe_id);
-        facts.peer.clone_from(&reached.peer);
-        facts.cluster = Some(choice.cluster.clone());
-        facts.upstream = Some(reached.address.to_string());
-        facts.route = Some(match choice.via {
-            Via::Direct(_) => Route::Direct,
-            Via::Gateway | Via::GatewayItself | Via::GatewayFor(_) | Via::GatewayTo(_) => Route::Gateway,
+fn record_upstream(
+    connection: &ConnectionGuard,
+    choice: &UpstreamChoice,
+    identity: &TlsIdentity,
+    reached: &RemotePeer,
+) {
+    connection.update(|info| {
+        info.sni = Some(reached.name.clone());
+        info.local = Some(identity.current().spiffe_id);
+        info.peer.clone_from(&reached.peer);
+        info.cluster = Some(choice.cluster.clone());
+        info.upstream = Some(reached.address.to_string());
+        info.route = Some(match choice.via {
+            UpstreamRoute::Direct(_) => ConnectionPath::Direct,
+            UpstreamRoute::Gateway
+            | UpstreamRoute::GatewayItself
+            | UpstreamRoute::GatewayFor(_)
+            | UpstreamRoute::GatewayTo(_) => ConnectionPath::Gateway,
         });
     });
 }

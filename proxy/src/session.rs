@@ -23,65 +23,65 @@ pub(crate) mod transport;
 pub(crate) mod tunnel;
 mod write_batch;
 
-pub(crate) use selection::Rules;
+pub(crate) use selection::PoolRules;
 
-use crate::io::tcp_stream::PLAIN;
+use crate::io::tcp_stream::MAX_PLAINTEXT_CHUNK;
 use std::time::Duration;
 
 /// The `:protocol` of our extended CONNECT tunnels. No application request has it.
-pub(crate) const TUNNEL: &str = "sealane-tunnel";
+pub(crate) const TUNNEL_PROTOCOL: &str = "sealane-tunnel";
 /// The maximum number of concurrent streams in a session. A caller opens fewer if the called proxy announces a lower limit.
-pub(crate) const STREAMS: u32 = 64;
+pub(crate) const MAX_STREAMS: u32 = 64;
 /// How long a session without streams stays pooled.
-pub(crate) const IDLE: Duration = Duration::from_secs(10);
+pub(crate) const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a direct session to a proxy accepts new streams. That proxy can announce its own shutdown.
-pub(crate) const LIFE: Duration = Duration::from_secs(600);
+pub(crate) const MAX_SESSION_AGE: Duration = Duration::from_secs(600);
 /// The number of gateway slots that a caller keeps sessions with, unless its connections need more.
-pub(crate) const SLOTS: usize = 3;
+pub(crate) const DEFAULT_SLOTS: usize = 3;
 
 /// The flow control window of a stream: 10 MB/s at a round trip of 50 ms.
-const WINDOW: u32 = 512 * 1024;
+const STREAM_WINDOW_SIZE: u32 = 512 * 1024;
 /// The stream window while a peer's streams buffer much unread data.
-const NARROW: u32 = WINDOW / 8;
+const REDUCED_WINDOW_SIZE: u32 = STREAM_WINDOW_SIZE / 8;
 /// Room for all stream windows at once, so that an unread stream cannot block another.
-const ALL_WINDOWS: u32 = STREAMS * WINDOW;
+const CONNECTION_WINDOW_SIZE: u32 = MAX_STREAMS * STREAM_WINDOW_SIZE;
 /// The largest frame, which equals the read buffer size.
-const FRAME: u32 = PLAIN as u32;
+const MAX_FRAME_SIZE: u32 = MAX_PLAINTEXT_CHUNK as u32;
 /// The bytes that a stream may have queued for sending.
-const UNSENT: usize = 2 * PLAIN;
+const MAX_SEND_BUFFER_SIZE: usize = 2 * MAX_PLAINTEXT_CHUNK;
 /// The size limit for the headers of a stream.
-const HEADERS: u32 = 16 * 1024;
+const MAX_HEADER_LIST_SIZE: u32 = 16 * 1024;
 
 /// The budget for small DATA frames that wait in h2 until the stream tasks read them. Each frame costs its shortfall from
 /// 256 bytes, about the memory that h2 needs for it. Exceeding the budget ends the session. The tasks drain their frames
 /// after each read turn of the transport, whatever their applications do. The margin is for a task whose thread is
 /// descheduled for a while.
-const SMALL_FRAMES: usize = 64 * transport::FRAMES * 256;
+const DATA_FRAME_BUDGET: usize = 64 * transport::MAX_FRAMES_PER_TURN * 256;
 
 /// The number of reset streams whose late frames h2 still recognizes for a second.
-const BROKEN_OFF: usize = 512;
+const MAX_RESET_STREAMS: usize = 512;
 /// The maximum number of resets that the HTTP/2 library sends for late frames in a session's lifetime before it ends the
 /// session. The limit bounds the memory for resets that a peer does not read. Earlier versions use 1,024.
 const MAX_LIBRARY_RESETS: usize = 4 * 1024;
 /// After this many aborted streams a caller opens no new ones in a session. So all fit into [`MAX_RESET_STREAMS`], including
 /// those still open, and the session stays below [`MAX_LIBRARY_RESETS`].
-pub(crate) const MAX_ABORTED_STREAMS: usize = BROKEN_OFF - STREAMS as usize;
+pub(crate) const MAX_ABORTED_STREAMS: usize = MAX_RESET_STREAMS - MAX_STREAMS as usize;
 /// The limit for streams that were reset before this proxy accepted them. A proxy short of CPU sees many at once from
 /// well-behaved callers; the rapid reset guard detects the abusive ones.
-const UNSEEN: usize = 4 * STREAMS as usize;
+const MAX_PENDING_ACCEPT_RESETS: usize = 4 * MAX_STREAMS as usize;
 
 /// The HTTP/2 settings of the calling side.
 fn client() -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
-        .initial_window_size(WINDOW)
-        .initial_connection_window_size(ALL_WINDOWS)
-        .max_frame_size(FRAME)
-        .max_header_list_size(HEADERS)
-        .max_send_buffer_size(UNSENT)
-        .data_frame_budget(SMALL_FRAMES)
-        .initial_max_send_streams(STREAMS as usize)
-        .max_concurrent_reset_streams(BROKEN_OFF)
+        .initial_window_size(STREAM_WINDOW_SIZE)
+        .initial_connection_window_size(CONNECTION_WINDOW_SIZE)
+        .max_frame_size(MAX_FRAME_SIZE)
+        .max_header_list_size(MAX_HEADER_LIST_SIZE)
+        .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        .initial_max_send_streams(MAX_STREAMS as usize)
+        .max_concurrent_reset_streams(MAX_RESET_STREAMS)
         .max_local_error_reset_streams(Some(MAX_LIBRARY_RESETS))
         .enable_push(false);
     builder
@@ -91,16 +91,16 @@ fn client() -> h2::client::Builder {
 pub(crate) fn server() -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(WINDOW)
-        .initial_connection_window_size(ALL_WINDOWS)
-        .max_frame_size(FRAME)
-        .max_header_list_size(HEADERS)
-        .max_send_buffer_size(UNSENT)
-        .data_frame_budget(SMALL_FRAMES)
-        .max_concurrent_streams(STREAMS)
-        .max_concurrent_reset_streams(BROKEN_OFF)
+        .initial_window_size(STREAM_WINDOW_SIZE)
+        .initial_connection_window_size(CONNECTION_WINDOW_SIZE)
+        .max_frame_size(MAX_FRAME_SIZE)
+        .max_header_list_size(MAX_HEADER_LIST_SIZE)
+        .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_concurrent_reset_streams(MAX_RESET_STREAMS)
         .max_local_error_reset_streams(Some(MAX_LIBRARY_RESETS))
-        .max_pending_accept_reset_streams(UNSEEN)
+        .max_pending_accept_reset_streams(MAX_PENDING_ACCEPT_RESETS)
         .enable_connect_protocol();
     builder
 }

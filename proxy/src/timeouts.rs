@@ -19,7 +19,7 @@ pub(crate) const CALLER_HEDGE_DELAY: Duration = Duration::from_millis(1200);
 pub(crate) const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The TLS handshake timeout, counted from the first byte.
-pub(crate) const HANDSHAKE: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// TCP connect timeout to another proxy. It allows two SYN retransmits.
 pub(crate) const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for the first DNS lookup of a name. The system resolver waits 5 s for each silent name server.
@@ -30,7 +30,7 @@ pub(crate) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connect timeout for a candidate that is known to be unresponsive. Such a candidate is tried only if no other
 /// responds.
-pub(crate) const SILENT_CANDIDATE_TIMEOUT: Duration = HANDSHAKE;
+pub(crate) const SILENT_CANDIDATE_TIMEOUT: Duration = HANDSHAKE_TIMEOUT;
 
 /// How long a connect continues after the client has reset. Data sent before a quick reset is still delivered, as it would
 /// be without a proxy.
@@ -54,7 +54,7 @@ const fn is_ascending(durations: &[Duration]) -> bool {
 
 const _: () = {
     assert!(is_ascending(&[APP_HEDGE_DELAY, SIDECAR_HEDGE_DELAY, ADDRESS_HEDGE_DELAY, CALLER_HEDGE_DELAY]));
-    assert!(is_ascending(&[CALLER_HEDGE_DELAY, FALLBACK_TIMEOUT, PROXY_CONNECT_TIMEOUT, HANDSHAKE]));
+    assert!(is_ascending(&[CALLER_HEDGE_DELAY, FALLBACK_TIMEOUT, PROXY_CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT]));
     assert!(is_ascending(&[MIN_STALL_TIMEOUT, FALLBACK_TIMEOUT, STREAM_TIMEOUT]));
     assert!(is_ascending(&[APP_CONNECT_TIMEOUT, SIDECAR_TIMEOUT, CANDIDATE_TIMEOUT, CALL_TIMEOUT]));
     assert!(is_ascending(&[FALLBACK_TIMEOUT.saturating_add(SIDECAR_TIMEOUT), CANDIDATE_TIMEOUT]));

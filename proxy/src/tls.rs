@@ -18,7 +18,7 @@ pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
 /// The protocol of the dedicated connection to which a session stream migrates.
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
 /// The prefix of all our ALPN protocols, including future ones.
-pub(crate) const ALPN_OURS: &[u8] = b"sealane-";
+pub(crate) const ALPN_PREFIX: &[u8] = b"sealane-";
 
 /// The fatal alert that the peer sent, if that caused the error.
 pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {
@@ -29,12 +29,12 @@ pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {
 }
 
 /// The root cause of an error as text, without the wrapping that rustls adds.
-pub(crate) fn why(error: &io::Error) -> String {
+pub(crate) fn error_text(error: &io::Error) -> String {
     sealane_runtime::error_text::root_cause(error)
 }
 
 /// Whether the peer rejected our certificate. It has then forwarded none of our data.
-pub(crate) fn is_refusal(error: &io::Error) -> bool {
+pub(crate) fn is_cert_rejection(error: &io::Error) -> bool {
     use rustls::AlertDescription as A;
     matches!(
         alert_of(error),

@@ -14,15 +14,15 @@ mod preface_timeout;
 pub mod revocation;
 
 pub use conn_limit::source;
-pub use connection::{Accepted, Peer};
-pub(crate) use connection::{tune, wall_clock_reaches};
-pub use limits::Limits;
-pub(crate) use preface_timeout::{HTTP2_PREFACE, Opening};
+pub use connection::{AcceptedConnection, PeerIdentity};
+pub(crate) use connection::{set_socket_options, sleep_until_wall_clock};
+pub use limits::AcceptorLimits;
+pub(crate) use preface_timeout::{HTTP2_PREFACE, PrefaceDeadline};
 
 use crate::backoff::{Backoff, Jitter};
-use crate::error_text::system;
-use conn_limit::Registry;
-use connection::Context;
+use crate::error_text::describe_io_error;
+use conn_limit::ConnectionRegistry;
+use connection::AcceptorContext;
 use revocation::Revocations;
 use rustls::ServerConfig;
 use std::future::Future;
@@ -36,33 +36,33 @@ use tokio_util::task::TaskTracker;
 
 /// A TCP listener with its TLS configuration and connection limits.
 #[derive(Debug)]
-pub struct Acceptor {
+pub struct BoundedAcceptor {
     /// The listening socket.
     pub listener: TcpListener,
     /// Made by [`sealane_trust::tls::server_config`].
     pub tls: Arc<ServerConfig>,
     /// The connection limits and timeouts.
-    pub limits: Limits,
+    pub limits: AcceptorLimits,
     /// The revoked peers.
     pub revocations: Revocations,
     /// Cancelling this token stops the accept loop and drains open connections.
     pub shutdown: CancellationToken,
 }
 
-impl Acceptor {
+impl BoundedAcceptor {
     /// Runs the handler for each connection in its own task, until shutdown. Then waits for open connections for at most
-    /// [`Limits::drain`], and drops the rest.
+    /// [`AcceptorLimits::drain`], and drops the rest.
     ///
-    /// [`Accepted::drain`] asks the handler to finish. The handler's future is dropped when its connection must end.
+    /// [`AcceptedConnection::drain`] asks the handler to finish. The handler's future is dropped when its connection must end.
     pub async fn run<H, F>(self, handler: H)
     where
-        H: Fn(Accepted) -> F + Clone + Send + Sync + 'static,
+        H: Fn(AcceptedConnection) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let Acceptor { listener, tls, limits, revocations, shutdown } = self;
-        let registry = Registry::new(&limits);
+        let BoundedAcceptor { listener, tls, limits, revocations, shutdown } = self;
+        let registry = ConnectionRegistry::new(&limits);
         let (drain, kill) = (CancellationToken::new(), CancellationToken::new());
-        let context = Arc::new(Context {
+        let context = Arc::new(AcceptorContext {
             tls: tokio_rustls::TlsAcceptor::from(tls),
             drain: drain.clone(),
             kill: kill.clone(),
@@ -77,7 +77,7 @@ impl Acceptor {
                 () = shutdown.cancelled() => break,
                 accepted = accept(&listener) => accepted,
             };
-            let slot = context.registry.enter(remote.ip());
+            let slot = context.registry.register(remote.ip());
             tasks.spawn(connection::serve(Arc::clone(&context), stream, remote, slot, handler.clone()));
         }
         drop(listener);
@@ -92,13 +92,13 @@ impl Acceptor {
 }
 
 /// The listen backlog. After a restart all peers reconnect at once, and a peer that finds the queue full waits a second.
-const BACKLOG: u32 = 4096;
+const LISTEN_BACKLOG: u32 = 4096;
 
 /// Parses a listen address from the command line.
 ///
 /// # Errors
 /// Fails with a message that shows the expected format.
-pub fn address(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
         "write an IP address and a port, such as 127.0.0.1:7450 or [::1]:7450; 0.0.0.0 means all addresses of this machine"
             .to_owned()
@@ -111,29 +111,29 @@ pub fn address(text: &str) -> Result<SocketAddr, String> {
 /// Fails if the address is in use or not local.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let bound = match listen(address) {
-        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && is_without_ipv6(&error) => {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && is_ipv6_unavailable(&error) => {
             listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))
         }
         bound => bound,
     };
-    bound.map_err(|error| refused(address, error))
+    bound.map_err(|error| explain_bind_error(address, error))
 }
 
 /// Rewrites a bind error as a message that suggests a fix.
 #[must_use]
-pub fn refused(address: SocketAddr, error: io::Error) -> io::Error {
-    let said = match error.kind() {
+pub fn explain_bind_error(address: SocketAddr, error: io::Error) -> io::Error {
+    let message = match error.kind() {
         io::ErrorKind::PermissionDenied if (1..1024).contains(&address.port()) => {
             "ports below 1024 require root or the capability CAP_NET_BIND_SERVICE: choose a higher port"
                 .to_owned()
         }
-        _ => system(&error),
+        _ => describe_io_error(&error),
     };
-    io::Error::new(error.kind(), said)
+    io::Error::new(error.kind(), message)
 }
 
 /// Whether a socket error means that the kernel lacks IPv6 or has it disabled.
-fn is_without_ipv6(error: &io::Error) -> bool {
+fn is_ipv6_unavailable(error: &io::Error) -> bool {
     let unsupported = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.raw_os_error() == Some(unsupported) || error.kind() == io::ErrorKind::AddrNotAvailable
 }
@@ -142,7 +142,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    socket.listen(LISTEN_BACKLOG)
 }
 
 /// The backoff after `accept` fails, as it does when the process has no file descriptors left.
@@ -158,17 +158,17 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
         match listener.accept().await {
             Ok(accepted) => return accepted,
             // The peer disconnected before the accept. Try the next connection.
-            Err(error) if is_the_peers(&error) => {}
+            Err(error) if is_connection_error(&error) => {}
             // Out of file descriptors or memory. Back off, because open connections must close first.
             Err(error) => {
-                tracing::warn!(error = system(&error), "cannot accept a connection");
-                tokio::time::sleep(backoff.pause()).await;
+                tracing::warn!(error = describe_io_error(&error), "cannot accept a connection");
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
 }
 
-fn is_the_peers(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }

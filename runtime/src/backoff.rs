@@ -31,7 +31,7 @@ pub fn delay(first: Duration, max: Duration, failures: u32, jitter: Jitter) -> D
 /// The delays of one retry loop.
 #[derive(Debug, Clone)]
 pub struct Backoff {
-    first: Duration,
+    initial: Duration,
     max: Duration,
     jitter: Jitter,
     failures: u32,
@@ -40,8 +40,8 @@ pub struct Backoff {
 impl Backoff {
     /// The bound starts at `first` and doubles with each failure up to `max`. The jitter is [`Jitter::FullWithFloor`].
     #[must_use]
-    pub fn new(first: Duration, max: Duration) -> Self {
-        Backoff { first, max, jitter: Jitter::FullWithFloor, failures: 0 }
+    pub fn new(initial: Duration, max: Duration) -> Self {
+        Backoff { initial, max, jitter: Jitter::FullWithFloor, failures: 0 }
     }
 
     /// Sets the jitter.
@@ -51,8 +51,8 @@ impl Backoff {
     }
 
     /// Counts a failure and returns the delay before the next attempt.
-    pub fn pause(&mut self) -> Duration {
-        let delay = delay(self.first, self.max, self.failures, self.jitter);
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = delay(self.initial, self.max, self.failures, self.jitter);
         self.failures = self.failures.saturating_add(1);
         delay
     }
@@ -74,21 +74,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_to_their_bound_and_start_again() {
+    fn backoff_grows_to_max_and_resets() {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-        let waits: Vec<Duration> = (0..50).map(|_| backoff.pause()).collect();
+        let waits: Vec<Duration> = (0..50).map(|_| backoff.next_delay()).collect();
         assert!(waits[0] <= Duration::from_millis(100));
         assert!(waits.iter().all(|w| *w <= Duration::from_secs(5)));
         assert!(waits[10..].iter().any(|w| *w > Duration::from_secs(1)));
         backoff.reset();
-        assert!(backoff.pause() <= Duration::from_millis(100));
+        assert!(backoff.next_delay() <= Duration::from_millis(100));
     }
 
     #[test]
     fn without_jitter_the_delay_doubles_up_to_the_maximum() {
         let mut backoff =
             Backoff::new(Duration::from_millis(5), Duration::from_millis(30)).with_jitter(Jitter::None);
-        assert_eq!([(); 5].map(|()| backoff.pause().as_millis()), [5, 10, 20, 30, 30]);
+        assert_eq!([(); 5].map(|()| backoff.next_delay().as_millis()), [5, 10, 20, 30, 30]);
     }
 
     #[test]

@@ -10,14 +10,14 @@ mod stream;
 pub(crate) mod tunnel;
 
 pub use dns_cache::DnsCache;
-pub use forward_proxy::{Proxy, ProxyError};
-pub use proxy_env::VARIABLES;
-pub use stream::Stream;
+pub use forward_proxy::{ForwardProxy, ProxyUrlError};
+pub use proxy_env::PROXY_ENV_VARS;
+pub use stream::EgressStream;
 
-use crate::error_text::system;
+use crate::error_text::describe_io_error;
 use crate::hedge::{HedgeEvent, HedgedAttempts};
 use hyper_util::rt::TokioIo;
-use proxy_env::Rules;
+use proxy_env::ProxyRules;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use sealane_trust::tls;
@@ -35,11 +35,11 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::Uri;
 
 /// How long to wait for one address before also dialing the next (Happy Eyeballs).
-const HEAD_START: Duration = Duration::from_millis(300);
+const HAPPY_EYEBALLS_DELAY: Duration = Duration::from_millis(300);
 
 /// The destination of an outbound connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct EgressTarget {
     /// A DNS name, or an IP address without brackets.
     pub host: String,
     /// The target's TCP port.
@@ -48,17 +48,17 @@ pub struct Target {
     pub tls: bool,
 }
 
-impl Target {
+impl EgressTarget {
     /// The target of a request URI.
     #[must_use]
-    pub fn of(uri: &Uri) -> Option<Self> {
+    pub fn from_uri(uri: &Uri) -> Option<Self> {
         let tls = uri.scheme_str() != Some("http");
         let host = without_brackets(uri.host()?).to_owned();
-        Some(Target { host, port: uri.port_u16().unwrap_or(if tls { 443 } else { 80 }), tls })
+        Some(EgressTarget { host, port: uri.port_u16().unwrap_or(if tls { 443 } else { 80 }), tls })
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for EgressTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)
@@ -76,32 +76,32 @@ pub fn without_brackets(host: &str) -> &str {
 
 /// The rules that select a forward proxy for outbound connections. By default, all connections are direct.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Egress(Option<Arc<Rules>>);
+pub struct Egress(Option<Arc<ProxyRules>>);
 
 impl Egress {
     /// Reads the proxy environment variables, for connections to the federation and other servers.
     ///
     /// Loopback targets are dialed directly, unless the proxy is on loopback too and can reach them.
     #[must_use]
-    pub fn of_environment() -> Self {
-        Self::by(Rules::of(crate::env::env_var))
+    pub fn from_env() -> Self {
+        Self::from_rules(ProxyRules::of(crate::env::env_var))
     }
 
     /// Reads the proxy environment variables as kubectl does, for connections to API servers.
     #[must_use]
-    pub fn of_environment_like_kubectl() -> Self {
-        Self::by(Rules::of_kubectl(crate::env::env_var))
+    pub fn from_env_like_kubectl() -> Self {
+        Self::from_rules(ProxyRules::of_kubectl(crate::env::env_var))
     }
 
     /// Always uses this proxy. `source` names the setting, for error messages.
     ///
     /// # Errors
     /// Fails if `address` is not a valid proxy URL.
-    pub fn always(source: &str, address: &str) -> Result<Self, ProxyError> {
-        Ok(Self::by(Rules::always(Proxy::parse(source, address)?)))
+    pub fn always(source: &str, address: &str) -> Result<Self, ProxyUrlError> {
+        Ok(Self::from_rules(ProxyRules::always(ForwardProxy::parse(source, address)?)))
     }
 
-    fn by(rules: Rules) -> Self {
+    fn from_rules(rules: ProxyRules) -> Self {
         Egress((!rules.is_empty()).then(|| Arc::new(rules)))
     }
 
@@ -109,7 +109,7 @@ impl Egress {
     ///
     /// # Errors
     /// Fails if a proxy is configured but its URL is invalid.
-    pub fn proxy(&self, target: &Target) -> Result<Option<&Proxy>, ProxyError> {
+    pub fn proxy(&self, target: &EgressTarget) -> Result<Option<&ForwardProxy>, ProxyUrlError> {
         self.0.as_ref().map_or(Ok(None), |rules| rules.proxy(target))
     }
 
@@ -117,17 +117,18 @@ impl Egress {
     ///
     /// # Errors
     /// Fails if the target or the proxy is unreachable, or the proxy refuses. The error names the proxy.
-    pub async fn connect(&self, target: &Target, mark: Option<u32>) -> io::Result<Stream> {
+    pub async fn connect(&self, target: &EgressTarget, mark: Option<u32>) -> io::Result<EgressStream> {
         let proxy = self.proxy(target).map_err(io::Error::other)?;
         let Some(proxy) = proxy else {
-            return Ok(Stream::Plain(dial(&target.host, target.port, mark).await?));
+            return Ok(EgressStream::Plain(dial(&target.host, target.port, mark).await?));
         };
-        let failed =
-            |e: io::Error| io::Error::new(e.kind(), format!("cannot reach the {proxy}: {}", system(&e)));
+        let failed = |e: io::Error| {
+            io::Error::new(e.kind(), format!("cannot reach the {proxy}: {}", describe_io_error(&e)))
+        };
         let stream = dial(proxy.host(), proxy.port(), mark).await.map_err(failed)?;
-        let mut stream = match proxy.is_secured() {
-            true => Stream::Secured(Box::new(secured(stream, proxy.host()).await.map_err(failed)?)),
-            false => Stream::Plain(stream),
+        let mut stream = match proxy.uses_tls() {
+            true => EgressStream::Tls(Box::new(tls_to_proxy(stream, proxy.host()).await.map_err(failed)?)),
+            false => EgressStream::Plain(stream),
         };
         tunnel::open(&mut stream, proxy, target).await?;
         Ok(stream)
@@ -137,19 +138,19 @@ impl Egress {
     ///
     /// # Errors
     /// Fails like [`Egress::connect`], and on timeout.
-    pub async fn connect_within(
+    pub async fn connect_with_timeout(
         &self,
-        target: &Target,
+        target: &EgressTarget,
         mark: Option<u32>,
-        limit: Duration,
-    ) -> io::Result<Stream> {
-        let connected = tokio::time::timeout(limit, self.connect(target, mark)).await;
-        connected.unwrap_or_else(|_| Err(self.silent(target, limit)))
+        timeout: Duration,
+    ) -> io::Result<EgressStream> {
+        let connected = tokio::time::timeout(timeout, self.connect(target, mark)).await;
+        connected.unwrap_or_else(|_| Err(self.timeout_error(target, timeout)))
     }
 
     /// Describes the route to a target for messages: ` through the HTTP proxy …`, or empty for a direct connection.
     #[must_use]
-    pub fn through(&self, target: &Target) -> String {
+    pub fn describe_route(&self, target: &EgressTarget) -> String {
         match self.proxy(target) {
             Ok(Some(proxy)) => format!(" through the {proxy}"),
             _ => String::new(),
@@ -158,18 +159,18 @@ impl Egress {
 
     /// The error for a connect timeout.
     #[must_use]
-    pub fn silent(&self, target: &Target, limit: Duration) -> io::Error {
-        let through = self.through(target);
-        let text = format!("no connection to {target}{through} within {} s", limit.as_secs_f32());
+    pub fn timeout_error(&self, target: &EgressTarget, timeout: Duration) -> io::Error {
+        let through = self.describe_route(target);
+        let text = format!("no connection to {target}{through} within {} s", timeout.as_secs_f32());
         io::Error::new(io::ErrorKind::TimedOut, text)
     }
 }
 
 /// Starts TLS to an HTTPS proxy, verified against the system's root certificates.
-async fn secured(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStream>> {
+async fn tls_to_proxy(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStream>> {
     static CONFIG: OnceCell<Arc<ClientConfig>> = OnceCell::const_new();
     let config = CONFIG.get_or_try_init(async || {
-        let roots = crate::native_roots::roots_of_this_machine().await;
+        let roots = crate::native_roots::load_system_roots().await;
         tls::web_client(&roots).map(Arc::new).map_err(io::Error::other)
     });
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
@@ -188,12 +189,14 @@ async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream>
         socket.set_nodelay(true)?;
         socket.connect(address).await
     });
-    first(attempts, HEAD_START).await.map_err(|mut failed| failed.pop().unwrap_or_else(dns_cache::no_address))
+    first_success(attempts, HAPPY_EYEBALLS_DELAY)
+        .await
+        .map_err(|mut failed| failed.pop().unwrap_or_else(dns_cache::no_address))
 }
 
 /// Returns the first successful attempt, or all errors in order of arrival. The next attempt starts when one fails, or in
 /// parallel after `head_start`.
-pub(crate) async fn first<T: Send + 'static>(
+pub(crate) async fn first_success<T: Send + 'static>(
     mut attempts: impl Iterator<Item = impl Future<Output = io::Result<T>> + Send + 'static>,
     head_start: Duration,
 ) -> Result<T, Vec<io::Error>> {
@@ -214,33 +217,34 @@ pub(crate) async fn first<T: Send + 'static>(
 
 /// A connector for HTTP clients that honours the forward proxy settings.
 #[derive(Debug, Clone)]
-pub struct Connector {
+pub struct EgressConnector {
     egress: Egress,
-    limit: Duration,
+    timeout: Duration,
 }
 
-impl Connector {
+impl EgressConnector {
     /// Creates a connector with a connect timeout.
     #[must_use]
-    pub fn new(egress: Egress, limit: Duration) -> Self {
-        Connector { egress, limit }
+    pub fn new(egress: Egress, timeout: Duration) -> Self {
+        EgressConnector { egress, timeout }
     }
 }
 
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+impl tower::Service<Uri> for EgressConnector {
+    type Response = TokioIo<EgressStream>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<EgressStream>>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Connector { egress, limit } = self.clone();
+        let EgressConnector { egress, timeout } = self.clone();
         Box::pin(async move {
-            let target = Target::of(&uri).ok_or_else(|| io::Error::other(format!("{uri} has no host")))?;
-            let stream = egress.connect_within(&target, None, limit).await?;
+            let target =
+                EgressTarget::from_uri(&uri).ok_or_else(|| io::Error::other(format!("{uri} has no host")))?;
+            let stream = egress.connect_with_timeout(&target, None, timeout).await?;
             Ok(TokioIo::new(stream))
         })
     }

@@ -5,37 +5,37 @@
 
 mod tls;
 
+use sealane_core::text::escape_control;
 use sealane_core::text::url::redact_urls;
-use sealane_core::text::visible;
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const LATE: &str = "it did not answer in time";
-const CLOSED: &str = "the connection was closed before a response arrived";
-const NO_GRPC: &str = "a different service is listening there: check the address and the port";
-const NO_HTTP: &str = "the server uses a different protocol: check the address and the port";
-const UNRESOLVED: &str = "failed to lookup address information: ";
+const TIMEOUT_MESSAGE: &str = "it did not answer in time";
+const CLOSED_MESSAGE: &str = "the connection was closed before a response arrived";
+const NOT_GRPC_MESSAGE: &str = "a different service is listening there: check the address and the port";
+const NOT_HTTP_MESSAGE: &str = "the server uses a different protocol: check the address and the port";
+const DNS_ERROR_PREFIX: &str = "failed to lookup address information: ";
 
 /// Formats an error and all its sources on one line, skipping wrappers that add no information.
 #[must_use]
-pub fn causes(error: &(dyn Error + 'static)) -> String {
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
     let mut next = Some(error);
     while let Some(cause) = next {
         next = cause.source();
         // The outer error may already end with this source's raw text.
         let raw = cause.to_string();
-        let told = text.strip_suffix(&raw).map(str::len).filter(|_| !raw.is_empty());
-        text.truncate(told.unwrap_or(text.len()));
-        if is_envelope(cause, &raw) {
+        let repeated_at = text.strip_suffix(&raw).map(str::len).filter(|_| !raw.is_empty());
+        text.truncate(repeated_at.unwrap_or(text.len()));
+        if is_wrapper(cause, &raw) {
             text.truncate(text.trim_end_matches([':', ' ']).len());
             continue;
         }
-        let said = describe(cause);
-        if told.is_some() || !text.ends_with(&said) {
-            text.push_str(if told.is_some() || text.is_empty() { "" } else { ": " });
-            text.push_str(&said);
+        let message = describe(cause);
+        if repeated_at.is_some() || !text.ends_with(&message) {
+            text.push_str(if repeated_at.is_some() || text.is_empty() { "" } else { ": " });
+            text.push_str(&message);
         }
         if cause.is::<tonic::Status>() {
             break;
@@ -56,13 +56,13 @@ pub fn root_cause(error: &(dyn Error + 'static)) -> String {
 
 /// Describes an OS error and suggests a fix. Put the operation and its file or address before the result.
 #[must_use]
-pub fn system(error: &io::Error) -> String {
+pub fn describe_io_error(error: &io::Error) -> String {
     use io::ErrorKind as K;
     if let Some(inner) = error.get_ref() {
         return describe(inner);
     }
     let errno = error.raw_os_error().map(rustix::io::Errno::from_raw_os_error);
-    let said = match (errno, error.kind()) {
+    let message = match (errno, error.kind()) {
         (Some(rustix::io::Errno::MFILE), _) => {
             "too many open files in this process: raise its limit (ulimit -n)"
         }
@@ -87,25 +87,25 @@ pub fn system(error: &io::Error) -> String {
         (_, K::HostUnreachable | K::NetworkUnreachable | K::NetworkDown) => {
             "no route to host: check the address, routes and firewalls"
         }
-        (_, K::TimedOut) => LATE,
+        (_, K::TimedOut) => TIMEOUT_MESSAGE,
         (_, K::ConnectionReset | K::ConnectionAborted | K::BrokenPipe | K::NotConnected) => {
             "the other side closed the connection"
         }
         _ => return error.to_string(),
     };
-    said.to_owned()
+    message.to_owned()
 }
 
 /// Prints a program's fatal error to stderr and returns the failure exit code.
-pub fn complain(program: &str, error: &(dyn Error + 'static)) -> ExitCode {
+pub fn report_fatal_error(program: &str, error: &(dyn Error + 'static)) -> ExitCode {
     // If stderr is closed, the exit code still reports the failure.
-    let _ = writeln!(io::stderr(), "{program}: {}", visible(redact_urls(causes(error))));
+    let _ = writeln!(io::stderr(), "{program}: {}", escape_control(redact_urls(error_chain(error))));
     ExitCode::FAILURE
 }
 
 /// Whether an error only wraps its source and adds no information.
-fn is_envelope(error: &(dyn Error + 'static), text: &str) -> bool {
-    const SAYING_NOTHING: [&str; 8] = [
+fn is_wrapper(error: &(dyn Error + 'static), text: &str) -> bool {
+    const WRAPPER_PREFIXES: [&str; 8] = [
         "ApiError: ",
         "ServiceError: ",
         "HyperError: ",
@@ -115,56 +115,56 @@ fn is_envelope(error: &(dyn Error + 'static), text: &str) -> bool {
         "transport error",
         "error sending request",
     ];
-    let by_text = || SAYING_NOTHING.iter().any(|start| text.starts_with(start));
+    let by_text = || WRAPPER_PREFIXES.iter().any(|start| text.starts_with(start));
     error.source().is_some() && (error.is::<hyper::Error>() || by_text())
 }
 
 /// Describes a gRPC status: the server's message, or the transport error if no server answered. A locally created status has
 /// the transport error as its source.
-fn answered(status: &tonic::Status) -> String {
+fn describe_status(status: &tonic::Status) -> String {
     match status.source() {
         Some(source) => root_cause(source),
         None if status.message().is_empty() => status.code().to_string(),
-        None => in_other_words(status.message()).unwrap_or(status.message()).to_owned(),
+        None => translate_library_error(status.message()).unwrap_or(status.message()).to_owned(),
     }
 }
 
 /// Returns the error's text, replacing library messages that are unclear to users.
 fn describe(error: &(dyn Error + 'static)) -> String {
     if let Some(status) = error.downcast_ref() {
-        return answered(status);
+        return describe_status(status);
     }
     if let Some(error) = error.downcast_ref() {
-        return system(error);
+        return describe_io_error(error);
     }
     if let Some(error) = error.downcast_ref() {
-        return tls::words(error);
+        return tls::describe_tls_error(error);
     }
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
         if error.is_canceled() || error.is_closed() || error.is_incomplete_message() {
-            return CLOSED.to_owned();
+            return CLOSED_MESSAGE.to_owned();
         }
         if error.is_parse() {
-            return NO_HTTP.to_owned();
+            return NOT_HTTP_MESSAGE.to_owned();
         }
     }
     let text = error.to_string();
-    if let Some(why) = text.strip_prefix(UNRESOLVED) {
+    if let Some(why) = text.strip_prefix(DNS_ERROR_PREFIX) {
         return format!("this name has no address ({why}): check the name, and this machine's DNS servers");
     }
-    in_other_words(&text).map_or(text, str::to_owned)
+    translate_library_error(&text).map_or(text, str::to_owned)
 }
 
 /// Matches by text, for library errors whose types are private.
-fn in_other_words(text: &str) -> Option<&'static str> {
-    const LATE_ONES: [&str; 5] = [
+fn translate_library_error(text: &str) -> Option<&'static str> {
+    const TIMEOUT_TEXTS: [&str; 5] = [
         "Timeout expired",
         "deadline has elapsed",
         "keep-alive timed out",
         "operation timed out",
         "timed out",
     ];
-    const CUT_ONES: [&str; 5] = [
+    const CLOSED_TEXTS: [&str; 5] = [
         "broken pipe",
         "connection reset",
         "connection closed",
@@ -172,15 +172,15 @@ fn in_other_words(text: &str) -> Option<&'static str> {
         "connection error received: not a result of an error",
     ];
     match text {
-        _ if LATE_ONES.contains(&text) => Some(LATE),
-        _ if CUT_ONES.contains(&text) => Some(CLOSED),
+        _ if TIMEOUT_TEXTS.contains(&text) => Some(TIMEOUT_MESSAGE),
+        _ if CLOSED_TEXTS.contains(&text) => Some(CLOSED_MESSAGE),
         // The gRPC client's error when a plain web server answers.
         _ if text.starts_with("protocol error: received message with invalid compression flag") => {
-            Some(NO_GRPC)
+            Some(NOT_GRPC_MESSAGE)
         }
         // The HTTP/2 client's errors when the server uses another protocol.
         "connection error detected: frame with invalid size"
-        | "connection error detected: unspecific protocol error detected" => Some(NO_HTTP),
+        | "connection error detected: unspecific protocol error detected" => Some(NOT_HTTP_MESSAGE),
         _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! Atomic file writes, and reads of secret files with permission checks.
 
-use crate::error_text::system;
+use crate::error_text::describe_io_error;
 use rustix::fs::OFlags;
 use sealane_core::text::encoding;
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 /// The permissions of a written file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum FileAccess {
     /// Accessible to the owner only (0600). For keys and tokens.
     Private,
     /// Readable by everyone (0644). For certificates.
@@ -44,7 +44,7 @@ pub enum FileError {
         limit: u64,
     },
     /// An I/O error.
-    #[error("cannot {what} {path}: {}", system(.source), path = .path.display())]
+    #[error("cannot {what} {path}: {}", describe_io_error(.source), path = .path.display())]
     Io {
         /// The operation that failed.
         what: &'static str,
@@ -66,7 +66,7 @@ impl FileError {
     }
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
     let path = path.to_owned();
     move |source| FileError::Io { what, path, source }
 }
@@ -82,37 +82,37 @@ pub fn parent(path: &Path) -> &Path {
 ///
 /// # Errors
 /// Fails if any step fails. The temporary file is then removed.
-pub fn write(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError> {
+pub fn write(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileError> {
     let directory = parent(path);
     let name = path.file_name().ok_or_else(|| FileError::NotAFile(path.to_owned()))?;
-    let suffix = sealane_trust::random::<8>().map_err(|e| failed("write", path)(io::Error::other(e)))?;
+    let suffix = sealane_trust::random::<8>().map_err(|e| io_error("write", path)(io::Error::other(e)))?;
     let mut temporary_name = std::ffi::OsString::from(".");
     temporary_name.push(name);
     temporary_name.push(format!(".{}", data_encoding::HEXLOWER.encode(&suffix)));
     let temporary = directory.join(temporary_name);
     let written = write_new(&temporary, bytes, access)
-        .and_then(|()| std::fs::rename(&temporary, path).map_err(failed("write", path)));
+        .and_then(|()| std::fs::rename(&temporary, path).map_err(io_error("write", path)));
     if written.is_err() {
         // The first error is the one to report; a temporary file left behind is never read.
         let _ = std::fs::remove_file(&temporary);
         return written;
     }
-    File::open(directory).and_then(|d| d.sync_all()).map_err(failed("sync", directory))
+    File::open(directory).and_then(|d| d.sync_all()).map_err(io_error("sync", directory))
 }
 
-fn write_new(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError> {
+fn write_new(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileError> {
     let mode = match access {
-        Access::Private => 0o600,
-        Access::Public => 0o644,
+        FileAccess::Private => 0o600,
+        FileAccess::Public => 0o644,
     };
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(path)
-        .map_err(failed("create", path))?;
-    file.set_permissions(std::fs::Permissions::from_mode(mode)).map_err(failed("set the mode of", path))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write", path))
+        .map_err(io_error("create", path))?;
+    file.set_permissions(std::fs::Permissions::from_mode(mode)).map_err(io_error("set the mode of", path))?;
+    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io_error("write", path))
 }
 
 /// Locks a directory for this process until the returned file is dropped.
@@ -123,11 +123,11 @@ fn write_new(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError>
 pub fn lock(directory: &Path) -> Result<File, FileError> {
     let path = directory.join("lock");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
-    let file = file.map_err(failed("open", &path))?;
+    let file = file.map_err(io_error("open", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(FileError::InUse(directory.to_owned())),
-        Err(TryLockError::Error(source)) => Err(failed("lock", &path)(source)),
+        Err(TryLockError::Error(source)) => Err(io_error("lock", &path)(source)),
     }
 }
 
@@ -137,7 +137,7 @@ pub fn lock(directory: &Path) -> Result<File, FileError> {
 /// # Errors
 /// Fails if anyone but the owner has access, or if the file is not regular, too large or unreadable.
 pub fn read_private(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
-    read_guarded(path, limit, refused_bits)
+    read_with_mode_check(path, limit, forbidden_mode_bits)
 }
 
 /// Reads a secret text file that a user provides, such as a token, in any [supported encoding](encoding).
@@ -162,7 +162,7 @@ pub fn read_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError
 /// Fails if standard input cannot be read.
 pub fn read_stdin_text(limit: u64) -> Result<Zeroizing<String>, FileError> {
     let mut bytes = Zeroizing::new(Vec::new());
-    io::stdin().take(limit).read_to_end(&mut bytes).map_err(failed("read", Path::new("standard input")))?;
+    io::stdin().take(limit).read_to_end(&mut bytes).map_err(io_error("read", Path::new("standard input")))?;
     Ok(Zeroizing::new(encoding::decode(&bytes)))
 }
 
@@ -172,29 +172,29 @@ pub fn read_stdin_text(limit: u64) -> Result<Zeroizing<String>, FileError> {
 /// # Errors
 /// Fails in the same cases as [`read_private`].
 pub fn read_projected(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
-    read_guarded(path, limit, |owner, reader| match owner == reader {
+    read_with_mode_check(path, limit, |owner, reader| match owner == reader {
         true => 0o037,
-        false => refused_bits(owner, reader),
+        false => forbidden_mode_bits(owner, reader),
     })
 }
 
-fn read_guarded(
+fn read_with_mode_check(
     path: &Path,
     limit: u64,
     refused: impl Fn(u32, u32) -> u32,
 ) -> Result<Zeroizing<Vec<u8>>, FileError> {
-    let (file, known) = open(path)?;
-    let mode = known.mode() & 0o777;
-    if mode & refused(known.uid(), rustix::process::geteuid().as_raw()) != 0 {
+    let (file, metadata) = open(path)?;
+    let mode = metadata.mode() & 0o777;
+    if mode & refused(metadata.uid(), rustix::process::geteuid().as_raw()) != 0 {
         return Err(FileError::Exposed { path: path.to_owned(), mode });
     }
-    read_bounded((file, &known), path, limit).map(Zeroizing::new)
+    read_bounded((file, &metadata), path, limit).map(Zeroizing::new)
 }
 
 /// The permission bits that a secret file must not have, given its owner's and the reader's UID.
-fn refused_bits(owner: u32, reader: u32) -> u32 {
-    const ROOT: u32 = 0;
-    if owner == ROOT && reader != ROOT { 0o037 } else { 0o077 }
+fn forbidden_mode_bits(owner: u32, reader: u32) -> u32 {
+    const ROOT_UID: u32 = 0;
+    if owner == ROOT_UID && reader != ROOT_UID { 0o037 } else { 0o077 }
 }
 
 /// Reads a file of at most `limit` bytes.
@@ -202,8 +202,8 @@ fn refused_bits(owner: u32, reader: u32) -> u32 {
 /// # Errors
 /// Fails if the file is not regular, too large or unreadable.
 pub fn read(path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
-    let (file, known) = open(path)?;
-    read_bounded((file, &known), path, limit)
+    let (file, metadata) = open(path)?;
+    read_bounded((file, &metadata), path, limit)
 }
 
 /// Opens a regular file and rejects other kinds. Uses `O_NONBLOCK`, because opening a FIFO would block until a writer
@@ -214,18 +214,18 @@ fn open(path: &Path) -> Result<(File, Metadata), FileError> {
     let file = file.map_err(|error| match error.raw_os_error() {
         // The kernel returns `ENXIO` for sockets and missing devices.
         Some(code) if code == rustix::io::Errno::NXIO.raw_os_error() => FileError::NotAFile(path.to_owned()),
-        _ => failed("read", path)(error),
+        _ => io_error("read", path)(error),
     })?;
     // Stat the open file, not the path, to avoid a race with a replacement.
-    let known = file.metadata().map_err(failed("read", path))?;
-    if known.is_file() { Ok((file, known)) } else { Err(FileError::NotAFile(path.to_owned())) }
+    let metadata = file.metadata().map_err(io_error("read", path))?;
+    if metadata.is_file() { Ok((file, metadata)) } else { Err(FileError::NotAFile(path.to_owned())) }
 }
 
 /// Like [`read`], but returns `None` if the file does not exist. An inaccessible file does not count as missing.
 ///
 /// # Errors
 /// Fails if the file is unreadable or its existence cannot be determined.
-pub fn read_if_any(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError> {
+pub fn read_if_exists(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError> {
     match read(path, limit) {
         Err(error) if error.is_missing() => Ok(None),
         read => read.map(Some),
@@ -236,15 +236,15 @@ pub fn read_if_any(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError
 ///
 /// # Errors
 /// Fails if existence cannot be determined.
-pub fn is_there(path: &Path) -> Result<bool, FileError> {
-    path.try_exists().map_err(failed("check for", path))
+pub fn exists(path: &Path) -> Result<bool, FileError> {
+    path.try_exists().map_err(io_error("check for", path))
 }
 
-fn read_bounded((file, known): (File, &Metadata), path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
+fn read_bounded((file, metadata): (File, &Metadata), path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
     // Allocate once, so that a growing buffer leaves no copies of a secret in memory.
-    let room = usize::try_from(known.len().min(limit)).unwrap_or(0) + 1;
-    let mut bytes = Vec::with_capacity(room);
-    file.take(limit + 1).read_to_end(&mut bytes).map_err(failed("read", path))?;
+    let capacity = usize::try_from(metadata.len().min(limit)).unwrap_or(0) + 1;
+    let mut bytes = Vec::with_capacity(capacity);
+    file.take(limit + 1).read_to_end(&mut bytes).map_err(io_error("read", path))?;
     if bytes.len() as u64 > limit {
         return Err(FileError::TooLarge { path: path.to_owned(), limit });
     }
@@ -256,13 +256,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_a_folder_is_in_this_one() {
+    fn parent_of_a_bare_file_name_is_the_current_directory() {
         let of = |path: &'static str| parent(Path::new(path)).to_str().unwrap();
         assert_eq!([of("a"), of("./a"), of("b/a"), of("/a")], [".", ".", "b", "/"]);
     }
 
     #[test]
-    fn the_group_may_read_what_the_kubelet_projects() {
+    fn projected_tokens_may_be_group_readable() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("token");
         std::fs::write(&path, "t").unwrap();
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_is_refused_and_holds_nobody_up() {
+    fn non_regular_files_are_rejected_without_blocking() {
         let directory = tempfile::tempdir().unwrap();
         let (pipe, socket) = (directory.path().join("pipe"), directory.path().join("socket"));
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
@@ -289,9 +289,9 @@ mod tests {
     }
 
     #[test]
-    fn a_group_may_read_what_the_administrator_gives_to_somebody_else() {
+    fn root_owned_secrets_may_be_group_readable_for_other_users() {
         let (root, reader, other) = (0, 65532, 1000);
-        let may = |owner, reader, mode| mode & refused_bits(owner, reader) == 0;
+        let may = |owner, reader, mode| mode & forbidden_mode_bits(owner, reader) == 0;
         assert!(may(reader, reader, 0o600) && may(root, reader, 0o440) && may(root, reader, 0o640));
         assert!(!may(root, reader, 0o460) && !may(root, reader, 0o444));
         assert!(!may(reader, reader, 0o640) && !may(other, reader, 0o440) && !may(root, root, 0o640));

@@ -1,6 +1,6 @@
-//! Serves gRPC and HTTP on the [`Acceptor`], and creates client channels to such servers.
+//! Serves gRPC and HTTP on the [`BoundedAcceptor`], and creates client channels to such servers.
 //!
-//! Every request carries these extensions: [`Peer`](crate::acceptor::Peer), [`RemoteAddr`], [`Heard`] and tonic's
+//! Every request carries these extensions: [`Peer`](crate::acceptor::Peer), [`RemoteAddr`], [`LastReadTime`] and tonic's
 //! `TcpConnectInfo`. The client enforces call deadlines: it resets the stream, which drops the handler.
 
 mod channel;
@@ -8,11 +8,11 @@ mod last_read;
 mod server_clock;
 
 pub use channel::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
-pub use last_read::Heard;
-pub use server_clock::{time_at, time_of};
+pub use last_read::LastReadTime;
+pub use server_clock::{fetch_server_time, fetch_unverified_time};
 
-use crate::acceptor::{Accepted, Acceptor, HTTP2_PREFACE, Limits, Opening};
-use crate::guarded_stream::Guarded;
+use crate::acceptor::{AcceptedConnection, AcceptorLimits, BoundedAcceptor, HTTP2_PREFACE, PrefaceDeadline};
+use crate::guarded_stream::GuardedStream;
 use http::{Request, Response};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
@@ -31,7 +31,7 @@ pub struct RemoteAddr(pub SocketAddr);
 
 /// The HTTP versions that a service supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Versions {
+enum HttpVersions {
     Http2,
     /// The version negotiated by ALPN, or HTTP/1.1 without ALPN.
     Negotiated,
@@ -40,7 +40,7 @@ enum Versions {
 /// Serves gRPC (HTTP/2 only) until shutdown, then drains. `service` is a [`tonic::service::Routes`] or a similar router.
 ///
 /// The acceptor's configuration should offer [`sealane_trust::tls::ALPN_H2`] and nothing else.
-pub async fn serve<S, B>(acceptor: Acceptor, service: S)
+pub async fn serve<S, B>(acceptor: BoundedAcceptor, service: S)
 where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
@@ -48,11 +48,11 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    acceptor.run(move |accepted| connection(accepted, service.clone(), Versions::Http2)).await;
+    acceptor.run(move |accepted| serve_connection(accepted, service.clone(), HttpVersions::Http2)).await;
 }
 
 /// Serves HTTP/1.1 and HTTP/2 until shutdown, then drains. `service` is, for example, an `axum::Router`.
-pub async fn serve_http<S, B>(acceptor: Acceptor, service: S)
+pub async fn serve_http<S, B>(acceptor: BoundedAcceptor, service: S)
 where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
@@ -60,10 +60,10 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    acceptor.run(move |accepted| connection(accepted, service.clone(), Versions::Negotiated)).await;
+    acceptor.run(move |accepted| serve_connection(accepted, service.clone(), HttpVersions::Negotiated)).await;
 }
 
-async fn connection<S, B>(accepted: Accepted, service: S, versions: Versions)
+async fn serve_connection<S, B>(accepted: AcceptedConnection, service: S, versions: HttpVersions)
 where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send + 'static,
@@ -71,23 +71,26 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    let Accepted { stream, peer, remote, local, drain, limits } = accepted;
-    let heard = Heard::now();
-    let hearing = heard.clone();
+    let AcceptedConnection { stream, peer, remote, local, drain, limits } = accepted;
+    let last_read = LastReadTime::now();
+    let read_tracker = last_read.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let extensions = request.extensions_mut();
         extensions.insert(peer.clone());
         extensions.insert(RemoteAddr(remote));
-        extensions.insert(heard.clone());
+        extensions.insert(last_read.clone());
         extensions.insert(TcpConnectInfo { local_addr: Some(local), remote_addr: Some(remote) });
         service.clone().oneshot(request)
     });
-    let http2 = versions == Versions::Http2
+    let http2 = versions == HttpVersions::Http2
         || stream.get_ref().1.alpn_protocol() == Some(sealane_trust::tls::ALPN_H2);
     let builder = builder(&limits, http2);
     // HTTP/1.1 has its own timeout for each request head.
-    let awaited = if http2 { HTTP2_PREFACE } else { 0 };
-    let stream = Guarded::new(Guarded::new(stream, hearing), Opening::new(awaited, limits.handshake_timeout));
+    let preface_len = if http2 { HTTP2_PREFACE } else { 0 };
+    let stream = GuardedStream::new(
+        GuardedStream::new(stream, read_tracker),
+        PrefaceDeadline::new(preface_len, limits.handshake_timeout),
+    );
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let result = tokio::select! {
         result = connection.as_mut() => result,
@@ -102,7 +105,7 @@ where
 }
 
 /// Builds a server for one fixed HTTP version. Sniffing the version would wait forever for a client that sends nothing.
-fn builder(limits: &Limits, http2: bool) -> Builder<TokioExecutor> {
+fn builder(limits: &AcceptorLimits, http2: bool) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http2()

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Intercepts the reads of a stream and may fail them.
-pub(crate) trait Guard {
+pub(crate) trait ReadGuard {
     /// Reads from the stream, or returns the error that ends it.
     fn read(
         &mut self,
@@ -17,25 +17,25 @@ pub(crate) trait Guard {
 }
 
 /// A stream whose reads are checked by a guard.
-pub(crate) struct Guarded<S, G> {
+pub(crate) struct GuardedStream<S, G> {
     stream: S,
     guard: G,
 }
 
-impl<S, G> Guarded<S, G> {
+impl<S, G> GuardedStream<S, G> {
     pub(crate) fn new(stream: S, guard: G) -> Self {
-        Guarded { stream, guard }
+        GuardedStream { stream, guard }
     }
 }
 
-impl<S: AsyncRead + Unpin, G: Guard + Unpin> AsyncRead for Guarded<S, G> {
+impl<S: AsyncRead + Unpin, G: ReadGuard + Unpin> AsyncRead for GuardedStream<S, G> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Guarded { stream, guard } = self.get_mut();
+        let GuardedStream { stream, guard } = self.get_mut();
         guard.read(Pin::new(stream), cx, into)
     }
 }
 
-impl<S: AsyncWrite + Unpin, G: Unpin> AsyncWrite for Guarded<S, G> {
+impl<S: AsyncWrite + Unpin, G: Unpin> AsyncWrite for GuardedStream<S, G> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

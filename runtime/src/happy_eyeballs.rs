@@ -2,7 +2,7 @@
 //!
 //! The kernel of a frozen server still accepts TCP connections. So an address wins only when its handshake is complete.
 
-use crate::egress::{DnsCache, Egress, Stream, Target, first};
+use crate::egress::{DnsCache, Egress, EgressStream, EgressTarget, first_success};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -13,9 +13,9 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(300);
 /// Connects by name. If that stalls, it also tries each address of the name. The caller sets the timeout.
 pub(crate) async fn connect<T, F>(
     egress: &Egress,
-    target: &Target,
+    target: &EgressTarget,
     mark: Option<u32>,
-    handshake: impl Fn(Stream) -> F + Clone + Send + 'static,
+    handshake: impl Fn(EgressStream) -> F + Clone + Send + 'static,
 ) -> io::Result<T>
 where
     T: Send + 'static,
@@ -50,7 +50,7 @@ where
 async fn race<T, F>(
     addresses: Vec<SocketAddr>,
     mark: Option<u32>,
-    handshake: impl Fn(Stream) -> F + Clone + Send + 'static,
+    handshake: impl Fn(EgressStream) -> F + Clone + Send + 'static,
 ) -> Result<T, Vec<io::Error>>
 where
     T: Send + 'static,
@@ -62,13 +62,13 @@ where
             SocketAddr::V6(v6) if v6.scope_id() != 0 => format!("{}%{}", v6.ip(), v6.scope_id()),
             _ => address.ip().to_string(),
         };
-        let (target, handshake) = (Target { host, port: address.port(), tls: true }, handshake.clone());
+        let (target, handshake) = (EgressTarget { host, port: address.port(), tls: true }, handshake.clone());
         attempts.push(async move {
             let stream = Egress::default().connect(&target, mark).await?;
             handshake(stream).await
         });
     }
-    first(attempts.into_iter(), ATTEMPT_DELAY).await
+    first_success(attempts.into_iter(), ATTEMPT_DELAY).await
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The running attempts of one connection. Dropping it cancels them.
 pub struct HedgedAttempts<'a, K, T> {
     /// The running attempts, oldest first.
-    running: Vec<(Attempt<K>, BoxFuture<'a, T>)>,
+    running: Vec<(HedgedAttempt<K>, BoxFuture<'a, T>)>,
     hedge_at: Option<Instant>,
 }
 
 /// One hedged connection attempt, running or finished.
 #[derive(Debug)]
-pub struct Attempt<K> {
+pub struct HedgedAttempt<K> {
     /// The attempt's target.
     pub key: K,
     /// The attempt's start time, from [`now_ms`].
@@ -33,14 +33,14 @@ pub struct Attempt<K> {
 #[derive(Debug)]
 pub enum HedgeEvent<K, T> {
     /// An attempt finished.
-    Finished(Attempt<K>, T),
+    Finished(HedgedAttempt<K>, T),
     /// The newest attempt is slow: start another one.
     Slow,
     /// No attempt is running.
     Exhausted,
 }
 
-impl<K> Attempt<K> {
+impl<K> HedgedAttempt<K> {
     /// The time since the attempt started.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
@@ -73,7 +73,8 @@ impl<'a, K, T> HedgedAttempts<'a, K, T> {
     pub fn start(&mut self, key: K, hedge_delay: Duration, future: impl Future<Output = T> + Send + 'a) {
         let started = Instant::now();
         self.hedge_at = Some(started + hedge_delay);
-        self.running.push((Attempt { key, started_ms: now_ms(), started, hedge_delay }, Box::pin(future)));
+        self.running
+            .push((HedgedAttempt { key, started_ms: now_ms(), started, hedge_delay }, Box::pin(future)));
     }
 
     /// Waits for the next event. Of several finished attempts, the oldest comes first.
@@ -95,7 +96,7 @@ impl<'a, K, T> HedgedAttempts<'a, K, T> {
     }
 
     /// Cancels the running attempts, and returns them.
-    pub fn cancel(self) -> impl Iterator<Item = Attempt<K>> {
+    pub fn cancel(self) -> impl Iterator<Item = HedgedAttempt<K>> {
         self.running.into_iter().map(|(attempt, _)| attempt)
     }
 }

@@ -1,7 +1,7 @@
 //! A minimal HTTPS client: one connection per request, with limits on time and response size. Large bodies can be streamed.
 
-use crate::egress::{Egress, Stream, Target};
-use crate::error_text::causes;
+use crate::egress::{Egress, EgressStream, EgressTarget};
+use crate::error_text::error_chain;
 use http::response::Parts;
 use http::{HeaderMap, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -19,31 +19,31 @@ use tokio_rustls::client::TlsStream;
 
 /// An HTTPS client. Its TLS configuration must offer HTTP/1.1 or no ALPN.
 #[derive(Debug, Clone)]
-pub struct Client {
+pub struct HttpsClient {
     /// The trusted roots and the client certificate.
     pub tls: Arc<ClientConfig>,
     /// The forward proxy rules.
     pub egress: Egress,
     /// The connect timeout, including the TLS handshake.
-    pub connect: Duration,
+    pub connect_timeout: Duration,
     /// The timeout for the response, after connecting.
-    pub answer: Duration,
+    pub response_timeout: Duration,
     /// The maximum size of a response body.
-    pub most: usize,
+    pub max_response_bytes: usize,
 }
 
 /// Why a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum GetError {
+pub enum HttpsError {
     /// The URL is not a valid HTTPS URL.
     #[error("this is not an HTTPS URL: write https://HOST")]
-    Address,
+    InvalidUrl,
     /// Connecting timed out.
     #[error("no connection{0} within {n} s", n = .1.as_secs())]
-    NoConnection(String, Duration),
+    ConnectTimeout(String, Duration),
     /// The response timed out.
     #[error("no answer within {n} s", n = .0.as_secs())]
-    Silent(Duration),
+    ResponseTimeout(Duration),
     /// The response is too large.
     #[error("the response is larger than {0} bytes")]
     TooLarge(usize),
@@ -52,12 +52,12 @@ pub enum GetError {
     Failed(String),
 }
 
-impl Client {
+impl HttpsClient {
     /// Sends a GET request and returns the status and body.
     ///
     /// # Errors
     /// Fails if there is no response. An HTTP error status is not an error here.
-    pub async fn get(&self, url: &str) -> Result<(StatusCode, Bytes), GetError> {
+    pub async fn get(&self, url: &str) -> Result<(StatusCode, Bytes), HttpsError> {
         self.exchange(url, None).await
     }
 
@@ -65,13 +65,15 @@ impl Client {
     ///
     /// # Errors
     /// Fails if there is no response. An HTTP error status is not an error here.
-    pub async fn post(&self, url: &str, body: Bytes) -> Result<(StatusCode, Bytes), GetError> {
+    pub async fn post(&self, url: &str, body: Bytes) -> Result<(StatusCode, Bytes), HttpsError> {
         self.exchange(url, Some(body)).await
     }
 
-    async fn exchange(&self, url: &str, posted: Option<Bytes>) -> Result<(StatusCode, Bytes), GetError> {
-        let (stream, request) = self.begin(url, posted).await?;
-        timeout(self.answer, self.ask(stream, request)).await.map_err(|_| GetError::Silent(self.answer))?
+    async fn exchange(&self, url: &str, posted: Option<Bytes>) -> Result<(StatusCode, Bytes), HttpsError> {
+        let (stream, request) = self.prepare_request(url, posted).await?;
+        timeout(self.response_timeout, self.send_request(stream, request))
+            .await
+            .map_err(|_| HttpsError::ResponseTimeout(self.response_timeout))?
     }
 
     /// Sends a GET request and streams the body. The response timeout applies to the head and to each chunk.
@@ -79,74 +81,79 @@ impl Client {
     ///
     /// # Errors
     /// Fails if there is no response. An HTTP error status is not an error here.
-    pub async fn open(&self, url: &str) -> Result<(StatusCode, Coming), GetError> {
-        let (head, coming) = self.fetch(url, &HeaderMap::new()).await?;
-        Ok((head.status, coming))
+    pub async fn open(&self, url: &str) -> Result<(StatusCode, StreamingBody), HttpsError> {
+        let (head, streaming) = self.fetch(url, &HeaderMap::new()).await?;
+        Ok((head.status, streaming))
     }
 
     /// Streams a GET request with extra headers, and returns the full response head.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Client::open`].
-    pub async fn fetch(&self, url: &str, headers: &HeaderMap) -> Result<(Parts, Coming), GetError> {
-        let (stream, mut request) = self.begin(url, None).await?;
+    /// Fails in the same cases as [`HttpsClient::open`].
+    pub async fn fetch(&self, url: &str, headers: &HeaderMap) -> Result<(Parts, StreamingBody), HttpsError> {
+        let (stream, mut request) = self.prepare_request(url, None).await?;
         request.headers_mut().extend(headers.clone());
         let asked = async {
             let (mut sender, connection) =
                 http1::handshake(TokioIo::new(stream)).await.map_err(|e| failed(&e))?;
-            let work = Work(tokio::spawn(connection));
+            let task = ConnectionTask(tokio::spawn(connection));
             let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
             let (head, body) = response.into_parts();
-            let coming = Coming { body, patience: self.answer, _asker: sender, _work: work };
-            Ok::<_, GetError>((head, coming))
+            let streaming =
+                StreamingBody { body, chunk_timeout: self.response_timeout, _sender: sender, _task: task };
+            Ok::<_, HttpsError>((head, streaming))
         };
-        timeout(self.answer, asked).await.map_err(|_| GetError::Silent(self.answer))?
+        timeout(self.response_timeout, asked)
+            .await
+            .map_err(|_| HttpsError::ResponseTimeout(self.response_timeout))?
     }
 
     /// Connects and builds the request.
-    async fn begin(
+    async fn prepare_request(
         &self,
         url: &str,
         posted: Option<Bytes>,
-    ) -> Result<(TlsStream<Stream>, Request<Full<Bytes>>), GetError> {
-        let uri: Uri = url.parse().map_err(|_| GetError::Address)?;
-        let target = Target::of(&uri).filter(|t| t.tls).ok_or(GetError::Address)?;
-        let host = uri.authority().ok_or(GetError::Address)?.as_str();
+    ) -> Result<(TlsStream<EgressStream>, Request<Full<Bytes>>), HttpsError> {
+        let uri: Uri = url.parse().map_err(|_| HttpsError::InvalidUrl)?;
+        let target = EgressTarget::from_uri(&uri).filter(|t| t.tls).ok_or(HttpsError::InvalidUrl)?;
+        let host = uri.authority().ok_or(HttpsError::InvalidUrl)?.as_str();
         let path = uri.path_and_query().map_or("/", |p| p.as_str());
         let request = if posted.is_some() { Request::post(path) } else { Request::get(path) };
         let request = request
             .header(header::HOST, host)
             .header(header::USER_AGENT, "sealane")
             .body(Full::new(posted.unwrap_or_default()))
-            .map_err(|_| GetError::Address)?;
-        let connected = timeout(self.connect, self.reach(&target)).await;
-        let stream =
-            connected.map_err(|_| GetError::NoConnection(self.egress.through(&target), self.connect))??;
+            .map_err(|_| HttpsError::InvalidUrl)?;
+        let connected = timeout(self.connect_timeout, self.connect_tls(&target)).await;
+        let stream = connected.map_err(|_| {
+            HttpsError::ConnectTimeout(self.egress.describe_route(&target), self.connect_timeout)
+        })??;
         Ok((stream, request))
     }
 
-    async fn reach(&self, target: &Target) -> Result<TlsStream<Stream>, GetError> {
-        let name = ServerName::try_from(target.host.clone()).map_err(|_| GetError::Address)?;
+    async fn connect_tls(&self, target: &EgressTarget) -> Result<TlsStream<EgressStream>, HttpsError> {
+        let name = ServerName::try_from(target.host.clone()).map_err(|_| HttpsError::InvalidUrl)?;
         let tls = TlsConnector::from(Arc::clone(&self.tls));
         let handshake = move |stream| tls.connect(name.clone(), stream);
         crate::happy_eyeballs::connect(&self.egress, target, None, handshake).await.map_err(|e| failed(&e))
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
-        stream: TlsStream<Stream>,
+        stream: TlsStream<EgressStream>,
         request: Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, Bytes), GetError> {
+    ) -> Result<(StatusCode, Bytes), HttpsError> {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|e| failed(&e))?;
         let answer = async {
             let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
-            let (status, body) = (response.status(), Limited::new(response.into_body(), self.most));
+            let (status, body) =
+                (response.status(), Limited::new(response.into_body(), self.max_response_bytes));
             let body = body.collect().await.map_err(|e| match e.downcast_ref::<hyper::Error>() {
                 Some(error) => failed(error),
-                None => GetError::TooLarge(self.most),
+                None => HttpsError::TooLarge(self.max_response_bytes),
             })?;
-            Ok::<_, GetError>((status, body.to_bytes()))
+            Ok::<_, HttpsError>((status, body.to_bytes()))
         };
         // Polling the connection drives the I/O. It ends with the response, or earlier on an error.
         let mut connection = std::pin::pin!(connection);
@@ -163,23 +170,23 @@ impl Client {
 
 /// A streamed response body.
 #[derive(Debug)]
-pub struct Coming {
+pub struct StreamingBody {
     body: Incoming,
-    patience: Duration,
+    chunk_timeout: Duration,
     // Dropping the sender could close the connection before the body arrives.
-    _asker: http1::SendRequest<Full<Bytes>>,
-    _work: Work,
+    _sender: http1::SendRequest<Full<Bytes>>,
+    _task: ConnectionTask,
 }
 
-impl Coming {
+impl StreamingBody {
     /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
     /// Fails if the connection closes early or a chunk times out.
-    pub async fn piece(&mut self) -> Result<Option<Bytes>, GetError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, HttpsError> {
         loop {
-            let frame = timeout(self.patience, self.body.frame()).await;
-            match frame.map_err(|_| GetError::Silent(self.patience))? {
+            let frame = timeout(self.chunk_timeout, self.body.frame()).await;
+            match frame.map_err(|_| HttpsError::ResponseTimeout(self.chunk_timeout))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(failed(&error)),
                 Some(Ok(frame)) => {
@@ -194,38 +201,39 @@ impl Coming {
 
 /// The task that drives a connection, aborted on drop.
 #[derive(Debug)]
-struct Work(JoinHandle<Result<(), hyper::Error>>);
+struct ConnectionTask(JoinHandle<Result<(), hyper::Error>>);
 
-impl Drop for Work {
+impl Drop for ConnectionTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-fn failed(error: &(dyn std::error::Error + 'static)) -> GetError {
-    GetError::Failed(causes(error))
+fn failed(error: &(dyn std::error::Error + 'static)) -> HttpsError {
+    HttpsError::Failed(error_chain(error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::acceptor::revocation::Revocations;
-    use crate::acceptor::{Acceptor, Limits};
+    use crate::acceptor::{AcceptorLimits, BoundedAcceptor};
     use http::Response;
-    use sealane_trust::fixture::Federation;
-    use sealane_trust::tls::{ALPN_HTTP1, ClientAuth, FederationPeers, client_config, server_config};
+    use sealane_trust::fixture::TestPki;
+    use sealane_trust::tls::{ALPN_HTTP1, ClientAuth, TrustDomainPolicy, client_config, server_config};
     use std::convert::Infallible;
     use tokio::net::TcpListener;
     use tokio_util::sync::CancellationToken;
 
     /// Returns a client and the address of a test server that echoes the request path or never responds.
-    async fn served() -> (Client, String) {
-        let federation = Federation::new();
+    async fn start_server() -> (HttpsClient, String) {
+        let federation = TestPki::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let tls = server_config(&federation.identity("server/1"), ClientAuth::None, &[ALPN_HTTP1]);
         let (revocations, shutdown) = (Revocations::none(), CancellationToken::new());
-        let acceptor = Acceptor { listener, tls, limits: Limits::default(), revocations, shutdown };
+        let acceptor =
+            BoundedAcceptor { listener, tls, limits: AcceptorLimits::default(), revocations, shutdown };
         let service = tower::service_fn(async |request: Request<Incoming>| {
             let path = request.uri().to_string();
             if request.method() == http::Method::POST {
@@ -241,32 +249,32 @@ mod tests {
             Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
         });
         tokio::spawn(crate::grpc::serve_http(acceptor, service));
-        let policy = Arc::new(FederationPeers::servers(federation.bundle()));
-        let client = Client {
+        let policy = Arc::new(TrustDomainPolicy::servers(federation.bundle()));
+        let client = HttpsClient {
             tls: client_config(None, policy, &[ALPN_HTTP1]),
             egress: Egress::default(),
-            connect: Duration::from_secs(10),
-            answer: Duration::from_secs(1),
-            most: 16,
+            connect_timeout: Duration::from_secs(10),
+            response_timeout: Duration::from_secs(1),
+            max_response_bytes: 16,
         };
         (client, format!("https://{address}"))
     }
 
     #[tokio::test]
-    async fn an_answer_is_given_or_the_reason_why_there_is_none() {
-        let (client, server) = served().await;
+    async fn get_returns_the_response_or_a_specific_error() {
+        let (client, server) = start_server().await;
         let get = async |path: &str| client.get(&format!("{server}{path}")).await;
         assert_eq!(get("/a?b=c").await, Ok((StatusCode::OK, Bytes::from("/a?b=c"))));
         assert_eq!(get("/missing").await, Ok((StatusCode::NOT_FOUND, Bytes::from("/missing"))));
         let posted = client.post(&server, Bytes::from("posted")).await;
         assert_eq!(posted, Ok((StatusCode::OK, Bytes::from("posted"))));
-        assert_eq!(get("/longer-than-sixteen").await, Err(GetError::TooLarge(16)));
+        assert_eq!(get("/longer-than-sixteen").await, Err(HttpsError::TooLarge(16)));
         assert_eq!(get("/silent").await.unwrap_err().to_string(), "no answer within 1 s");
-        assert_eq!(client.get("http://127.0.0.1").await, Err(GetError::Address));
+        assert_eq!(client.get("http://127.0.0.1").await, Err(HttpsError::InvalidUrl));
 
-        let (status, mut coming) = client.open(&format!("{server}/longer-than-sixteen")).await.unwrap();
+        let (status, mut streaming) = client.open(&format!("{server}/longer-than-sixteen")).await.unwrap();
         let mut body = Vec::new();
-        while let Some(piece) = coming.piece().await.unwrap() {
+        while let Some(piece) = streaming.next_chunk().await.unwrap() {
             body.extend_from_slice(&piece);
         }
         assert_eq!((status, &body[..]), (StatusCode::OK, &b"/longer-than-sixteen"[..]));
@@ -274,7 +282,7 @@ mod tests {
         // The kernel accepts connections into the backlog, but nothing responds.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", silent.local_addr().unwrap());
-        let hasty = Client { connect: Duration::from_secs(1), ..client.clone() };
+        let hasty = HttpsClient { connect_timeout: Duration::from_secs(1), ..client.clone() };
         assert_eq!(hasty.get(&url).await.unwrap_err().to_string(), "no connection within 1 s");
         drop(silent);
         let away = hasty.get(&url).await.unwrap_err().to_string();

@@ -1,6 +1,6 @@
 //! Reads and writes the files of private keys.
 
-use crate::file::{self, Access, FileError};
+use crate::file::{self, FileAccess, FileError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ pub enum KeyFileError {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn write(path: &Path, key: &PrivateKey) -> Result<(), KeyFileError> {
-    Ok(file::write(path, key.to_pem().as_bytes(), Access::Private)?)
+    Ok(file::write(path, key.to_pem().as_bytes(), FileAccess::Private)?)
 }
 
 /// Reads a key file.
@@ -44,7 +44,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_key_survives_its_file_and_prints_no_secret() {
+    fn key_round_trips_through_a_file_and_prints_no_secret() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key.pem");
         let key = PrivateKey::generate().unwrap();

@@ -11,7 +11,7 @@ use sealane_trust::tls::web_client;
 const MAX_CA_BUNDLE: u64 = 16 * 1024 * 1024;
 
 /// Loads the system's root certificates. If there are none, [`web_client`] reports it.
-pub async fn roots_of_this_machine() -> Vec<CertificateDer<'static>> {
+pub async fn load_system_roots() -> Vec<CertificateDer<'static>> {
     let read = tokio::task::spawn_blocking(system_roots);
     let found = read.await.unwrap_or_default();
     // System stores contain some certificates that rustls cannot use.

@@ -4,27 +4,27 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Frequent disk writes take at most one part in this many of the time.
-const SHARE: u32 = 20;
+const WRITE_DUTY_CYCLE_DIVISOR: u32 = 20;
 /// The longest that throttling delays a pending change.
-const LONGEST_REST: Duration = Duration::from_secs(1);
+const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The pause after a write. It starts when the write ends, so a change after an idle period is not delayed.
 #[derive(Debug, Clone, Copy)]
-pub struct Rest {
+pub struct WriteThrottle {
     until: Instant,
 }
 
-impl Rest {
+impl WriteThrottle {
     /// Starts the pause after a write that lasted `took`. It is at least `min_delay`.
     #[must_use]
-    pub fn begin(took: Duration, least: Duration) -> Self {
-        let rest = took.saturating_mul(SHARE - 1).min(LONGEST_REST);
-        Rest { until: Instant::now() + rest.max(least) }
+    pub fn begin(took: Duration, min_delay: Duration) -> Self {
+        let delay = took.saturating_mul(WRITE_DUTY_CYCLE_DIVISOR - 1).min(MAX_THROTTLE_DELAY);
+        WriteThrottle { until: Instant::now() + delay.max(min_delay) }
     }
 
     /// Waits until the pause ends, and at least `debounce`, so that related changes are written together. Cancel-safe.
-    pub async fn over(self, gather: Duration) {
-        sleep_until(self.until.max(Instant::now() + gather)).await;
+    pub async fn wait(self, debounce: Duration) {
+        sleep_until(self.until.max(Instant::now() + debounce)).await;
     }
 }
 
@@ -33,16 +33,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_after_a_quiet_time_waits_for_no_write_of_before() {
-        let gather = Duration::from_millis(20);
+    async fn change_after_idle_period_is_not_throttled() {
+        let debounce = Duration::from_millis(20);
         let waited = async |quiet| {
-            let rest = Rest::begin(Duration::from_millis(200), gather);
+            let delay = WriteThrottle::begin(Duration::from_millis(200), debounce);
             tokio::time::sleep(quiet).await;
             let changed = Instant::now();
-            rest.over(gather).await;
+            delay.wait(debounce).await;
             changed.elapsed()
         };
-        assert!(waited(Duration::from_secs(5)).await < 2 * gather);
-        assert!(waited(Duration::ZERO).await > LONGEST_REST / 2, "many changes are not written one by one");
+        assert!(waited(Duration::from_secs(5)).await < 2 * debounce);
+        assert!(
+            waited(Duration::ZERO).await > MAX_THROTTLE_DELAY / 2,
+            "many changes are not written one by one"
+        );
     }
 }

@@ -4,13 +4,13 @@
 
 mod client;
 
-pub use client::{Listener, ask};
+pub use client::{InteractiveClient, run_client};
 
-use crate::PATIENCE;
-use crate::debian::{Program, with_libraries};
+use crate::WAIT_TIMEOUT;
+use crate::debian::{DebianProgram, with_libraries};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane_demo::harness::{Lab, Launcher, PodSpec, Site, wait};
+use sealane_demo::harness::{LabCluster, LocalLab, LocalPodSpec, ProcessLauncher, wait};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -39,28 +39,28 @@ const AS_USER: [&str; 9] = [
 ];
 
 /// A CGI script that responds with the SHA-256 of the request body.
-const SUM: &str = "printf 'Content-Type: text/plain\\r\\n\\r\\n'\nexec sha256sum\n";
+const SUM_SCRIPT: &str = "printf 'Content-Type: text/plain\\r\\n\\r\\n'\nexec sha256sum\n";
 /// A CGI script that responds with a file, without a content length.
-const STREAM: &str = "printf 'Content-Type: text/plain\\r\\n\\r\\n'\nexec cat items\n";
+const STREAM_SCRIPT: &str = "printf 'Content-Type: text/plain\\r\\n\\r\\n'\nexec cat items\n";
 
 /// The third-party programs that the application tests run.
 #[derive(Debug)]
-pub struct Programs {
+pub struct ApplicationPrograms {
     /// The HTTP and SMTP client.
-    pub curl: Program,
+    pub curl: DebianProgram,
     /// The lighttpd web server.
-    pub lighttpd: Program,
+    pub lighttpd: DebianProgram,
     /// The PostgreSQL server. Its clients are in the same directory.
-    pub postgres: Program,
+    pub postgres: DebianProgram,
     /// The Redis server. Its clients are in the same directory.
-    pub redis: Program,
+    pub redis: DebianProgram,
     /// The msmtpd mail server.
-    pub msmtpd: Program,
+    pub msmtpd: DebianProgram,
     /// socat, used as a generic client and server.
-    pub socat: Program,
+    pub socat: DebianProgram,
 }
 
-impl Programs {
+impl ApplicationPrograms {
     /// Finds the programs, downloading missing ones once.
     ///
     /// # Errors
@@ -68,9 +68,9 @@ impl Programs {
     pub fn find() -> Result<Self> {
         let tried =
             Command::new("unshare").args(AS_USER).arg("true").output().context("cannot run unshare")?;
-        let said = String::from_utf8_lossy(&tried.stderr);
-        ensure!(tried.status.success(), "user namespaces can not be had: {}", said.trim());
-        Ok(Programs {
+        let stderr = String::from_utf8_lossy(&tried.stderr);
+        ensure!(tried.status.success(), "user namespaces can not be had: {}", stderr.trim());
+        Ok(ApplicationPrograms {
             curl: with_libraries("curl", "curl", "usr/bin/curl")?,
             lighttpd: with_libraries("lighttpd", "lighttpd", "usr/sbin/lighttpd")?,
             postgres: with_libraries("postgresql", "postgres", "usr/lib/postgresql/*/bin/postgres")?,
@@ -88,7 +88,7 @@ impl Programs {
     ///
     /// # Errors
     /// Fails if a server does not start.
-    pub async fn serve(&self, lab: &Lab, site: &mut Site, folder: &Path) -> Result<()> {
+    pub async fn serve(&self, lab: &LocalLab, site: &mut LabCluster, folder: &Path) -> Result<()> {
         for (host, (service, port)) in (30..).zip(SERVICES) {
             let listen = lab.socket(9, host, port);
             let (program, words) = match service {
@@ -99,14 +99,14 @@ impl Programs {
                 _ => (&self.socat, sums(listen)),
             };
             site.serve("shop", service, port)?;
-            let pod = PodSpec::server(service, service, lab.address(9, host), port, 15_008).of(service);
+            let pod = LocalPodSpec::server(service, service, lab.address(9, host), port, 15_008).of(service);
             site.start_pod(pod).await?;
             // Replace the demo application, which has no callers yet.
             site.pod_mut(service)?.kill_app()?;
             let name = format!("{service}-app");
             let mut process = launcher(lab, program).start(&name, &arguments(program, &words))?;
-            wait::until_true(&format!("{service} listens"), PATIENCE, async || {
-                ensure!(process.ended().is_none(), "it ended:\n{}", process.said());
+            wait::until_true(&format!("{service} listens"), WAIT_TIMEOUT, async || {
+                ensure!(process.exit_status().is_none(), "it ended:\n{}", process.log_text());
                 Ok(TcpStream::connect(listen).await.is_ok())
             })
             .await?;
@@ -122,7 +122,7 @@ impl Programs {
 ///
 /// # Errors
 /// Fails if the database is not running or does not stop.
-pub async fn end_database(site: &mut Site) -> Result<()> {
+pub async fn end_database(site: &mut LabCluster) -> Result<()> {
     let process = site.pod_mut(DATABASE)?.app.take().context("the database does not run")?;
     // SIGINT is a fast shutdown, which does not wait for clients.
     process.signal(Signal::INT)?;
@@ -131,20 +131,20 @@ pub async fn end_database(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-fn launcher(lab: &Lab, program: &Program) -> Launcher {
+fn launcher(lab: &LocalLab, program: &DebianProgram) -> ProcessLauncher {
     let text = |(name, value): &(&str, OsString)| ((*name).to_owned(), value.to_string_lossy().into_owned());
     let variables: Vec<(String, String)> = program.environment.iter().map(text).collect();
-    Launcher::new("unshare".into(), lab.launcher().logs().to_owned(), "off").with(&variables)
+    ProcessLauncher::new("unshare".into(), lab.launcher().logs().to_owned(), "off").with(&variables)
 }
 
-fn arguments(program: &Program, words: &[String]) -> Vec<String> {
+fn arguments(program: &DebianProgram, words: &[String]) -> Vec<String> {
     let own = AS_USER.map(str::to_owned).into_iter().chain([program.binary.display().to_string()]);
     own.chain(words.iter().cloned()).collect()
 }
 
-fn web(program: &Program, listen: SocketAddr, folder: &Path) -> Result<Vec<String>> {
-    std::fs::write(folder.join("sum.cgi"), SUM)?;
-    std::fs::write(folder.join("stream.cgi"), STREAM)?;
+fn web(program: &DebianProgram, listen: SocketAddr, folder: &Path) -> Result<Vec<String>> {
+    std::fs::write(folder.join("sum.cgi"), SUM_SCRIPT)?;
+    std::fs::write(folder.join("stream.cgi"), STREAM_SCRIPT)?;
     let (configuration, place) = (folder.join("lighttpd.conf"), folder.display());
     let text = format!(
         "server.bind = \"{}\"\nserver.port = {}\nserver.document-root = \"{place}\"\n\
@@ -160,9 +160,14 @@ fn web(program: &Program, listen: SocketAddr, folder: &Path) -> Result<Vec<Strin
     Ok(vec!["-D".into(), "-f".into(), configuration.display().to_string(), "-m".into(), modules])
 }
 
-async fn database(lab: &Lab, program: &Program, listen: SocketAddr, folder: &Path) -> Result<Vec<String>> {
+async fn database(
+    lab: &LocalLab,
+    program: &DebianProgram,
+    listen: SocketAddr,
+    folder: &Path,
+) -> Result<Vec<String>> {
     let data = folder.join("database").display().to_string();
-    let create = program.beside("initdb")?;
+    let create = program.sibling("initdb")?;
     let words = ["-D", &data, "-U", "shop", "--auth", "trust", "--locale", "C", "-E", "UTF8", "--no-sync"];
     launcher(lab, &create).run(&arguments(&create, &words.map(str::to_owned))).await?;
     let (address, port) = (listen.ip().to_string(), listen.port().to_string());

@@ -11,8 +11,8 @@ use std::time::SystemTime;
 /// # Errors
 /// Fails if the build fails.
 pub fn path() -> Result<PathBuf> {
-    static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    FOUND.get_or_init(|| find().map_err(|e| format!("{e:#}"))).clone().map_err(anyhow::Error::msg)
+    static BINARY_PATH: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    BINARY_PATH.get_or_init(|| find().map_err(|e| format!("{e:#}"))).clone().map_err(anyhow::Error::msg)
 }
 
 fn find() -> Result<PathBuf> {
@@ -83,7 +83,7 @@ fn in_tree(directory: &Path) -> Option<SystemTime> {
 /// change. Half of all dependencies would be recompiled, and again at the next call from a shell.
 pub(crate) fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    let told = [
+    let prefixes = [
         "CARGO_PKG_",
         "CARGO_MANIFEST_",
         "CARGO_BIN_",
@@ -93,7 +93,7 @@ pub(crate) fn cargo() -> Command {
         "OUT_DIR",
     ];
     for (name, _) in std::env::vars_os() {
-        if told.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+        if prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
             cargo.env_remove(name);
         }
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn build_scripts_do_not_see_what_cargo_tells_a_test() {
+    fn build_scripts_do_not_inherit_cargo_test_variables() {
         let command = cargo();
         for name in ["OUT_DIR", "CARGO_MANIFEST_DIR", "CARGO_PKG_NAME"] {
             let is_removed = command.get_envs().any(|(key, value)| key == name && value.is_none());

@@ -3,10 +3,10 @@
 //! Controlled through the DevTools protocol over two pipes, as NUL-terminated JSON messages. So it opens no port and needs
 //! no library. Invariant: it connects only to 127.0.0.1.
 
-use crate::debian::{self, Program};
+use crate::debian::{self, DebianProgram};
 use anyhow::{Context, Result, bail, ensure};
 use data_encoding::BASE64;
-use sealane_demo::harness::Lab;
+use sealane_demo::harness::LocalLab;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,9 +18,9 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
 
 /// The timeout for Chromium's next message.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a condition is polled.
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Flags that turn off Chromium's own network traffic and interactive prompts.
 const OPTIONS: [&str; 16] = [
@@ -46,32 +46,32 @@ const OPTIONS: [&str; 16] = [
 ///
 /// # Errors
 /// Fails if Chromium is not installed and cannot be downloaded.
-pub fn chromium() -> Result<Program> {
+pub fn chromium() -> Result<DebianProgram> {
     debian::with_libraries("chromium", "chromium", "usr/lib/chromium/chromium")
 }
 
 /// A running browser with one page. Dropping it stops the browser.
 #[derive(Debug)]
-pub struct Browser {
+pub struct HeadlessBrowser {
     process: Child,
     to: ChildStdin,
     from: BufReader<ChildStdout>,
     log: PathBuf,
     /// The ID of the last DevTools command.
-    last: u64,
+    last_command_id: u64,
     /// The page's DevTools session ID, or `None` before the page exists.
     page: Option<String>,
     /// The documents that have finished loading, including their scripts.
     loaded: BTreeSet<String>,
-    complaints: Vec<String>,
+    errors: Vec<String>,
 }
 
-impl Browser {
+impl HeadlessBrowser {
     /// Starts the browser with an empty profile.
     ///
     /// # Errors
     /// Fails with Chromium's log if it does not start.
-    pub async fn start(program: &Program, lab: &Lab) -> Result<Self> {
+    pub async fn start(program: &DebianProgram, lab: &LocalLab) -> Result<Self> {
         let (profile, log) = (lab.directory("chromium")?, lab.launcher().logs().join("chromium.log"));
         // The shell moves the pipes to the descriptors that the DevTools protocol expects. setpriv (util-linux) kills the
         // browser when this process dies.
@@ -92,17 +92,18 @@ impl Browser {
         let mut process = command.spawn().context("cannot start Chromium")?;
         let to = process.stdin.take().context("Chromium has no input")?;
         let from = BufReader::new(process.stdout.take().context("Chromium has no output")?);
-        let (loaded, complaints) = (BTreeSet::new(), Vec::new());
-        let mut browser = Browser { process, to, from, log, last: 0, page: None, loaded, complaints };
-        let target = browser.tell("Target.createTarget", json!({"url": "about:blank"})).await?;
+        let (loaded, errors) = (BTreeSet::new(), Vec::new());
+        let mut browser =
+            HeadlessBrowser { process, to, from, log, last_command_id: 0, page: None, loaded, errors };
+        let target = browser.send_command("Target.createTarget", json!({"url": "about:blank"})).await?;
         let attach = json!({"targetId": target["targetId"], "flatten": true});
-        let attached = browser.tell("Target.attachToTarget", attach).await?;
+        let attached = browser.send_command("Target.attachToTarget", attach).await?;
         browser.page = Some(attached["sessionId"].as_str().context("Chromium gives no session")?.to_owned());
         for part in ["Page", "Runtime", "Log", "Network"] {
-            browser.tell(&format!("{part}.enable"), json!({})).await?;
+            browser.send_command(&format!("{part}.enable"), json!({})).await?;
         }
-        browser.tell("Page.setLifecycleEventsEnabled", json!({"enabled": true})).await?;
-        browser.tell("Page.bringToFront", json!({})).await?;
+        browser.send_command("Page.setLifecycleEventsEnabled", json!({"enabled": true})).await?;
+        browser.send_command("Page.bringToFront", json!({})).await?;
         Ok(browser)
     }
 
@@ -111,11 +112,11 @@ impl Browser {
     /// # Errors
     /// Fails if the page cannot be loaded.
     pub async fn open(&mut self, url: &str) -> Result<()> {
-        let answer = self.tell("Page.navigate", json!({"url": url})).await?;
+        let answer = self.send_command("Page.navigate", json!({"url": url})).await?;
         ensure!(answer["errorText"].is_null(), "{url}: {}", answer["errorText"]);
         let document = answer["loaderId"].as_str().with_context(|| format!("{url} is no new page"))?;
         while !self.loaded.contains(document) {
-            self.hear().await.with_context(|| format!("{url} is not loaded"))?;
+            self.receive().await.with_context(|| format!("{url} is not loaded"))?;
         }
         Ok(())
     }
@@ -126,7 +127,7 @@ impl Browser {
     /// Fails if the expression throws.
     pub async fn evaluate(&mut self, expression: &str) -> Result<Value> {
         let asked = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let mut answer = self.tell("Runtime.evaluate", asked).await?;
+        let mut answer = self.send_command("Runtime.evaluate", asked).await?;
         ensure!(answer["exceptionDetails"].is_null(), "{expression}: {}", answer["exceptionDetails"]);
         Ok(answer["result"]["value"].take())
     }
@@ -143,7 +144,7 @@ impl Browser {
                 let text = self.evaluate("document.body.innerText").await?;
                 bail!("waited {limit:?} in vain until {expression} on this page:\n{text}");
             }
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -152,26 +153,26 @@ impl Browser {
     ///
     /// # Errors
     /// Fails if Chromium rejects the command.
-    pub async fn look(&mut self, (width, height): (u32, u32), scheme: &str) -> Result<()> {
+    pub async fn set_viewport(&mut self, (width, height): (u32, u32), scheme: &str) -> Result<()> {
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
-        self.tell("Emulation.setDeviceMetricsOverride", size).await?;
+        self.send_command("Emulation.setDeviceMetricsOverride", size).await?;
         let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        self.tell("Emulation.setEmulatedMedia", features).await.map(drop)
+        self.send_command("Emulation.setEmulatedMedia", features).await.map(drop)
     }
 
     /// Saves a screenshot as PNG.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub async fn picture(&mut self, file: &Path) -> Result<()> {
-        let taken = self.tell("Page.captureScreenshot", json!({"format": "png"})).await?;
+    pub async fn screenshot(&mut self, file: &Path) -> Result<()> {
+        let taken = self.send_command("Page.captureScreenshot", json!({"format": "png"})).await?;
         let picture = BASE64.decode(taken["data"].as_str().context("there is no picture")?.as_bytes())?;
         std::fs::write(file, picture).with_context(|| format!("cannot write {}", file.display()))
     }
 
     /// Takes the browser's errors since the last call: script errors, and blocked or missing resources.
-    pub fn complaints(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.complaints)
+    pub fn errors(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.errors)
     }
 
     /// Closes the browser cleanly.
@@ -181,15 +182,15 @@ impl Browser {
     pub async fn close(mut self) -> Result<()> {
         self.page = None;
         // The browser may exit before it responds.
-        let _ = self.tell("Browser.close", json!({})).await;
-        timeout(PATIENCE, self.process.wait()).await.context("Chromium does not end")??;
+        let _ = self.send_command("Browser.close", json!({})).await;
+        timeout(RESPONSE_TIMEOUT, self.process.wait()).await.context("Chromium does not end")??;
         Ok(())
     }
 
     /// Sends a DevTools command, to the page if there is one, and waits for the response.
-    async fn tell(&mut self, method: &str, parameters: Value) -> Result<Value> {
-        self.last += 1;
-        let number = self.last;
+    async fn send_command(&mut self, method: &str, parameters: Value) -> Result<Value> {
+        self.last_command_id += 1;
+        let number = self.last_command_id;
         let mut command = json!({"id": number, "method": method, "params": parameters});
         if let Some(page) = &self.page {
             command["sessionId"] = json!(page);
@@ -199,50 +200,50 @@ impl Browser {
         let written = self.to.write_all(&bytes).await;
         written.with_context(|| self.ended())?;
         loop {
-            let mut said = self.hear().await.with_context(|| format!("{method} is not answered"))?;
-            if said["id"] == number {
-                ensure!(said["error"].is_null(), "{method}: {}", said["error"]["message"]);
-                return Ok(said["result"].take());
+            let mut message = self.receive().await.with_context(|| format!("{method} is not answered"))?;
+            if message["id"] == number {
+                ensure!(message["error"].is_null(), "{method}: {}", message["error"]["message"]);
+                return Ok(message["result"].take());
             }
         }
     }
 
     /// Reads the next DevTools message.
-    async fn hear(&mut self) -> Result<Value> {
+    async fn receive(&mut self) -> Result<Value> {
         let mut bytes = Vec::new();
-        let read = timeout(PATIENCE, self.from.read_until(0, &mut bytes)).await;
+        let read = timeout(RESPONSE_TIMEOUT, self.from.read_until(0, &mut bytes)).await;
         read.context("Chromium says nothing")??;
         ensure!(bytes.pop() == Some(0), self.ended());
-        let said: Value = serde_json::from_slice(&bytes).context("Chromium speaks no JSON")?;
-        let told = &said["params"];
-        match said["method"].as_str() {
-            Some("Page.lifecycleEvent") if told["name"] == "load" => {
-                self.loaded.extend(told["loaderId"].as_str().map(str::to_owned));
+        let message: Value = serde_json::from_slice(&bytes).context("Chromium speaks no JSON")?;
+        let params = &message["params"];
+        match message["method"].as_str() {
+            Some("Page.lifecycleEvent") if params["name"] == "load" => {
+                self.loaded.extend(params["loaderId"].as_str().map(str::to_owned));
             }
             // A dialog blocks the page until a user answers.
-            Some("Page.javascriptDialogOpening") => bail!("the page opened a dialog: {}", told["message"]),
-            Some(method) => self.complaints.extend(complaint(method, told)),
+            Some("Page.javascriptDialogOpening") => bail!("the page opened a dialog: {}", params["message"]),
+            Some(method) => self.errors.extend(event_error(method, params)),
             None => {}
         }
-        Ok(said)
+        Ok(message)
     }
 
     fn ended(&self) -> String {
-        let said = std::fs::read_to_string(&self.log).unwrap_or_default();
-        format!("Chromium ended:\n{}", said.trim())
+        let message = std::fs::read_to_string(&self.log).unwrap_or_default();
+        format!("Chromium ended:\n{}", message.trim())
     }
 }
 
 /// The error that a DevTools event reports, if any.
-fn complaint(method: &str, told: &Value) -> Option<String> {
+fn event_error(method: &str, params: &Value) -> Option<String> {
     match method {
-        "Log.entryAdded" if told["entry"]["level"] == "error" => {
-            Some(format!("{} {}", told["entry"]["text"], told["entry"]["url"]))
+        "Log.entryAdded" if params["entry"]["level"] == "error" => {
+            Some(format!("{} {}", params["entry"]["text"], params["entry"]["url"]))
         }
-        "Runtime.exceptionThrown" => Some(told["exceptionDetails"].to_string()),
-        "Runtime.consoleAPICalled" if told["type"] == "error" => Some(told["args"].to_string()),
+        "Runtime.exceptionThrown" => Some(params["exceptionDetails"].to_string()),
+        "Runtime.consoleAPICalled" if params["type"] == "error" => Some(params["args"].to_string()),
         // Ignore loads that a navigation cancelled.
-        "Network.loadingFailed" if told["canceled"] != true => Some(format!("not loaded: {told}")),
+        "Network.loadingFailed" if params["canceled"] != true => Some(format!("not loaded: {params}")),
         _ => None,
     }
 }
@@ -252,12 +253,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_complaint_is_told_from_what_happens_on_every_page() {
+    fn only_error_events_count_as_errors() {
         let entry = |level: &str| json!({"entry": {"level": level, "text": "refused", "url": "http://a"}});
-        assert_eq!(complaint("Log.entryAdded", &entry("error")), Some(r#""refused" "http://a""#.to_owned()));
-        assert_eq!(complaint("Log.entryAdded", &entry("info")), None);
-        assert!(complaint("Network.loadingFailed", &json!({"errorText": "net::ERR_FAILED"})).is_some());
-        assert_eq!(complaint("Network.loadingFailed", &json!({"canceled": true})), None);
-        assert_eq!(complaint("Network.dataReceived", &json!({})), None);
+        assert_eq!(
+            event_error("Log.entryAdded", &entry("error")),
+            Some(r#""refused" "http://a""#.to_owned())
+        );
+        assert_eq!(event_error("Log.entryAdded", &entry("info")), None);
+        assert!(event_error("Network.loadingFailed", &json!({"errorText": "net::ERR_FAILED"})).is_some());
+        assert_eq!(event_error("Network.loadingFailed", &json!({"canceled": true})), None);
+        assert_eq!(event_error("Network.dataReceived", &json!({})), None);
     }
 }

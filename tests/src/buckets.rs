@@ -6,7 +6,7 @@
 
 use crate::clusters::layout::HUB;
 use crate::clusters::{Environment, command};
-use crate::terraform::packages::{run, there};
+use crate::terraform::packages::{is_runnable, run};
 use crate::tools;
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
@@ -33,16 +33,16 @@ pub const FOLDERS: [(&str, &str); 3] = [
     ("azure", "azblob://sealane/azure/sealane"),
 ];
 
-const MOTO: u16 = 5000;
-const AZURITE: u16 = 10_000;
+const MOTO_PORT: u16 = 5000;
+const AZURITE_PORT: u16 = 10_000;
 /// The timeout for creating the buckets. `prepare.py` waits up to a minute for each of the three.
-const MAKING: Duration = Duration::from_secs(200);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(200);
 /// The Azurite storage account.
-const ACCOUNT: &str = "sealane";
+const AZURITE_ACCOUNT: &str = "sealane";
 
 /// The running object storage emulators.
 #[derive(Debug)]
-pub struct Buckets {
+pub struct BucketEmulators {
     variables: Vec<(&'static str, String)>,
     folder: TempDir,
     _programs: [Child; 2],
@@ -51,7 +51,8 @@ pub struct Buckets {
 /// Names the programs that the emulators need and this machine lacks, if any.
 #[must_use]
 pub fn missing() -> Option<String> {
-    let missing: Vec<&str> = ["node", "npm", "python3"].into_iter().filter(|name| !there(name)).collect();
+    let missing: Vec<&str> =
+        ["node", "npm", "python3"].into_iter().filter(|name| !is_runnable(name)).collect();
     (!missing.is_empty()).then(|| format!("the emulators of buckets need {}", missing.join(" and ")))
 }
 
@@ -61,7 +62,7 @@ pub fn missing() -> Option<String> {
 /// Fails if the download fails.
 pub fn install() -> Result<PathBuf> {
     let all: String = SOURCES.iter().map(|(_, text)| *text).collect();
-    let hash = tools::digits(&sealane_trust::sha256(all.as_bytes()));
+    let hash = tools::short_hash(&sealane_trust::sha256(all.as_bytes()));
     let cache = tools::cache()?;
     let installed = cache.join(format!("buckets-{hash}"));
     if installed.exists() {
@@ -90,7 +91,7 @@ pub fn install() -> Result<PathBuf> {
     Ok(installed)
 }
 
-impl Buckets {
+impl BucketEmulators {
     /// Starts the emulators in the network between the clusters, and creates the buckets.
     ///
     /// # Errors
@@ -99,7 +100,7 @@ impl Buckets {
         let installed = tokio::task::spawn_blocking(install).await.context("nobody waited")??;
         let folder = tempfile::tempdir().context("no temporary folder")?;
         let key = data_encoding::BASE64.encode(b"everybody may know this key");
-        let accounts = format!("{ACCOUNT}:{key}");
+        let accounts = format!("{AZURITE_ACCOUNT}:{key}");
         let begin = |name: &str, words: &[&str]| -> Result<Child> {
             let log = File::create(folder.path().join(name)).context("no log")?;
             // Kill the emulators when this process exits for any reason.
@@ -116,7 +117,7 @@ impl Buckets {
                 .stderr(log);
             Command::from(command).kill_on_drop(true).spawn().with_context(|| format!("cannot run {name}"))
         };
-        let (hub, moto, azurite) = (HUB.to_string(), MOTO.to_string(), AZURITE.to_string());
+        let (hub, moto, azurite) = (HUB.to_string(), MOTO_PORT.to_string(), AZURITE_PORT.to_string());
         let main = installed.join("node_modules/azurite/dist/src/blob/main.js").display().to_string();
         let bound = ["--blobHost", &hub, "--blobPort", &azurite];
         let alone = ["--inMemoryPersistence", "--skipApiVersionCheck", "--disableTelemetry"];
@@ -124,9 +125,9 @@ impl Buckets {
             begin("moto", &["python3", "-m", "moto.server", "--host", &hub, "--port", &moto])?,
             begin("azurite", &[&["node", &main][..], &bound, &alone].concat())?,
         ];
-        let mut buckets = Buckets { variables: Vec::new(), folder, _programs: programs };
+        let mut buckets = BucketEmulators { variables: Vec::new(), folder, _programs: programs };
         let prepared = buckets.prepare(environment, &installed, &key).await;
-        buckets.variables = prepared.with_context(|| buckets.said())?;
+        buckets.variables = prepared.with_context(|| buckets.log_tails())?;
         Ok(buckets)
     }
 
@@ -137,14 +138,14 @@ impl Buckets {
         installed: &Path,
         key: &str,
     ) -> Result<Vec<(&'static str, String)>> {
-        let (moto, azurite) = (format!("http://{HUB}:{MOTO}"), format!("http://{HUB}:{AZURITE}"));
+        let (moto, azurite) = (format!("http://{HUB}:{MOTO_PORT}"), format!("http://{HUB}:{AZURITE_PORT}"));
         let mut command = environment.command("python3")?;
         command
             .arg(installed.join("prepare.py"))
-            .args([moto.as_str(), azurite.as_str(), ACCOUNT, key])
+            .args([moto.as_str(), azurite.as_str(), AZURITE_ACCOUNT, key])
             .env("PYTHONPATH", installed.join("python"))
             .stdin(Stdio::null());
-        let account = command::run(&mut command.into(), MAKING).await.context("no buckets")?;
+        let account = command::run(&mut command.into(), CREATE_TIMEOUT).await.context("no buckets")?;
         Ok(vec![
             ("AWS_ACCESS_KEY_ID", "test".to_owned()),
             ("AWS_SECRET_ACCESS_KEY", "test".to_owned()),
@@ -178,10 +179,10 @@ impl Buckets {
 
     /// The last lines of the emulators' logs.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn log_tails(&self) -> String {
         let last = |name: &str| {
-            let said = std::fs::read_to_string(self.folder.path().join(name)).unwrap_or_default();
-            let lines: Vec<&str> = said.lines().collect();
+            let log_text = std::fs::read_to_string(self.folder.path().join(name)).unwrap_or_default();
+            let lines: Vec<&str> = log_text.lines().collect();
             format!("{name}:\n{}\n", lines[lines.len().saturating_sub(20)..].join("\n"))
         };
         ["moto", "azurite"].map(last).concat()

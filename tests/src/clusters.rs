@@ -5,37 +5,37 @@
 //! it can be removed completely, even if the process that started it died. The machine's own network, mounts and settings
 //! are not changed.
 
-mod apart;
-mod capture;
 mod cgroup;
 pub mod command;
 mod config;
 mod dns;
 mod faults;
 mod images;
+mod isolation;
 pub mod layout;
 mod loss;
-mod needs;
+mod netns;
 mod node;
+mod packet_capture;
 mod pod;
 mod product;
 mod progress;
+mod requirements;
+mod runner;
 mod shop;
-mod space;
 mod state;
-mod trial;
 mod up;
 mod volumes;
 
-use crate::kubernetes::{GARBAGE, pace};
+use crate::kubernetes::{GOGC_ENV, poll_backoff};
 use crate::tools;
 use anyhow::{Context, Result, ensure};
-use cgroup::Groups;
-use command::{QUICK, run, without_proxy};
+use cgroup::EnvironmentCgroups;
+use command::{COMMAND_TIMEOUT, run, without_proxy};
 use layout::{NodePlan, Plan};
-use progress::Progress;
+use progress::ProgressLog;
 use rustix::thread::LinkNameSpaceType;
-use state::{Record, Running};
+use state::{EnvironmentRecord, RunningCluster};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{Seek, Write};
@@ -43,22 +43,22 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub use apart::{APART, CLEAR};
-pub use images::PAUSE;
-pub use loss::Losing;
-pub use pod::{Network, Pod};
+pub use images::PAUSE_IMAGE;
+pub use isolation::{ISOLATION_NAMESPACE, PLAINTEXT_NODE_PORT};
+pub use loss::ClusterLossFixture;
+pub use pod::{Pod, PodNetwork};
 pub use product::Product;
+pub use runner::{beside_no_clusters, in_clusters, in_clusters_alone, two_flat_clusters};
 pub use shop::{export, shop};
-pub use state::{Place, STATE};
-pub use trial::{beside_no_clusters, in_clusters, in_clusters_alone, two};
-pub use up::READY;
+pub use state::{Place, STATE_ENV_VAR};
+pub use up::READY_JSONPATH;
 
 /// A set of running clusters.
 #[derive(Debug, Clone)]
 pub struct Environment {
     place: Place,
-    record: Record,
-    progress: Progress,
+    record: EnvironmentRecord,
+    progress: ProgressLog,
 }
 
 impl Environment {
@@ -68,7 +68,7 @@ impl Environment {
     /// # Errors
     /// Fails if clusters already run, a requirement is missing, or a component does not become ready.
     pub async fn up(place: Place, plans: &[Plan]) -> Result<Self> {
-        Self::begin(place, plans, None, Progress::begin()).await
+        Self::begin(place, plans, None, ProgressLog::begin()).await
     }
 
     /// Starts clusters ready for installing Sealane: with its image, namespace and CRDs, which CoreDNS looks for at startup.
@@ -76,7 +76,7 @@ impl Environment {
     /// # Errors
     /// Fails in the same cases as [`Environment::up`].
     pub async fn prepared(place: Place, plans: &[Plan], product: &Product) -> Result<Self> {
-        Self::begin(place, plans, Some(product), Progress::begin()).await
+        Self::begin(place, plans, Some(product), ProgressLog::begin()).await
     }
 
     /// Starts clusters and installs Sealane. If the installation fails, the clusters keep running for inspection: call
@@ -85,10 +85,10 @@ impl Environment {
     /// # Errors
     /// Fails like [`Environment::up`], and if Sealane does not become ready.
     pub async fn up_with(place: Place, plans: &[Plan], product: &Product) -> Result<Self> {
-        let progress = Progress::begin();
+        let progress = ProgressLog::begin();
         // Hold the lock, so that `status` shows the start as unfinished.
         let _lock = reserve(&place, progress).await?;
-        let environment = Self::bring(place, plans, Some(product), progress).await?;
+        let environment = Self::up_locked(place, plans, Some(product), progress).await?;
         environment.install(product).await.context("the clusters run, Sealane in them does not")?;
         Ok(environment)
     }
@@ -97,39 +97,39 @@ impl Environment {
         place: Place,
         plans: &[Plan],
         product: Option<&Product>,
-        progress: Progress,
+        progress: ProgressLog,
     ) -> Result<Self> {
         let _lock = reserve(&place, progress).await?;
-        Self::bring(place, plans, product, progress).await
+        Self::up_locked(place, plans, product, progress).await
     }
 
     /// Starts the clusters. The caller holds the lock.
-    async fn bring(
+    async fn up_locked(
         place: Place,
         plans: &[Plan],
         product: Option<&Product>,
-        progress: Progress,
+        progress: ProgressLog,
     ) -> Result<Self> {
-        let groups = Groups::of(&place.group())?;
+        let groups = EnvironmentCgroups::of(&place.group())?;
         if let Some(record) = place.record()? {
             ensure!(
-                !record.lives(),
+                !record.is_alive(),
                 "clusters run already, in {}: take them down first",
                 place.path().display()
             );
         }
         clear(&place, &groups).await.context("what an earlier run left can not be removed")?;
-        let order = up::Order { place: &place, groups: &groups, plans, product, progress };
+        let order = up::StartRequest { place: &place, groups: &groups, plans, product, progress };
         let proven = async {
             let record = up::up(&order).await?;
             let environment = Environment { place: place.clone(), record, progress };
-            environment.prove_apart().await.context("the clusters run, their networks are not apart")?;
+            environment.verify_isolation().await.context("the clusters run, their networks are not apart")?;
             anyhow::Ok(environment)
         };
         match proven.await {
             Ok(environment) => Ok(environment),
             Err(error) => {
-                progress.say("failed; removing what was started");
+                progress.log("failed; removing what was started");
                 let kept = keep_logs(&place);
                 clear(&place, &groups).await.with_context(|| format!("after {error:#}"))?;
                 Err(error.context(kept))
@@ -142,9 +142,9 @@ impl Environment {
     /// # Errors
     /// Fails if there is none, or a node is dead.
     pub fn running(place: Place) -> Result<Self> {
-        let environment = Self::left(place)?;
-        if let Some(node) = environment.lost().next() {
-            anyhow::bail!("{}", dead(&node.name()));
+        let environment = Self::existing(place)?;
+        if let Some(node) = environment.dead_nodes().next() {
+            anyhow::bail!("{}", dead_node_message(&node.name()));
         }
         Ok(environment)
     }
@@ -153,34 +153,34 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if there is none, or all nodes are dead.
-    pub fn left(place: Place) -> Result<Self> {
+    pub fn existing(place: Place) -> Result<Self> {
         let Some(record) = place.record()? else {
             ensure!(
-                !place.is_worked_on()?,
+                !place.is_locked()?,
                 "the clusters of {} are being brought up, or taken down: wait for it",
                 place.path().display()
             );
             anyhow::bail!("no clusters run in {}: bring some up first", place.path().display());
         };
         ensure!(
-            record.nodes().any(|(_, init)| init.lives()),
+            record.nodes().any(|(_, init)| init.alive()),
             "every node of {} is dead: take the clusters down, and bring them up again",
             place.path().display()
         );
-        Ok(Environment { place, record, progress: Progress::begin() })
+        Ok(Environment { place, record, progress: ProgressLog::begin() })
     }
 
     /// The dead nodes. A cluster is lost if its first node is dead.
-    pub fn lost(&self) -> impl Iterator<Item = NodePlan<'_>> {
-        self.record.nodes().filter(|(_, init)| !init.lives()).map(|(node, _)| node)
+    pub fn dead_nodes(&self) -> impl Iterator<Item = NodePlan<'_>> {
+        self.record.nodes().filter(|(_, init)| !init.alive()).map(|(node, _)| node)
     }
 
     /// Whether another command is starting or stopping these clusters.
     ///
     /// # Errors
     /// Fails if the lock cannot be checked.
-    pub fn is_worked_on(&self) -> Result<bool> {
-        self.place.is_worked_on()
+    pub fn is_locked(&self) -> Result<bool> {
+        self.place.is_locked()
     }
 
     /// The plans of all clusters.
@@ -205,7 +205,7 @@ impl Environment {
         without_proxy(&mut command).env("KUBECONFIG", self.kubeconfig()).env("PATH", path()?);
         // Use a separate discovery cache: other environments have API servers at the same addresses with other resource
         // kinds.
-        command.env("KUBECACHEDIR", self.place.path().join("kube-cache")).env(GARBAGE.0, GARBAGE.1);
+        command.env("KUBECACHEDIR", self.place.path().join("kube-cache")).env(GOGC_ENV.0, GOGC_ENV.1);
         Ok(command)
     }
 
@@ -229,9 +229,9 @@ impl Environment {
             let names: Vec<String> = self.record.nodes().map(|(plan, _)| plan.name()).collect();
             format!("there is no node {node}; there are {}", names.join(", "))
         })?;
-        ensure!(init.lives(), "{}", dead(node));
+        ensure!(init.alive(), "{}", dead_node_message(node));
         let mut command = node::enter(init, words).into_std();
-        command.env("CONTAINERD_ADDRESS", config::SOCKET).env("CONTAINERD_NAMESPACE", "k8s.io");
+        command.env("CONTAINERD_ADDRESS", config::CONTAINERD_SOCKET).env("CONTAINERD_NAMESPACE", "k8s.io");
         command.stdin(std::process::Stdio::inherit());
         Ok(command)
     }
@@ -244,7 +244,7 @@ impl Environment {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         let mut command = self.node_command(node, &words)?;
         command.stdin(std::process::Stdio::null());
-        run(&mut command.into(), QUICK).await
+        run(&mut command.into(), COMMAND_TIMEOUT).await
     }
 
     /// Runs kubectl in a cluster's context and returns its output.
@@ -255,7 +255,7 @@ impl Environment {
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster]).args(arguments).stdin(std::process::Stdio::null());
         let question = format!("{} {cluster} {}", self.kubeconfig().display(), arguments.join(" "));
-        pace::ask(question, run(&mut command.into(), QUICK)).await
+        poll_backoff::with_backoff(question, run(&mut command.into(), COMMAND_TIMEOUT)).await
     }
 
     /// Applies manifests, YAML or JSON, in a cluster.
@@ -270,7 +270,7 @@ impl Environment {
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster]).args(command::APPLY).args(["--force-conflicts", "--filename=-"]);
         command.stdin(file);
-        run(&mut command.into(), QUICK).await.map(|_| ())
+        run(&mut command.into(), COMMAND_TIMEOUT).await.map(|_| ())
     }
 
     /// Imports an OCI archive into every live node. Returns the imported image names per node.
@@ -278,14 +278,14 @@ impl Environment {
     /// # Errors
     /// Fails if a node rejects the archive.
     pub async fn load(&self, archive: &Path) -> Result<Vec<String>> {
-        let mut said = Vec::new();
-        for (node, init) in self.record.nodes().filter(|(_, init)| init.lives()) {
-            said.push(format!("{}: {}", node.name(), images::import(init, archive).await?));
+        let mut output = Vec::new();
+        for (node, init) in self.record.nodes().filter(|(_, init)| init.alive()) {
+            output.push(format!("{}: {}", node.name(), images::import(init, archive).await?));
         }
-        Ok(said)
+        Ok(output)
     }
 
-    fn cluster(&self, name: &str) -> Result<&Running> {
+    fn cluster(&self, name: &str) -> Result<&RunningCluster> {
         let found = self.record.clusters.iter().find(|c| c.plan.name == name);
         found.with_context(|| {
             format!(
@@ -300,11 +300,11 @@ impl Environment {
 ///
 /// # Errors
 /// Fails if the installation fails.
-pub async fn furnish() -> Result<()> {
+pub async fn install_packages() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    needs::install(&|what| eprintln!("{what}")).await
+    requirements::install(&|what| eprintln!("{what}")).await
 }
 
 /// Builds the node images in advance. Does nothing without root; the first start then builds them.
@@ -319,14 +319,14 @@ pub async fn make_images() -> Result<()> {
 }
 
 /// Checks the machine's requirements and takes the environment's lock.
-async fn reserve(place: &Place, progress: Progress) -> Result<File> {
-    needs::meet(&|what| progress.say(what)).await?;
+async fn reserve(place: &Place, progress: ProgressLog) -> Result<File> {
+    requirements::ensure_all(&|what| progress.log(what)).await?;
     place.lock()
 }
 
 /// The message for a dead node.
 #[must_use]
-pub fn dead(node: &str) -> String {
+pub fn dead_node_message(node: &str) -> String {
     format!("the node {node} is dead: take the clusters down, and bring them up again")
 }
 
@@ -336,19 +336,19 @@ pub fn dead(node: &str) -> String {
 /// Fails if another command holds the lock, or something cannot be removed.
 pub async fn down(place: &Place) -> Result<()> {
     let _lock = place.lock()?;
-    let groups = Groups::of(&place.group())?;
+    let groups = EnvironmentCgroups::of(&place.group())?;
     clear(place, &groups).await?;
     std::fs::remove_dir_all(place.path())
         .with_context(|| format!("can not remove {}", place.path().display()))
 }
 
 /// Removes all of an environment except its directory and lock file.
-async fn clear(place: &Place, groups: &Groups) -> Result<()> {
+async fn clear(place: &Place, groups: &EnvironmentCgroups) -> Result<()> {
     groups.clear().await?;
-    space::unmount(place.path()).await?;
+    netns::unmount(place.path()).await?;
     for entry in std::fs::read_dir(place.path())? {
         let path = entry?.path();
-        let kept = path.file_name().is_some_and(|name| name == state::MARK || name == "failed");
+        let kept = path.file_name().is_some_and(|name| name == state::MARKER_FILE || name == "failed");
         if !kept {
             let removed =
                 if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };

@@ -13,13 +13,13 @@
 mod archive;
 mod program;
 
-use crate::kubernetes::kubeconfig::{self, Access};
-use crate::kubernetes::pki::{MASTERS, Pki, Subject};
-use crate::kubernetes::{GARBAGE, arguments, ask, pace};
+use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
+use crate::kubernetes::pki::{CertificateSubject, ClusterPki, MASTERS};
+use crate::kubernetes::{GOGC_ENV, arguments, poll_backoff, readiness};
 use crate::{in_lab, in_lab_alone, skip, tools};
 use anyhow::{Context, Result, bail, ensure};
-use program::Program;
-use sealane_demo::harness::Lab;
+use program::RestartableProgram;
+use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::until;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -27,23 +27,23 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-pub use archive::Archive;
-pub use sealane_demo::harness::Process;
+pub use archive::UncachedApiServer;
+pub use sealane_demo::harness::ChildProcess;
 
 /// The number of the lab network for control planes.
 const NETWORK: u8 = 15;
 /// The Service CIDR. Its addresses are not routed.
 const SERVICES: &str = "10.96.0.0/16";
 /// The timeout for the control plane to start on a busy machine.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for one kubectl command.
-const COMMAND: Duration = Duration::from_secs(60);
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a test in a lab, concurrently with others. Skips with a warning if the API server is unavailable.
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn with_plane(name: &str, test: impl AsyncFnOnce(&Lab) -> Result<()>) {
+pub fn with_plane(name: &str, test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
     if can_run(name) {
         in_lab(test);
     }
@@ -53,7 +53,7 @@ pub fn with_plane(name: &str, test: impl AsyncFnOnce(&Lab) -> Result<()>) {
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn with_plane_alone(name: &str, test: impl AsyncFnOnce(&Lab) -> Result<()>) {
+pub fn with_plane_alone(name: &str, test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
     if can_run(name) {
         in_lab_alone(test);
     }
@@ -125,13 +125,13 @@ pub struct ControlPlane {
     shape: Shape,
     address: IpAddr,
     folder: PathBuf,
-    pki: Pki,
+    pki: ClusterPki,
     kubeconfig: PathBuf,
     kubectl: PathBuf,
     // Dropped in this order, so that clients stop before their servers.
-    controllers: Option<Program>,
-    server: Program,
-    etcd: Program,
+    controllers: Option<RestartableProgram>,
+    server: RestartableProgram,
+    etcd: RestartableProgram,
 }
 
 impl ControlPlane {
@@ -139,7 +139,7 @@ impl ControlPlane {
     ///
     /// # Errors
     /// Fails if a tool cannot be built, or with the log tail if a program does not become ready.
-    pub async fn start(lab: &Lab, shape: Shape) -> Result<Self> {
+    pub async fn start(lab: &LocalLab, shape: Shape) -> Result<Self> {
         let address = IpAddr::V4(lab.address(NETWORK, shape.place));
         let folder = lab.directory(&format!("{}-control-plane", shape.name))?;
         let pki = certificates(&folder.join("pki"), address)?;
@@ -147,15 +147,15 @@ impl ControlPlane {
         let server = format!("https://{}", SocketAddr::new(address, arguments::PORT));
         kubeconfig::write(
             &kubeconfig,
-            &[Access { name: &shape.name, server, pki: pki.folder(), client: "admin" }],
+            &[KubeconfigEntry { name: &shape.name, server, pki: pki.folder(), client: "admin" }],
         )?;
         let logs = lab.launcher().logs();
-        let program = |tool: &tools::Tool, binary: PathBuf, words: Vec<String>| {
-            Program::new(logs, format!("{}-{}", shape.name, tool.name()), binary, words)
+        let program = |tool: &tools::GoTool, binary: PathBuf, words: Vec<String>| {
+            RestartableProgram::new(logs, format!("{}-{}", shape.name, tool.name()), binary, words)
         };
         let mut etcd =
             program(&tools::ETCD, tools::ETCD.ready().await?, arguments::etcd(&folder.join("etcd"), address));
-        let words = server_words(&shape, address, pki.folder());
+        let words = server_arguments(&shape, address, pki.folder());
         let mut server = program(&tools::API_SERVER, tools::API_SERVER.ready().await?, words);
         let words = arguments::controllers(pki.folder(), &kubeconfig, address, &[]);
         let controllers = if shape.controllers {
@@ -205,10 +205,11 @@ impl ControlPlane {
     /// Fails if the file cannot be written.
     pub fn kubeconfig_of(&self, user: &str, group: &str) -> Result<PathBuf> {
         let file: String = user.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-        self.pki.issue(&file, Subject { name: user, group, reached: &[] })?;
+        self.pki.issue(&file, CertificateSubject { name: user, group, sans: &[] })?;
         let path = self.folder.join(format!("{file}.kubeconfig"));
         let server = format!("https://{}", self.address());
-        let access = Access { name: &self.shape.name, server, pki: self.pki.folder(), client: &file };
+        let access =
+            KubeconfigEntry { name: &self.shape.name, server, pki: self.pki.folder(), client: &file };
         kubeconfig::write(&path, &[access])?;
         Ok(path)
     }
@@ -219,7 +220,7 @@ impl ControlPlane {
     /// Fails on timeout, or with kubectl's stderr.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let question = format!("{} {}", self.kubeconfig.display(), arguments.join(" "));
-        pace::ask(question, self.run(arguments, None)).await
+        poll_backoff::with_backoff(question, self.run(arguments, None)).await
     }
 
     /// Applies manifests: YAML or JSON.
@@ -233,7 +234,7 @@ impl ControlPlane {
 
     /// The API server's process, for freezing (SIGSTOP) and resuming. `None` after it was killed.
     #[must_use]
-    pub fn server(&self) -> Option<&Process> {
+    pub fn server(&self) -> Option<&ChildProcess> {
         self.server.process()
     }
 
@@ -293,14 +294,14 @@ impl ControlPlane {
         let (address, authority) = (self.address(), self.authority());
         let what = format!("the API server of {} is ready", self.shape.name);
         let (server, etcd) = (&mut self.server, &mut self.etcd);
-        let looked = until(&what, READY, async || {
-            if let Some(end) = etcd.end().or_else(|| server.end()) {
+        let waited = until(&what, READY_TIMEOUT, async || {
+            if let Some(end) = etcd.exit_report().or_else(|| server.exit_report()) {
                 // A program has exited, so stop waiting.
                 return Ok(Some(Err(end)));
             }
-            ask::ready(address, &authority).await.map(|()| Some(Ok(())))
+            readiness::ready(address, &authority).await.map(|()| Some(Ok(())))
         });
-        match looked.await.with_context(|| format!("{}\n{}", etcd.tail(), server.tail()))?.0 {
+        match waited.await.with_context(|| format!("{}\n{}", etcd.tail(), server.tail()))?.0 {
             Ok(()) => Ok(()),
             Err(end) => bail!(end),
         }
@@ -309,7 +310,7 @@ impl ControlPlane {
     async fn run(&self, arguments: &[&str], input: Option<&str>) -> Result<String> {
         let mut command = Command::new(&self.kubectl);
         command.arg("--kubeconfig").arg(&self.kubeconfig).args(arguments).kill_on_drop(true);
-        command.env(GARBAGE.0, GARBAGE.1);
+        command.env(GOGC_ENV.0, GOGC_ENV.1);
         command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("kubectl")?;
         let standard_input = child.stdin.take();
@@ -319,26 +320,27 @@ impl ControlPlane {
             }
             child.wait_with_output().await
         };
-        let said = arguments.join(" ");
-        let output = tokio::time::timeout(COMMAND, exchange)
+        let command_text = arguments.join(" ");
+        let output = tokio::time::timeout(KUBECTL_TIMEOUT, exchange)
             .await
-            .with_context(|| format!("`kubectl {said}` did not end within {COMMAND:?}"))??;
+            .with_context(|| format!("`kubectl {command_text}` did not end within {KUBECTL_TIMEOUT:?}"))??;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "`kubectl {said}` failed: {}", stderr.trim());
-        String::from_utf8(output.stdout).with_context(|| format!("`kubectl {said}` did not print text"))
+        ensure!(output.status.success(), "`kubectl {command_text}` failed: {}", stderr.trim());
+        String::from_utf8(output.stdout)
+            .with_context(|| format!("`kubectl {command_text}` did not print text"))
     }
 }
 
-fn certificates(folder: &Path, address: IpAddr) -> Result<Pki> {
-    let pki = Pki::create(folder)?;
-    let reached = ["kubernetes.default.svc", "localhost", &address.to_string()].map(str::to_owned);
-    pki.issue("apiserver", Subject { name: "kube-apiserver", group: "", reached: &reached })?;
-    pki.issue("admin", Subject { name: "admin", group: MASTERS, reached: &[] })?;
-    pki.issue("front-proxy", Subject { name: "front-proxy-client", group: "", reached: &[] })?;
+fn certificates(folder: &Path, address: IpAddr) -> Result<ClusterPki> {
+    let pki = ClusterPki::create(folder)?;
+    let sans = ["kubernetes.default.svc", "localhost", &address.to_string()].map(str::to_owned);
+    pki.issue("apiserver", CertificateSubject { name: "kube-apiserver", group: "", sans: &sans })?;
+    pki.issue("admin", CertificateSubject { name: "admin", group: MASTERS, sans: &[] })?;
+    pki.issue("front-proxy", CertificateSubject { name: "front-proxy-client", group: "", sans: &[] })?;
     Ok(pki)
 }
 
-fn server_words(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
+fn server_arguments(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
     // The Service `kubernetes` is unused here, and a loopback endpoint would be rejected.
     let mut more = vec!["--endpoint-reconciler-type=none".to_owned()];
     if !shape.controllers {
@@ -347,7 +349,7 @@ fn server_words(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
     }
     more.extend_from_slice(&shape.arguments);
     let issuer = format!("https://{}", SocketAddr::new(address, arguments::PORT));
-    let server = arguments::ApiServer {
+    let server = arguments::ApiServerOptions {
         issuer: if shape.own_issuer { &issuer } else { shape.issuer },
         bind: address,
         advertise: address,
@@ -356,5 +358,5 @@ fn server_words(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
         services: SERVICES,
         more: &more,
     };
-    server.words()
+    server.to_arguments()
 }

@@ -33,24 +33,24 @@ fn installed(name: &str) -> Option<PathBuf> {
 
 /// A program with the environment variables that it needs.
 #[derive(Debug, Clone)]
-pub struct Program {
+pub struct DebianProgram {
     /// The path of the program's binary.
     pub binary: PathBuf,
     /// Variables that point to the unpacked libraries and fonts.
     pub environment: Vec<(&'static str, OsString)>,
 }
 
-impl Program {
+impl DebianProgram {
     /// Locates another program from the same package, or from one of its dependencies.
     ///
     /// # Errors
     /// Fails if it is neither in the same folder nor in `PATH`.
-    pub fn beside(&self, name: &str) -> Result<Self> {
+    pub fn sibling(&self, name: &str) -> Result<Self> {
         // The entry in PATH may be a symlink into the package's program directory.
         let own = self.binary.canonicalize().with_context(|| format!("no {}", self.binary.display()))?;
         let binary = Some(own.with_file_name(name)).filter(|path| path.is_file()).or_else(|| installed(name));
         let binary = binary.with_context(|| format!("{name} is not beside {}", own.display()))?;
-        Ok(Program { binary, environment: self.environment.clone() })
+        Ok(DebianProgram { binary, environment: self.environment.clone() })
     }
 }
 
@@ -59,9 +59,9 @@ impl Program {
 ///
 /// # Errors
 /// Fails in the same cases as [`program`].
-pub fn with_libraries(package: &str, name: &str, inside: &str) -> Result<Program> {
+pub fn with_libraries(package: &str, name: &str, inside: &str) -> Result<DebianProgram> {
     if let Some(binary) = installed(name).or_else(|| find(Path::new("/"), inside)) {
-        return Ok(Program { binary, environment: Vec::new() });
+        return Ok(DebianProgram { binary, environment: Vec::new() });
     }
     let folder = cache()?.join("debian").join(format!("{package}-with-libraries"));
     if find(&folder, inside).is_none() {
@@ -78,7 +78,7 @@ pub fn with_libraries(package: &str, name: &str, inside: &str) -> Result<Program
         // This machine has no fonts.
         environment.push(("FONTCONFIG_SYSROOT", folder.into_os_string()));
     }
-    Ok(Program { binary, environment })
+    Ok(DebianProgram { binary, environment })
 }
 
 /// Finds a package's file below a directory. If there are several versions, returns any one.
@@ -106,7 +106,7 @@ fn to_install(said: &str) -> Vec<String> {
 }
 
 /// Only one thread at a time can update apt's package lists.
-static APT: Mutex<()> = Mutex::new(());
+static APT_LOCK: Mutex<()> = Mutex::new(());
 
 /// Downloads packages and unpacks them atomically into one directory.
 fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String>>) -> Result<()> {
@@ -114,7 +114,7 @@ fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String
     std::fs::create_dir_all(above).with_context(|| format!("cannot create {}", above.display()))?;
     let work = tempfile::tempdir_in(above)?;
     // Poisoning is harmless, because no partial change is left under this lock.
-    let _alone = APT.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = APT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     if folder.exists() {
         return Ok(());
     }
@@ -168,11 +168,11 @@ mod tests {
         }
         let found = find(folder.path(), "lib/sql/*/server").unwrap();
         assert_eq!(found, folder.path().join(server));
-        let program = Program { binary: found, environment: vec![("A", "b".into())] };
-        let beside = program.beside("client").unwrap();
+        let program = DebianProgram { binary: found, environment: vec![("A", "b".into())] };
+        let beside = program.sibling("client").unwrap();
         assert_eq!(beside.binary, folder.path().canonicalize().unwrap().join(client));
         assert_eq!(beside.environment, program.environment);
-        assert!(program.beside("no-such-program").is_err());
+        assert!(program.sibling("no-such-program").is_err());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// The connect timeout. It leaves time for two SYN retransmissions if the backlog was briefly full.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Raises the open file limit to the machine's maximum, and returns the new limit.
 ///
@@ -33,7 +33,7 @@ pub async fn connect_from(source: IpAddr, target: SocketAddr) -> Result<TcpStrea
     let socket = TcpSocket::new_v4().context("no socket")?;
     socket.set_reuseaddr(true).context("no reuse")?;
     socket.bind(SocketAddr::new(source, 0)).context("can not bind the source")?;
-    let connect = tokio::time::timeout(CONNECT, socket.connect(target));
+    let connect = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(target));
     connect.await.context("not accepted in time")?.context("refused")
 }
 
@@ -81,9 +81,9 @@ pub fn client_hello(name: &str) -> Result<Vec<u8>> {
 
 /// How the peer reacted to a misbehaving client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
+pub enum ConnectionOutcome {
     /// The peer closed the connection after sending this many bytes.
-    Ended(usize),
+    Closed(usize),
     /// The connection is still open.
     Open,
 }
@@ -92,14 +92,19 @@ pub enum Ending {
 ///
 /// # Errors
 /// Fails if connecting fails.
-pub async fn say(source: IpAddr, target: SocketAddr, bytes: &[u8], limit: Duration) -> Result<Ending> {
+pub async fn send_and_wait(
+    source: IpAddr,
+    target: SocketAddr,
+    bytes: &[u8],
+    limit: Duration,
+) -> Result<ConnectionOutcome> {
     let mut stream = connect_from(source, target).await?;
     // The peer may close during the write.
     let _ = tokio::time::timeout(limit, stream.write_all(bytes)).await;
     let mut answer = Vec::new();
     match tokio::time::timeout(limit, stream.read_to_end(&mut answer)).await {
-        Ok(_) => Ok(Ending::Ended(answer.len())),
-        Err(_) => Ok(Ending::Open),
+        Ok(_) => Ok(ConnectionOutcome::Closed(answer.len())),
+        Err(_) => Ok(ConnectionOutcome::Open),
     }
 }
 
@@ -107,7 +112,12 @@ pub async fn say(source: IpAddr, target: SocketAddr, bytes: &[u8], limit: Durati
 ///
 /// # Errors
 /// Fails if connecting fails, or the connection stays open beyond the limit.
-pub async fn drip(source: IpAddr, target: SocketAddr, bytes: &[u8], limit: Duration) -> Result<Duration> {
+pub async fn send_slowly(
+    source: IpAddr,
+    target: SocketAddr,
+    bytes: &[u8],
+    limit: Duration,
+) -> Result<Duration> {
     let mut stream = connect_from(source, target).await?;
     let start = std::time::Instant::now();
     let mut byte = [0u8; 64];

@@ -8,42 +8,42 @@ use sealane_core::model::service::{
 };
 use sealane_core::name::TrustDomain;
 use sealane_core::time::Millis;
-use sealane_demo::harness::Site;
+use sealane_demo::harness::LabCluster;
 use sealane_trust::bundle::Bundle;
-use sealane_trust::issue::{Authority, Leaf, Validity};
+use sealane_trust::issue::{CertificateAuthority, LeafParams, Validity};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use sealane_trust::{CertificateDer, clock, pem};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The lifetime of the test certificates.
-const LIFE: Duration = Duration::from_secs(3600);
+const CERTIFICATE_TTL: Duration = Duration::from_secs(3600);
 
 /// Loads a cluster's CA with its key, which the cluster's operator has.
 ///
 /// # Errors
 /// Fails if its files cannot be read.
-pub fn authority(site: &Site) -> Result<Authority> {
+pub fn authority(site: &LabCluster) -> Result<CertificateAuthority> {
     let directory = site.state().join("ca");
     let read = |name: &str| std::fs::read(directory.join(name)).with_context(|| name.to_owned());
-    Ok(Authority::load(&read("root.pem")?, &read("root.key")?)?)
+    Ok(CertificateAuthority::load(&read("root.pem")?, &read("root.key")?)?)
 }
 
 /// Loads an agent's federation identity from its disk.
 ///
 /// # Errors
 /// Fails if its file cannot be read.
-pub fn agent(site: &Site) -> Result<Identity> {
+pub fn agent(site: &LabCluster) -> Result<TlsIdentity> {
     let text = std::fs::read(site.state().join("agent.pem")).context("agent.pem")?;
-    Ok(Identity::new(pem::certificates(&text)?, &PrivateKey::from_pem(&text)?)?)
+    Ok(TlsIdentity::new(pem::certificates(&text)?, &PrivateKey::from_pem(&text)?)?)
 }
 
 /// Loads the key of an agent's federation identity.
 ///
 /// # Errors
 /// Fails if its file cannot be read.
-pub fn agent_key(site: &Site) -> Result<PrivateKey> {
+pub fn agent_key(site: &LabCluster) -> Result<PrivateKey> {
     Ok(PrivateKey::from_pem(&std::fs::read(site.state().join("agent.pem")).context("agent.pem")?)?)
 }
 
@@ -51,7 +51,7 @@ pub fn agent_key(site: &Site) -> Result<PrivateKey> {
 ///
 /// # Errors
 /// Fails if its file cannot be read.
-pub fn roots(site: &Site) -> Result<Bundle> {
+pub fn roots(site: &LabCluster) -> Result<Bundle> {
     let text = std::fs::read(site.state().join("federation.pem")).context("federation.pem")?;
     Ok(Bundle::new(TrustDomain::parse("sealane.local")?, pem::certificates(&text)?)?)
 }
@@ -90,10 +90,14 @@ pub fn export() -> Result<Export> {
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.
-pub fn identity(by: &Authority, id: &str, appended: &[CertificateDer<'static>]) -> Result<Identity> {
+pub fn identity(
+    by: &CertificateAuthority,
+    id: &str,
+    appended: &[CertificateDer<'static>],
+) -> Result<TlsIdentity> {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.not_after = (std::time::SystemTime::now() + LIFE).into();
+    params.not_after = (std::time::SystemTime::now() + CERTIFICATE_TTL).into();
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
@@ -103,38 +107,42 @@ pub fn identity(by: &Authority, id: &str, appended: &[CertificateDer<'static>]) 
     let leaf = params.signed_by(key.public(), &rcgen::Issuer::from_ca_cert_der(&by.chain()[0], by.key())?)?;
     let chain =
         std::iter::once(leaf.into()).chain(by.chain().iter().cloned()).chain(appended.iter().cloned());
-    Ok(Identity::new(chain.collect(), &key)?)
+    Ok(TlsIdentity::new(chain.collect(), &key)?)
 }
 
 /// An intermediate CA under a lookalike root of the trust domain. Its chain omits that root.
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.
-pub fn intermediate(domain: &TrustDomain) -> Result<Authority> {
-    let validity = Validity::starting(clock::now(), LIFE);
-    let root = Authority::root(domain, "Sealane federation root", validity)?;
+pub fn intermediate(domain: &TrustDomain) -> Result<CertificateAuthority> {
+    let validity = Validity::starting(clock::now(), CERTIFICATE_TTL);
+    let root = CertificateAuthority::root(domain, "Sealane federation root", validity)?;
     let key = PrivateKey::generate()?;
     let chain = root.certify_intermediate(key.public(), "Sealane federation server 1", validity)?;
-    Ok(Authority::new(chain[..1].to_vec(), key)?)
+    Ok(CertificateAuthority::new(chain[..1].to_vec(), key)?)
 }
 
 /// A properly issued identity that expired a minute ago.
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.
-pub fn expired(by: &Authority, id: &SpiffeId) -> Result<Identity> {
+pub fn expired(by: &CertificateAuthority, id: &SpiffeId) -> Result<TlsIdentity> {
     let now = clock::now().0;
     let validity = Validity { not_before: Millis(now - 120_000), not_after: Millis(now - 60_000) };
     let key = PrivateKey::generate()?;
-    let leaf = Leaf { spiffe_id: id.clone(), cluster_id: None, validity, dns_sans: Vec::new() };
-    Ok(Identity::new(by.issue(key.public(), &leaf)?.chain, &key)?)
+    let leaf = LeafParams { spiffe_id: id.clone(), cluster_id: None, validity, dns_sans: Vec::new() };
+    Ok(TlsIdentity::new(by.issue(key.public(), &leaf)?.chain, &key)?)
 }
 
 /// A CA certificate signed by a leaf, which has no right to sign.
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.
-pub fn signing_leaf(holder: &Identity, key: &PrivateKey, domain: &TrustDomain) -> Result<Authority> {
+pub fn signing_leaf(
+    holder: &TlsIdentity,
+    key: &PrivateKey,
+    domain: &TrustDomain,
+) -> Result<CertificateAuthority> {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -144,5 +152,5 @@ pub fn signing_leaf(holder: &Identity, key: &PrivateKey, domain: &TrustDomain) -
     let issuer = rcgen::Issuer::from_ca_cert_der(&holder.chain()[0], key)?;
     let certificate = params.signed_by(own.public(), &issuer)?;
     let chain = std::iter::once(certificate.into()).chain(holder.chain());
-    Ok(Authority::new(chain.collect(), own)?)
+    Ok(CertificateAuthority::new(chain.collect(), own)?)
 }

@@ -1,9 +1,9 @@
 //! HAProxy as a TCP load balancer with one target, standing in for a cloud load balancer.
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use crate::debian::with_libraries;
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Lab, Launcher, Process, http, wait};
+use sealane_demo::harness::{ChildProcess, LocalLab, ProcessLauncher, http, wait};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -25,18 +25,18 @@ pub struct TargetGroup {
 
 /// A running HAProxy. Dropping it stops the process.
 #[derive(Debug)]
-pub struct Haproxy {
-    process: Process,
+pub struct HaproxyLoadBalancer {
+    process: ChildProcess,
     stats: SocketAddr,
 }
 
-impl Haproxy {
+impl HaproxyLoadBalancer {
     /// Listens at `frontend`, and connects from its address. `target` lists the target's listeners.
     ///
     /// # Errors
     /// Fails if HAProxy is unavailable, or the target has no listener on a port of the group.
     pub fn start(
-        lab: &Lab,
+        lab: &LocalLab,
         frontend: SocketAddr,
         group: &TargetGroup,
         target: &[SocketAddr],
@@ -50,10 +50,10 @@ impl Haproxy {
         let environment: Vec<_> = environment
             .map(|(name, value)| ((*name).to_owned(), value.to_string_lossy().into_owned()))
             .collect();
-        let launcher = Launcher::new("setpriv".into(), lab.launcher().logs().to_owned(), "off");
+        let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().to_owned(), "off");
         let (binary, file) = (program.binary.display().to_string(), file.display().to_string());
         let arguments = ["--pdeathsig", "KILL", "--", &binary, "-db", "-f", &file];
-        Ok(Haproxy { process: launcher.with(&environment).start(&name, &arguments)?, stats })
+        Ok(HaproxyLoadBalancer { process: launcher.with(&environment).start(&name, &arguments)?, stats })
     }
 
     /// Waits until a health check of the target has passed.
@@ -61,14 +61,14 @@ impl Haproxy {
     /// # Errors
     /// Fails on timeout, with the last check's result.
     pub async fn wait_healthy(&self) -> Result<()> {
-        let passed = wait::until_true("the load balancer's health check passes", PATIENCE, async || {
+        let passed = wait::until_true("the load balancer's health check passes", WAIT_TIMEOUT, async || {
             // Do not use `status`: it is UP before the first check.
             let stats = self.target_stats().await?;
             let result = stats.get("check_status").context("no check_status")?;
             ensure!(result.ends_with("OK"), "the check ended with {result} {:?}", stats.get("check_code"));
             Ok(true)
         });
-        passed.await.map(drop).with_context(|| self.process.said())
+        passed.await.map(drop).with_context(|| self.process.log_text())
     }
 
     /// The number of connections that HAProxy has forwarded, excluding health checks.

@@ -9,12 +9,12 @@ mod running;
 mod sources;
 
 use anyhow::{Context, Result};
-use sealane_demo::harness::{Lab, wait};
+use sealane_demo::harness::{LocalLab, wait};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The file name of the interface list in a released version's directory.
-const FILE: &str = "interfaces.txt";
+const INTERFACES_FILE: &str = "interfaces.txt";
 
 /// Entries such as `flag sealane status --watch`. The first word is the kind.
 pub type Interfaces = BTreeSet<String>;
@@ -24,7 +24,7 @@ pub type Interfaces = BTreeSet<String>;
 /// # Errors
 /// Fails if the file is missing.
 pub fn read(folder: &Path) -> Result<Interfaces> {
-    let path = folder.join(FILE);
+    let path = folder.join(INTERFACES_FILE);
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok(text.lines().map(str::to_owned).collect())
 }
@@ -36,27 +36,27 @@ pub fn read(folder: &Path) -> Result<Interfaces> {
 pub async fn write(program: PathBuf, source: &Path, folder: &Path) -> Result<()> {
     let mut samples = Vec::new();
     for _ in 0..2 {
-        let lab = Lab::new(program.clone(), &std::env::temp_dir(), "info")?;
-        samples.push(running::Scenario::start(&lab).await?.settled().await?);
+        let lab = LocalLab::new(program.clone(), &std::env::temp_dir(), "info")?;
+        samples.push(running::InterfaceScenario::start(&lab).await?.settled().await?);
     }
     // Keep only entries that both runs show. Others depend on timing or are generated names.
     let mut all = &samples[0] & &samples[1];
     all.extend(command_line::collect(&program, &Interfaces::new())?);
     all.extend(sources::collect(source)?);
     let lines: Vec<String> = all.into_iter().collect();
-    Ok(std::fs::write(folder.join(FILE), lines.join("\n") + "\n")?)
+    Ok(std::fs::write(folder.join(INTERFACES_FILE), lines.join("\n") + "\n")?)
 }
 
 /// The entries of `released` that the lab's program and the source tree no longer have.
 ///
 /// # Errors
 /// Fails in the same cases as [`write`].
-pub async fn missing(released: &Interfaces, lab: &Lab, source: &Path) -> Result<Interfaces> {
+pub async fn missing(released: &Interfaces, lab: &LocalLab, source: &Path) -> Result<Interfaces> {
     let mut missing = released - &sources::collect(source)?;
     missing = &missing - &command_line::collect(lab.launcher().binary(), released)?;
-    let scenario = running::Scenario::start(lab).await?;
+    let scenario = running::InterfaceScenario::start(lab).await?;
     // Some keys and metrics appear only after a report or a probe. At the deadline, the rest is the result.
-    let _timed_out = wait::until_true("every entry is seen", crate::PATIENCE, async || {
+    let _timed_out = wait::until_true("every entry is seen", crate::WAIT_TIMEOUT, async || {
         missing = &missing - &scenario.sample().await?;
         Ok(missing.is_empty())
     })

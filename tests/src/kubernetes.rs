@@ -1,10 +1,10 @@
 //! Code shared by all test control planes, on loopback or in a node: certificates, program arguments and readiness checks.
 
 pub mod arguments;
-pub mod ask;
 pub mod kubeconfig;
-pub(crate) mod pace;
 pub mod pki;
+pub(crate) mod poll_backoff;
+pub mod readiness;
 
 /// Makes Kubernetes' programs collect garbage less often, trading memory for CPU.
-pub const GARBAGE: (&str, &str) = ("GOGC", "400");
+pub const GOGC_ENV: (&str, &str) = ("GOGC", "400");

@@ -14,7 +14,7 @@ pub mod control_plane;
 pub mod debian;
 pub mod flood;
 pub mod forge;
-pub mod former;
+pub mod forward_proxy;
 pub mod haproxy;
 pub mod impostor;
 pub mod interfaces;
@@ -23,6 +23,7 @@ pub mod namespace;
 pub mod nslookup;
 pub mod oci;
 pub mod power;
+pub mod previous_release;
 pub mod prometheus;
 pub mod released;
 pub mod shell;
@@ -31,24 +32,23 @@ pub mod sim;
 pub mod terraform;
 pub mod tools;
 pub mod traffic;
-pub mod tunnels;
 pub mod uplink;
 
 use anyhow::Result;
-use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec};
 use std::io::Write;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 /// The default timeout for a change to take effect in a test.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time to live of a lease.
-pub const TTL: Duration = Duration::from_secs(5);
+pub const LEASE_TTL: Duration = Duration::from_secs(5);
 
 /// Write-locked by a test that needs the whole machine, read-locked by all others. Poisoning is ignored, because a failed
 /// test leaves no state behind.
-static MACHINE: RwLock<()> = RwLock::new(());
+static MACHINE_LOCK: RwLock<()> = RwLock::new(());
 
 /// Whether `./test` runs another test process at the same time.
 fn is_shared() -> bool {
@@ -64,7 +64,7 @@ pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
         !is_shared(),
         "this test needs the machine for itself, but other tests run: add it to the group `kubernetes-exclusive` in tests/tiers"
     );
-    let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+    let _alone = MACHINE_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     run(test);
 }
 
@@ -73,7 +73,7 @@ pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
 /// # Panics
 /// Panics if the test fails.
 pub fn beside_others(test: impl AsyncFnOnce() -> Result<()>) {
-    let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+    let _shared = MACHINE_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     run(test);
 }
 
@@ -81,7 +81,7 @@ pub fn beside_others(test: impl AsyncFnOnce() -> Result<()>) {
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn in_lab(test: impl AsyncFnOnce(&Lab) -> Result<()>) {
+pub fn in_lab(test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
     beside_others(async || with_lab(test).await);
 }
 
@@ -89,7 +89,7 @@ pub fn in_lab(test: impl AsyncFnOnce(&Lab) -> Result<()>) {
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn in_lab_alone(test: impl AsyncFnOnce(&Lab) -> Result<()>) {
+pub fn in_lab_alone(test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
     alone(async || with_lab(test).await);
 }
 
@@ -102,8 +102,8 @@ fn run(test: impl AsyncFnOnce() -> Result<()>) {
     }
 }
 
-async fn with_lab(test: impl AsyncFnOnce(&Lab) -> Result<()>) -> Result<()> {
-    let lab = Lab::new(binary::path()?, &std::env::temp_dir(), "info")?;
+async fn with_lab(test: impl AsyncFnOnce(&LocalLab) -> Result<()>) -> Result<()> {
+    let lab = LocalLab::new(binary::path()?, &std::env::temp_dir(), "info")?;
     let result = test(&lab).await;
     if result.is_err() {
         sealane_demo::show_logs(&lab);
@@ -131,48 +131,60 @@ pub fn skip(test: &str, reason: &str) {
 
 /// Two clusters in separate networks: `east` calls `shop/echo` in `west`.
 #[derive(Debug)]
-pub struct Pair {
+pub struct ClusterPair {
     /// The federation servers.
-    pub federation: Federation,
+    pub federation: LocalFederation,
     /// The client cluster.
-    pub east: Site,
+    pub east: LabCluster,
     /// The server cluster.
-    pub west: Site,
+    pub west: LabCluster,
 }
 
-impl Pair {
+impl ClusterPair {
     /// Starts the pair with this many servers, and waits until `shop/echo` responds.
     ///
     /// # Errors
     /// Fails if a component does not start.
-    pub async fn new(lab: &Lab, servers: usize) -> Result<Self> {
-        Self::with(lab, servers, SiteSpec::new("east", 1), SiteSpec::new("west", 3)).await
+    pub async fn new(lab: &LocalLab, servers: usize) -> Result<Self> {
+        Self::with(lab, servers, LabClusterSpec::new("east", 1), LabClusterSpec::new("west", 3)).await
     }
 
     /// Starts the pair with custom cluster specs.
     ///
     /// # Errors
     /// Fails if a component does not start.
-    pub async fn with(lab: &Lab, servers: usize, east: SiteSpec, west: SiteSpec) -> Result<Self> {
-        Self::of(lab, Federation::of(lab, servers).await?, east, west).await
+    pub async fn with(
+        lab: &LocalLab,
+        servers: usize,
+        east: LabClusterSpec,
+        west: LabClusterSpec,
+    ) -> Result<Self> {
+        Self::of(lab, LocalFederation::of(lab, servers).await?, east, west).await
     }
 
     /// Starts the pair in a running federation.
     ///
     /// # Errors
     /// Fails if a component does not start.
-    pub async fn of(lab: &Lab, federation: Federation, east: SiteSpec, west: SiteSpec) -> Result<Self> {
-        let (mut east, mut west) =
-            tokio::try_join!(Site::enrol(&federation, lab, east), Site::enrol(&federation, lab, west))?;
+    pub async fn of(
+        lab: &LocalLab,
+        federation: LocalFederation,
+        east: LabClusterSpec,
+        west: LabClusterSpec,
+    ) -> Result<Self> {
+        let (mut east, mut west) = tokio::try_join!(
+            LabCluster::enrol(&federation, lab, east),
+            LabCluster::enrol(&federation, lab, west)
+        )?;
         let client =
-            PodSpec::client("client", "client", lab.address(8, 10), 15_008).calling("echo", 80, 18_001);
+            LocalPodSpec::client("client", "client", lab.address(8, 10), 15_008).calling("echo", 80, 18_001);
         east.start_pod(client.calling("cart", 80, 18_002)).await?;
         west.serve("shop", "echo", 80)?;
-        west.start_pod(PodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo"))
+        west.start_pod(LocalPodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo"))
             .await?;
         west.export("shop", "echo")?;
-        let pair = Pair { federation, east, west };
-        pair.answered(&format!("{}/echo-1", pair.west.name())).await?;
+        let pair = ClusterPair { federation, east, west };
+        pair.wait_for_answer(&format!("{}/echo-1", pair.west.name())).await?;
         Ok(pair)
     }
 
@@ -180,9 +192,9 @@ impl Pair {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn answered(&self, by: &str) -> Result<Duration> {
+    pub async fn wait_for_answer(&self, by: &str) -> Result<Duration> {
         let what = format!("shop/echo is answered by {by}");
-        sealane_demo::harness::wait::until_true(&what, PATIENCE, async || {
+        sealane_demo::harness::wait::until_true(&what, WAIT_TIMEOUT, async || {
             Ok(call(&self.east, "echo").await?.name == by)
         })
         .await
@@ -193,6 +205,6 @@ impl Pair {
 ///
 /// # Errors
 /// Fails without a valid response.
-pub async fn call(site: &Site, service: &str) -> Result<sealane_demo::echo_app::Greeting> {
-    sealane_demo::topology::World::call(site, service).await
+pub async fn call(site: &LabCluster, service: &str) -> Result<sealane_demo::echo_app::Greeting> {
+    sealane_demo::topology::DemoEnvironment::call(site, service).await
 }

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 /// The script's exit code when the namespace cannot be set up.
-const NOT_HERE: i32 = 77;
+const UNSUPPORTED_EXIT_CODE: i32 = 77;
 
 /// Runs an ignored test of this binary in a namespace set up by these `ip` commands. Skips with a warning if namespaces are
 /// unavailable.
@@ -16,7 +16,7 @@ const NOT_HERE: i32 = 77;
 pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
     let prepared: String = prepared.iter().map(|command| format!("ip {command} && ")).collect();
     let script = format!(
-        "ip link set lo up && {prepared} nft list ruleset || exit {NOT_HERE}
+        "ip link set lo up && {prepared} nft list ruleset || exit {UNSUPPORTED_EXIT_CODE}
          exec \"$EXE\" --exact \"$TEST\" --ignored --nocapture --test-threads 1"
     );
     let output = Command::new("unshare")
@@ -32,7 +32,7 @@ pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
             assert!(text.contains("1 passed"), "nothing ran in the namespace: {text}");
         }
         // unshare exits with 1 if the kernel refuses a namespace. A failed test exits with 101.
-        Ok(output) if !matches!(output.status.code(), Some(1 | NOT_HERE)) => {
+        Ok(output) if !matches!(output.status.code(), Some(1 | UNSUPPORTED_EXIT_CODE)) => {
             panic!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         }
         other => skip(test, &format!("needs unshare, ip and nft, and the right to use them: {other:?}")),
@@ -43,7 +43,7 @@ pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
 ///
 /// # Errors
 /// Fails if `nft` rejects them.
-pub fn filter(rules: &str) -> Result<()> {
+pub fn apply_nft_rules(rules: &str) -> Result<()> {
     let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn().context("nft")?;
     nft.stdin.take().context("no stdin")?.write_all(rules.as_bytes())?;
     ensure!(nft.wait()?.success(), "nft refuses {rules}");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 /// One SRV record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Service {
+pub struct SrvRecord {
     /// The SRV record's port.
     pub port: u16,
     /// The target name, without its trailing dot.
@@ -20,15 +20,15 @@ pub fn addresses(text: &str) -> BTreeSet<String> {
 
 /// The SRV records in the answer, sorted, with duplicates.
 #[must_use]
-pub fn services(text: &str) -> Vec<Service> {
-    let mut found: Vec<Service> = answer(text).filter_map(service).collect();
+pub fn srv_records(text: &str) -> Vec<SrvRecord> {
+    let mut found: Vec<SrvRecord> = answer(text).filter_map(service).collect();
     found.sort();
     found
 }
 
 /// Whether the answer is NXDOMAIN or has no records of the requested type.
 #[must_use]
-pub fn nothing(text: &str) -> bool {
+pub fn is_negative_answer(text: &str) -> bool {
     text.contains("server can't find") || text.contains("No answer")
 }
 
@@ -37,11 +37,11 @@ fn answer(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Parses a line of the form `NAME service = PRIORITY WEIGHT PORT TARGET.`
-fn service(line: &str) -> Option<Service> {
+fn service(line: &str) -> Option<SrvRecord> {
     let (_, record) = line.split_once("service = ")?;
     let words: Vec<&str> = record.split_whitespace().collect();
     let [_, _, port, target] = words[..] else { return None };
-    Some(Service { port: port.parse().ok()?, target: target.trim_end_matches('.').to_owned() })
+    Some(SrvRecord { port: port.parse().ok()?, target: target.trim_end_matches('.').to_owned() })
 }
 
 #[cfg(test)]
@@ -55,19 +55,19 @@ mod tests {
     #[test]
     fn the_servers_own_address_is_no_answer() {
         assert_eq!(addresses(BOTH), BTreeSet::from(["10.121.4.7".to_owned(), "fd00:121::a0".to_owned()]));
-        assert!(services(BOTH).is_empty() && !nothing(BOTH));
+        assert!(srv_records(BOTH).is_empty() && !is_negative_answer(BOTH));
     }
 
     #[test]
     fn a_record_has_a_port_and_a_target() {
         let text = "Server:\t\t10.0.0.1\nAddress:\t10.0.0.1#53\n\n\
             a.b.clusterset.local\tservice = 0 100 42 a.b.clusterset.local.\n\n";
-        assert_eq!(services(text), [Service { port: 42, target: "a.b.clusterset.local".to_owned() }]);
+        assert_eq!(srv_records(text), [SrvRecord { port: 42, target: "a.b.clusterset.local".to_owned() }]);
     }
 
     #[test]
-    fn no_such_name_is_nothing() {
+    fn nxdomain_is_a_negative_answer() {
         let text = "Server:\t\t10.0.0.1\nAddress:\t10.0.0.1#53\n\n** server can't find a.b: NXDOMAIN\n\n";
-        assert!(nothing(text) && addresses(text).is_empty());
+        assert!(is_negative_answer(text) && addresses(text).is_empty());
     }
 }

@@ -10,7 +10,7 @@ pub mod layer;
 pub mod product;
 mod tar;
 
-pub use layer::Layer;
+pub use layer::ImageLayer;
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
@@ -23,7 +23,7 @@ use std::path::Path;
 
 /// A container image: its contents and runtime configuration.
 #[derive(Debug, Clone, Default)]
-pub struct Image {
+pub struct OciImage {
     /// The image's full names after import, such as `docker.io/library/sealane:0.1.0`.
     pub names: Vec<String>,
     /// The program and its first arguments. Empty if the pod specifies the whole command.
@@ -41,7 +41,7 @@ pub struct Image {
     /// The CPU architecture in OCI terms (`amd64`). Empty means this machine's.
     pub architecture: String,
     /// The image's layers, from bottom to top.
-    pub layers: Vec<Layer>,
+    pub layers: Vec<ImageLayer>,
 }
 
 /// A content-addressed blob of an archive.
@@ -78,7 +78,7 @@ const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
-impl Image {
+impl OciImage {
     /// Writes the image as an OCI archive, and returns the digest of its manifest (`sha256:…`).
     ///
     /// # Errors
@@ -96,9 +96,9 @@ impl Image {
     }
 
     /// Converts the image to the parts of an OCI archive.
-    fn parts(&self) -> Result<Parts> {
+    fn parts(&self) -> Result<ImageBlobs> {
         for name in &self.names {
-            whole(name)?;
+            check_full_name(name)?;
         }
         let layers = self.layers.iter().map(|l| Ok(Blob::new(l.to_tar()?))).collect::<Result<Vec<_>>>()?;
         let config = Blob::json(&self.config(&layers));
@@ -110,7 +110,7 @@ impl Image {
         }));
         let mut entry = manifest.descriptor(MANIFEST);
         entry["platform"] = self.platform();
-        Ok(Parts { entry, manifest, config, layers })
+        Ok(ImageBlobs { entry, manifest, config, layers })
     }
 
     fn platform(&self) -> Value {
@@ -145,13 +145,13 @@ impl Image {
 ///
 /// # Errors
 /// Fails without images, if a name is not fully qualified, or if the file cannot be written.
-pub fn write_together(images: &[Image], path: &Path) -> Result<()> {
+pub fn write_together(images: &[OciImage], path: &Path) -> Result<()> {
     to_file(path, |out| write_together_to(images, out)).map(drop)
 }
 
 /// Writes several images as one archive, and returns the digest of the first.
-fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
-    let all = images.iter().map(Image::parts).collect::<Result<Vec<_>>>()?;
+fn write_together_to(images: &[OciImage], out: &mut impl Write) -> Result<String> {
+    let all = images.iter().map(OciImage::parts).collect::<Result<Vec<_>>>()?;
     let first = all.first().context("there is no image to write")?;
     let (mut entries, mut docker) = (Vec::new(), Vec::new());
     for (image, parts) in images.iter().zip(&all) {
@@ -163,7 +163,7 @@ fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
         }));
     }
     let head = [("index.json", index(&entries)), ("manifest.json", Value::Array(docker))];
-    archive(out, &head, all.iter().flat_map(Parts::blobs).collect())?;
+    archive(out, &head, all.iter().flat_map(ImageBlobs::blobs).collect())?;
     Ok(first.manifest.id())
 }
 
@@ -172,7 +172,7 @@ fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
 ///
 /// # Errors
 /// Fails if two images have the same platform, a name is not fully qualified, or the file cannot be written.
-pub fn write_platforms(images: &[Image], path: &Path) -> Result<String> {
+pub fn write_platforms(images: &[OciImage], path: &Path) -> Result<String> {
     to_file(path, |out| write_platforms_to(images, out))
 }
 
@@ -184,7 +184,7 @@ fn to_file(path: &Path, write: impl FnOnce(&mut BufWriter<File>) -> Result<Strin
     Ok(digest)
 }
 
-fn write_platforms_to(images: &[Image], out: &mut impl Write) -> Result<String> {
+fn write_platforms_to(images: &[OciImage], out: &mut impl Write) -> Result<String> {
     let names = images.first().map(|image| image.names.as_slice()).context("there is no image to write")?;
     let mut platforms = BTreeMap::new();
     for image in images {
@@ -197,13 +197,13 @@ fn write_platforms_to(images: &[Image], out: &mut impl Write) -> Result<String> 
     let entries = platforms.values().map(|parts| parts.entry.clone()).collect::<Vec<_>>();
     let list = Blob::json(&index(&entries));
     let head = [("index.json", index(&named(names, &list.descriptor(INDEX))))];
-    let blobs = platforms.values().flat_map(Parts::blobs).chain([&list]).collect();
+    let blobs = platforms.values().flat_map(ImageBlobs::blobs).chain([&list]).collect();
     archive(out, &head, blobs)?;
     Ok(list.id())
 }
 
 /// The parts of an OCI archive for one image.
-struct Parts {
+struct ImageBlobs {
     /// The manifest's descriptor for an index.
     entry: Value,
     manifest: Blob,
@@ -211,7 +211,7 @@ struct Parts {
     layers: Vec<Blob>,
 }
 
-impl Parts {
+impl ImageBlobs {
     fn blobs(&self) -> impl Iterator<Item = &Blob> {
         [&self.manifest, &self.config].into_iter().chain(&self.layers)
     }
@@ -238,7 +238,7 @@ fn index(manifests: &[Value]) -> Value {
 
 /// Writes an archive: the index files, then each blob once.
 fn archive(out: &mut impl Write, head: &[(&str, Value)], mut blobs: Vec<&Blob>) -> Result<()> {
-    let mut tar = tar::Writer::new(out);
+    let mut tar = tar::TarWriter::new(out);
     tar.file("oci-layout", 0o644, br#"{"imageLayoutVersion":"1.0.0"}"#)?;
     for (name, value) in head {
         tar.file(name, 0o644, value.to_string().as_bytes())?;
@@ -261,7 +261,7 @@ fn architecture() -> &'static str {
 }
 
 /// Checks that a name has registry, path and tag, so that containerd finds it under the name that a pod uses.
-fn whole(name: &str) -> Result<()> {
+fn check_full_name(name: &str) -> Result<()> {
     let (path, tag) = name.rsplit_once(':').unwrap_or((name, ""));
     let registry = path.split('/').next().unwrap_or_default();
     let tag_is_good = !tag.is_empty() && !tag.contains('/');

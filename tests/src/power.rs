@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// What a power cut does to unsynced data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum UnsyncedDataLoss {
     /// All of it is lost.
     All,
     /// About half of the pages and directory entries are lost, chosen by this seed.
@@ -17,7 +17,7 @@ pub enum Loss {
 
 /// A deliberately broken fsync, to prove that a test would notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
+pub enum BrokenFsync {
     /// fsync and fdatasync do nothing.
     Sync,
     /// fsync of a directory does nothing.
@@ -26,14 +26,18 @@ pub enum Lie {
 
 /// The environment variables for a server with simulated power cuts.
 #[must_use]
-pub fn environment(library: &Path, loss: Loss, lie: Option<Lie>) -> Vec<(String, String)> {
+pub fn environment(
+    library: &Path,
+    loss: UnsyncedDataLoss,
+    lie: Option<BrokenFsync>,
+) -> Vec<(String, String)> {
     let mode = match loss {
-        Loss::All => "drop".to_owned(),
-        Loss::Some(seed) => format!("tear:{seed}"),
+        UnsyncedDataLoss::All => "drop".to_owned(),
+        UnsyncedDataLoss::Some(seed) => format!("tear:{seed}"),
     };
     let lie = lie.map(|lie| match lie {
-        Lie::Sync => "fsync",
-        Lie::Names => "names",
+        BrokenFsync::Sync => "fsync",
+        BrokenFsync::Names => "names",
     });
     let mut variables = vec![
         ("LD_PRELOAD".to_owned(), library.to_string_lossy().into_owned()),

@@ -1,9 +1,11 @@
 //! A real Prometheus that scrapes a lab's processes and evaluates the charts' alerts.
 
 use crate::charts::path;
-use crate::{PATIENCE, debian};
+use crate::{WAIT_TIMEOUT, debian};
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Lab, Launcher, Process, Site, http, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LocalFederation, LocalLab, ProcessLauncher, http, wait,
+};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -64,17 +66,17 @@ pub fn promtool() -> Result<PathBuf> {
 
 /// A running Prometheus. Dropping it stops the process.
 #[derive(Debug)]
-pub struct Prometheus {
+pub struct PrometheusServer {
     address: SocketAddr,
-    process: Process,
+    process: ChildProcess,
 }
 
-impl Prometheus {
+impl PrometheusServer {
     /// Starts a Prometheus that scrapes a federation's servers, and the agents, gateways and sidecars of these clusters.
     ///
     /// # Errors
     /// Fails if Prometheus is unavailable or cannot scrape a target.
-    pub async fn of(lab: &Lab, federation: &Federation, sites: &[&Site]) -> Result<Self> {
+    pub async fn of(lab: &LocalLab, federation: &LocalFederation, sites: &[&LabCluster]) -> Result<Self> {
         let pods = sites.iter().flat_map(|site| site.pods.values()).map(|pod| pod.admin);
         let jobs: [(&str, Vec<SocketAddr>); 3] = [
             ("servers", federation.servers.iter().map(|server| server.metrics).collect()),
@@ -85,13 +87,13 @@ impl Prometheus {
     }
 
     /// Starts a Prometheus that scrapes these jobs every second.
-    async fn start(lab: &Lab, jobs: &[(&str, Vec<SocketAddr>)]) -> Result<Self> {
+    async fn start(lab: &LocalLab, jobs: &[(&str, Vec<SocketAddr>)]) -> Result<Self> {
         let binary = debian::program(PACKAGE, "prometheus")?;
         let (folder, address) = (lab.directory("prometheus")?, lab.socket(NETWORK, 90, 9090));
         let config = folder.join("prometheus.yaml");
         std::fs::write(&config, serde_json::to_vec_pretty(&configuration(jobs))?)?;
         // Third-party programs do not exit with their parent, so `setpriv` (from util-linux) sets a parent-death signal.
-        let launcher = Launcher::new("setpriv".into(), lab.launcher().logs().to_owned(), "off");
+        let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().to_owned(), "off");
         let words = [
             "--pdeathsig".to_owned(),
             "KILL".to_owned(),
@@ -102,11 +104,11 @@ impl Prometheus {
             format!("--web.listen-address={address}"),
             "--log.level=warn".to_owned(),
         ];
-        let mut prometheus = Prometheus { address, process: launcher.start("prometheus", &words)? };
+        let mut prometheus = PrometheusServer { address, process: launcher.start("prometheus", &words)? };
         let targets: usize = jobs.iter().map(|(_, addresses)| addresses.len()).sum();
-        wait::until_true("Prometheus reads every process", PATIENCE, async || {
-            let ended = prometheus.process.ended();
-            ensure!(ended.is_none(), "Prometheus ended:\n{}", prometheus.process.said());
+        wait::until_true("Prometheus reads every process", WAIT_TIMEOUT, async || {
+            let ended = prometheus.process.exit_status();
+            ensure!(ended.is_none(), "Prometheus ended:\n{}", prometheus.process.log_text());
             Ok(prometheus.query("up == 1").await?.len() == targets)
         })
         .await?;
@@ -119,10 +121,10 @@ impl Prometheus {
     /// Fails if the query is invalid or Prometheus does not respond.
     pub async fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let answer = http::get(self.address, &format!("/api/v1/query?query={}", encoded(expression))).await?;
-        let said: Value = serde_json::from_slice(&answer.body)
+        let response: Value = serde_json::from_slice(&answer.body)
             .with_context(|| format!("{expression}: Prometheus answers {}", answer.status))?;
-        ensure!(said["status"] == "success", "{expression}: {}", said["error"]);
-        Ok(said["data"]["result"].as_array().cloned().unwrap_or_default())
+        ensure!(response["status"] == "success", "{expression}: {}", response["error"]);
+        Ok(response["data"]["result"].as_array().cloned().unwrap_or_default())
     }
 
     /// The codes of the problems for which an alert is pending or fires.
@@ -177,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alert_concerns_whom_its_labels_name() {
+    fn alert_matches_the_subject_in_its_labels() {
         let subject = "service shop/cart in west";
         for (labels, expected) in [
             (serde_json::json!({"code": "no-endpoints"}), true),

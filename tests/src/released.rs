@@ -3,10 +3,13 @@
 //! `tests/released/COMMIT` holds each component's directory as that version left it, `written` with the time in seconds, and
 //! `answers.json` with the version's CLI output. The certificates expire, so tests set the clock back.
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use sealane_client::admin;
-use sealane_demo::harness::{Block, Federation, Lab, Pod, PodSpec, Process, Site, SiteSpec, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPod, LocalPodSpec,
+    LoopbackBlock, wait,
+};
 use sealane_proto::federation::v1::AddClusterRequest;
 use sealane_proto::federation::v1::add_cluster_request::{GivenKeys, Issuer};
 use serde_json::Value;
@@ -17,19 +20,19 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The federation's address block, which its files refer to.
-const PLACE: (u8, u8) = (255, 0);
+const ADDRESS_BLOCK: (u8, u8) = (255, 0);
 /// The file with the Unix time at which the fixture was written.
-const WRITTEN: &str = "written";
+const TIMESTAMP_FILE: &str = "written";
 /// The file with the version's answers to the queries.
-const ANSWERS: &str = "answers.json";
+const ANSWERS_FILE: &str = "answers.json";
 /// The file that lists answers that later versions corrected, with the reasons.
-const CORRECTED: &str = "corrected.json";
+const CORRECTIONS_FILE: &str = "corrected.json";
 /// The file name of the backup, for versions that have the `backup` command.
-const BACKUP: &str = "federation.backup";
+const BACKUP_FILE: &str = "federation.backup";
 /// The output of `sealane history`, for versions that have the command.
-const HISTORY: &str = "history.json";
+const HISTORY_FILE: &str = "history.json";
 /// Files that the fixture omits: used tokens, locks, output that agents regenerate, and the log's spare segment.
-const LEFT_OUT: [&str; 4] = ["join.token", "lock", "out", "spare.tmp"];
+const EXCLUDED_FILES: [&str; 4] = ["join.token", "lock", "out", "spare.tmp"];
 /// Log files are truncated to a multiple of this after their last written byte.
 const PAGE: usize = 4096;
 /// Additional manifests of the cluster `west`.
@@ -39,7 +42,7 @@ pub(crate) const JWKS: &str = r#"{"keys": [{"kty": "EC", "use": "sig", "alg": "E
     "x": "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY", "y": "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}"#;
 
 /// The CLI queries whose answers are compared between versions.
-const QUESTIONS: [&str; 18] = [
+const QUERY_COMMANDS: [&str; 18] = [
     "clusters",
     "clusters east",
     "clusters west",
@@ -68,14 +71,14 @@ pub fn folder() -> PathBuf {
 
 /// The fixture of one released version.
 #[derive(Debug, Clone)]
-pub struct Released {
+pub struct ReleaseFixture {
     /// The folder, named after the commit.
     pub folder: PathBuf,
     /// The Unix time at which the fixture was written, in seconds.
-    pub written: i64,
+    pub agent_output: i64,
 }
 
-impl Released {
+impl ReleaseFixture {
     /// All fixtures.
     ///
     /// # Errors
@@ -89,17 +92,17 @@ impl Released {
     }
 
     fn of(folder: PathBuf) -> Result<Self> {
-        let path = folder.join(WRITTEN);
+        let path = folder.join(TIMESTAMP_FILE);
         let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let written = text.trim().parse().with_context(|| path.display().to_string())?;
-        Ok(Released { folder, written })
+        let agent_output = text.trim().parse().with_context(|| path.display().to_string())?;
+        Ok(ReleaseFixture { folder, agent_output })
     }
 
     /// Copies the fixture into a lab with owner-only permissions.
     ///
     /// # Errors
     /// Fails if the copy fails.
-    pub fn lay_out(&self, lab: &Lab) -> Result<()> {
+    pub fn copy_into(&self, lab: &LocalLab) -> Result<()> {
         copy(&self.folder, lab.path(), 0o700, 0o600)
     }
 
@@ -108,8 +111,8 @@ impl Released {
     ///
     /// # Errors
     /// Fails if this machine's clock is before 1970.
-    pub fn shift(&self) -> Result<i64> {
-        Ok(self.written + 60 - now()?)
+    pub fn clock_offset(&self) -> Result<i64> {
+        Ok(self.agent_output + 60 - now()?)
     }
 
     /// The version's recorded answers.
@@ -117,13 +120,13 @@ impl Released {
     /// # Errors
     /// Fails if the file is missing.
     pub fn answers(&self) -> Result<BTreeMap<String, Value>> {
-        Ok(serde_json::from_slice(&std::fs::read(self.folder.join(ANSWERS))?)?)
+        Ok(serde_json::from_slice(&std::fs::read(self.folder.join(ANSWERS_FILE))?)?)
     }
 
     /// The path of the fixture's backup, if the version could write one.
     #[must_use]
     pub fn backup(&self) -> Option<PathBuf> {
-        Some(self.folder.join(BACKUP)).filter(|path| path.exists())
+        Some(self.folder.join(BACKUP_FILE)).filter(|path| path.exists())
     }
 
     /// The fixture's history entries. Empty if the version kept no history.
@@ -131,7 +134,7 @@ impl Released {
     /// # Errors
     /// Fails if the file is malformed.
     pub fn history(&self) -> Result<Vec<Value>> {
-        let path = self.folder.join(HISTORY);
+        let path = self.folder.join(HISTORY_FILE);
         Ok(if path.exists() { serde_json::from_slice(&std::fs::read(path)?)? } else { Vec::new() })
     }
 
@@ -140,7 +143,7 @@ impl Released {
     /// # Errors
     /// Fails if the file is malformed.
     pub fn corrected(&self) -> Result<BTreeMap<String, String>> {
-        let path = self.folder.join(CORRECTED);
+        let path = self.folder.join(CORRECTIONS_FILE);
         if !path.exists() {
             return Ok(BTreeMap::new());
         }
@@ -156,49 +159,49 @@ fn now() -> Result<i64> {
 ///
 /// # Errors
 /// Fails on timeout.
-pub async fn block() -> Result<Block> {
-    let free = wait::until("nobody else opens these directories", 5 * PATIENCE, async || {
-        Ok(Block::hold(PLACE.0, PLACE.1))
+pub async fn block() -> Result<LoopbackBlock> {
+    let free = wait::until("nobody else opens these directories", 5 * WAIT_TIMEOUT, async || {
+        Ok(LoopbackBlock::hold(ADDRESS_BLOCK.0, ADDRESS_BLOCK.1))
     });
     Ok(free.await?.0)
 }
 
 /// The spec of the calling cluster.
 #[must_use]
-pub fn east() -> SiteSpec {
-    SiteSpec::new("east", 1)
+pub fn east() -> LabClusterSpec {
+    LabClusterSpec::new("east", 1)
 }
 
 /// The spec of the serving cluster. It may not export from `bank`.
 #[must_use]
-pub fn west() -> SiteSpec {
+pub fn west() -> LabClusterSpec {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect();
-    SiteSpec {
+    LabClusterSpec {
         grants: words("--exports shop"),
         agent: words("--region r1 --zone r1-c"),
-        ..SiteSpec::new("west", 3)
+        ..LabClusterSpec::new("west", 3)
     }
 }
 
 /// The client pod in `east`, which calls `shop/echo`.
 #[must_use]
-pub fn client(lab: &Lab) -> PodSpec {
-    PodSpec::client("client", "client", lab.address(8, 10), 15_008).calling("echo", 80, 18_001)
+pub fn client(lab: &LocalLab) -> LocalPodSpec {
+    LocalPodSpec::client("client", "client", lab.address(8, 10), 15_008).calling("echo", 80, 18_001)
 }
 
 /// The pod in `west` that serves `shop/echo`.
 #[must_use]
-pub fn echo(lab: &Lab) -> PodSpec {
-    PodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo")
+pub fn echo(lab: &LocalLab) -> LocalPodSpec {
+    LocalPodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo")
 }
 
 /// Runs all query commands as administrator.
 ///
 /// # Errors
 /// Fails if a command fails.
-pub async fn ask(federation: &Federation) -> Result<BTreeMap<String, Value>> {
+pub async fn run_queries(federation: &LocalFederation) -> Result<BTreeMap<String, Value>> {
     let mut answers = BTreeMap::new();
-    for question in QUESTIONS {
+    for question in QUERY_COMMANDS {
         let words: Vec<&str> = question.split(' ').chain(["--output", "json"]).collect();
         let answer = federation.sealane(&words).await?;
         answers.insert(question.to_owned(), serde_json::from_str(&answer).context(question)?);
@@ -210,7 +213,7 @@ pub async fn ask(federation: &Federation) -> Result<BTreeMap<String, Value>> {
 ///
 /// # Errors
 /// Fails if the servers do not respond.
-pub async fn history(federation: &Federation) -> Result<Vec<Value>> {
+pub async fn history(federation: &LocalFederation) -> Result<Vec<Value>> {
     let answer: Value = serde_json::from_str(&federation.sealane(&["history", "--output=json"]).await?)?;
     answer["entries"].as_array().cloned().context("the history has no entries")
 }
@@ -219,7 +222,7 @@ pub async fn history(federation: &Federation) -> Result<Vec<Value>> {
 ///
 /// # Errors
 /// Fails if a file cannot be read.
-pub fn written(site: &Site) -> Result<BTreeMap<String, Value>> {
+pub fn agent_output(site: &LabCluster) -> Result<BTreeMap<String, Value>> {
     let mut found = BTreeMap::new();
     for kind in ["serviceimports", "endpointslices", "serviceexports"] {
         let Ok(entries) = std::fs::read_dir(site.out().join(kind)) else { continue };
@@ -238,7 +241,7 @@ pub fn written(site: &Site) -> Result<BTreeMap<String, Value>> {
 /// # Errors
 /// Fails if any step fails.
 pub async fn write(program: PathBuf, folder: &Path) -> Result<()> {
-    let lab = &Lab::at(block().await?, program, &std::env::temp_dir(), "info", &[])?;
+    let lab = &LocalLab::at(block().await?, program, &std::env::temp_dir(), "info", &[])?;
     let written = run(lab, folder).await;
     if written.is_err() {
         sealane_demo::show_logs(lab);
@@ -246,23 +249,23 @@ pub async fn write(program: PathBuf, folder: &Path) -> Result<()> {
     written
 }
 
-async fn run(lab: &Lab, folder: &Path) -> Result<()> {
+async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     // Use small segments, and snapshot often so that the log continues from a snapshot.
     let options = ["--snapshot-entries", "20", "--segment-bytes", "32768"];
-    let mut federation = Federation::with_options(lab, 1, &options).await?;
-    let mut gone = Site::enrol(&federation, lab, SiteSpec::new("gone", 5)).await?;
+    let mut federation = LocalFederation::with_options(lab, 1, &options).await?;
+    let mut gone = LabCluster::enrol(&federation, lab, LabClusterSpec::new("gone", 5)).await?;
     federation.sealane(&["cluster", "remove", "gone"]).await?;
     gone.kill_all();
-    let mut idle = Site::enrol(&federation, lab, SiteSpec::new("idle", 5)).await?;
-    let mut east = Site::enrol(&federation, lab, east()).await?;
-    let mut west = Site::enrol(&federation, lab, west()).await?;
+    let mut idle = LabCluster::enrol(&federation, lab, LabClusterSpec::new("idle", 5)).await?;
+    let mut east = LabCluster::enrol(&federation, lab, east()).await?;
+    let mut west = LabCluster::enrol(&federation, lab, west()).await?;
     east.start_pod(client(lab)).await?;
     west.apply("more", WEST)?;
     west.serve("shop", "echo", 80)?;
     west.start_pod(echo(lab)).await?;
     west.export("shop", "echo")?;
     // The later export has another port.
-    wait::until_true("west exports shop/cart", PATIENCE, async || {
+    wait::until_true("west exports shop/cart", WAIT_TIMEOUT, async || {
         Ok(federation.sealane(&["services", "shop/cart"]).await?.contains("west"))
     })
     .await?;
@@ -275,26 +278,26 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     declare_cluster(&federation).await?;
     let token = lab.path().join("late.token");
     federation.sealane(&["token", "create", "--cluster", "late", "--out", &token.to_string_lossy()]).await?;
-    wait::until_true("shop/echo is answered", PATIENCE, async || {
+    wait::until_true("shop/echo is answered", WAIT_TIMEOUT, async || {
         Ok(crate::call(&east, "echo").await?.name == "west/echo-1")
     })
     .await?;
     idle.kill_all();
-    wait::until_true("idle fell silent, and both exports of shop/cart are known", PATIENCE, async || {
+    wait::until_true("idle fell silent, and both exports of shop/cart are known", WAIT_TIMEOUT, async || {
         let idle = federation.sealane(&["clusters", "idle"]).await?;
         let cart = federation.sealane(&["services", "shop/cart"]).await?;
         Ok((idle.contains("suspect") || idle.contains("withdrawn")) && cart.contains("PortConflict"))
     })
     .await?;
-    let mut answers = ask(&federation).await?;
-    answers.extend(written(&east)?.into_iter().chain(written(&west)?));
+    let mut answers = run_queries(&federation).await?;
+    answers.extend(agent_output(&east)?.into_iter().chain(agent_output(&west)?));
     let mut parts = vec!["admin", "server-1", "east", "west", "late.token"];
     // The first release has neither backups nor a history.
     if federation.sealane(&["backup", "--help"]).await.is_ok() {
-        federation.sealane(&["backup", &lab.path().join(BACKUP).to_string_lossy()]).await?;
+        federation.sealane(&["backup", &lab.path().join(BACKUP_FILE).to_string_lossy()]).await?;
         let entries = serde_json::to_string_pretty(&history(&federation).await?)?;
-        std::fs::write(lab.path().join(HISTORY), entries + "\n")?;
-        parts.extend([BACKUP, HISTORY]);
+        std::fs::write(lab.path().join(HISTORY_FILE), entries + "\n")?;
+        parts.extend([BACKUP_FILE, HISTORY_FILE]);
     }
     stop(&mut federation, [&mut east, &mut west]).await?;
     for used in [east.root(), west.root()] {
@@ -306,15 +309,15 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     for part in parts {
         copy(&lab.path().join(part), &folder.join(part), 0o755, 0o644)?;
     }
-    std::fs::write(folder.join(ANSWERS), serde_json::to_string_pretty(&answers)? + "\n")?;
-    Ok(std::fs::write(folder.join(WRITTEN), format!("{}\n", now()?))?)
+    std::fs::write(folder.join(ANSWERS_FILE), serde_json::to_string_pretty(&answers)? + "\n")?;
+    Ok(std::fs::write(folder.join(TIMESTAMP_FILE), format!("{}\n", now()?))?)
 }
 
 /// Adds a cluster as an Admission object does, which needs command version 5 and record version 4. No CLI command does this.
-async fn declare_cluster(federation: &Federation) -> Result<()> {
+async fn declare_cluster(federation: &LocalFederation) -> Result<()> {
     let keys = GivenKeys { name: "https://issuer.example.org".to_owned(), jwks: JWKS.into() };
     let request = AddClusterRequest {
-        key: admin::key()?,
+        key: admin::idempotency_key()?,
         name: "declared".to_owned(),
         subject: "system:serviceaccount:sealane-system:sealane-agent".to_owned(),
         issuer: Some(Issuer::Keys(keys)),
@@ -326,11 +329,11 @@ async fn declare_cluster(federation: &Federation) -> Result<()> {
 }
 
 /// Stops the servers first, so that they do not record the other processes' shutdown.
-async fn stop(federation: &mut Federation, sites: [&mut Site; 2]) -> Result<()> {
-    let mut all: Vec<Process> = federation.servers.iter_mut().filter_map(|s| s.process.take()).collect();
+async fn stop(federation: &mut LocalFederation, sites: [&mut LabCluster; 2]) -> Result<()> {
+    let mut all: Vec<ChildProcess> = federation.servers.iter_mut().filter_map(|s| s.process.take()).collect();
     for site in sites {
         all.extend(site.gateway.take());
-        all.extend(site.pods.values_mut().filter_map(|pod: &mut Pod| pod.sidecar.take()));
+        all.extend(site.pods.values_mut().filter_map(|pod: &mut LocalPod| pod.sidecar.take()));
         all.extend(site.agent.take());
     }
     for process in all {
@@ -341,7 +344,7 @@ async fn stop(federation: &mut Federation, sites: [&mut Site; 2]) -> Result<()> 
     Ok(())
 }
 
-/// Copies a file, or a directory recursively, except for [`LEFT_OUT`].
+/// Copies a file, or a directory recursively, except for [`EXCLUDED_FILES`].
 fn copy(from: &Path, to: &Path, folders: u32, files: u32) -> Result<()> {
     let what = || format!("can not copy {} to {}", from.display(), to.display());
     if from.is_file() {
@@ -358,7 +361,7 @@ fn copy(from: &Path, to: &Path, folders: u32, files: u32) -> Result<()> {
     std::fs::set_permissions(to, Permissions::from_mode(folders)).with_context(what)?;
     for entry in std::fs::read_dir(from).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
-        if !LEFT_OUT.iter().any(|left_out| name == *left_out) {
+        if !EXCLUDED_FILES.iter().any(|left_out| name == *left_out) {
             copy(&from.join(&name), &to.join(&name), folders, files)?;
         }
     }

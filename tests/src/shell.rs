@@ -3,7 +3,7 @@
 
 /// One prompt's input and output in a `console` block.
 #[derive(Debug)]
-pub struct Entry {
+pub struct ConsoleEntry {
     /// The full text of the console entry.
     pub text: String,
     /// The output that the page shows.
@@ -12,8 +12,8 @@ pub struct Entry {
 
 /// The entries of a page's `console` blocks.
 #[must_use]
-pub fn entries(page: &str) -> Vec<Entry> {
-    let mut found: Vec<Entry> = Vec::new();
+pub fn entries(page: &str) -> Vec<ConsoleEntry> {
+    let mut found: Vec<ConsoleEntry> = Vec::new();
     let mut indent = None;
     for line in page.lines() {
         let Some(blanks) = indent else {
@@ -27,10 +27,10 @@ pub fn entries(page: &str) -> Vec<Entry> {
             continue;
         }
         let line = line.get(blanks..).unwrap_or_default();
-        if let Some(last) = found.last_mut().filter(|last| is_open(&last.text)) {
+        if let Some(last) = found.last_mut().filter(|last| is_incomplete(&last.text)) {
             last.text.extend(["\n", line]);
         } else if let Some(text) = line.strip_prefix("$ ") {
-            found.push(Entry { text: text.to_owned(), prints: Vec::new() });
+            found.push(ConsoleEntry { text: text.to_owned(), prints: Vec::new() });
         } else if let Some(last) = found.last_mut() {
             last.prints.push(line.to_owned());
         }
@@ -39,7 +39,7 @@ pub fn entries(page: &str) -> Vec<Entry> {
 }
 
 /// Whether the entry continues on the next line.
-fn is_open(text: &str) -> bool {
+fn is_incomplete(text: &str) -> bool {
     let mut lines = text.lines();
     let first = lines.next().unwrap_or_default();
     match first.split_once("<<") {
@@ -53,52 +53,52 @@ fn is_open(text: &str) -> bool {
 pub fn commands(text: &str) -> Option<Vec<Vec<String>>> {
     // The lines after the start of a here-document are data, not commands.
     let text = if text.contains("<<") { text.lines().next()? } else { text };
-    let mut reading = Reading { commands: vec![Vec::new()], ..Reading::default() };
+    let mut lexer = ShellLexer { commands: vec![Vec::new()], ..ShellLexer::default() };
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match c {
             '\'' => loop {
                 match chars.next()? {
-                    '\'' => break reading.say(""),
-                    quoted => reading.say(quoted.encode_utf8(&mut [0; 4])),
+                    '\'' => break lexer.push(""),
+                    quoted => lexer.push(quoted.encode_utf8(&mut [0; 4])),
                 }
             },
             '"' => loop {
                 match chars.next()? {
-                    '"' => break reading.say(""),
-                    '\\' => reading.say(chars.next()?.encode_utf8(&mut [0; 4])),
-                    quoted => reading.say(quoted.encode_utf8(&mut [0; 4])),
+                    '"' => break lexer.push(""),
+                    '\\' => lexer.push(chars.next()?.encode_utf8(&mut [0; 4])),
+                    quoted => lexer.push(quoted.encode_utf8(&mut [0; 4])),
                 }
             },
             '\\' => match chars.next()? {
                 '\n' => {}
-                escaped => reading.say(escaped.encode_utf8(&mut [0; 4])),
+                escaped => lexer.push(escaped.encode_utf8(&mut [0; 4])),
             },
-            '#' if reading.word.is_none() => while chars.next().is_some_and(|c| c != '\n') {},
-            ' ' | '\t' => reading.end_word(),
-            '\n' | '|' | ';' | '&' => reading.end_command(),
+            '#' if lexer.word.is_none() => while chars.next().is_some_and(|c| c != '\n') {},
+            ' ' | '\t' => lexer.end_word(),
+            '\n' | '|' | ';' | '&' => lexer.end_command(),
             '<' | '>' => {
-                reading.end_word();
-                reading.is_file = true;
+                lexer.end_word();
+                lexer.is_file = true;
             }
-            other => reading.say(other.encode_utf8(&mut [0; 4])),
+            other => lexer.push(other.encode_utf8(&mut [0; 4])),
         }
     }
-    reading.end_word();
-    reading.commands.retain(|words| !words.is_empty());
-    Some(reading.commands)
+    lexer.end_word();
+    lexer.commands.retain(|words| !words.is_empty());
+    Some(lexer.commands)
 }
 
 #[derive(Default)]
-struct Reading {
+struct ShellLexer {
     commands: Vec<Vec<String>>,
     word: Option<String>,
     /// Whether the next word is the target of a redirection.
     is_file: bool,
 }
 
-impl Reading {
-    fn say(&mut self, text: &str) {
+impl ShellLexer {
+    fn push(&mut self, text: &str) {
         self.word.get_or_insert_default().push_str(text);
     }
 

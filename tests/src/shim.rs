@@ -1,7 +1,7 @@
 //! Compiles the preload libraries in `tests/shim` on demand.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::Lab;
+use sealane_demo::harness::LocalLab;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +13,7 @@ pub const NO_COMPILER: &str = "there is no C compiler (cc, gcc or clang) for the
 ///
 /// # Errors
 /// Fails if compilation fails.
-pub fn build(lab: &Lab, name: &str) -> Result<Option<PathBuf>> {
+pub fn build(lab: &LocalLab, name: &str) -> Result<Option<PathBuf>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim").join(name).with_extension("c");
     let library = lab.path().join(name).with_extension("so");
     for compiler in ["cc", "gcc", "clang"] {
@@ -37,7 +37,7 @@ pub fn build(lab: &Lab, name: &str) -> Result<Option<PathBuf>> {
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn in_lab_with(name: &str, test: &str, body: impl AsyncFnOnce(&Lab, &Path) -> Result<()>) {
+pub fn in_lab_with(name: &str, test: &str, body: impl AsyncFnOnce(&LocalLab, &Path) -> Result<()>) {
     crate::in_lab(async |lab| match build(lab, name)? {
         Some(library) => body(lab, &library).await,
         None => {

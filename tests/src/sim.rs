@@ -12,6 +12,7 @@
 pub mod check;
 mod client;
 mod disk;
+mod event_loop;
 mod genesis;
 mod machine;
 mod nemesis;
@@ -21,23 +22,22 @@ mod random;
 mod server;
 mod sweep;
 mod trace;
-mod world;
 
 pub use check::Violation;
-pub use sealane_federation_consensus::sim::Fault;
+pub use sealane_federation_consensus::sim::InjectedFault;
 pub use sweep::sweep;
 
 use std::fmt;
 
 /// The result of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct SimOutcome {
     /// The seed of the simulation run.
     pub seed: u64,
     /// The hash of all events of the run.
     pub hash: u64,
     /// Event counts.
-    pub counts: Counts,
+    pub counts: SimCounts,
     /// The violated property, if any.
     pub violation: Option<Violation>,
     /// The last lines of the trace.
@@ -46,7 +46,7 @@ pub struct Outcome {
 
 /// Event counts of a history. A simulation without faults and writes would prove nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
+pub struct SimCounts {
     /// The simulated time, in milliseconds.
     pub simulated_ms: u64,
     /// The number of commands acknowledged to clients.
@@ -58,7 +58,7 @@ pub struct Counts {
     /// The number of server crashes. A crash of a whole site counts once per server.
     pub crashes: u64,
     /// Restarts that rebuilt the state from a snapshot, because the restart image was too old or unreadable.
-    pub anew: u64,
+    pub snapshot_restarts: u64,
     /// The number of leader changes.
     pub leaders: u64,
     /// The number of snapshots installed from a peer.
@@ -66,45 +66,55 @@ pub struct Counts {
     /// The number of messages between servers.
     pub messages: u64,
     /// The number of times that a disk became full.
-    pub full: u64,
+    pub full_disks: u64,
 }
 
-impl Counts {
+impl SimCounts {
     /// Sums the counts of two runs.
     #[must_use]
-    pub fn and(self, other: Counts) -> Counts {
-        Counts {
+    pub fn merge(self, other: SimCounts) -> SimCounts {
+        SimCounts {
             simulated_ms: self.simulated_ms + other.simulated_ms,
             acknowledged: self.acknowledged + other.acknowledged,
             retries: self.retries + other.retries,
             reads: self.reads + other.reads,
             crashes: self.crashes + other.crashes,
-            anew: self.anew + other.anew,
+            snapshot_restarts: self.snapshot_restarts + other.snapshot_restarts,
             leaders: self.leaders + other.leaders,
             installs: self.installs + other.installs,
             messages: self.messages + other.messages,
-            full: self.full + other.full,
+            full_disks: self.full_disks + other.full_disks,
         }
     }
 }
 
-impl fmt::Display for Counts {
+impl fmt::Display for SimCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Counts { acknowledged, retries, reads, crashes, anew, leaders, installs, messages, full, .. } =
-            self;
+        let SimCounts {
+            acknowledged,
+            retries,
+            reads,
+            crashes,
+            snapshot_restarts,
+            leaders,
+            installs,
+            messages,
+            full_disks,
+            ..
+        } = self;
         write!(
             f,
-            "{acknowledged} acknowledged commands, {retries} retries, {reads} reads, {crashes} crashes, {anew} \
-             states made anew, {leaders} changes of leader, {installs} installed snapshots, {full} full disks, \
+            "{acknowledged} acknowledged commands, {retries} retries, {reads} reads, {crashes} crashes, {snapshot_restarts} \
+             states made anew, {leaders} changes of leader, {installs} installed snapshots, {full_disks} full disks, \
              {messages} messages"
         )
     }
 }
 
-impl Outcome {
+impl SimOutcome {
     /// The report of a violation: the trace tail, the message and the replay command.
     #[must_use]
-    pub fn complaint(&self, broken: Option<&str>) -> Option<String> {
+    pub fn failure_report(&self, broken: Option<&str>) -> Option<String> {
         let violation = self.violation.as_ref()?;
         let (tail, seed) = (self.tail.join("\n"), self.seed);
         let again = command(seed, broken);
@@ -114,19 +124,24 @@ impl Outcome {
 
 /// Looks up a defect by its command-line name.
 #[must_use]
-pub fn fault(name: &str) -> Option<Fault> {
-    Fault::ALL.iter().find(|(known, ..)| *known == name).map(|(_, fault, _)| *fault)
+pub fn fault(name: &str) -> Option<InjectedFault> {
+    InjectedFault::ALL.iter().find(|(known, ..)| *known == name).map(|(_, fault, _)| *fault)
 }
 
 /// Runs the history of a seed. Any panic counts as a violation.
 #[must_use]
-pub fn run(seed: u64, fault: Option<Fault>) -> Outcome {
-    std::panic::catch_unwind(|| world::World::new(seed, fault).run()).unwrap_or_else(|panic| Outcome {
-        seed,
-        hash: 0,
-        counts: Counts::default(),
-        violation: Some(Violation { property: "nothing-panics", what: server::panicked(panic.as_ref()) }),
-        tail: Vec::new(),
+pub fn run(seed: u64, fault: Option<InjectedFault>) -> SimOutcome {
+    std::panic::catch_unwind(|| event_loop::Simulation::new(seed, fault).run()).unwrap_or_else(|panic| {
+        SimOutcome {
+            seed,
+            hash: 0,
+            counts: SimCounts::default(),
+            violation: Some(Violation {
+                property: "nothing-panics",
+                what: server::panic_message(panic.as_ref()),
+            }),
+            tail: Vec::new(),
+        }
     })
 }
 

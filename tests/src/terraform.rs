@@ -3,11 +3,11 @@
 //! Invariant: Terraform talks only to the fake [`provider`], in an environment without credentials. So these tests cannot
 //! show what a real cloud rejects, or whether its load balancer honours the annotations.
 
-pub mod bench;
 pub mod objects;
 pub mod packages;
 pub mod provider;
 pub mod rules;
+pub mod runner;
 pub mod schema;
 pub mod tables;
 mod value;

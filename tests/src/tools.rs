@@ -12,19 +12,19 @@ use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
 /// The environment variable for the tool cache. The default is `~/.cache/sealane-tools`.
-pub const CACHE: &str = "SEALANE_TOOLS";
+pub const CACHE_ENV_VAR: &str = "SEALANE_TOOLS";
 
 /// A third-party tool that is built from Go source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tool {
+pub struct GoTool {
     name: &'static str,
     package: &'static str,
-    module: Module,
+    module: GoModule,
 }
 
 /// The Go module that pins a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Module {
+enum GoModule {
     /// The Go module in `tests/tools`.
     Tools,
     /// The Go module in `tests/tofu`.
@@ -33,7 +33,7 @@ enum Module {
     Kind,
 }
 
-impl Tool {
+impl GoTool {
     /// The name of the tool's binary.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -63,60 +63,68 @@ impl Tool {
         Ok(bin(self.module)?.join(self.name))
     }
 
-    /// The async version of [`Tool::path`].
+    /// The async version of [`GoTool::path`].
     ///
     /// # Errors
-    /// Fails in the same cases as [`Tool::path`].
+    /// Fails in the same cases as [`GoTool::path`].
     pub async fn ready(&'static self) -> Result<PathBuf> {
         tokio::task::spawn_blocking(|| self.path()).await.context("the build was not waited for")?
     }
 }
 
 /// etcd, the API server's store.
-pub static ETCD: Tool = Tool { name: "etcd", package: "go.etcd.io/etcd/server/v3", module: Module::Tools };
+pub static ETCD: GoTool =
+    GoTool { name: "etcd", package: "go.etcd.io/etcd/server/v3", module: GoModule::Tools };
 /// The Kubernetes API server.
-pub static API_SERVER: Tool =
-    Tool { name: "kube-apiserver", package: "k8s.io/kubernetes/cmd/kube-apiserver", module: Module::Tools };
+pub static API_SERVER: GoTool = GoTool {
+    name: "kube-apiserver",
+    package: "k8s.io/kubernetes/cmd/kube-apiserver",
+    module: GoModule::Tools,
+};
 /// The controller manager: Deployments, garbage collection, namespaces, ServiceAccounts and EndpointSlices.
-pub static CONTROLLERS: Tool = Tool {
+pub static CONTROLLERS: GoTool = GoTool {
     name: "kube-controller-manager",
     package: "k8s.io/kubernetes/cmd/kube-controller-manager",
-    module: Module::Tools,
+    module: GoModule::Tools,
 };
 /// The scheduler.
-pub static SCHEDULER: Tool =
-    Tool { name: "kube-scheduler", package: "k8s.io/kubernetes/cmd/kube-scheduler", module: Module::Tools };
+pub static SCHEDULER: GoTool = GoTool {
+    name: "kube-scheduler",
+    package: "k8s.io/kubernetes/cmd/kube-scheduler",
+    module: GoModule::Tools,
+};
 /// The kubelet, which runs a node's pods.
-pub static KUBELET: Tool =
-    Tool { name: "kubelet", package: "k8s.io/kubernetes/cmd/kubelet", module: Module::Tools };
+pub static KUBELET: GoTool =
+    GoTool { name: "kubelet", package: "k8s.io/kubernetes/cmd/kubelet", module: GoModule::Tools };
 /// kube-proxy, which routes Service addresses on a node.
-pub static KUBE_PROXY: Tool =
-    Tool { name: "kube-proxy", package: "k8s.io/kubernetes/cmd/kube-proxy", module: Module::Tools };
+pub static KUBE_PROXY: GoTool =
+    GoTool { name: "kube-proxy", package: "k8s.io/kubernetes/cmd/kube-proxy", module: GoModule::Tools };
 /// kubectl, without its translations.
-pub static KUBECTL: Tool = Tool { name: "kubectl", package: "./kubectl", module: Module::Tools };
+pub static KUBECTL: GoTool = GoTool { name: "kubectl", package: "./kubectl", module: GoModule::Tools };
 /// CoreDNS, the clusters' DNS server.
-pub static COREDNS: Tool = Tool { name: "coredns", package: "./coredns", module: Module::Tools };
+pub static COREDNS: GoTool = GoTool { name: "coredns", package: "./coredns", module: GoModule::Tools };
 /// Helm, which installs the charts.
-pub static HELM: Tool = Tool { name: "helm", package: "helm.sh/helm/v4/cmd/helm", module: Module::Tools };
+pub static HELM: GoTool =
+    GoTool { name: "helm", package: "helm.sh/helm/v4/cmd/helm", module: GoModule::Tools };
 /// The pause program, which holds a pod's namespaces.
-pub static PAUSE: Tool = Tool { name: "pause", package: "./pause", module: Module::Tools };
+pub static PAUSE: GoTool = GoTool { name: "pause", package: "./pause", module: GoModule::Tools };
 /// OpenTofu, used if Terraform is not installed.
-pub static TOFU: Tool =
-    Tool { name: "tofu", package: "github.com/opentofu/opentofu/cmd/tofu", module: Module::Tofu };
+pub static TOFU: GoTool =
+    GoTool { name: "tofu", package: "github.com/opentofu/opentofu/cmd/tofu", module: GoModule::Tofu };
 /// kind, to check the configs of the Docker-based lab.
-pub static KIND: Tool = Tool { name: "kind", package: "sigs.k8s.io/kind", module: Module::Kind };
+pub static KIND: GoTool = GoTool { name: "kind", package: "sigs.k8s.io/kind", module: GoModule::Kind };
 
 /// Every tool that clusters need.
-pub static ALL: [&Tool; 10] =
+pub static ALL: [&GoTool; 10] =
     [&ETCD, &API_SERVER, &KUBECTL, &CONTROLLERS, &SCHEDULER, &KUBELET, &KUBE_PROXY, &COREDNS, &PAUSE, &HELM];
 
 /// Builds the missing tools in one `go build`, which is faster than one by one.
 ///
 /// # Errors
 /// Fails if Go is missing or the build fails.
-pub fn make(tools: &[&Tool]) -> Result<()> {
-    for module in [Module::Tools, Module::Tofu, Module::Kind] {
-        let tools: Vec<&Tool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
+pub fn make(tools: &[&GoTool]) -> Result<()> {
+    for module in [GoModule::Tools, GoModule::Tofu, GoModule::Kind] {
+        let tools: Vec<&GoTool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
         let bin = bin(module)?;
         if !tools.iter().all(|tool| bin.join(tool.name).exists()) {
             build::build(&tools, &sources(module), &bin)
@@ -130,15 +138,15 @@ pub fn make(tools: &[&Tool]) -> Result<()> {
 ///
 /// # Errors
 /// Fails in the same cases as [`make`].
-pub async fn ready(tools: &'static [&'static Tool]) -> Result<()> {
+pub async fn ready(tools: &'static [&'static GoTool]) -> Result<()> {
     tokio::task::spawn_blocking(|| make(tools)).await.context("the build was not waited for")?
 }
 
 /// Why these tools are unavailable, if they are not built and Go is missing.
 #[must_use]
-pub fn missing(tools: &[&'static Tool]) -> Option<String> {
-    let built = |tool: &&Tool| tool.binary().is_ok_and(|binary| binary.exists());
-    (!tools.iter().all(built) && !build::go_is_there()).then(|| build::NO_GO.to_owned())
+pub fn missing(tools: &[&'static GoTool]) -> Option<String> {
+    let built = |tool: &&GoTool| tool.binary().is_ok_and(|binary| binary.exists());
+    (!tools.iter().all(built) && !build::is_go_installed()).then(|| build::NO_GO.to_owned())
 }
 
 /// A short hash of the tools' sources.
@@ -146,7 +154,7 @@ pub fn missing(tools: &[&'static Tool]) -> Option<String> {
 /// # Errors
 /// Fails if the module has moved since this crate was compiled.
 pub fn version() -> Result<String> {
-    hash(&sources(Module::Tools))
+    hash(&sources(GoModule::Tools))
 }
 
 /// The tool cache directory.
@@ -154,24 +162,24 @@ pub fn version() -> Result<String> {
 /// # Errors
 /// Fails if neither `SEALANE_TOOLS` nor `HOME` is set.
 pub fn cache() -> Result<PathBuf> {
-    if let Some(folder) = std::env::var_os(CACHE) {
+    if let Some(folder) = std::env::var_os(CACHE_ENV_VAR) {
         return std::path::absolute(folder).context("no working directory");
     }
     let home = std::env::var_os("HOME")
-        .with_context(|| format!("neither {CACHE} nor HOME is set: nowhere to build the tools"))?;
+        .with_context(|| format!("neither {CACHE_ENV_VAR} nor HOME is set: nowhere to build the tools"))?;
     Ok(Path::new(&home).join(".cache/sealane-tools"))
 }
 
 /// The directory for the binaries of a Go module's tools.
-fn bin(module: Module) -> Result<PathBuf> {
+fn bin(module: GoModule) -> Result<PathBuf> {
     Ok(cache()?.join(format!("programs-{}", hash(&sources(module))?)).join("bin"))
 }
 
-fn sources(module: Module) -> PathBuf {
+fn sources(module: GoModule) -> PathBuf {
     let folder = match module {
-        Module::Tools => "tools",
-        Module::Tofu => "tofu",
-        Module::Kind => "kind",
+        GoModule::Tools => "tools",
+        GoModule::Tofu => "tofu",
+        GoModule::Kind => "kind",
     };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
 }
@@ -184,11 +192,11 @@ fn hash(sources: &Path) -> Result<String> {
     for file in files {
         hash.update(std::fs::read(&file).with_context(|| format!("can not read {}", file.display()))?);
     }
-    Ok(digits(&hash.finalize()))
+    Ok(short_hash(&hash.finalize()))
 }
 
 /// The first 12 hexadecimal digits of a hash, for cache names.
-pub(crate) fn digits(hash: &[u8]) -> String {
+pub(crate) fn short_hash(hash: &[u8]) -> String {
     hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -229,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_tool_is_a_program_that_the_module_states() {
+    fn every_tool_is_pinned_by_its_module() {
         for tool in ALL.into_iter().chain([&TOFU, &KIND]) {
             let sources = sources(tool.module);
             let module = std::fs::read_to_string(sources.join("go.mod")).unwrap();

@@ -10,14 +10,14 @@ mod count;
 mod health;
 mod ports;
 
-pub use count::{Count, failures};
+pub use count::{RequestCounts, failures};
 pub use health::{PATH, healthy};
 
 use anyhow::{Context, Result, bail, ensure};
-use count::{Counter, Success};
+use count::{RequestCounter, RequestSuccess};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use ports::Ports;
+use ports::SourcePorts;
 use std::io::{ErrorKind, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -27,13 +27,13 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// The timeout for one request, including name resolution.
-const LIMIT: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for one datagram.
-const DATAGRAM: Duration = Duration::from_millis(1500);
+const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often a client prints its counts.
-const SAY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum response size, in bytes.
-const ANSWER: usize = 1024;
+const MAX_RESPONSE_BYTES: usize = 1024;
 
 /// Answers every connection with a line, until the process is killed. Ignores SIGTERM, because a terminating application
 /// must keep serving until its clients have the endpoint update.
@@ -47,13 +47,13 @@ pub async fn serve(listen: SocketAddr, text: String) -> Result<()> {
         // Ignore clients that disconnected before the accept.
         let Ok((mut stream, _)) = listener.accept().await else { continue };
         let line = line.clone();
-        tokio::spawn(async move { timeout(LIMIT, stream.write_all(line.as_bytes())).await });
+        tokio::spawn(async move { timeout(REQUEST_TIMEOUT, stream.write_all(line.as_bytes())).await });
     }
 }
 
 /// The request that a client repeats.
 #[derive(Debug, Clone)]
-pub enum Request {
+pub enum TrafficRequest {
     /// A new connection to `HOST:PORT`, whose response must have the expected prefix.
     Call {
         /// The target address. Its name is resolved for each request.
@@ -68,11 +68,11 @@ pub enum Request {
         /// The encoded query.
         packet: Vec<u8>,
         /// The source ports used so far.
-        ports: Ports,
+        ports: SourcePorts,
     },
 }
 
-impl Request {
+impl TrafficRequest {
     /// A query for the A record of a name.
     ///
     /// # Errors
@@ -81,31 +81,39 @@ impl Request {
         let mut question = Message::new(0x5ea1, MessageType::Query, OpCode::Query);
         question.add_query(Query::query(Name::from_ascii(name).context("no name")?, RecordType::A));
         let packet = question.to_vec().context("no question")?;
-        Ok(Request::Resolve { server, packet, ports: Ports::default() })
+        Ok(TrafficRequest::Resolve { server, packet, ports: SourcePorts::default() })
     }
 
     /// Sends one request.
-    async fn once(self) -> Result<Success> {
+    async fn once(self) -> Result<RequestSuccess> {
         match self {
-            Request::Call { target, expected } => {
-                connection(&target, &expected).await.map(|()| Success::AtOnce)
+            TrafficRequest::Call { target, expected } => {
+                connection(&target, &expected).await.map(|()| RequestSuccess::FirstAttempt)
             }
-            Request::Resolve { server, packet, ports } => resolved(server, &packet, &ports).await,
+            TrafficRequest::Resolve { server, packet, ports } => {
+                resolve_with_retry(server, &packet, &ports).await
+            }
         }
     }
 }
 
-async fn resolved(server: SocketAddr, packet: &[u8], ports: &Ports) -> Result<Success> {
+async fn resolve_with_retry(
+    server: SocketAddr,
+    packet: &[u8],
+    ports: &SourcePorts,
+) -> Result<RequestSuccess> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     let port = socket.local_addr()?.port();
-    let before = ports.used(port);
-    let Some(lost) = ask(socket, server, packet).await? else { return Ok(Success::AtOnce) };
+    let before = ports.record_use(port);
+    let Some(lost) = query_dns(socket, server, packet).await? else {
+        return Ok(RequestSuccess::FirstAttempt);
+    };
     let Some(ago) = before else { bail!("{lost} to port {port}, which was new") };
     let first = format!("{lost} to port {port}, used {} ms before", ago.as_millis());
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    ports.used(socket.local_addr()?.port());
-    match ask(socket, server, packet).await? {
-        None => Ok(Success::Again(first)),
+    ports.record_use(socket.local_addr()?.port());
+    match query_dns(socket, server, packet).await? {
+        None => Ok(RequestSuccess::Retried(first)),
         Some(lost) => bail!("{first}; {lost} to the second attempt"),
     }
 }
@@ -114,30 +122,30 @@ async fn resolved(server: SocketAddr, packet: &[u8], ports: &Ports) -> Result<Su
 ///
 /// # Errors
 /// Fails if stdout cannot be written.
-pub async fn repeat(request: Request, period: Duration) -> Result<()> {
-    let (mut begin, mut say) = (interval(period), interval(SAY));
+pub async fn repeat(request: TrafficRequest, period: Duration) -> Result<()> {
+    let (mut begin, mut report) = (interval(period), interval(REPORT_INTERVAL));
     // After a stall, do not send the missed requests in a burst.
     begin.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut under_way = JoinSet::new();
-    let mut counter = Counter::default();
+    let mut in_flight = JoinSet::new();
+    let mut counter = RequestCounter::default();
     loop {
         tokio::select! {
             _ = begin.tick() => {
                 let request = request.clone();
-                under_way.spawn(async move {
+                in_flight.spawn(async move {
                     let begun = Instant::now();
-                    let done = timeout(LIMIT, request.once()).await;
-                    let done = done.unwrap_or_else(|_| Err(anyhow::anyhow!("nothing within {LIMIT:?}")));
+                    let done = timeout(REQUEST_TIMEOUT, request.once()).await;
+                    let done = done.unwrap_or_else(|_| Err(anyhow::anyhow!("nothing within {REQUEST_TIMEOUT:?}")));
                     (begun.elapsed(), done)
                 });
             }
-            Some(ended) = under_way.join_next() => {
+            Some(ended) = in_flight.join_next() => {
                 let (took, done) = ended.context("a request panicked")?;
                 if let Some(line) = counter.add(took, done) {
                     print(&line)?;
                 }
             }
-            _ = say.tick() => print(&counter.line())?,
+            _ = report.tick() => print(&counter.line())?,
         }
     }
 }
@@ -150,17 +158,17 @@ fn print(line: &str) -> Result<()> {
 async fn connection(target: &str, expected: &str) -> Result<()> {
     let stream = TcpStream::connect(target).await.context("can not connect")?;
     let mut text = String::new();
-    stream.take(ANSWER as u64).read_to_string(&mut text).await.context("can not read")?;
+    stream.take(MAX_RESPONSE_BYTES as u64).read_to_string(&mut text).await.context("can not read")?;
     ensure!(text.starts_with(expected), "the answer is {text:?}");
     Ok(())
 }
 
 /// Sends a DNS query. Returns a description if there was no answer. A wrong answer is an error.
-async fn ask(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> Result<Option<&'static str>> {
+async fn query_dns(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> Result<Option<&'static str>> {
     socket.connect(server).await.context("can not connect")?;
     socket.send(packet).await.context("can not ask")?;
-    let mut buffer = [0; ANSWER];
-    let length = match timeout(DATAGRAM, socket.recv(&mut buffer)).await {
+    let mut buffer = [0; MAX_RESPONSE_BYTES];
+    let length = match timeout(DATAGRAM_TIMEOUT, socket.recv(&mut buffer)).await {
         Err(_) => return Ok(Some("no answer")),
         // ICMP port unreachable.
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Ok(Some("a refusal")),

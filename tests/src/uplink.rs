@@ -10,7 +10,7 @@ use sealane_proto::federation::v1::export_reply::Kind as Reply;
 use sealane_proto::federation::v1::export_request::Kind as Request;
 use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::tls::{self, ALPN_H2, FederationPeers, Identity};
+use sealane_trust::tls::{self, ALPN_H2, TlsIdentity, TrustDomainPolicy};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -19,33 +19,33 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// Enough for one write at a time.
-const OUTGOING: usize = 8;
+const SEND_QUEUE_CAPACITY: usize = 8;
 
 /// Opens a gRPC channel to a server with the given identity.
 ///
 /// # Errors
 /// Fails if the address is malformed.
-pub fn dial(server: SocketAddr, identity: &Identity, roots: &Bundle) -> Result<Channel> {
-    let policy = Arc::new(FederationPeers::servers(roots.clone()));
+pub fn dial(server: SocketAddr, identity: &TlsIdentity, roots: &Bundle) -> Result<Channel> {
+    let policy = Arc::new(TrustDomainPolicy::servers(roots.clone()));
     let tls = tls::client_config(Some(identity), policy, &[ALPN_H2]);
     Ok(channel(&[server.to_string()], tls, &DialOptions::default())?)
 }
 
 /// An open catalog session.
 #[derive(Debug)]
-pub struct Uplink {
+pub struct RawCatalogSession {
     requests: mpsc::Sender<wire::ExportRequest>,
     replies: Streaming<wire::ExportReply>,
     sequence: u64,
 }
 
-impl Uplink {
+impl RawCatalogSession {
     /// Opens a catalog session.
     ///
     /// # Errors
     /// Fails if the server refuses.
     pub async fn open(channel: Channel, session: [u8; 16], instance: [u8; 16]) -> Result<Self, Status> {
-        let (requests, outgoing) = mpsc::channel(OUTGOING);
+        let (requests, outgoing) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let open = wire::Open {
             hello: Some(sealane_proto::hello::hello(None)),
             session: session.to_vec(),
@@ -54,7 +54,7 @@ impl Uplink {
         };
         send(&requests, Request::Open(open)).await?;
         let replies = CatalogClient::new(channel).export(ReceiverStream::new(outgoing)).await?.into_inner();
-        let mut uplink = Uplink { requests, replies, sequence: 0 };
+        let mut uplink = RawCatalogSession { requests, replies, sequence: 0 };
         match uplink.reply().await? {
             Reply::Opened(_) => Ok(uplink),
             other => Err(Status::internal(format!("not an opening: {other:?}"))),

@@ -11,7 +11,7 @@ mod values;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use sealane_tests::charts::golden::Golden;
+use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{CHARTS, RELEASE, containers, helm, objects, path, pod, readme, render, root};
 use sealane_tests::oci::product;
 use sealane_tests::tools::{self, HELM};
@@ -33,7 +33,7 @@ const WEB: &[&str] = &[
 ];
 
 /// Whether Helm is available. Otherwise skips the test with a warning.
-fn ready(test: &str) -> bool {
+fn helm_available(test: &str) -> bool {
     match tools::missing(&[&HELM]) {
         Some(reason) => {
             sealane_tests::skip(test, &reason);
@@ -44,9 +44,9 @@ fn ready(test: &str) -> bool {
 }
 
 /// Every object that any chart renders with any values file, including release-only objects.
-fn everything() -> Result<Vec<(String, Value)>> {
+fn all_rendered_objects() -> Result<Vec<(String, Value)>> {
     let mut all = Vec::new();
-    for golden in Golden::all()? {
+    for golden in GoldenRender::all()? {
         let name = format!("{} {}", golden.chart, golden.variant.as_deref().unwrap_or("values"));
         all.extend(objects(&golden.render()?)?.into_iter().map(|o| (name.clone(), o)));
     }
@@ -58,11 +58,11 @@ fn everything() -> Result<Vec<(String, Value)>> {
 }
 
 #[test]
-fn helm_finds_nothing_to_complain_of() -> Result<()> {
-    if !ready("helm_finds_nothing_to_complain_of") {
+fn helm_lint_passes() -> Result<()> {
+    if !helm_available("helm_lint_passes") {
         return Ok(());
     }
-    for golden in Golden::all()? {
+    for golden in GoldenRender::all()? {
         let directory = path(golden.chart).to_string_lossy().into_owned();
         let file = golden.variant.map(|v| format!("{directory}/{v}.yaml"));
         let mut arguments = vec!["lint", "--strict", "--quiet", &directory];
@@ -76,11 +76,11 @@ fn helm_finds_nothing_to_complain_of() -> Result<()> {
 
 #[test]
 fn every_values_file_renders_as_recorded() -> Result<()> {
-    if !ready("every_values_file_renders_as_recorded") {
+    if !helm_available("every_values_file_renders_as_recorded") {
         return Ok(());
     }
     let mut kept = BTreeSet::new();
-    for golden in Golden::all()? {
+    for golden in GoldenRender::all()? {
         let file = golden.path();
         let recorded = std::fs::read_to_string(&file).unwrap_or_default();
         assert!(
@@ -101,7 +101,7 @@ fn every_values_file_renders_as_recorded() -> Result<()> {
 }
 
 #[test]
-fn the_readmes_say_what_the_comments_say() -> Result<()> {
+fn readme_tables_match_the_values_comments() -> Result<()> {
     for chart in CHARTS {
         let written = std::fs::read_to_string(readme::readme(chart))?;
         assert!(
@@ -113,7 +113,7 @@ fn the_readmes_say_what_the_comments_say() -> Result<()> {
 }
 
 /// The subcommand that a container runs. Fails unless the program accepts all of its arguments.
-fn understood(container: &Value, object: &Value) -> Result<String> {
+fn parsed_subcommand(container: &Value, object: &Value) -> Result<String> {
     let arguments = container["args"].as_array().context("a container without arguments")?;
     let arguments = arguments.iter().filter_map(Value::as_str).map(|a| match a.contains("$(") {
         true => bail!("{a} is expanded by nobody"),
@@ -135,8 +135,8 @@ fn understood(container: &Value, object: &Value) -> Result<String> {
 }
 
 #[test]
-fn the_image_is_stated_in_one_way() -> Result<()> {
-    if !ready("the_image_is_stated_in_one_way") {
+fn image_name_is_consistent() -> Result<()> {
+    if !helm_available("image_name_is_consistent") {
         return Ok(());
     }
     let digest = format!("image.digest=sha256:{}", "0".repeat(64));
@@ -172,13 +172,13 @@ fn the_image_is_stated_in_one_way() -> Result<()> {
 
 #[test]
 fn every_container_is_started_with_arguments_that_the_program_knows() -> Result<()> {
-    if !ready("every_container_is_started_with_arguments_that_the_program_knows") {
+    if !helm_available("every_container_is_started_with_arguments_that_the_program_knows") {
         return Ok(());
     }
     let mut seen = BTreeSet::new();
-    for (name, object) in everything()? {
+    for (name, object) in all_rendered_objects()? {
         for container in containers(&object) {
-            seen.insert(understood(container, &object).with_context(|| name.clone())?);
+            seen.insert(parsed_subcommand(container, &object).with_context(|| name.clone())?);
         }
     }
     assert_eq!(
@@ -191,12 +191,12 @@ fn every_container_is_started_with_arguments_that_the_program_knows() -> Result<
 }
 
 #[test]
-fn no_pod_may_do_more_than_the_restricted_standard_allows() -> Result<()> {
-    if !ready("no_pod_may_do_more_than_the_restricted_standard_allows") {
+fn pods_meet_the_restricted_security_standard() -> Result<()> {
+    if !helm_available("pods_meet_the_restricted_security_standard") {
         return Ok(());
     }
     let mut pods = 0;
-    for (name, object) in everything()? {
+    for (name, object) in all_rendered_objects()? {
         let pod = pod(&object);
         if pod.is_null() {
             continue;
@@ -234,7 +234,7 @@ fn no_pod_may_do_more_than_the_restricted_standard_allows() -> Result<()> {
 /// OpenShift rejects pods that set a user ID. With the same values, other clusters still run them as the image's user.
 #[test]
 fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
-    if !ready("openshift_chooses_the_user_of_every_pod") {
+    if !helm_available("openshift_chooses_the_user_of_every_pod") {
         return Ok(());
     }
     for chart in CHARTS {
@@ -276,14 +276,14 @@ fn ports(of: &Value, number: &str, owner: &str) -> Vec<String> {
 }
 
 /// The ingress ports of a NetworkPolicy. Empty for other objects.
-fn let_in(policy: &Value) -> impl Iterator<Item = &Value> {
+fn ingress_ports(policy: &Value) -> impl Iterator<Item = &Value> {
     let rules = policy["spec"]["ingress"].as_array().into_iter().flatten();
     rules.flat_map(|rule| rule["ports"].as_array().into_iter().flatten())
 }
 
 /// Users write their egress policies from this table.
 #[test]
-fn the_docs_let_servers_and_backups_reach_what_they_call() -> Result<()> {
+fn docs_list_the_egress_of_servers_and_backups() -> Result<()> {
     let rows = table("docs/kubernetes/networkpolicies.md", "## If you limit what")?;
     for (pods, needed) in [
         ("federation servers", &["7443/TCP", "7444/TCP", "bucket"][..]),
@@ -298,7 +298,7 @@ fn the_docs_let_servers_and_backups_reach_what_they_call() -> Result<()> {
 
 #[test]
 fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
-    if !ready("the_ports_of_the_charts_are_those_of_the_docs") {
+    if !helm_available("the_ports_of_the_charts_are_those_of_the_docs") {
         return Ok(());
     }
     let mut rendered = BTreeSet::new();
@@ -315,7 +315,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
             rendered.extend(ports(&object["spec"], "port", &format!("Service {name}")));
         }
         // A container spec cannot declare a port range.
-        for port in let_in(object).filter(|port| !port["endPort"].is_null()) {
+        for port in ingress_ports(object).filter(|port| !port["endPort"].is_null()) {
             let component = &object["spec"]["podSelector"]["matchLabels"]["app.kubernetes.io/component"];
             let component = component.as_str().context("a NetworkPolicy is for a component")?;
             rendered.insert(format!("container {component} {} to {}/TCP", port["port"], port["endPort"]));
@@ -355,8 +355,8 @@ fn rules(object: &Value) -> Vec<String> {
 }
 
 #[test]
-fn every_right_is_in_the_golden_list_with_the_code_that_needs_it() -> Result<()> {
-    if !ready("every_right_is_in_the_golden_list_with_the_code_that_needs_it") {
+fn every_rbac_rule_is_in_the_golden_list_with_its_reason() -> Result<()> {
+    if !helm_available("every_rbac_rule_is_in_the_golden_list_with_its_reason") {
         return Ok(());
     }
     let charts = [
@@ -395,8 +395,8 @@ fn every_right_is_in_the_golden_list_with_the_code_that_needs_it() -> Result<()>
 
 /// The test clusters do not enforce NetworkPolicies, so only users would notice a forgotten port.
 #[test]
-fn network_policies_let_in_what_the_pods_serve_and_nothing_else() -> Result<()> {
-    if !ready("network_policies_let_in_what_the_pods_serve_and_nothing_else") {
+fn network_policies_allow_exactly_the_served_ports() -> Result<()> {
+    if !helm_available("network_policies_allow_exactly_the_served_ports") {
         return Ok(());
     }
     let somebody = "networkPolicy.metricsFrom[0].namespaceSelector.matchLabels.name=monitoring";
@@ -414,7 +414,7 @@ fn network_policies_let_in_what_the_pods_serve_and_nothing_else() -> Result<()> 
                 .map(|port| format!("{}/{}", port["containerPort"], port["protocol"]))
                 .collect();
             // Port ranges are compared with the docs.
-            let let_in: BTreeSet<String> = let_in(policy)
+            let let_in: BTreeSet<String> = ingress_ports(policy)
                 .filter(|port| port["endPort"].is_null())
                 .map(|port| format!("{}/{}", port["port"], port["protocol"]))
                 .collect();
@@ -429,7 +429,7 @@ fn network_policies_let_in_what_the_pods_serve_and_nothing_else() -> Result<()> 
 
 #[test]
 fn health_checks_of_load_balancers_reach_the_gateways_alone() -> Result<()> {
-    if !ready("health_checks_of_load_balancers_reach_the_gateways_alone") {
+    if !helm_available("health_checks_of_load_balancers_reach_the_gateways_alone") {
         return Ok(());
     }
     let balancer = "networkPolicy.healthChecksFrom[0].ipBlock.cidr=10.1.0.0/16";
@@ -445,11 +445,11 @@ fn health_checks_of_load_balancers_reach_the_gateways_alone() -> Result<()> {
 }
 
 #[test]
-fn nobody_reads_secrets_of_other_namespaces_or_gets_rights_by_wildcard() -> Result<()> {
-    if !ready("nobody_reads_secrets_of_other_namespaces_or_gets_rights_by_wildcard") {
+fn rbac_has_no_wildcards_or_cross_namespace_secrets() -> Result<()> {
+    if !helm_available("rbac_has_no_wildcards_or_cross_namespace_secrets") {
         return Ok(());
     }
-    for (name, object) in everything()? {
+    for (name, object) in all_rendered_objects()? {
         for row in rules(&object) {
             assert!(!row.contains('*'), "{name}: {row}");
             let cluster_wide = object["kind"] == "ClusterRole";
@@ -461,8 +461,8 @@ fn nobody_reads_secrets_of_other_namespaces_or_gets_rights_by_wildcard() -> Resu
 }
 
 #[test]
-fn services_have_the_families_that_their_pods_hear() -> Result<()> {
-    if !ready("services_have_the_families_that_their_pods_hear") {
+fn service_ip_families_match_the_listen_addresses() -> Result<()> {
+    if !helm_available("service_ip_families_match_the_listen_addresses") {
         return Ok(());
     }
     let cases = [
@@ -500,8 +500,8 @@ fn services_have_the_families_that_their_pods_hear() -> Result<()> {
 
 /// In an upgrade the Secret existed before, so no server may found a new federation with it.
 #[test]
-fn only_an_install_makes_a_secret_that_is_new() -> Result<()> {
-    if !ready("only_an_install_makes_a_secret_that_is_new") {
+fn only_an_install_marks_the_secret_as_new() -> Result<()> {
+    if !helm_available("only_an_install_marks_the_secret_as_new") {
         return Ok(());
     }
     let chart = path("sealane-federation").to_string_lossy().into_owned();

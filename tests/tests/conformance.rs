@@ -6,10 +6,14 @@
 mod beyond;
 #[path = "conformance/cluster.rs"]
 mod cluster;
+#[path = "conformance/environment.rs"]
+mod environment;
 #[path = "conformance/families.rs"]
 mod families;
 #[path = "conformance/fields.rs"]
 mod fields;
+#[path = "conformance/fixture.rs"]
+mod fixture;
 #[path = "conformance/lifecycle.rs"]
 mod lifecycle;
 #[path = "conformance/names.rs"]
@@ -20,36 +24,32 @@ mod nodes;
 mod objects;
 #[path = "conformance/slices.rs"]
 mod slices;
-#[path = "conformance/stage.rs"]
-mod stage;
 #[path = "conformance/traffic.rs"]
 mod traffic;
 #[path = "conformance/wait.rs"]
 mod wait;
-#[path = "conformance/world.rs"]
-mod world;
 
 use anyhow::Result;
+use environment::{ConformanceEnvironment, EnvironmentKind, SpecFn, SpecSkipped};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use sealane_tests::{skip, tools};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use world::{Act, Ground, Skipped, World};
 
 /// The default number of concurrent specs. They mostly wait.
-const AT_ONCE: usize = 4;
+const DEFAULT_CONCURRENCY: usize = 4;
 /// The variable in which `./test` names the tier that it runs. Without it, the specs run in all sets of clusters.
 const TIER: &str = "SEALANE_TIER";
 
 macro_rules! specs {
     ($($area:ident::$name:ident,)*) => {
-        [$((stringify!($name), (|stage| Box::pin($area::$name(stage))) as Act)),*]
+        [$((stringify!($name), (|stage| Box::pin($area::$name(stage))) as SpecFn)),*]
     };
 }
 
 /// All specs, slowest first.
-const SPECS: [(&str, Act); 39] = specs![
+const SPECS: [(&str, SpecFn); 39] = specs![
     lifecycle::r14_unexported_is_inaccessible,
     traffic::o11_only_the_exporter_answers,
     traffic::o12_a_port_of_the_same_name_goes_to_its_cluster,
@@ -92,48 +92,51 @@ const SPECS: [(&str, Act); 39] = specs![
 ];
 
 /// Replacements for the rows of the same number when clusters are on separate networks.
-const APART: [(&str, Act); 1] = specs![names::o7_headless_name_leads_to_all_ready_pods,];
+const SEPARATE_NETWORK_SPECS: [(&str, SpecFn); 1] = specs![names::o7_headless_name_leads_to_all_ready_pods,];
 
 /// The specs for one kind of environment. The official suite's rows run in all.
-fn rows(ground: Ground) -> Vec<(&'static str, Act)> {
+fn rows(ground: EnvironmentKind) -> Vec<(&'static str, SpecFn)> {
     let suite = SPECS.into_iter().filter(|(name, _)| !name.starts_with('x'));
     match ground {
-        Ground::Full => SPECS.into(),
-        Ground::Usual => suite.collect(),
-        Ground::Apart => suite.filter(|(name, _)| !name.starts_with("o7_")).chain(APART).collect(),
+        EnvironmentKind::Full => SPECS.into(),
+        EnvironmentKind::Usual => suite.collect(),
+        EnvironmentKind::Apart => {
+            suite.filter(|(name, _)| !name.starts_with("o7_")).chain(SEPARATE_NETWORK_SPECS).collect()
+        }
     }
 }
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     if arguments.list {
-        let names = SPECS.into_iter().chain(APART).map(|(name, _)| Trial::test(name, || Ok(())));
+        let names =
+            SPECS.into_iter().chain(SEPARATE_NETWORK_SPECS).map(|(name, _)| Trial::test(name, || Ok(())));
         return libtest_mimic::run(&arguments, names.collect()).exit_code();
     }
     if let Some(reason) = missing() {
         skip("conformance", &reason);
         return ExitCode::SUCCESS;
     }
-    arguments.test_threads.get_or_insert(AT_ONCE);
-    let grounds = match Ground::running() {
+    arguments.test_threads.get_or_insert(DEFAULT_CONCURRENCY);
+    let grounds = match EnvironmentKind::running() {
         Ok(Some(ground)) => vec![ground],
         Ok(None) => match std::env::var(TIER).as_deref() {
-            Ok("integration") => vec![Ground::Full, Ground::Apart],
-            Ok("nightly") => vec![Ground::Usual],
-            _ => vec![Ground::Full, Ground::Usual, Ground::Apart],
+            Ok("integration") => vec![EnvironmentKind::Full, EnvironmentKind::Apart],
+            Ok("nightly") => vec![EnvironmentKind::Usual],
+            _ => vec![EnvironmentKind::Full, EnvironmentKind::Usual, EnvironmentKind::Apart],
         },
         Err(error) => {
             eprintln!("error: {error:#}");
             return ExitCode::FAILURE;
         }
     };
-    let ended = grounds.into_iter().map(|ground| conform(&arguments, ground));
+    let ended = grounds.into_iter().map(|ground| run_specs(&arguments, ground));
     ended.fold(ExitCode::SUCCESS, |before, this| if before == ExitCode::SUCCESS { this } else { before })
 }
 
 /// Runs the specs for one kind of environment.
-fn conform(arguments: &Arguments, ground: Ground) -> ExitCode {
-    let run = Arc::new(Run { ground, ..Run::default() });
+fn run_specs(arguments: &Arguments, ground: EnvironmentKind) -> ExitCode {
+    let run = Arc::new(ConformanceRun { ground, ..ConformanceRun::default() });
     let trials = rows(ground).into_iter().map(|(name, act)| {
         let run = Arc::clone(&run);
         Trial::ignorable_test(name, move || run.spec(name, act))
@@ -154,7 +157,7 @@ fn missing() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("nodes are made of namespaces, which needs root".to_owned());
     }
-    if std::env::var_os(world::RUNNING).is_some() {
+    if std::env::var_os(environment::EXISTING_CLUSTERS_ENV_VAR).is_some() {
         return None;
     }
     tools::missing(&[&tools::API_SERVER, &tools::KUBELET, &tools::COREDNS])
@@ -162,9 +165,9 @@ fn missing() -> Option<String> {
 
 /// One run of a set of conformance specs.
 #[derive(Debug, Default)]
-struct Run {
-    ground: Ground,
-    world: OnceLock<Result<Mutex<Option<Arc<World>>>, String>>,
+struct ConformanceRun {
+    ground: EnvironmentKind,
+    world: OnceLock<Result<Mutex<Option<Arc<ConformanceEnvironment>>>, String>>,
     done: Mutex<Vec<(&'static str, Duration, &'static str)>>,
 }
 
@@ -172,13 +175,13 @@ const PASSED: &str = "passed";
 const SKIPPED: &str = "SKIPPED";
 const FAILED: &str = "FAILED";
 
-impl Run {
+impl ConformanceRun {
     /// Runs a spec. The first one starts the clusters.
-    fn spec(&self, name: &'static str, act: Act) -> Result<Completion, Failed> {
+    fn spec(&self, name: &'static str, act: SpecFn) -> Result<Completion, Failed> {
         let world = self.world()?;
         let start = Instant::now();
         let result = world.run(name, act);
-        let skipped = result.as_ref().err().and_then(|error| error.downcast_ref::<Skipped>());
+        let skipped = result.as_ref().err().and_then(|error| error.downcast_ref::<SpecSkipped>());
         let verdict = match (&result, skipped) {
             (Ok(()), _) => PASSED,
             (Err(_), Some(_)) => SKIPPED,
@@ -193,10 +196,10 @@ impl Run {
         result.map(|()| Completion::Completed).map_err(|error| Failed::from(format!("{error:?}")))
     }
 
-    fn world(&self) -> Result<Arc<World>, Failed> {
+    fn world(&self) -> Result<Arc<ConformanceEnvironment>, Failed> {
         let entered = self.world.get_or_init(|| {
             let start = Instant::now();
-            let world = World::enter(self.ground).map_err(|error| format!("{error:#}"))?;
+            let world = ConformanceEnvironment::open(self.ground).map_err(|error| format!("{error:#}"))?;
             eprintln!("clusters: {:.1} s", start.elapsed().as_secs_f64());
             Ok(Mutex::new(Some(Arc::new(world))))
         });
@@ -227,7 +230,7 @@ impl Run {
         let Some(Ok(world)) = self.world.get() else { return Ok(()) };
         let world = world.lock().unwrap_or_else(PoisonError::into_inner).take();
         match world.and_then(Arc::into_inner) {
-            Some(world) => world.leave(),
+            Some(world) => world.close(),
             None => Ok(()),
         }
     }

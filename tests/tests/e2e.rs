@@ -19,14 +19,14 @@ mod completion;
 mod demo;
 #[path = "e2e/dns.rs"]
 mod dns;
-#[path = "e2e/doors.rs"]
-mod doors;
+#[path = "e2e/gateway_ports.rs"]
+mod gateway_ports;
 #[path = "e2e/durability.rs"]
 mod durability;
 #[path = "e2e/explain.rs"]
 mod explain;
-#[path = "e2e/exports.rs"]
-mod exports;
+#[path = "e2e/export_stream.rs"]
+mod export_stream;
 #[path = "e2e/failures.rs"]
 mod failures;
 #[path = "e2e/forward_proxy.rs"]
@@ -37,8 +37,8 @@ mod guides;
 mod hostile;
 #[path = "e2e/identity.rs"]
 mod identity;
-#[path = "e2e/items.rs"]
-mod items;
+#[path = "e2e/invalid_fields.rs"]
+mod invalid_fields;
 #[path = "e2e/liveness.rs"]
 mod liveness;
 #[path = "e2e/membership.rs"]
@@ -55,8 +55,8 @@ mod pages;
 mod peers;
 #[path = "e2e/released.rs"]
 mod released;
-#[path = "e2e/returning.rs"]
-mod returning;
+#[path = "e2e/rejoin.rs"]
+mod rejoin;
 #[path = "e2e/roots.rs"]
 mod roots;
 #[path = "e2e/sessions.rs"]
@@ -69,5 +69,5 @@ mod traffic;
 mod upgrade;
 #[path = "e2e/user_input.rs"]
 mod user_input;
-#[path = "e2e/ways.rs"]
-mod ways;
+#[path = "e2e/routing.rs"]
+mod routing;

@@ -5,6 +5,8 @@
 mod access;
 #[path = "kubernetes/admissions.rs"]
 mod admissions;
+#[path = "kubernetes/agent_fixture.rs"]
+mod agent_fixture;
 #[path = "kubernetes/any_pod.rs"]
 mod any_pod;
 #[path = "kubernetes/charts.rs"]
@@ -19,8 +21,6 @@ mod control_plane;
 mod crds;
 #[path = "kubernetes/dns.rs"]
 mod dns;
-#[path = "kubernetes/east.rs"]
-mod east;
 #[path = "kubernetes/encodings.rs"]
 mod encodings;
 #[path = "kubernetes/enter.rs"]
@@ -29,8 +29,6 @@ mod enter;
 mod federated;
 #[path = "kubernetes/first_call.rs"]
 mod first_call;
-#[path = "kubernetes/forward.rs"]
-mod forward;
 #[path = "kubernetes/forward_proxy.rs"]
 mod forward_proxy;
 #[path = "kubernetes/history.rs"]
@@ -47,24 +45,22 @@ mod kind;
 mod lost_volume;
 #[path = "kubernetes/member.rs"]
 mod member;
-#[path = "kubernetes/modules.rs"]
-mod modules;
 #[path = "kubernetes/outage.rs"]
 mod outage;
 #[path = "kubernetes/platforms.rs"]
 mod platforms;
+#[path = "kubernetes/port_forward.rs"]
+mod port_forward;
 #[path = "kubernetes/power.rs"]
 mod power;
 #[path = "kubernetes/pressure.rs"]
 mod pressure;
-#[path = "kubernetes/raised.rs"]
-mod raised;
+#[path = "kubernetes/rbac.rs"]
+mod rbac;
 #[path = "kubernetes/recording.rs"]
 mod recording;
 #[path = "kubernetes/rendered.rs"]
 mod rendered;
-#[path = "kubernetes/rights.rs"]
-mod rights;
 #[path = "kubernetes/silent_nodes.rs"]
 mod silent_nodes;
 #[path = "kubernetes/sink.rs"]
@@ -73,6 +69,8 @@ mod sink;
 mod snapshot;
 #[path = "kubernetes/source.rs"]
 mod source;
+#[path = "kubernetes/terraform_modules.rs"]
+mod terraform_modules;
 #[path = "kubernetes/tokens.rs"]
 mod tokens;
 #[path = "kubernetes/uninstall.rs"]
@@ -81,3 +79,5 @@ mod uninstall;
 mod upgrade;
 #[path = "kubernetes/values.rs"]
 mod values;
+#[path = "kubernetes/version_raise.rs"]
+mod version_raise;

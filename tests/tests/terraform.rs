@@ -4,15 +4,15 @@
 mod hub;
 #[path = "terraform/load_balancers.rs"]
 mod load_balancers;
-#[path = "terraform/mistakes.rs"]
-mod mistakes;
+#[path = "terraform/mutations.rs"]
+mod mutations;
 #[path = "terraform/upgrade.rs"]
 mod upgrade;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use sealane_tests::charts::{NAMESPACE, helm, root};
-use sealane_tests::terraform::bench::{self, Bench, Trial};
-use sealane_tests::terraform::rules::{Reach, broken, releases};
+use sealane_tests::terraform::rules::{NetworkExposure, releases, violations};
+use sealane_tests::terraform::runner::{self, TerraformRunner, TerraformWorkspace};
 use sealane_tests::terraform::{all, modules, tables};
 use sealane_tests::tools::{self, HELM};
 use serde_json::{Value, json};
@@ -21,18 +21,18 @@ use std::sync::{Mutex, OnceLock};
 use std::thread;
 
 /// The variable that lets the clusters of an example with servers join in the first apply.
-const JOINING: &str = "-var=federation_file=tests/federation.json";
+const FEDERATION_FILE_VAR: &str = "-var=federation_file=tests/federation.json";
 
 /// The path to which `tests/terraform/hubs` is copied, so that it is applied like an example.
 const HUBS: &str = "examples/hubs";
 
 /// Each example, the variable that lets all its clusters join in the first apply, and whether it may be reachable from the
 /// internet.
-const EXAMPLES: [(&str, &str, Reach); 4] = [
-    (HUBS, "-var=federation_file=../two-clusters/tests/federation.json", Reach::Private),
-    ("examples/one-more-cluster", "-var=shared=tests", Reach::Public),
-    ("examples/three-clouds", JOINING, Reach::Public),
-    ("examples/two-clusters", JOINING, Reach::Private),
+const EXAMPLES: [(&str, &str, NetworkExposure); 4] = [
+    (HUBS, "-var=federation_file=../two-clusters/tests/federation.json", NetworkExposure::Private),
+    ("examples/one-more-cluster", "-var=shared=tests", NetworkExposure::Public),
+    ("examples/three-clouds", FEDERATION_FILE_VAR, NetworkExposure::Public),
+    ("examples/two-clusters", FEDERATION_FILE_VAR, NetworkExposure::Private),
 ];
 
 /// A variable of an example, and every resource that changes with it.
@@ -53,7 +53,7 @@ const CHANGES: [(&str, &str, &[&str]); 2] = [
 
 /// Whether the tests of this file can run. Reports a skip if not.
 fn ready(test: &str) -> bool {
-    match bench::missing() {
+    match runner::missing() {
         Some(reason) => {
             sealane_tests::skip(test, &reason);
             false
@@ -63,7 +63,7 @@ fn ready(test: &str) -> bool {
 }
 
 /// Runs `work` on each item, with one thread per processor.
-fn each<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
+fn for_each_parallel<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
     let left = Mutex::new(things.iter());
     let next = || left.lock().expect("nobody panics while choosing").next();
     let worker = || -> Result<()> {
@@ -80,17 +80,17 @@ fn each<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result
 }
 
 /// Validates a module, and runs its tests.
-fn judge(trial: &Trial, module: &str) -> Result<()> {
+fn validate_and_test(workspace: &TerraformWorkspace, module: &str) -> Result<()> {
     // Only modules that call other modules have something to install.
     if module.starts_with("examples/") {
-        trial.terraform(module, &["init", "-backend=false"])?.good()?;
+        workspace.terraform(module, &["init", "-backend=false"])?.success()?;
     }
     // This module takes a provider alias, which Terraform validates only in callers and in the module's tests.
     if module != "cluster-join" {
-        trial.terraform(module, &["validate"])?.good()?;
+        workspace.terraform(module, &["validate"])?.success()?;
     }
-    if trial.path(module).join("tests").exists() {
-        trial.terraform(module, &["test"])?.good()?;
+    if workspace.path(module).join("tests").exists() {
+        workspace.terraform(module, &["test"])?.success()?;
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ fn the_readmes_list_every_input_and_output() -> Result<()> {
 }
 
 #[test]
-fn the_modules_of_all_clouds_say_the_same() {
+fn modules_of_all_clouds_have_the_same_outputs() {
     let [aws, google, azure] = ["aws-eks", "gcp-gke", "azure-aks"].map(tables::output_names);
     assert!(!aws.is_empty());
     assert_eq!((&google, &azure), (&aws, &aws));
@@ -119,45 +119,47 @@ fn every_module_and_example_is_valid_and_passes_its_tests() -> Result<()> {
     if !ready("every_module_and_example_is_valid_and_passes_its_tests") {
         return Ok(());
     }
-    let bench = Bench::new()?;
-    let trial = bench.trial()?;
-    let formatted = trial.terraform("", &["fmt", "-check", "-diff", "-recursive"])?.good();
+    let bench = TerraformRunner::new()?;
+    let workspace = bench.workspace()?;
+    let formatted = workspace.terraform("", &["fmt", "-check", "-diff", "-recursive"])?.success();
     formatted.context("run `terraform fmt -recursive terraform`")?;
-    each(&all()?, |module| judge(&trial, module).with_context(|| module.clone()))
+    for_each_parallel(&all()?, |module| validate_and_test(&workspace, module).with_context(|| module.clone()))
 }
 
 /// An example, whether it may be reachable from the internet, its state, and the plan after its [change](CHANGES), if it has
 /// one.
-type Applied = (&'static str, Reach, Value, Value);
+type AppliedExample = (&'static str, NetworkExposure, Value, Value);
 
 /// The states of all examples after an apply with mock providers. Each is applied once and shared by all tests.
-fn states() -> Result<&'static [Applied]> {
-    static STATES: OnceLock<Result<Vec<Applied>, String>> = OnceLock::new();
+fn states() -> Result<&'static [AppliedExample]> {
+    static STATES: OnceLock<Result<Vec<AppliedExample>, String>> = OnceLock::new();
     let states = STATES.get_or_init(|| apply().map_err(|error| format!("{error:#}")));
     states.as_deref().map_err(|error| anyhow!("{error}"))
 }
 
-fn apply() -> Result<Vec<Applied>> {
-    let bench = Bench::new()?;
-    let trial = bench.trial()?;
-    std::fs::create_dir(trial.path(HUBS))?;
-    std::fs::copy(root().join("tests/terraform/hubs/main.tf"), trial.path(HUBS).join("main.tf"))?;
+fn apply() -> Result<Vec<AppliedExample>> {
+    let bench = TerraformRunner::new()?;
+    let workspace = bench.workspace()?;
+    std::fs::create_dir(workspace.path(HUBS))?;
+    std::fs::copy(root().join("tests/terraform/hubs/main.tf"), workspace.path(HUBS).join("main.tf"))?;
     let states = Mutex::new(Vec::new());
-    each(&EXAMPLES, |&(example, joining, reach)| {
-        trial.terraform(example, &["init"])?.good()?;
-        trial.terraform(example, &["apply", "-auto-approve", joining])?.good().context(example)?;
-        let again = trial.terraform(example, &["plan", "-detailed-exitcode", joining])?;
+    for_each_parallel(&EXAMPLES, |&(example, joining, reach)| {
+        workspace.terraform(example, &["init"])?.success()?;
+        workspace.terraform(example, &["apply", "-auto-approve", joining])?.success().context(example)?;
+        let again = workspace.terraform(example, &["plan", "-detailed-exitcode", joining])?;
         ensure!(
             again.code == Some(0),
             "{example}: a second plan is not empty:\n{}{}",
-            again.said,
-            again.complained
+            again.stdout,
+            again.stderr
         );
-        let state = serde_json::from_str(&trial.terraform(example, &["show", "-json"])?.good()?)?;
+        let state = serde_json::from_str(&workspace.terraform(example, &["show", "-json"])?.success()?)?;
         let plan = match CHANGES.iter().find(|(changed, _, _)| *changed == example) {
             Some((_, change, _)) => {
-                trial.terraform(example, &["plan", "-out=changed", joining, change])?.good()?;
-                serde_json::from_str(&trial.terraform(example, &["show", "-json", "changed"])?.good()?)?
+                workspace.terraform(example, &["plan", "-out=changed", joining, change])?.success()?;
+                serde_json::from_str(
+                    &workspace.terraform(example, &["show", "-json", "changed"])?.success()?,
+                )?
             }
             None => Value::Null,
         };
@@ -168,12 +170,12 @@ fn apply() -> Result<Vec<Applied>> {
 }
 
 #[test]
-fn examples_are_applied_once_closed_to_strangers_and_keep_no_secret() -> Result<()> {
-    if !ready("examples_are_applied_once_closed_to_strangers_and_keep_no_secret") {
+fn examples_converge_in_one_apply_restrict_access_and_store_no_secret() -> Result<()> {
+    if !ready("examples_converge_in_one_apply_restrict_access_and_store_no_secret") {
         return Ok(());
     }
     for (example, reach, state, _) in states()? {
-        let broken = broken(state, *reach);
+        let broken = violations(state, *reach);
         ensure!(broken.is_empty(), "{example}: {}", broken.join("; "));
     }
     Ok(())
@@ -200,8 +202,8 @@ fn a_changed_variable_changes_only_what_it_should() -> Result<()> {
 }
 
 #[test]
-fn charts_take_the_values_that_modules_give_them() -> Result<()> {
-    let test = "charts_take_the_values_that_modules_give_them";
+fn charts_accept_the_values_from_modules() -> Result<()> {
+    let test = "charts_accept_the_values_from_modules";
     if let Some(reason) = tools::missing(&[&HELM]) {
         sealane_tests::skip(test, &reason);
         return Ok(());

@@ -69,9 +69,9 @@ pub enum BundleError {
 /// A root is trusted because it is in the bundle; its expiry is not checked (X509-SVID section 5). The owner withdraws a
 /// root by publishing a bundle without it.
 #[derive(Clone)]
-pub struct Bundle(Arc<Inner>);
+pub struct Bundle(Arc<BundleInner>);
 
-struct Inner {
+struct BundleInner {
     trust_domain: TrustDomain,
     roots: Vec<CertificateDer<'static>>,
     anchors: Vec<TrustAnchor<'static>>,
@@ -96,14 +96,14 @@ impl Bundle {
             let anchor = webpki::anchor_from_trusted_cert(root).map_err(|_| BundleError::Malformed(at))?;
             anchors.push(anchor.to_owned());
         }
-        Ok(Bundle(Arc::new(Inner { trust_domain, roots, anchors })))
+        Ok(Bundle(Arc::new(BundleInner { trust_domain, roots, anchors })))
     }
 
     /// Makes a bundle from roots that contain their trust domain, as cluster roots do.
     ///
     /// # Errors
     /// Fails like [`Bundle::new`], and if the roots name different trust domains.
-    pub fn of_roots(roots: Vec<CertificateDer<'static>>) -> Result<Self, BundleError> {
+    pub fn from_roots(roots: Vec<CertificateDer<'static>>) -> Result<Self, BundleError> {
         let first = roots.first().ok_or(BundleError::Count(0))?;
         let trust_domain = svid::root_domain(first).ok_or(BundleError::NotOneDomain)?;
         if roots.iter().any(|root| svid::root_domain(root).as_ref() != Some(&trust_domain)) {

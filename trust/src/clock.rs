@@ -1,7 +1,7 @@
 //! The only module that reads the wall clock.
 
 use sealane_core::time::Millis;
-pub use sealane_core::time::spoken;
+pub use sealane_core::time::humanize_seconds;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The current wall-clock time. A clock set before 1970 reads as 1970, so that every certificate is "not yet valid".
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn rfc3339_round_trips() {
         for at in [0, 1_795_261_234_567].map(Millis) {
             assert_eq!(parse(&rfc3339(at)), Some(at));
         }

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_parses_as_it_was_made() {
+    fn csr_round_trips() {
         let key = PrivateKey::generate().unwrap();
         let made = Csr::create(&key).unwrap();
         assert_eq!(Csr::parse(made.der()).unwrap(), made);

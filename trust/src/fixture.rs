@@ -4,9 +4,9 @@
 
 use crate::bundle::Bundle;
 use crate::clock;
-use crate::issue::{Authority, Issued, Leaf, Validity};
+use crate::issue::{CertificateAuthority, IssuedCertificate, LeafParams, Validity};
 use crate::key::PrivateKey;
-use crate::tls::Identity;
+use crate::tls::TlsIdentity;
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
 use rustls_pki_types::CertificateDer;
 use sealane_core::identity::{ClusterId, SpiffeId};
@@ -25,15 +25,15 @@ pub fn id(path: &str) -> SpiffeId {
 }
 
 /// A federation's root CA and one server's intermediate CA.
-pub struct Federation {
-    pub root: Authority,
-    pub issuing: Authority,
+pub struct TestPki {
+    pub root: CertificateAuthority,
+    pub issuing: CertificateAuthority,
     pub now: Millis,
 }
 
-impl Federation {
+impl TestPki {
     pub fn new() -> Self {
-        Federation::of(&domain())
+        TestPki::of(&domain())
     }
 
     pub fn of(domain: &TrustDomain) -> Self {
@@ -42,10 +42,10 @@ impl Federation {
         let since = Millis(now.0 - clock::millis(100 * DAY));
         let lasting =
             |span: Duration| Validity { not_before: since, not_after: now.plus(clock::millis(span)) };
-        let root = Authority::root(domain, "root", lasting(3650 * DAY)).unwrap();
+        let root = CertificateAuthority::root(domain, "root", lasting(3650 * DAY)).unwrap();
         let key = PrivateKey::generate().unwrap();
         let issuing = root.intermediate(key, "server 1", lasting(365 * DAY)).unwrap();
-        Federation { root, issuing, now }
+        TestPki { root, issuing, now }
     }
 
     pub fn bundle(&self) -> Bundle {
@@ -53,21 +53,21 @@ impl Federation {
     }
 
     /// Issues a leaf that is valid from now for the given duration.
-    pub fn leaf(&self, path: &str, span: Duration) -> (Issued, PrivateKey) {
+    pub fn leaf(&self, path: &str, span: Duration) -> (IssuedCertificate, PrivateKey) {
         self.leaf_within(path, Validity::starting(clock::now(), span))
     }
 
-    pub fn leaf_within(&self, path: &str, validity: Validity) -> (Issued, PrivateKey) {
+    pub fn leaf_within(&self, path: &str, validity: Validity) -> (IssuedCertificate, PrivateKey) {
         let key = PrivateKey::generate().unwrap();
         let spiffe_id = SpiffeId::parse(&format!("spiffe://{}/{path}", self.root.trust_domain())).unwrap();
         let cluster_id = path.starts_with("agent/").then_some(ClusterId(7));
-        let leaf = Leaf { spiffe_id, cluster_id, validity, dns_sans: Vec::new() };
+        let leaf = LeafParams { spiffe_id, cluster_id, validity, dns_sans: Vec::new() };
         (self.issuing.issue(key.public(), &leaf).unwrap(), key)
     }
 
-    pub fn identity(&self, path: &str) -> Identity {
+    pub fn identity(&self, path: &str) -> TlsIdentity {
         let (issued, key) = self.leaf(path, DAY);
-        Identity::new(issued.chain, &key).unwrap()
+        TlsIdentity::new(issued.chain, &key).unwrap()
     }
 
     /// Signs a leaf with arbitrary, possibly invalid parameters, and returns its chain.

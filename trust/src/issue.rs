@@ -7,7 +7,7 @@
 use crate::clock;
 use crate::key::{KeyError, PrivateKey, PublicKey};
 use crate::pem;
-use crate::svid::{self, Serial};
+use crate::svid::{self, SerialNumber};
 use rcgen::{
     BasicConstraints, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
     SanType,
@@ -22,19 +22,19 @@ use x509_parser::asn1_rs::Tag;
 use x509_parser::x509::X509Name;
 
 /// The maximum backdating of `notBefore`, to tolerate slow clocks.
-pub const BACKDATE: Duration = Duration::from_secs(60);
-/// A short-lived certificate is backdated by its lifetime divided by this. With the full [`BACKDATE`], a one-minute
+pub const MAX_BACKDATE_PERIOD: Duration = Duration::from_secs(60);
+/// A short-lived certificate is backdated by its lifetime divided by this. With the full [`MAX_BACKDATE_PERIOD`], a one-minute
 /// certificate would be at half-life when issued, and its holder would renew continuously.
-const BACKDATE_PART: u32 = 8;
+const BACKDATE_DIVISOR: u32 = 8;
 
 /// A certificate with more time left than this never counts as expiring soon.
-const SOON: Duration = Duration::from_secs(90 * 86_400);
+const EXPIRY_WARNING_WINDOW: Duration = Duration::from_secs(90 * 86_400);
 
 /// The maximum number of DNS SANs in a leaf.
 pub const MAX_DNS_SANS: usize = 16;
 
 /// The latest time that X.509 can encode (9999-12-31T23:59:59Z), in milliseconds.
-const LAST: u64 = 253_402_300_799_000;
+const MAX_X509_TIMESTAMP: u64 = 253_402_300_799_000;
 
 /// Why a certificate could not be issued, or a CA could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -90,10 +90,11 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// A validity from now for `span`, backdated by an eighth of it and by at most [`BACKDATE`].
+    /// A validity from now for `span`, backdated by an eighth of it and by at most [`MAX_BACKDATE_PERIOD`].
     #[must_use]
     pub fn starting(now: Millis, span: Duration) -> Self {
-        let not_before = Millis(now.0.saturating_sub(clock::millis(BACKDATE.min(span / BACKDATE_PART))));
+        let not_before =
+            Millis(now.0.saturating_sub(clock::millis(MAX_BACKDATE_PERIOD.min(span / BACKDATE_DIVISOR))));
         Validity { not_before, not_after: now.plus(clock::millis(span)) }
     }
 
@@ -108,15 +109,15 @@ impl Validity {
     /// Whether less than a quarter of the lifetime and less than 90 days remain. A certificate that renews at half-life
     /// should never get there.
     #[must_use]
-    pub fn is_ending(self, now: Millis) -> bool {
+    pub fn expires_soon(self, now: Millis) -> bool {
         let left = self.not_after.since(now);
-        left < clock::millis(SOON) && left < self.not_after.since(self.not_before) / 4
+        left < clock::millis(EXPIRY_WARNING_WINDOW) && left < self.not_after.since(self.not_before) / 4
     }
 }
 
 /// The contents of a leaf certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaf {
+pub struct LeafParams {
     /// The subject's identity.
     pub spiffe_id: SpiffeId,
     /// The cluster's id, for a cluster's agent.
@@ -130,16 +131,16 @@ pub struct Leaf {
 
 /// A newly issued leaf certificate with its chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The chain that the certificate's owner presents: leaf, intermediates and root.
     pub chain: Vec<CertificateDer<'static>>,
     /// The leaf's serial number.
-    pub serial: Serial,
+    pub serial: SerialNumber,
     /// The expiry, which may be earlier than requested.
     pub not_after: Millis,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// The chain as PEM text.
     #[must_use]
     pub fn chain_pem(&self) -> String {
@@ -149,7 +150,7 @@ impl Issued {
 
 /// A CA certificate with its private key and the chain up to its root.
 #[derive(Clone)]
-pub struct Authority {
+pub struct CertificateAuthority {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKey,
     trust_domain: TrustDomain,
@@ -157,7 +158,7 @@ pub struct Authority {
     may_delegate: bool,
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority")
             .field("trust_domain", &self.trust_domain)
@@ -167,7 +168,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates the root CA of a trust domain, with a new key.
     ///
     /// # Errors
@@ -177,13 +178,13 @@ impl Authority {
         common_name: &str,
         validity: Validity,
     ) -> Result<Self, IssueError> {
-        Authority::self_signed(signing_params(trust_domain, common_name, validity, 1)?)
+        CertificateAuthority::self_signed(signing_params(trust_domain, common_name, validity, 1)?)
     }
 
     /// Creates a root that may replace an earlier one. Its subject holds the bundle's sequence number.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Authority::root`].
+    /// Fails in the same cases as [`CertificateAuthority::root`].
     pub fn numbered_root(
         trust_domain: &TrustDomain,
         common_name: &str,
@@ -192,13 +193,13 @@ impl Authority {
     ) -> Result<Self, IssueError> {
         let mut params = signing_params(trust_domain, common_name, validity, 1)?;
         params.distinguished_name.push(generation_qualifier(), sequence.to_string());
-        Authority::self_signed(params)
+        CertificateAuthority::self_signed(params)
     }
 
     fn self_signed(params: rcgen::CertificateParams) -> Result<Self, IssueError> {
         let key = PrivateKey::generate()?;
         let certificate = params.self_signed(&key).map_err(IssueError::Encode)?;
-        Authority::new(vec![certificate.into()], key)
+        CertificateAuthority::new(vec![certificate.into()], key)
     }
 
     /// Creates a CA from its key and its chain (own certificate first, root last).
@@ -227,15 +228,15 @@ impl Authority {
         }
         let not_after = svid::millis(parsed.validity().not_after);
         drop(parsed);
-        Ok(Authority { chain, key, trust_domain, not_after, may_delegate })
+        Ok(CertificateAuthority { chain, key, trust_domain, not_after, may_delegate })
     }
 
     /// Loads a CA from PEM: the chain (own certificate first, root last) and the PKCS #8 key.
     ///
     /// # Errors
-    /// Fails like [`Authority::new`], and if either text is malformed.
+    /// Fails like [`CertificateAuthority::new`], and if either text is malformed.
     pub fn load(chain_pem: &[u8], key_pem: &[u8]) -> Result<Self, IssueError> {
-        Authority::new(pem::certificates(chain_pem)?, PrivateKey::from_pem(key_pem)?)
+        CertificateAuthority::new(pem::certificates(chain_pem)?, PrivateKey::from_pem(key_pem)?)
     }
 
     /// Creates an intermediate CA for a local key. It can sign only leaves.
@@ -243,7 +244,7 @@ impl Authority {
     /// # Errors
     /// Fails if this CA is an intermediate or has expired.
     pub fn intermediate(&self, key: PrivateKey, name: &str, validity: Validity) -> Result<Self, IssueError> {
-        Authority::new(self.certify_intermediate(key.public(), name, validity)?, key)
+        CertificateAuthority::new(self.certify_intermediate(key.public(), name, validity)?, key)
     }
 
     /// Signs an intermediate CA certificate for a public key, and returns the intermediate's chain.
@@ -259,7 +260,7 @@ impl Authority {
         if !self.may_delegate {
             return Err(IssueError::NotARoot);
         }
-        let params = signing_params(&self.trust_domain, name, self.within(validity)?, 0)?;
+        let params = signing_params(&self.trust_domain, name, self.clamp_validity(validity)?, 0)?;
         self.sign(params, key)
     }
 
@@ -268,16 +269,16 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the next CA is in another trust domain, or this CA has expired.
-    pub fn vouch_for(&self, next: &Authority) -> Result<CertificateDer<'static>, IssueError> {
+    pub fn cross_sign(&self, next: &CertificateAuthority) -> Result<CertificateDer<'static>, IssueError> {
         if next.trust_domain != self.trust_domain {
             return Err(IssueError::BadAuthority("it belongs to another trust domain"));
         }
-        let not_before = Millis(clock::now().0.saturating_sub(clock::millis(BACKDATE)));
+        let not_before = Millis(clock::now().0.saturating_sub(clock::millis(MAX_BACKDATE_PERIOD)));
         let validity = Validity { not_before, not_after: next.not_after };
         let own = svid::x509(&next.chain[0])
             .map_err(|_| IssueError::BadAuthority("it is not a well-formed certificate"))?;
-        let mut params = signing_params(&self.trust_domain, "", self.within(validity)?, 0)?;
-        params.distinguished_name = same_name(own.subject())?;
+        let mut params = signing_params(&self.trust_domain, "", self.clamp_validity(validity)?, 0)?;
+        params.distinguished_name = copy_name(own.subject())?;
         Ok(self.sign(params, next.key.public())?.swap_remove(0))
     }
 
@@ -285,34 +286,44 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the ID is in another trust domain, the validity is invalid, or this CA has expired.
-    pub fn issue(&self, key: &PublicKey, leaf: &Leaf) -> Result<Issued, IssueError> {
-        self.issue_stating(key, leaf, None)
+    pub fn issue(&self, key: &PublicKey, leaf: &LeafParams) -> Result<IssuedCertificate, IssueError> {
+        self.issue_with_attribute(key, leaf, None)
     }
 
     /// Issues an agent's leaf with the cluster's key generation in its subject, unless that is 0.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Authority::issue`].
-    pub fn issue_of(&self, key: &PublicKey, leaf: &Leaf, generation: u32) -> Result<Issued, IssueError> {
-        let stated = (generation > 0).then(|| (generation_qualifier(), generation.to_string()));
-        self.issue_stating(key, leaf, stated)
+    /// Fails in the same cases as [`CertificateAuthority::issue`].
+    pub fn issue_with_generation(
+        &self,
+        key: &PublicKey,
+        leaf: &LeafParams,
+        generation: u32,
+    ) -> Result<IssuedCertificate, IssueError> {
+        let extra_attribute = (generation > 0).then(|| (generation_qualifier(), generation.to_string()));
+        self.issue_with_attribute(key, leaf, extra_attribute)
     }
 
     /// Issues a proxy's leaf with its pod's UID in the subject.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Authority::issue`].
-    pub fn issue_to_pod(&self, key: &PublicKey, leaf: &Leaf, pod: &PodUid) -> Result<Issued, IssueError> {
-        self.issue_stating(key, leaf, Some((user_id(), pod.to_string())))
+    /// Fails in the same cases as [`CertificateAuthority::issue`].
+    pub fn issue_to_pod(
+        &self,
+        key: &PublicKey,
+        leaf: &LeafParams,
+        pod: &PodUid,
+    ) -> Result<IssuedCertificate, IssueError> {
+        self.issue_with_attribute(key, leaf, Some((user_id(), pod.to_string())))
     }
 
     /// `extra_attribute` is added to the subject.
-    fn issue_stating(
+    fn issue_with_attribute(
         &self,
         key: &PublicKey,
-        leaf: &Leaf,
-        stated: Option<(DnType, String)>,
-    ) -> Result<Issued, IssueError> {
+        leaf: &LeafParams,
+        extra_attribute: Option<(DnType, String)>,
+    ) -> Result<IssuedCertificate, IssueError> {
         if leaf.spiffe_id.trust_domain() != &self.trust_domain {
             let (id, trust_domain) = (leaf.spiffe_id.clone(), self.trust_domain.clone());
             return Err(IssueError::ForeignIdentity { id, trust_domain });
@@ -320,12 +331,12 @@ impl Authority {
         if leaf.dns_sans.len() > MAX_DNS_SANS {
             return Err(IssueError::TooManyNames);
         }
-        let validity = self.within(leaf.validity)?;
+        let validity = self.clamp_validity(leaf.validity)?;
         let mut params = base_params(validity)?;
         if let Some(id) = leaf.cluster_id {
             params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 5]), id.to_string());
         }
-        if let Some((attribute, text)) = stated {
+        if let Some((attribute, text)) = extra_attribute {
             params.distinguished_name.push(attribute, text);
         }
         params.subject_alt_names.push(uri(&leaf.spiffe_id.to_string())?);
@@ -337,9 +348,13 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let serial = params.serial_number.as_ref().map(|s| Serial::of(s.as_ref()));
+        let serial = params.serial_number.as_ref().map(|s| SerialNumber::of(s.as_ref()));
         let serial = serial.ok_or(IssueError::BadAuthority("no serial number"))?;
-        Ok(Issued { chain: self.sign(params, key)?, serial, not_after: whole_seconds(validity.not_after) })
+        Ok(IssuedCertificate {
+            chain: self.sign(params, key)?,
+            serial,
+            not_after: whole_seconds(validity.not_after),
+        })
     }
 
     /// The CA's chain: its own certificate first, the root last.
@@ -348,7 +363,7 @@ impl Authority {
         &self.chain
     }
 
-    /// The chain as PEM text, for [`Authority::load`].
+    /// The chain as PEM text, for [`CertificateAuthority::load`].
     #[must_use]
     pub fn chain_pem(&self) -> String {
         pem::encode_certificates(&self.chain)
@@ -384,7 +399,7 @@ impl Authority {
         self.not_after
     }
 
-    fn within(&self, validity: Validity) -> Result<Validity, IssueError> {
+    fn clamp_validity(&self, validity: Validity) -> Result<Validity, IssueError> {
         if validity.not_before >= self.not_after {
             return Err(IssueError::IssuerExpired);
         }
@@ -405,7 +420,7 @@ impl Authority {
 }
 
 /// Copies a distinguished name exactly, because chain building compares its bytes.
-fn same_name(name: &X509Name<'_>) -> Result<DistinguishedName, IssueError> {
+fn copy_name(name: &X509Name<'_>) -> Result<DistinguishedName, IssueError> {
     let odd =
         || IssueError::BadAuthority("its subject contains a value that is neither UTF-8 nor printable text");
     let mut same = DistinguishedName::new();
@@ -440,7 +455,7 @@ fn uri(text: &str) -> Result<SanType, IssueError> {
 
 /// The parameters common to all certificates: validity, a random serial number and the organisation.
 fn base_params(validity: Validity) -> Result<rcgen::CertificateParams, IssueError> {
-    if validity.not_before >= validity.not_after || validity.not_after.0 > LAST {
+    if validity.not_before >= validity.not_after || validity.not_after.0 > MAX_X509_TIMESTAMP {
         return Err(IssueError::BadValidity);
     }
     let epoch = rcgen::date_time_ymd(1970, 1, 1);

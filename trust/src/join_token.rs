@@ -7,7 +7,7 @@
 use crate::bundle::{Bundle, RootHash};
 use crate::svid;
 use crate::tls::PeerPolicy;
-use crate::verify::{Expiry, MAX_CHAIN, Usage, Verified, VerifyError, verify_chain};
+use crate::verify::{CertificateUsage, ExpiryPolicy, MAX_CHAIN, VerifiedSvid, VerifyError, verify_chain};
 use arc_swap::ArcSwapOption;
 use data_encoding::BASE64URL_NOPAD;
 use rustls_pki_types::CertificateDer;
@@ -18,13 +18,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 use zeroize::{Zeroize, Zeroizing};
 
-const PREFIX: &str = "sealane-join-v1.";
+const JOIN_TOKEN_PREFIX: &str = "sealane-join-v1.";
 
 /// The maximum number of endpoints in a token.
 pub const MAX_ENDPOINTS: usize = 16;
 
 /// The maximum length of a token's text.
-const MAX_TEXT: usize = 8 * 1024;
+const MAX_TOKEN_BYTES: usize = 8 * 1024;
 
 /// The kind of member that a token admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum TokenKind {
 
 /// Why a join token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
+pub enum JoinTokenError {
     /// The prefix is missing.
     #[error("this is not a join token: join tokens begin with sealane-join-v1.")]
     NotAToken,
@@ -76,7 +76,7 @@ impl JoinToken {
         kind: TokenKind,
         root_hash: RootHash,
         endpoints: Vec<String>,
-    ) -> Result<Self, TokenError> {
+    ) -> Result<Self, JoinTokenError> {
         check_endpoints(&endpoints)?;
         Ok(JoinToken { federation, kind, root_hash, endpoints, secret: crate::random()? })
     }
@@ -96,7 +96,7 @@ impl JoinToken {
     /// The token as text. It is a secret: for a file of mode 0600 or standard input, never for a command line.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_TEXT));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_TOKEN_BYTES));
         bytes.push(match self.kind {
             TokenKind::Cluster => 1,
             TokenKind::Server => 2,
@@ -111,8 +111,8 @@ impl JoinToken {
         }
         let check = crate::sha256(&bytes);
         bytes.extend_from_slice(&check[..4]);
-        let mut text = Zeroizing::new(String::with_capacity(MAX_TEXT));
-        text.push_str(PREFIX);
+        let mut text = Zeroizing::new(String::with_capacity(MAX_TOKEN_BYTES));
+        text.push_str(JOIN_TOKEN_PREFIX);
         BASE64URL_NOPAD.encode_append(&bytes, &mut text);
         text
     }
@@ -121,18 +121,18 @@ impl JoinToken {
     ///
     /// # Errors
     /// Fails if the text is not a complete token.
-    pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let body = text.trim().strip_prefix(PREFIX).ok_or(TokenError::NotAToken)?;
-        if body.len() > MAX_TEXT {
-            return Err(TokenError::Damaged);
+    pub fn parse(text: &str) -> Result<Self, JoinTokenError> {
+        let body = text.trim().strip_prefix(JOIN_TOKEN_PREFIX).ok_or(JoinTokenError::NotAToken)?;
+        if body.len() > MAX_TOKEN_BYTES {
+            return Err(JoinTokenError::Damaged);
         }
-        let bytes = BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| TokenError::Damaged)?;
+        let bytes = BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| JoinTokenError::Damaged)?;
         let bytes = Zeroizing::new(bytes);
-        let (body, check) = bytes.split_last_chunk::<4>().ok_or(TokenError::Damaged)?;
+        let (body, check) = bytes.split_last_chunk::<4>().ok_or(JoinTokenError::Damaged)?;
         if crate::sha256(body)[..4] != *check {
-            return Err(TokenError::Damaged);
+            return Err(JoinTokenError::Damaged);
         }
-        parse_body(body).ok_or(TokenError::Damaged)
+        parse_body(body).ok_or(JoinTokenError::Damaged)
     }
 }
 
@@ -164,7 +164,7 @@ fn parse_body(bytes: &[u8]) -> Option<JoinToken> {
     })
 }
 
-fn check_endpoints(endpoints: &[String]) -> Result<(), TokenError> {
+fn check_endpoints(endpoints: &[String]) -> Result<(), JoinTokenError> {
     let good = |e: &String| {
         e.len() <= 255
             && e.bytes().all(|b| b.is_ascii_graphic())
@@ -172,14 +172,14 @@ fn check_endpoints(endpoints: &[String]) -> Result<(), TokenError> {
                 .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0))
     };
     if endpoints.is_empty() || endpoints.len() > MAX_ENDPOINTS || !endpoints.iter().all(good) {
-        return Err(TokenError::BadEndpoints);
+        return Err(JoinTokenError::BadEndpoints);
     }
     Ok(())
 }
 
 impl FromStr for JoinToken {
-    type Err = TokenError;
-    fn from_str(s: &str) -> Result<Self, TokenError> {
+    type Err = JoinTokenError;
+    fn from_str(s: &str) -> Result<Self, JoinTokenError> {
         JoinToken::parse(s)
     }
 }
@@ -247,10 +247,10 @@ impl PeerPolicy for PinnedRoot {
         &self,
         chain: &[CertificateDer<'_>],
         now: Millis,
-        usage: Usage,
-    ) -> Result<Verified, VerifyError> {
+        usage: CertificateUsage,
+    ) -> Result<VerifiedSvid, VerifyError> {
         let bundle = self.pinned(chain)?;
-        let verified = verify_chain(&bundle, chain, now, usage, Expiry::Strict)?;
+        let verified = verify_chain(&bundle, chain, now, usage, ExpiryPolicy::Strict)?;
         match verified.spiffe_id.principal(bundle.trust_domain()) {
             Some(Principal::Server(_)) => {
                 self.found.store(Some(Arc::new(bundle)));

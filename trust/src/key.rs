@@ -117,7 +117,9 @@ impl PrivateKey {
             return PrivateKey::from_pkcs8_der(der.secret_pkcs8_der());
         }
         match PrivateSec1KeyDer::from_pem_slice(text) {
-            Ok(der) => PrivateKey::from_pkcs8_der(&wrapped(der.secret_sec1_der()).ok_or(KeyError::NotP256)?),
+            Ok(der) => {
+                PrivateKey::from_pkcs8_der(&sec1_to_pkcs8(der.secret_sec1_der()).ok_or(KeyError::NotP256)?)
+            }
             Err(_) => Err(pem::PemError::Missing("PKCS #8 private key").into()),
         }
     }
@@ -147,7 +149,7 @@ impl PrivateKey {
 }
 
 /// Wraps an `ECPrivateKey` (RFC 5915) in PKCS #8. Returns `None` if its length does not fit a P-256 key.
-fn wrapped(sec1: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+fn sec1_to_pkcs8(sec1: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     // The inner DER lengths take one byte, and the outer length two.
     let length = u8::try_from(sec1.len()).ok().filter(|length| (102..128).contains(length))?;
     let algorithm = &P256_PREFIX[2..23];
@@ -191,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_taken_as_openssl_and_cert_manager_write_it() {
+    fn reads_keys_from_openssl_and_cert_manager() {
         let key = PrivateKey::generate().unwrap();
         let pkcs8 = key.to_pkcs8_der();
         let sec1 = &pkcs8[29..];

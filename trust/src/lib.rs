@@ -41,7 +41,7 @@ pub fn hmac_sha256(key: &[u8], bytes: &[u8]) -> [u8; 32] {
 
 /// Verifies an HMAC-SHA256 in constant time.
 #[must_use]
-pub fn is_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
+pub fn verify_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
     ring::hmac::verify(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key), bytes, code).is_ok()
 }
 

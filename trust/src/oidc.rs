@@ -9,8 +9,8 @@ mod token;
 
 pub use jwks::{DiscoveryError, JwksError, MAX_DOCUMENT, jwks_uri, keys};
 pub use token::{
-    Claims, Expected, ExpectedPerson, MAX_ID_TOKEN, MAX_LIFE_MS, MAX_TOKEN, Person, PersonRefusal, Token,
-    TokenRefusal,
+    ExpectedClaims, ExpectedIdClaims, IdTokenError, JwtError, MAX_ID_TOKEN, MAX_TOKEN, MAX_TOKEN_TTL_MS,
+    OidcUser, UnverifiedJwt, VerifiedClaims,
 };
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Statements signed with a member's certificate key. Anyone with the trust domain's roots can verify them.
 
 use crate::bundle::Bundle;
-use crate::tls::{Identity, IdentityError};
-use crate::verify::{Expiry, Usage, Verified, VerifyError, verify_chain};
+use crate::tls::{IdentityError, TlsIdentity};
+use crate::verify::{CertificateUsage, ExpiryPolicy, VerifiedSvid, VerifyError, verify_chain};
 use rustls::SignatureScheme;
 use rustls_pki_types::CertificateDer;
 use sealane_core::time::Millis;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A statement with its signature and the signer's certificate chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Signed {
+pub struct SignedStatement {
     /// The signed bytes.
     pub statement: Vec<u8>,
     /// The DER-encoded ECDSA P-256 SHA-256 signature over the purpose, a zero byte and the statement.
@@ -37,26 +37,31 @@ fn message(purpose: &str, statement: &[u8]) -> Vec<u8> {
     message
 }
 
-impl Signed {
+impl SignedStatement {
     /// Signs a statement. `purpose` provides domain separation between kinds of statement.
     ///
     /// # Errors
     /// Fails if signing fails.
-    pub fn new(identity: &Identity, purpose: &str, statement: Vec<u8>) -> Result<Self, IdentityError> {
+    pub fn new(identity: &TlsIdentity, purpose: &str, statement: Vec<u8>) -> Result<Self, IdentityError> {
         let certified = identity.certified();
         let signer = certified.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
         let signer = signer.ok_or_else(|| IdentityError::Key("it is not on the curve P-256".to_owned()))?;
         let signature = signer.sign(&message(purpose, &statement));
         let signature = signature.map_err(|e| IdentityError::Key(e.to_string()))?;
-        Ok(Signed { statement, signature, chain: certified.cert.clone() })
+        Ok(SignedStatement { statement, signature, chain: certified.cert.clone() })
     }
 
     /// Verifies the chain at `now` and the signature, and returns the signer.
     ///
     /// # Errors
     /// Fails if the chain or the signature is invalid.
-    pub fn verify(&self, bundle: &Bundle, purpose: &str, now: Millis) -> Result<Verified, StatementError> {
-        self.verified(bundle, purpose, now, Expiry::Strict)
+    pub fn verify(
+        &self,
+        bundle: &Bundle,
+        purpose: &str,
+        now: Millis,
+    ) -> Result<VerifiedSvid, StatementError> {
+        self.verify_with_expiry(bundle, purpose, now, ExpiryPolicy::Strict)
     }
 
     /// Verifies the statement but accepts an expired certificate of any age. The caller must separately prove that the
@@ -69,18 +74,18 @@ impl Signed {
         bundle: &Bundle,
         purpose: &str,
         now: Millis,
-    ) -> Result<Verified, StatementError> {
-        self.verified(bundle, purpose, now, Expiry::Grace(Duration::MAX))
+    ) -> Result<VerifiedSvid, StatementError> {
+        self.verify_with_expiry(bundle, purpose, now, ExpiryPolicy::Grace(Duration::MAX))
     }
 
-    fn verified(
+    fn verify_with_expiry(
         &self,
         bundle: &Bundle,
         purpose: &str,
         now: Millis,
-        expiry: Expiry,
-    ) -> Result<Verified, StatementError> {
-        let verified = verify_chain(bundle, &self.chain, now, Usage::Server, expiry)?;
+        expiry: ExpiryPolicy,
+    ) -> Result<VerifiedSvid, StatementError> {
+        let verified = verify_chain(bundle, &self.chain, now, CertificateUsage::Server, expiry)?;
         let leaf = self.chain.first().ok_or(VerifyError::Empty)?;
         let leaf = webpki::EndEntityCert::try_from(leaf).map_err(|_| StatementError::Signature)?;
         let message = message(purpose, &self.statement);
@@ -94,39 +99,41 @@ impl Signed {
 mod tests {
     use super::*;
     use crate::clock;
-    use crate::fixture::Federation;
+    use crate::fixture::TestPki;
 
     #[test]
-    fn who_says_it_may_have_been_away_for_years_where_that_is_allowed() {
-        let (federation, now) = (Federation::new(), clock::now());
-        let signed = Signed::new(&federation.identity("agent/west"), "test 1", b"so".to_vec()).unwrap();
+    fn verify_expired_accepts_a_long_expired_signer() {
+        let (federation, now) = (TestPki::new(), clock::now());
+        let signed =
+            SignedStatement::new(&federation.identity("agent/west"), "test 1", b"so".to_vec()).unwrap();
         let later = now.plus(3 * 365 * 86_400_000);
         let expired = signed.verify(&federation.bundle(), "test 1", later);
         assert!(matches!(expired, Err(StatementError::Chain(VerifyError::Expired { .. }))), "{expired:?}");
         let verified = signed.verify_expired(&federation.bundle(), "test 1", later).unwrap();
         assert_eq!(verified.spiffe_id.to_string(), "spiffe://fed.example/agent/west");
-        let stranger = signed.verify_expired(&Federation::new().bundle(), "test 1", later);
+        let stranger = signed.verify_expired(&TestPki::new().bundle(), "test 1", later);
         assert_eq!(stranger, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
-        let changed = Signed { statement: b"otherwise".to_vec(), ..signed };
+        let changed = SignedStatement { statement: b"otherwise".to_vec(), ..signed };
         let refused = changed.verify_expired(&federation.bundle(), "test 1", later);
         assert_eq!(refused, Err(StatementError::Signature));
     }
 
     #[test]
-    fn a_statement_is_its_signers_for_its_purpose_and_as_it_stands() {
-        let (federation, now) = (Federation::new(), clock::now());
-        let signed = Signed::new(&federation.identity("server/1"), "test 1", b"so".to_vec()).unwrap();
+    fn signature_binds_signer_purpose_and_content() {
+        let (federation, now) = (TestPki::new(), clock::now());
+        let signed =
+            SignedStatement::new(&federation.identity("server/1"), "test 1", b"so".to_vec()).unwrap();
         let verified = signed.verify(&federation.bundle(), "test 1", now).unwrap();
         assert_eq!(verified.spiffe_id.to_string(), "spiffe://fed.example/server/1");
         let signature = Err(StatementError::Signature);
-        let changed = Signed { statement: b"otherwise".to_vec(), ..signed.clone() };
+        let changed = SignedStatement { statement: b"otherwise".to_vec(), ..signed.clone() };
         assert_eq!(changed.verify(&federation.bundle(), "test 1", now), signature);
         assert_eq!(signed.verify(&federation.bundle(), "test 2", now), signature);
-        let taken = Signed { chain: federation.identity("server/2").chain(), ..signed.clone() };
+        let taken = SignedStatement { chain: federation.identity("server/2").chain(), ..signed.clone() };
         assert_eq!(taken.verify(&federation.bundle(), "test 1", now), signature);
-        let stranger = signed.verify(&Federation::new().bundle(), "test 1", now);
+        let stranger = signed.verify(&TestPki::new().bundle(), "test 1", now);
         assert_eq!(stranger, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
-        let unsigned = Signed { signature: Vec::new(), ..signed };
+        let unsigned = SignedStatement { signature: Vec::new(), ..signed };
         assert_eq!(unsigned.verify(&federation.bundle(), "test 1", now), signature);
     }
 }

@@ -59,11 +59,11 @@ pub enum SvidError {
 
 /// A certificate's serial number, as hexadecimal text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Serial(Box<str>);
+pub struct SerialNumber(Box<str>);
 
-impl Serial {
+impl SerialNumber {
     pub(crate) fn of(bytes: &[u8]) -> Self {
-        Serial(data_encoding::HEXLOWER.encode(bytes).into())
+        SerialNumber(data_encoding::HEXLOWER.encode(bytes).into())
     }
 
     /// The DER serial number in lower-case hexadecimal digits.
@@ -73,13 +73,13 @@ impl Serial {
     }
 }
 
-impl fmt::Display for Serial {
+impl fmt::Display for SerialNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl fmt::Debug for Serial {
+impl fmt::Debug for SerialNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -101,7 +101,7 @@ pub struct Svid {
     /// The end of the certificate's validity period, inclusive.
     pub not_after: Millis,
     /// The certificate's serial number.
-    pub serial: Serial,
+    pub serial: SerialNumber,
     /// The SHA-256 hash of the certificate's SubjectPublicKeyInfo.
     pub leaf_spki_hash: [u8; 32],
 }
@@ -127,12 +127,12 @@ impl Svid {
         let key = PublicKey::from_der(certificate.public_key().raw).ok_or(SvidError::NotP256)?;
         Ok(Svid {
             spiffe_id: SpiffeId::parse(single_uri(&certificate)?).map_err(SvidError::NotSpiffe)?,
-            cluster_id: number(&certificate, &OID_X509_SERIALNUMBER)?.map(ClusterId),
+            cluster_id: subject_number(&certificate, &OID_X509_SERIALNUMBER)?.map(ClusterId),
             generation: generation(&certificate)?,
             pod: pod(&certificate)?,
             not_before: millis(certificate.validity().not_before),
             not_after: millis(certificate.validity().not_after),
-            serial: Serial::of(certificate.raw_serial()),
+            serial: SerialNumber::of(certificate.raw_serial()),
             leaf_spki_hash: key.hash(),
         })
     }
@@ -184,7 +184,10 @@ fn single_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, SvidE
 }
 
 /// Reads a numeric attribute from the certificate's subject.
-fn number(certificate: &X509Certificate<'_>, attribute: &Oid<'static>) -> Result<Option<u64>, SvidError> {
+fn subject_number(
+    certificate: &X509Certificate<'_>,
+    attribute: &Oid<'static>,
+) -> Result<Option<u64>, SvidError> {
     let mut attributes = certificate.subject().iter_by_oid(attribute);
     let Some(attribute) = attributes.next() else { return Ok(None) };
     let text = attribute.as_str().map_err(|_| SvidError::BadClusterId)?;
@@ -199,11 +202,11 @@ fn number(certificate: &X509Certificate<'_>, attribute: &Oid<'static>) -> Result
 /// The bundle sequence number in a root certificate.
 pub(crate) fn sequence(root: &CertificateDer<'_>) -> Option<u64> {
     let root = x509(root).ok()?;
-    number(&root, &oid!(2.5.4.44)).ok().flatten()
+    subject_number(&root, &oid!(2.5.4.44)).ok().flatten()
 }
 
 fn generation(certificate: &X509Certificate<'_>) -> Result<u32, SvidError> {
-    let stated = number(certificate, &oid!(2.5.4.44))?.unwrap_or_default();
+    let stated = subject_number(certificate, &oid!(2.5.4.44))?.unwrap_or_default();
     u32::try_from(stated).map_err(|_| SvidError::BadClusterId)
 }
 

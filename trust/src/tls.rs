@@ -6,12 +6,12 @@ mod policy;
 mod verifier;
 mod web;
 
-pub use identity::{Identity, IdentityError};
-pub use policy::{Anybody, FederationPeers, PeerPolicy};
+pub use identity::{IdentityError, TlsIdentity};
+pub use policy::{AcceptAnySvid, PeerPolicy, TrustDomainPolicy};
 pub use web::{WebCertificate, WebCertificateError, web_server_config};
 
 use crate::svid::Svid;
-use crate::verify::Verified;
+use crate::verify::VerifiedSvid;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring as tls_ring;
 use rustls::server::ResolvesServerCert;
@@ -29,8 +29,8 @@ pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 /// default only for the agent's Kubernetes client, which cannot be given one otherwise.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let made = PROVIDER.get_or_init(|| {
+    static CRYPTO_PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
+    let provider = CRYPTO_PROVIDER.get_or_init(|| {
         Arc::new(CryptoProvider {
             cipher_suites: vec![
                 tls_ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -41,7 +41,7 @@ pub fn provider() -> Arc<CryptoProvider> {
             ..tls_ring::default_provider()
         })
     });
-    Arc::clone(made)
+    Arc::clone(provider)
 }
 
 /// Whether a server requires client certificates.
@@ -57,12 +57,12 @@ pub enum ClientAuth {
 
 /// Builds a TLS server configuration. The identity may be replaced while it is in use.
 #[must_use]
-pub fn server_config(identity: &Identity, client: ClientAuth, alpn: &[&[u8]]) -> Arc<ServerConfig> {
-    presenting(Arc::new(identity.clone()), client, alpn)
+pub fn server_config(identity: &TlsIdentity, client: ClientAuth, alpn: &[&[u8]]) -> Arc<ServerConfig> {
+    server_config_with_resolver(Arc::new(identity.clone()), client, alpn)
 }
 
 /// The TLS settings common to all Sealane servers.
-fn presenting(
+fn server_config_with_resolver(
     certificate: Arc<dyn ResolvesServerCert>,
     client: ClientAuth,
     alpn: &[&[u8]],
@@ -87,7 +87,7 @@ fn presenting(
 /// anonymous.
 #[must_use]
 pub fn client_config(
-    identity: Option<&Identity>,
+    identity: Option<&TlsIdentity>,
     policy: Arc<dyn PeerPolicy>,
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
@@ -129,12 +129,12 @@ pub fn web_client(roots: &[CertificateDer<'_>]) -> Result<ClientConfig, rustls::
 ///
 /// The chain was verified in the handshake; this only reads the leaf again.
 #[must_use]
-pub fn peer(connection: &CommonState) -> Option<Verified> {
+pub fn peer(connection: &CommonState) -> Option<VerifiedSvid> {
     if connection.is_handshaking() {
         return None;
     }
     let leaf = connection.peer_certificates()?.first()?;
-    Svid::parse(leaf).ok().map(Verified::after_handshake)
+    Svid::parse(leaf).ok().map(VerifiedSvid::after_handshake)
 }
 
 #[cfg(test)]

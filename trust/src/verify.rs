@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const MAX_CHAIN: usize = 6;
 
 /// The signature algorithms allowed in a chain: ECDSA only.
-const SIGNATURES: [&dyn SignatureVerificationAlgorithm; 4] = [
+const SIGNATURE_ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 4] = [
     webpki::ring::ECDSA_P256_SHA256,
     webpki::ring::ECDSA_P256_SHA384,
     webpki::ring::ECDSA_P384_SHA256,
@@ -25,7 +25,7 @@ const SIGNATURES: [&dyn SignatureVerificationAlgorithm; 4] = [
 
 /// The TLS role that a peer's certificate is verified for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Usage {
+pub enum CertificateUsage {
     /// The peer is the client.
     Client,
     /// The peer is the server.
@@ -33,17 +33,17 @@ pub enum Usage {
 }
 
 /// How long after expiry an agent's or a proxy's certificate can still be renewed. After that, a new token is needed.
-pub const RENEW_GRACE: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The last time at which a certificate that expires at `end` can be renewed.
 #[must_use]
-pub fn last_renewal(end: Millis) -> Millis {
-    end.plus(u64::try_from(RENEW_GRACE.as_millis()).unwrap_or(u64::MAX))
+pub fn renewal_deadline(end: Millis) -> Millis {
+    end.plus(u64::try_from(RENEWAL_GRACE_PERIOD.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// How an expired certificate is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Expiry {
+pub enum ExpiryPolicy {
     /// Reject it.
     #[default]
     Strict,
@@ -126,24 +126,24 @@ pub enum VerifyError {
 
 /// An SVID whose chain was verified to a root of its trust domain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verified(Svid);
+pub struct VerifiedSvid(Svid);
 
-impl Verified {
+impl VerifiedSvid {
     /// Wraps an SVID that a Sealane verifier already accepted in a handshake.
     pub(crate) fn after_handshake(svid: Svid) -> Self {
-        Verified(svid)
+        VerifiedSvid(svid)
     }
 }
 
-impl Deref for Verified {
+impl Deref for VerifiedSvid {
     type Target = Svid;
     fn deref(&self) -> &Svid {
         &self.0
     }
 }
 
-impl From<Verified> for Svid {
-    fn from(verified: Verified) -> Svid {
+impl From<VerifiedSvid> for Svid {
+    fn from(verified: VerifiedSvid) -> Svid {
         verified.0
     }
 }
@@ -156,9 +156,9 @@ pub fn verify_chain(
     bundle: &Bundle,
     presented: &[CertificateDer<'_>],
     now: Millis,
-    usage: Usage,
-    expiry: Expiry,
-) -> Result<Verified, VerifyError> {
+    usage: CertificateUsage,
+    expiry: ExpiryPolicy,
+) -> Result<VerifiedSvid, VerifyError> {
     let (leaf, intermediates) = presented.split_first().ok_or(VerifyError::Empty)?;
     if presented.len() > MAX_CHAIN || presented.iter().any(|c| c.len() > MAX_CERTIFICATE) {
         return Err(VerifyError::TooLarge);
@@ -171,12 +171,12 @@ pub fn verify_chain(
         });
     }
     let time = match expiry {
-        Expiry::Grace(grace) if in_grace(&svid, now, grace) => svid.not_after,
-        Expiry::Ignored => svid.not_after,
+        ExpiryPolicy::Grace(grace) if in_grace(&svid, now, grace) => svid.not_after,
+        ExpiryPolicy::Ignored => svid.not_after,
         _ => now,
     };
-    build_path(bundle, leaf, intermediates, time, usage).map_err(|e| refusal(e, now))?;
-    Ok(Verified(svid))
+    build_path(bundle, leaf, intermediates, time, usage).map_err(|e| to_verify_error(e, now))?;
+    Ok(VerifiedSvid(svid))
 }
 
 fn in_grace(svid: &Svid, now: Millis, grace: Duration) -> bool {
@@ -188,19 +188,19 @@ fn build_path(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
     time: Millis,
-    usage: Usage,
+    usage: CertificateUsage,
 ) -> Result<(), webpki::Error> {
     let usage = match usage {
-        Usage::Client => webpki::KeyUsage::client_auth(),
-        Usage::Server => webpki::KeyUsage::server_auth(),
+        CertificateUsage::Client => webpki::KeyUsage::client_auth(),
+        CertificateUsage::Server => webpki::KeyUsage::server_auth(),
     };
     let time = UnixTime::since_unix_epoch(Duration::from_millis(time.0));
     let leaf = webpki::EndEntityCert::try_from(leaf)?;
-    leaf.verify_for_usage(&SIGNATURES, bundle.anchors(), intermediates, time, usage, None, None)?;
+    leaf.verify_for_usage(&SIGNATURE_ALGORITHMS, bundle.anchors(), intermediates, time, usage, None, None)?;
     Ok(())
 }
 
-fn refusal(error: webpki::Error, now: Millis) -> VerifyError {
+fn to_verify_error(error: webpki::Error, now: Millis) -> VerifyError {
     let millis = |t: UnixTime| Millis(t.as_secs().saturating_mul(1000));
     match error {
         webpki::Error::CertExpired { not_after, .. } => {

@@ -1,11 +1,11 @@
 //! The client for a federation server's admin gRPC service.
 
 use crate::credentials::Context as AdminContext;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use anyhow::{Context, Result};
 use sealane_core::command::admin_key;
 use sealane_proto::federation::v1::admin_client::AdminClient;
-use sealane_runtime::error_text::causes;
+use sealane_runtime::error_text::error_chain;
 use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_trust::clock;
 use sealane_trust::tls::ALPN_H2;
@@ -14,11 +14,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The timeout of a write: long enough for a few elections.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum number of attempts for a write with an unknown outcome. All use the same idempotency key.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 /// The delay before a retry.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Creates an admin gRPC client that can use any of the context's servers.
 ///
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub fn connect(context: &AdminContext) -> Result<AdminClient<Channel>> {
     let addresses: Vec<String> = context.servers().iter().map(|s| s.grpc.clone()).collect();
     let egress = context.egress().clone();
-    let options = DialOptions { timeout: Some(TIMEOUT), egress, ..DialOptions::default() };
+    let options = DialOptions { timeout: Some(WRITE_TIMEOUT), egress, ..DialOptions::default() };
     let channel = channel(&addresses, context.tls(&[ALPN_H2]), &options).context("context.json")?;
     Ok(AdminClient::new(channel))
 }
@@ -36,7 +36,7 @@ pub fn connect(context: &AdminContext) -> Result<AdminClient<Channel>> {
 ///
 /// # Errors
 /// Fails if the system's random source fails.
-pub fn key() -> Result<Vec<u8>> {
+pub fn idempotency_key() -> Result<Vec<u8>> {
     Ok(admin_key(clock::now(), sealane_trust::random()?).to_vec())
 }
 
@@ -45,14 +45,14 @@ pub fn key() -> Result<Vec<u8>> {
 /// # Errors
 /// Fails if the write is refused, or its outcome stays unknown.
 pub async fn write<T>(context: &AdminContext, mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match call().await {
             Ok(reply) => return Ok(reply),
-            Err(status) if may_retry(&status) && tries < TRIES => {
-                tracing::warn!(reason = causes(&status), "the write request got no answer; retrying");
-                tries += 1;
-                tokio::time::sleep(PAUSE).await;
+            Err(status) if may_retry(&status) && attempts < MAX_ATTEMPTS => {
+                tracing::warn!(reason = error_chain(&status), "the write request got no answer; retrying");
+                attempts += 1;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(status) => return Err(failure(context, &status)),
         }
@@ -66,12 +66,12 @@ fn may_retry(status: &Status) -> bool {
 }
 
 fn failure(context: &AdminContext, status: &Status) -> anyhow::Error {
-    let message = causes(status);
+    let message = error_chain(status);
     let tried = || context.servers().iter().map(|s| s.grpc.as_str()).collect::<Vec<_>>().join(", ");
     match status.code() {
-        Code::NotFound => Failure::NotFound(message).into(),
-        Code::Unavailable => Failure::Unreachable(message).into(),
-        Code::ResourceExhausted => Failure::Busy(message).into(),
+        Code::NotFound => CommandFailure::NotFound(message).into(),
+        Code::Unavailable => CommandFailure::Unreachable(message).into(),
+        Code::ResourceExhausted => CommandFailure::Busy(message).into(),
         Code::Cancelled | Code::DeadlineExceeded | Code::Unknown | Code::Aborted | Code::Internal => {
             anyhow::anyhow!(
                 "sent this change to {}, but the outcome is unknown ({message}). The change may have been \
@@ -79,6 +79,6 @@ fn failure(context: &AdminContext, status: &Status) -> anyhow::Error {
                 tried()
             )
         }
-        _ => Failure::Refused(message).into(),
+        _ => CommandFailure::Refused(message).into(),
     }
 }

@@ -4,35 +4,35 @@ use anyhow::{Context as _, Result, bail};
 use sealane_api::Server;
 use sealane_core::name::TrustDomain;
 use sealane_runtime::egress::Egress;
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::key_file;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::issue::Validity;
 use sealane_trust::rustls::ClientConfig;
-use sealane_trust::tls::{self, ALPN_H2, FederationPeers, Identity};
-use sealane_trust::verify::Expiry;
+use sealane_trust::tls::{self, ALPN_H2, TlsIdentity, TrustDomainPolicy};
+use sealane_trust::verify::ExpiryPolicy;
 use sealane_trust::{clock, pem};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The size limit for the files of a context.
-const MAX_FILE: u64 = 256 * 1024;
+const MAX_FILE_SIZE: u64 = 256 * 1024;
 
 /// The addresses of one server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reach {
+pub struct ServerAddress {
     /// HOST:PORT of the server's gRPC API.
     pub grpc: String,
     /// HOST:PORT of the server's status API.
     pub status: String,
 }
 
-impl Reach {
+impl ServerAddress {
     /// The addresses of a server, if it has both.
     #[must_use]
     pub fn of(server: &Server) -> Option<Self> {
-        Some(Reach { grpc: server.address.clone()?, status: server.status_address.clone()? })
+        Some(ServerAddress { grpc: server.address.clone()?, status: server.status_address.clone()? })
     }
 }
 
@@ -42,7 +42,7 @@ struct ContextFile {
     federation: String,
     trust_domain: String,
     /// The server addresses to try, in order.
-    servers: Vec<Reach>,
+    servers: Vec<ServerAddress>,
     /// The members' advertised addresses, as last reported. Other entries of `servers` were added by the user: a
     /// port-forward, a tunnel or a load balancer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -56,11 +56,11 @@ pub struct MemberAddress {
     pub id: u64,
     /// The server's addresses.
     #[serde(flatten)]
-    pub reach: Reach,
+    pub reach: ServerAddress,
 }
 
 /// Whether one of the members advertises this address.
-pub fn has_address(members: &[MemberAddress], reach: &Reach) -> bool {
+pub fn has_address(members: &[MemberAddress], reach: &ServerAddress) -> bool {
     members.iter().any(|member| member.reach == *reach)
 }
 
@@ -72,9 +72,9 @@ pub struct MemberUpdate {
     /// Whether the reporting server has a leader. Without one its member list may be stale, so no address is removed.
     pub has_leader: bool,
     /// The server address that responded. The next command tries it first.
-    pub answered: Option<Reach>,
+    pub answered: Option<ServerAddress>,
     /// Stale addresses of previous members, from before the context recorded `members`.
-    pub stale: Vec<Reach>,
+    pub stale: Vec<ServerAddress>,
 }
 
 impl ContextFile {
@@ -86,7 +86,7 @@ impl ContextFile {
         if update.has_leader {
             // Match members by id: a user may have replaced an address everywhere in the file, also in `members`.
             let mut removed = std::mem::take(&mut self.members);
-            removed.retain(|former| update.members.iter().all(|member| member.id != former.id));
+            removed.retain(|previous| update.members.iter().all(|member| member.id != previous.id));
             self.servers.retain(|server| {
                 has_address(&update.members, server)
                     || !(has_address(&removed, server) || update.stale.contains(server))
@@ -109,7 +109,7 @@ impl ContextFile {
 pub struct Context {
     directory: PathBuf,
     file: ContextFile,
-    identity: Identity,
+    identity: TlsIdentity,
     bundle: Bundle,
     egress: Egress,
 }
@@ -134,20 +134,21 @@ impl Context {
             );
         }
         let damaged = |name: &str| format!("{} is damaged", directory.join(name).display());
-        let text = file::read_text(&file, MAX_FILE)?;
+        let text = file::read_text(&file, MAX_FILE_SIZE)?;
         let parsed: ContextFile = serde_json::from_str(&text).with_context(|| damaged("context.json"))?;
         if parsed.servers.is_empty() {
             bail!("{}: it lists no server", damaged("context.json"));
         }
         let domain = TrustDomain::parse(&parsed.trust_domain).with_context(|| damaged("context.json"))?;
         let certificates = |name: &str| -> Result<_> {
-            pem::certificates(&file::read(&directory.join(name), MAX_FILE)?).with_context(|| damaged(name))
+            pem::certificates(&file::read(&directory.join(name), MAX_FILE_SIZE)?)
+                .with_context(|| damaged(name))
         };
         let key = key_file::read(&directory.join("identity.key"))?;
         let identity =
-            Identity::new(certificates("identity.pem")?, &key).with_context(|| damaged("identity.pem"))?;
+            TlsIdentity::new(certificates("identity.pem")?, &key).with_context(|| damaged("identity.pem"))?;
         let bundle = Bundle::new(domain, certificates("roots.pem")?).with_context(|| damaged("roots.pem"))?;
-        let egress = Egress::of_environment();
+        let egress = Egress::from_env();
         Ok(Context { directory: directory.to_owned(), file: parsed, identity, bundle, egress })
     }
 
@@ -159,17 +160,21 @@ impl Context {
         directory: &Path,
         federation: &str,
         trust_domain: &TrustDomain,
-        servers: Vec<Reach>,
+        servers: Vec<ServerAddress>,
     ) -> Result<()> {
         let text = Self::file_text(federation, trust_domain, servers)?;
-        Ok(file::write(&directory.join("context.json"), &text, Access::Public)?)
+        Ok(file::write(&directory.join("context.json"), &text, FileAccess::Public)?)
     }
 
     /// The contents of `context.json`.
     ///
     /// # Errors
     /// Fails if JSON encoding fails.
-    pub fn file_text(federation: &str, trust_domain: &TrustDomain, servers: Vec<Reach>) -> Result<Vec<u8>> {
+    pub fn file_text(
+        federation: &str,
+        trust_domain: &TrustDomain,
+        servers: Vec<ServerAddress>,
+    ) -> Result<Vec<u8>> {
         let (federation, trust_domain) = (federation.to_owned(), trust_domain.to_string());
         Ok(serde_json::to_vec_pretty(&ContextFile {
             federation,
@@ -199,7 +204,7 @@ impl Context {
 
     /// The servers' addresses, in the order to try.
     #[must_use]
-    pub fn servers(&self) -> &[Reach] {
+    pub fn servers(&self) -> &[ServerAddress] {
         &self.file.servers
     }
 
@@ -212,8 +217,8 @@ impl Context {
     /// The server addresses that must be reachable from this machine: the user's own entries if there are any, otherwise
     /// all.
     #[must_use]
-    pub fn required_servers(&self) -> Vec<&Reach> {
-        let own: Vec<&Reach> =
+    pub fn required_servers(&self) -> Vec<&ServerAddress> {
+        let own: Vec<&ServerAddress> =
             self.servers().iter().filter(|server| !has_address(&self.file.members, server)).collect();
         if own.is_empty() { self.servers().iter().collect() } else { own }
     }
@@ -236,7 +241,7 @@ impl Context {
     }
 
     /// Replaces all servers with this one.
-    pub fn move_to(&mut self, reach: Reach) {
+    pub fn replace_servers(&mut self, reach: ServerAddress) {
         self.file.servers = vec![reach];
     }
 
@@ -245,7 +250,7 @@ impl Context {
     pub fn tls(&self, alpn: &[&[u8]]) -> Arc<ClientConfig> {
         tls::client_config(
             Some(&self.identity),
-            Arc::new(FederationPeers::servers(self.bundle.clone())),
+            Arc::new(TrustDomainPolicy::servers(self.bundle.clone())),
             alpn,
         )
     }
@@ -254,7 +259,7 @@ impl Context {
     /// any clock error.
     #[must_use]
     pub fn tls_for_time(&self) -> Arc<ClientConfig> {
-        let servers = FederationPeers::servers(self.bundle.clone()).with_expiry(Expiry::Ignored);
+        let servers = TrustDomainPolicy::servers(self.bundle.clone()).with_expiry(ExpiryPolicy::Ignored);
         tls::client_config(None, Arc::new(servers), &[ALPN_H2])
     }
 
@@ -291,10 +296,10 @@ impl Context {
 
     /// Returns a warning if the context's certificate expires soon.
     #[must_use]
-    pub fn ends_soon(&self) -> Option<String> {
+    pub fn expiry_warning(&self) -> Option<String> {
         let svid = self.identity.current();
         let validity = Validity { not_before: svid.not_before, not_after: svid.not_after };
-        validity.is_ending(clock::now()).then(|| {
+        validity.expires_soon(clock::now()).then(|| {
             format!(
                 "your own certificate, in {}, expires on {}: renew it on a federation server that runs \
                  with `--renew-admin DIR`",
@@ -317,14 +322,14 @@ impl Context {
 /// Saves the member addresses in `context.json`. Rereads the file first, because the user or another command may have
 /// changed it. Skips a read-only file.
 fn save_members(path: &Path, federation: &str, update: &MemberUpdate) -> Result<()> {
-    let stored: ContextFile = serde_json::from_str(&file::read_text(path, MAX_FILE)?)?;
+    let stored: ContextFile = serde_json::from_str(&file::read_text(path, MAX_FILE_SIZE)?)?;
     let mut updated = stored.clone();
     updated.apply(update);
     if updated != stored
         && stored.federation == federation
         && !std::fs::metadata(path)?.permissions().readonly()
     {
-        file::write(path, &serde_json::to_vec_pretty(&updated)?, Access::Public)?;
+        file::write(path, &serde_json::to_vec_pretty(&updated)?, FileAccess::Public)?;
     }
     Ok(())
 }
@@ -339,10 +344,10 @@ pub fn default_directory() -> PathBuf {
 mod tests {
     use super::*;
 
-    fn reaches(names: &[&str]) -> Vec<Reach> {
+    fn addresses(names: &[&str]) -> Vec<ServerAddress> {
         names
             .iter()
-            .map(|name| Reach { grpc: format!("{name}:7443"), status: format!("{name}:7444") })
+            .map(|name| ServerAddress { grpc: format!("{name}:7443"), status: format!("{name}:7444") })
             .collect()
     }
 
@@ -351,23 +356,24 @@ mod tests {
         let (federation, trust_domain) = (String::new(), String::new());
         let member = |id: &str, reach| MemberAddress { id: u64::from(id.as_bytes()[0]), reach };
         // The user has replaced the address of server `a` in the whole file.
-        let servers = reaches(&["tunnel"]);
+        let servers = addresses(&["tunnel"]);
         let members = vec![member("a", servers[0].clone())];
         let mut file = ContextFile { federation, trust_domain, servers, members };
         let mut apply = |members: &[&str], has_leader, answered: &str| {
-            let answered = reaches(&[answered]).pop();
-            let members = members.iter().zip(reaches(members)).map(|(id, reach)| member(id, reach)).collect();
+            let answered = addresses(&[answered]).pop();
+            let members =
+                members.iter().zip(addresses(members)).map(|(id, reach)| member(id, reach)).collect();
             file.apply(&MemberUpdate { members, has_leader, answered, stale: vec![] });
             file.servers.clone()
         };
-        assert_eq!(apply(&["a", "b"], true, "tunnel"), reaches(&["tunnel", "a", "b"]));
-        assert_eq!(apply(&[], true, "tunnel"), reaches(&["tunnel", "a", "b"]));
-        assert_eq!(apply(&["b", "c"], false, "tunnel"), reaches(&["tunnel", "a", "b", "c"]));
-        assert_eq!(apply(&["b", "c"], true, "c"), reaches(&["c", "tunnel", "b"]));
+        assert_eq!(apply(&["a", "b"], true, "tunnel"), addresses(&["tunnel", "a", "b"]));
+        assert_eq!(apply(&[], true, "tunnel"), addresses(&["tunnel", "a", "b"]));
+        assert_eq!(apply(&["b", "c"], false, "tunnel"), addresses(&["tunnel", "a", "b", "c"]));
+        assert_eq!(apply(&["b", "c"], true, "c"), addresses(&["c", "tunnel", "b"]));
     }
 
     #[test]
-    fn who_has_no_context_is_told_where_there_is_one() {
+    fn missing_context_error_says_how_to_get_one() {
         let directory = tempfile::tempdir().unwrap();
         for place in [directory.path().join("none"), directory.path().to_owned()] {
             let said = Context::load(&place).unwrap_err().to_string();

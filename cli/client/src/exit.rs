@@ -9,7 +9,7 @@ pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 usage error; 3 not fou
 
 /// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum CommandFailure {
     /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -24,18 +24,18 @@ pub enum Failure {
     Busy(String),
     /// The federation has problems, and `--wait` or `--fail-on` was given.
     #[error("{0}")]
-    Unwell(String),
+    Unhealthy(String),
 }
 
 /// The exit code of an error.
 #[must_use]
 pub fn code(error: &anyhow::Error) -> ExitCode {
-    match error.downcast_ref::<Failure>() {
-        Some(Failure::NotFound(_)) => ExitCode::from(3),
-        Some(Failure::Refused(_)) => ExitCode::from(4),
-        Some(Failure::Unreachable(_)) => ExitCode::from(5),
-        Some(Failure::Busy(_)) => ExitCode::from(6),
-        Some(Failure::Unwell(_)) => ExitCode::from(7),
+    match error.downcast_ref::<CommandFailure>() {
+        Some(CommandFailure::NotFound(_)) => ExitCode::from(3),
+        Some(CommandFailure::Refused(_)) => ExitCode::from(4),
+        Some(CommandFailure::Unreachable(_)) => ExitCode::from(5),
+        Some(CommandFailure::Busy(_)) => ExitCode::from(6),
+        Some(CommandFailure::Unhealthy(_)) => ExitCode::from(7),
         None => ExitCode::from(1),
     }
 }
@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn a_failure_keeps_its_code_under_context() {
-        let error = Err::<(), _>(Failure::NotFound("no cluster".into())).context("asking").unwrap_err();
+        let error =
+            Err::<(), _>(CommandFailure::NotFound("no cluster".into())).context("asking").unwrap_err();
         assert_eq!(format!("{:?}", code(&error)), format!("{:?}", ExitCode::from(3)));
         assert_eq!(format!("{:?}", code(&anyhow::anyhow!("x"))), format!("{:?}", ExitCode::from(1)));
     }

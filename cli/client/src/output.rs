@@ -1,10 +1,10 @@
-//! Output as a table or as JSON. Other clusters wrote parts of it, so all text passes through [`visible`], which escapes
+//! Output as a table or as JSON. Other clusters wrote parts of it, so all text passes through [`escape_control`], which escapes
 //! terminal control characters.
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
-use sealane_core::text::{one_line, visible};
+use sealane_core::text::{escape_control, one_line};
 use serde::Serialize;
 use std::cell::RefCell;
 use std::future::Future;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// A human-readable table.
     #[default]
     Table,
@@ -25,10 +25,10 @@ pub enum Format {
 ///
 /// # Errors
 /// Fails on a write error, or if the value cannot be encoded as JSON.
-pub fn print<T: Serialize>(format: Format, value: &T, table: impl FnOnce(&T) -> String) -> Result<()> {
+pub fn print<T: Serialize>(format: OutputFormat, value: &T, table: impl FnOnce(&T) -> String) -> Result<()> {
     let text = match format {
-        Format::Json => serde_json::to_string_pretty(value).context("cannot write JSON")?,
-        Format::Table => table(value),
+        OutputFormat::Json => serde_json::to_string_pretty(value).context("cannot write JSON")?,
+        OutputFormat::Table => table(value),
     };
     line(&text)
 }
@@ -39,7 +39,7 @@ tokio::task_local! {
 }
 
 /// Runs a future, and returns its output instead of printing it.
-pub async fn held<T>(work: impl Future<Output = T>) -> (T, String) {
+pub async fn capture<T>(work: impl Future<Output = T>) -> (T, String) {
     let both = async {
         let done = work.await;
         (done, HELD.with(RefCell::take))
@@ -52,7 +52,7 @@ pub async fn held<T>(work: impl Future<Output = T>) -> (T, String) {
 /// # Errors
 /// Fails on a write error.
 pub fn line(text: &str) -> Result<()> {
-    let text = format!("{}\n", visible(text.trim_end().to_owned()));
+    let text = format!("{}\n", escape_control(text.trim_end().to_owned()));
     if HELD.try_with(|held| held.borrow_mut().push_str(&text)).is_ok() {
         return Ok(());
     }
@@ -113,9 +113,9 @@ pub fn quoted(word: &str) -> String {
 }
 
 /// Prints a progress line to standard error.
-pub fn say(text: &str) {
+pub fn print_progress(text: &str) {
     // Ignore a closed standard error.
-    let _ = writeln!(std::io::stderr(), "{}", visible(text.to_owned()));
+    let _ = writeln!(std::io::stderr(), "{}", escape_control(text.to_owned()));
 }
 
 #[cfg(test)]
@@ -130,19 +130,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_held_is_not_printed_yet() {
-        let (done, text) = held(async { line("one\n").and_then(|()| line("t\u{7}wo")).is_ok() }).await;
+    async fn captured_output_is_not_printed() {
+        let (done, text) = capture(async { line("one\n").and_then(|()| line("t\u{7}wo")).is_ok() }).await;
         assert_eq!((done, text.as_str()), (true, "one\nt\\u0007wo\n"));
     }
 
     #[test]
-    fn what_others_wrote_makes_no_row_and_moves_no_cursor() {
+    fn untrusted_text_adds_no_row_and_moves_no_cursor() {
         let text = table(["name", "why"], [["east".into(), "a\u{1b}[2J\nwest  live".into()]]);
         assert_eq!(text, "NAME  WHY\neast  a\\u001b[2J\\nwest  live");
     }
 
     #[test]
-    fn durations_are_said_in_one_unit() {
+    fn durations_use_one_unit() {
         let said: Vec<String> =
             [5, 119, 120, 7199, 7200, 200_000].map(|s| ago(Duration::from_secs(s))).into();
         assert_eq!(said, ["5s", "119s", "2m", "119m", "2h", "2d"]);

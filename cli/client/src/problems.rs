@@ -11,18 +11,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Similar problems are listed individually up to this number.
-const EACH: usize = 5;
+const MAX_UNGROUPED_PROBLEMS: usize = 5;
 
 /// The response, without its freshness.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problems {
+pub struct ProblemReport {
     /// The problems, worst first.
     pub problems: Vec<Problem>,
     /// The servers that did not report their problems.
     pub unanswered: Vec<u64>,
 }
 
-impl Problems {
+impl ProblemReport {
     /// The number of problems of at least this severity.
     #[must_use]
     pub fn count(&self, worst: Severity) -> usize {
@@ -33,15 +33,15 @@ impl Problems {
     #[must_use]
     pub fn text(&self, now: Millis) -> String {
         let mut text = String::new();
-        let mut alike: BTreeMap<Kind<'_>, usize> = BTreeMap::new();
-        for kind in self.problems.iter().filter_map(kind) {
-            *alike.entry(kind).or_default() += 1;
+        let mut group_sizes: BTreeMap<ProblemGroupKey<'_>, usize> = BTreeMap::new();
+        for kind in self.problems.iter().filter_map(group_key) {
+            *group_sizes.entry(kind).or_default() += 1;
         }
         for problem in &self.problems {
-            let more = match kind(problem).and_then(|kind| alike.get_mut(&kind)) {
+            let more = match group_key(problem).and_then(|kind| group_sizes.get_mut(&kind)) {
                 // The group's first problem already covers this one.
                 Some(0) => continue,
-                Some(count) if *count > EACH => std::mem::take(count) - 1,
+                Some(count) if *count > MAX_UNGROUPED_PROBLEMS => std::mem::take(count) - 1,
                 _ => 0,
             };
             write(&mut text, problem, more, now);
@@ -58,10 +58,10 @@ impl Problems {
 }
 
 /// The key by which similar problems are grouped: severity, code, subject kind and cluster.
-type Kind<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
+type ProblemGroupKey<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
 
 /// `None` for a problem that is never grouped: there are few servers and clusters, and each manifest error is different.
-fn kind(problem: &Problem) -> Option<Kind<'_>> {
+fn group_key(problem: &Problem) -> Option<ProblemGroupKey<'_>> {
     let subject = &problem.subject;
     let is_one_of_many = matches!(subject.kind.as_str(), "service" | "pod");
     (is_one_of_many && problem.code != Code::ManifestInvalid.as_str()).then_some((
@@ -73,16 +73,17 @@ fn kind(problem: &Problem) -> Option<Kind<'_>> {
 }
 
 /// Writes a problem, and the number of further similar ones.
-fn write(text: &mut String, problem: &Problem, more_alike: usize, now: Millis) {
+fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis) {
     let Problem { code, severity, subject, since, affects, message, next_step, docs } = problem;
-    let since = since.as_ref().map(|since| format!(", since {}", moment(since, now))).unwrap_or_default();
+    let since =
+        since.as_ref().map(|since| format!(", since {}", time_with_age(since, now))).unwrap_or_default();
     let head = format!("{}: {subject}: {code}{since}", severity.as_str());
     text.push_str(&format!("{}\n  {}\n", one_line(head), one_line(message.clone())));
     // A newer server may report problem codes that this CLI cannot explain.
-    let more = Code::named(code).map_or_else(|| docs.clone(), |code| format!("sealane problem {code}"));
-    let others = match more_alike {
+    let more = Code::from_name(code).map_or_else(|| docs.clone(), |code| format!("sealane problem {code}"));
+    let others = match more_in_group {
         0 => String::new(),
-        _ => format!("{more_alike} more {}s: `sealane status -o json` names them", subject.kind),
+        _ => format!("{more_in_group} more {}s: `sealane status -o json` names them", subject.kind),
     };
     let lines = [("affected", affects), ("next step", next_step), ("more", &more), ("also", &others)];
     for (name, value) in lines {
@@ -94,7 +95,7 @@ fn write(text: &mut String, problem: &Problem, more_alike: usize, now: Millis) {
 }
 
 /// Formats a time, and how long ago it was.
-fn moment(at: &str, now: Millis) -> String {
+fn time_with_age(at: &str, now: Millis) -> String {
     // With a local clock that is behind, the time is in the future.
     match clock::parse(at).filter(|began| *began <= now) {
         Some(began) => format!("{at} ({} ago)", ago(Duration::from_millis(now.since(began)))),
@@ -119,8 +120,8 @@ mod tests {
         ]}"#;
 
     #[test]
-    fn problems_are_told_with_cause_and_next_step_and_what_others_wrote_stays_in_its_line() {
-        let found: Problems = serde_json::from_str(ANSWER).unwrap();
+    fn problems_show_cause_and_next_step_and_untrusted_text_stays_on_one_line() {
+        let found: ProblemReport = serde_json::from_str(ANSWER).unwrap();
         let now = clock::parse("2026-12-21T03:03:00Z").unwrap();
         let expected = "\
 error: cluster west: gateway-unreachable, since 2026-12-21T02:51:00Z (12m ago)
@@ -138,13 +139,13 @@ no answer   from server 3: it may know of more
 ";
         assert_eq!(found.text(now), expected);
         assert_eq!([Severity::Notice, Severity::Warning, Severity::Error].map(|s| found.count(s)), [2, 1, 1]);
-        assert_eq!(moment("2026-12-21T02:51:00Z", Millis(0)), "2026-12-21T02:51:00Z");
-        let none = Problems { problems: Vec::new(), unanswered: Vec::new() };
+        assert_eq!(time_with_age("2026-12-21T02:51:00Z", Millis(0)), "2026-12-21T02:51:00Z");
+        let none = ProblemReport { problems: Vec::new(), unanswered: Vec::new() };
         assert_eq!(none.text(now), "problems    none\n");
     }
 
     #[test]
-    fn of_many_problems_that_are_alike_the_first_tells_how_many_more_there_are() {
+    fn similar_problems_are_grouped_with_a_count() {
         let of = |count: usize, code: &str| {
             let one = |n: usize| Problem {
                 code: code.to_owned(),
@@ -160,8 +161,8 @@ no answer   from server 3: it may know of more
                 next_step: String::new(),
                 docs: String::new(),
             };
-            let text =
-                Problems { problems: (0..count).map(one).collect(), unanswered: Vec::new() }.text(Millis(0));
+            let text = ProblemReport { problems: (0..count).map(one).collect(), unanswered: Vec::new() }
+                .text(Millis(0));
             (text.matches("warning: service ").count(), text)
         };
         let (told, text) = of(30, "no-endpoints");

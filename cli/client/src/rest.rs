@@ -3,9 +3,9 @@
 mod ask;
 mod hedging;
 
-use crate::credentials::{Context as AdminContext, MemberAddress, MemberUpdate, Reach, has_address};
-use crate::exit::Failure;
-use crate::problems::Problems;
+use crate::credentials::{Context as AdminContext, MemberAddress, MemberUpdate, ServerAddress, has_address};
+use crate::exit::CommandFailure;
+use crate::problems::ProblemReport;
 use anyhow::{Context, Result, anyhow};
 use futures::stream::{self, Stream, StreamExt};
 use http::response::Parts;
@@ -15,7 +15,7 @@ use sealane_api::{
     ApiError, Cluster, Clusters, Endpoints, ErrorCode, Explanation, History, LeaseState, OneCluster,
     OneService, Servers, Services, Status, WhatIf,
 };
-use sealane_runtime::https::{self, Coming, GetError};
+use sealane_runtime::https::{self, HttpsError, StreamingBody};
 use sealane_trust::tls::ALPN_HTTP1;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -25,48 +25,48 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// The connect timeout for one server.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for one response.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long busy servers are retried. Many scripts may start in the same minute.
-const BUSY: Duration = Duration::from_secs(10);
+const BUSY_RETRY_WINDOW: Duration = Duration::from_secs(10);
 /// The delay before such a retry. It is short because the servers queue requests themselves.
-const PAUSE: Duration = Duration::from_millis(500);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The timeout for fetching the member list, and for probing each address that may be stale.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size limit of a response, far above what any federation produces.
-const MOST: usize = 256 * 1024 * 1024;
+const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
 
 /// The advice for a server that does not respond.
-pub const SILENT: &str = "check that the server runs, and that this machine reaches its port";
+pub const NO_RESPONSE_HINT: &str = "check that the server runs, and that this machine reaches its port";
 
 /// The size limit for the error body of a backup request.
-const REFUSAL: usize = 64 * 1024;
+const MAX_ERROR_BODY_SIZE: usize = 64 * 1024;
 
 /// A client that tries the servers of a context in turn until one responds. It tries the next one after a failure or a short
 /// hedge delay.
 #[derive(Debug, Clone)]
 pub struct StatusClient {
     context: AdminContext,
-    http: https::Client,
+    http: https::HttpsClient,
     consistent: bool,
     /// The server that responded last, and its response time. It is tried first, so a frozen server delays only the first
     /// request.
-    answered: Arc<Mutex<Option<(Reach, Duration)>>>,
+    last_responder: Arc<Mutex<Option<(ServerAddress, Duration)>>>,
 }
 
 impl StatusClient {
     /// Creates a status API client from an administrator's context.
     #[must_use]
     pub fn new(context: AdminContext) -> Self {
-        let http = https::Client {
+        let http = https::HttpsClient {
             tls: context.tls(&[ALPN_HTTP1]),
             egress: context.egress().clone(),
-            connect: CONNECT,
-            answer: TIMEOUT,
-            most: MOST,
+            connect_timeout: CONNECT_TIMEOUT,
+            response_timeout: RESPONSE_TIMEOUT,
+            max_response_bytes: MAX_RESPONSE_SIZE,
         };
-        StatusClient { context, http, consistent: false, answered: Arc::default() }
+        StatusClient { context, http, consistent: false, last_responder: Arc::default() }
     }
 
     /// Sets whether reads are consistent, which makes the server check with the leader first.
@@ -86,8 +86,8 @@ impl StatusClient {
 
     /// Restricts the client to the server at these addresses.
     #[must_use]
-    pub fn at(mut self, reach: Reach) -> Self {
-        self.context.move_to(reach);
+    pub fn at(mut self, reach: ServerAddress) -> Self {
+        self.context.replace_servers(reach);
         self
     }
 
@@ -99,8 +99,8 @@ impl StatusClient {
 
     /// The server that responded last, and its response time.
     #[must_use]
-    pub fn answered(&self) -> Option<(Reach, Duration)> {
-        self.answered.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn last_responder(&self) -> Option<(ServerAddress, Duration)> {
+        self.last_responder.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Fetches the current members and saves them in the context. After a failure, the next command tries again.
@@ -117,10 +117,12 @@ impl StatusClient {
 
     /// Saves the member addresses from a server's response in the context.
     pub async fn update_members(&mut self, answer: &Servers) {
-        let members =
-            answer.servers.iter().filter_map(|s| Some(MemberAddress { id: s.id, reach: Reach::of(s)? }));
+        let members = answer
+            .servers
+            .iter()
+            .filter_map(|s| Some(MemberAddress { id: s.id, reach: ServerAddress::of(s)? }));
         let members: Vec<MemberAddress> = members.collect();
-        let answered = self.answered().map(|(server, _)| server);
+        let answered = self.last_responder().map(|(server, _)| server);
         let is_direct = answered.as_ref().is_some_and(|server| has_address(&members, server));
         // Without a record of previous members, only a probe distinguishes a removed server from a tunnel.
         let stale = if is_direct && !self.context.knows_members() {
@@ -133,7 +135,7 @@ impl StatusClient {
     }
 
     /// The context's addresses that are not in `members` and do not respond.
-    async fn unreachable_except(&self, members: &[MemberAddress]) -> Vec<Reach> {
+    async fn unreachable_except(&self, members: &[MemberAddress]) -> Vec<ServerAddress> {
         let others = self.context.servers().iter().filter(|server| !has_address(members, server));
         let probes = others.map(|server| async move {
             let client = StatusClient::new(self.context.clone()).at(server.clone());
@@ -163,10 +165,10 @@ impl StatusClient {
     ///
     /// # Errors
     /// Fails if no server responds.
-    pub async fn problems(&self) -> Result<Option<Problems>> {
+    pub async fn problems(&self) -> Result<Option<ProblemReport>> {
         match self.get("problems").await {
             Ok(problems) => Ok(Some(problems)),
-            Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => Ok(None),
+            Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::NotFound(_))) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -232,7 +234,7 @@ impl StatusClient {
     /// # Errors
     /// Fails if no server responds, or a change is invalid.
     pub async fn what_if(&self, query: &str, facts: Option<Bytes>) -> Result<WhatIf> {
-        self.exchange(&format!("what-if?{query}"), facts).await
+        self.request(&format!("what-if?{query}"), facts).await
     }
 
     /// The clusters that a cluster's connections to a service can be routed to; empty if the service does not exist.
@@ -242,7 +244,9 @@ impl StatusClient {
     pub async fn chosen_clusters(&self, service: &str, from: &str) -> Result<BTreeSet<String>> {
         match self.endpoints(service, from).await {
             Ok(endpoints) => Ok(endpoints.candidates.into_iter().map(|c| c.cluster).collect()),
-            Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => Ok(BTreeSet::new()),
+            Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::NotFound(_))) => {
+                Ok(BTreeSet::new())
+            }
             Err(error) => Err(error),
         }
     }
@@ -252,113 +256,122 @@ impl StatusClient {
     ///
     /// # Errors
     /// Fails if no server responds, or the servers are too old for backups.
-    pub async fn backup(&self) -> Result<Coming> {
+    pub async fn backup(&self) -> Result<StreamingBody> {
         let Servers { freshness, servers } = self.servers().await?;
         let leader = servers.iter().find(|server| Some(server.id) == freshness.leader);
         let leader = leader.and_then(|server| server.status_address.as_ref());
-        let mut order: Vec<&Reach> = self.context.servers().iter().collect();
+        let mut order: Vec<&ServerAddress> = self.context.servers().iter().collect();
         order.sort_by_key(|server| Some(&server.status) == leader);
-        let whole = first(in_turn(order.clone(), |server| self.backup_from(server, true))).await;
-        if !matches!(&whole, Err(error) if matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))) {
-            return whole.map(|(_, coming)| coming);
+        let consistent_backup =
+            first_success(sequential(order.clone(), |server| self.backup_from(server, true))).await;
+        if !matches!(&consistent_backup, Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_))))
+        {
+            return consistent_backup.map(|(_, download)| download);
         }
         // A partitioned server has no leader, and its state may be days old.
-        let (server, coming) = first(in_turn(order, |server| self.backup_from(server, false))).await?;
+        let (server, download) =
+            first_success(sequential(order, |server| self.backup_from(server, false))).await?;
         tracing::warn!(
             server = server.status,
             "there is no leader, so the backup may lack changes that only other servers have"
         );
-        Ok(coming)
+        Ok(download)
     }
 
-    async fn backup_from(&self, server: &Reach, consistent: bool) -> Result<Coming, Attempt> {
+    async fn backup_from(
+        &self,
+        server: &ServerAddress,
+        consistent: bool,
+    ) -> Result<StreamingBody, ServerAttemptError> {
         let url = format!("https://{}/api/v1/backup?consistent={consistent}", server.status);
-        let (status, mut coming) = self.http.open(&url).await.map_err(|e| Attempt::Next(e.into()))?;
+        let (status, mut download) =
+            self.http.open(&url).await.map_err(|e| ServerAttemptError::TryNext(e.into()))?;
         if status.is_success() {
-            return Ok(coming);
+            return Ok(download);
         }
         if status == StatusCode::NOT_FOUND {
             let message = "this server's version does not support backups: upgrade the servers first";
-            return Err(Attempt::Next(anyhow!(message)));
+            return Err(ServerAttemptError::TryNext(anyhow!(message)));
         }
-        let mut said = Vec::new();
-        while said.len() < REFUSAL
-            && let Some(piece) = coming.piece().await.map_err(|e| Attempt::Next(e.into()))?
+        let mut body = Vec::new();
+        while body.len() < MAX_ERROR_BODY_SIZE
+            && let Some(chunk) =
+                download.next_chunk().await.map_err(|e| ServerAttemptError::TryNext(e.into()))?
         {
-            said.extend_from_slice(&piece);
+            body.extend_from_slice(&chunk);
         }
-        Err(refusal(status, &said))
+        Err(classify_error(status, &body))
     }
 
     /// Forwards a GET to one server, and streams the response. `time_limit` applies to the headers and to each chunk.
-    pub async fn pass(
+    pub async fn forward(
         &self,
-        server: &Reach,
+        server: &ServerAddress,
         path: &str,
         headers: &HeaderMap,
-        patience: Duration,
-    ) -> Result<(Parts, Coming), GetError> {
-        let http = https::Client { answer: patience, ..self.http.clone() };
+        time_limit: Duration,
+    ) -> Result<(Parts, StreamingBody), HttpsError> {
+        let http = https::HttpsClient { response_timeout: time_limit, ..self.http.clone() };
         http.fetch(&format!("https://{}{path}", server.status), headers).await
     }
 
     /// Sends a GET request to the status API, and decodes the JSON response.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        self.exchange(path, None).await
+        self.request(path, None).await
     }
 
     /// Sends a request with failover. With a body it is a POST that changes nothing.
-    async fn exchange<T: DeserializeOwned>(&self, path: &str, posted: Option<Bytes>) -> Result<T> {
-        let patience = Instant::now() + BUSY;
+    async fn request<T: DeserializeOwned>(&self, path: &str, post_body: Option<Bytes>) -> Result<T> {
+        let time_limit = Instant::now() + BUSY_RETRY_WINDOW;
         loop {
             let ask = |server| {
-                let posted = posted.clone();
+                let post_body = post_body.clone();
                 async move {
                     let begin = Instant::now();
-                    let answer = self.ask_one::<T>(server, path, posted).await;
+                    let answer = self.request_one::<T>(server, path, post_body).await;
                     (server, answer.map(|answer| (answer, begin.elapsed())))
                 }
             };
-            match first(hedging::staggered(self.order(), ask)).await {
+            match first_success(hedging::staggered(self.order(), ask)).await {
                 Ok((server, (answer, took))) => {
-                    let mut answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut answered = self.last_responder.lock().unwrap_or_else(PoisonError::into_inner);
                     *answered = Some((server.clone(), took));
                     return Ok(answer);
                 }
                 Err(error)
-                    if matches!(error.downcast_ref(), Some(Failure::Busy(_)))
-                        && Instant::now() < patience => {}
+                    if matches!(error.downcast_ref(), Some(CommandFailure::Busy(_)))
+                        && Instant::now() < time_limit => {}
                 Err(error) => return Err(error),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(BUSY_RETRY_DELAY).await;
         }
     }
 
     /// The servers in the order to try, starting with the one that responded last.
-    fn order(&self) -> Vec<&Reach> {
-        let answered = self.answered().map(|(server, _)| server);
-        let mut order: Vec<&Reach> = self.context.servers().iter().collect();
+    fn order(&self) -> Vec<&ServerAddress> {
+        let answered = self.last_responder().map(|(server, _)| server);
+        let mut order: Vec<&ServerAddress> = self.context.servers().iter().collect();
         order.sort_by_key(|server| Some(*server) != answered.as_ref());
         order
     }
 
-    async fn ask_one<T: DeserializeOwned>(
+    async fn request_one<T: DeserializeOwned>(
         &self,
-        server: &Reach,
+        server: &ServerAddress,
         path: &str,
-        posted: Option<Bytes>,
-    ) -> Result<T, Attempt> {
+        post_body: Option<Bytes>,
+    ) -> Result<T, ServerAttemptError> {
         let mark = if path.contains('?') { '&' } else { '?' };
         let consistent = if self.consistent { format!("{mark}consistent=true") } else { String::new() };
         let url = format!("https://{}/api/v1/{path}{consistent}", server.status);
-        let answer = match posted {
+        let answer = match post_body {
             Some(body) => self.http.post(&url, body).await,
             None => self.http.get(&url).await,
         };
-        let (status, body) = answer.map_err(|e| Attempt::Next(e.into()))?;
+        let (status, body) = answer.map_err(|e| ServerAttemptError::TryNext(e.into()))?;
         // Every status API response is a JSON object.
         if !body.starts_with(b"{") {
-            return Err(Attempt::Next(anyhow!(
+            return Err(ServerAttemptError::TryNext(anyhow!(
                 "the response ({status}) is not from the status API of this version: check the address and the port"
             )));
         }
@@ -368,16 +381,16 @@ impl StatusClient {
                 .context(
                     "cannot parse the server's response: the server may run a different version than this command",
                 )
-                .map_err(Attempt::Final);
+                .map_err(ServerAttemptError::Final);
         }
-        Err(refusal(status, &body))
+        Err(classify_error(status, &body))
     }
 }
 
 /// Why a request to one server failed, and whether to retry.
-enum Attempt {
+enum ServerAttemptError {
     /// Try the next server.
-    Next(anyhow::Error),
+    TryNext(anyhow::Error),
     /// Try the next server, and this one again later.
     Busy(anyhow::Error),
     /// Do not retry: every server would give the same result.
@@ -385,28 +398,28 @@ enum Attempt {
 }
 
 /// Queries the servers one after another, without hedging.
-fn in_turn<'a, F: Future>(
-    whom: Vec<&'a Reach>,
-    ask: impl Fn(&'a Reach) -> F,
-) -> impl Stream<Item = (&'a Reach, F::Output)> {
-    stream::iter(whom).then(move |server| {
+fn sequential<'a, F: Future>(
+    servers: Vec<&'a ServerAddress>,
+    ask: impl Fn(&'a ServerAddress) -> F,
+) -> impl Stream<Item = (&'a ServerAddress, F::Output)> {
+    stream::iter(servers).then(move |server| {
         let asked = ask(server);
         async move { (server, asked.await) }
     })
 }
 
 /// The first successful response and its server. Otherwise an error that lists each server's failure.
-async fn first<'a, T>(
-    answers: impl Stream<Item = (&'a Reach, Result<T, Attempt>)>,
-) -> Result<(&'a Reach, T)> {
+async fn first_success<'a, T>(
+    answers: impl Stream<Item = (&'a ServerAddress, Result<T, ServerAttemptError>)>,
+) -> Result<(&'a ServerAddress, T)> {
     let (mut tried, mut busy) = (Vec::new(), false);
     let mut answers = pin!(answers);
     while let Some((server, answer)) = answers.next().await {
         let error = match answer {
             Ok(answer) => return Ok((server, answer)),
-            Err(Attempt::Final(error)) => return Err(error),
-            Err(Attempt::Next(error)) => error,
-            Err(Attempt::Busy(error)) => {
+            Err(ServerAttemptError::Final(error)) => return Err(error),
+            Err(ServerAttemptError::TryNext(error)) => error,
+            Err(ServerAttemptError::Busy(error)) => {
                 busy = true;
                 error
             }
@@ -416,18 +429,18 @@ async fn first<'a, T>(
         tried.push(format!("{server} ({error})"));
     }
     let tried = tried.join(", ");
-    Err(if busy { Failure::Busy(tried) } else { Failure::Unreachable(tried) }.into())
+    Err(if busy { CommandFailure::Busy(tried) } else { CommandFailure::Unreachable(tried) }.into())
 }
 
-fn refusal(status: StatusCode, body: &[u8]) -> Attempt {
+fn classify_error(status: StatusCode, body: &[u8]) -> ServerAttemptError {
     let Ok(error) = serde_json::from_slice::<ApiError>(body) else {
-        return Attempt::Next(anyhow!("the response status was {status}"));
+        return ServerAttemptError::TryNext(anyhow!("the response status was {status}"));
     };
     match error.code {
-        ErrorCode::NotFound => Attempt::Final(Failure::NotFound(error.message).into()),
-        ErrorCode::Unavailable => Attempt::Next(anyhow!(error.message)),
-        ErrorCode::Busy => Attempt::Busy(anyhow!(error.message)),
-        _ => Attempt::Final(Failure::Refused(error.message).into()),
+        ErrorCode::NotFound => ServerAttemptError::Final(CommandFailure::NotFound(error.message).into()),
+        ErrorCode::Unavailable => ServerAttemptError::TryNext(anyhow!(error.message)),
+        ErrorCode::Busy => ServerAttemptError::Busy(anyhow!(error.message)),
+        _ => ServerAttemptError::Final(CommandFailure::Refused(error.message).into()),
     }
 }
 
@@ -448,26 +461,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_server_is_told_from_one_that_can_not_help() {
+    fn busy_server_is_distinguished_from_unavailable_one() {
         let refused = |code, message: &str| {
             let body = serde_json::to_vec(&ApiError { code, message: message.to_owned() }).unwrap();
-            refusal(StatusCode::SERVICE_UNAVAILABLE, &body)
+            classify_error(StatusCode::SERVICE_UNAVAILABLE, &body)
         };
-        assert!(matches!(refused(ErrorCode::Busy, "wait"), Attempt::Busy(why) if why.to_string() == "wait"));
-        assert!(matches!(refused(ErrorCode::Unavailable, "no leader"), Attempt::Next(_)));
+        assert!(
+            matches!(refused(ErrorCode::Busy, "wait"), ServerAttemptError::Busy(why) if why.to_string() == "wait")
+        );
+        assert!(matches!(refused(ErrorCode::Unavailable, "no leader"), ServerAttemptError::TryNext(_)));
     }
 
     #[tokio::test]
-    async fn whoever_answers_ends_the_search_and_else_each_is_named() {
-        let [a, b] = ["a", "b"].map(|name| Reach { grpc: name.to_owned(), status: name.to_owned() });
-        let next = || -> Result<u8, Attempt> { Err(Attempt::Next(anyhow!("no leader"))) };
-        let (server, answer) = first(stream::iter([(&a, next()), (&b, Ok(7))])).await.unwrap();
+    async fn first_response_wins_and_otherwise_every_failure_is_listed() {
+        let [a, b] = ["a", "b"].map(|name| ServerAddress { grpc: name.to_owned(), status: name.to_owned() });
+        let next =
+            || -> Result<u8, ServerAttemptError> { Err(ServerAttemptError::TryNext(anyhow!("no leader"))) };
+        let (server, answer) = first_success(stream::iter([(&a, next()), (&b, Ok(7))])).await.unwrap();
         assert_eq!((server, answer), (&b, 7));
-        let silent = first(stream::iter([(&a, next()), (&b, next())])).await.unwrap_err();
-        assert!(matches!(silent.downcast_ref(), Some(Failure::Unreachable(_))), "{silent}");
+        let silent = first_success(stream::iter([(&a, next()), (&b, next())])).await.unwrap_err();
+        assert!(matches!(silent.downcast_ref(), Some(CommandFailure::Unreachable(_))), "{silent}");
         assert_eq!(silent.to_string(), "a (no leader), b (no leader)");
-        let busy = Err(Attempt::Busy(anyhow!("wait")));
-        let busy = first(stream::iter([(&a, busy), (&b, next())])).await.unwrap_err();
-        assert!(matches!(busy.downcast_ref(), Some(Failure::Busy(_))), "{busy}");
+        let busy = Err(ServerAttemptError::Busy(anyhow!("wait")));
+        let busy = first_success(stream::iter([(&a, busy), (&b, next())])).await.unwrap_err();
+        assert!(matches!(busy.downcast_ref(), Some(CommandFailure::Busy(_))), "{busy}");
     }
 }

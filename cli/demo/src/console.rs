@@ -6,26 +6,26 @@ use std::time::{Duration, Instant};
 
 /// Prints the demo's progress. Callers verify each claim before they print it.
 #[derive(Debug)]
-pub struct Console {
+pub struct DemoConsole {
     start: Instant,
-    loud: bool,
+    stdout: bool,
     colours: bool,
     steps: u32,
     measured: Vec<[String; 2]>,
 }
 
-impl Console {
+impl DemoConsole {
     /// A console that prints to standard output.
     #[must_use]
-    pub fn loud() -> Self {
+    pub fn stdout() -> Self {
         let colours = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        Console { start: Instant::now(), loud: true, colours, steps: 0, measured: Vec::new() }
+        DemoConsole { start: Instant::now(), stdout: true, colours, steps: 0, measured: Vec::new() }
     }
 
     /// A console that prints nothing, for tests.
     #[must_use]
     pub fn silent() -> Self {
-        Console { start: Instant::now(), loud: false, colours: false, steps: 0, measured: Vec::new() }
+        DemoConsole { start: Instant::now(), stdout: false, colours: false, steps: 0, measured: Vec::new() }
     }
 
     /// How long the demo has been running.
@@ -56,8 +56,8 @@ impl Console {
 
     /// Prints a verified claim with its duration, and adds the duration to the summary table.
     pub fn timed(&mut self, claim: &str, measure: &str, took: Duration) {
-        self.proved(&format!("{claim}: {}", span(took)));
-        self.measured.push([measure.to_owned(), span(took)]);
+        self.proved(&format!("{claim}: {}", format_duration(took)));
+        self.measured.push([measure.to_owned(), format_duration(took)]);
     }
 
     /// Adds a value to the summary table.
@@ -67,7 +67,7 @@ impl Console {
 
     /// Prints the table of all measurements.
     pub fn summary(&mut self) {
-        let total = span(self.start.elapsed());
+        let total = format_duration(self.start.elapsed());
         self.measure("the whole demo", total);
         let table = output::table(["measured", "value"], self.measured.clone());
         self.print(&format!("\n{table}"));
@@ -75,7 +75,7 @@ impl Console {
 
     /// Prints a text without formatting, unless the console is quiet.
     pub fn print(&self, text: &str) {
-        if self.loud {
+        if self.stdout {
             let mut out = io::stdout().lock();
             // A closed pipe does not fail the demo.
             let _ = writeln!(out, "{text}").and_then(|()| out.flush());
@@ -89,7 +89,7 @@ impl Console {
 
 /// Formats a duration in a suitable unit.
 #[must_use]
-pub fn span(time: Duration) -> String {
+pub fn format_duration(time: Duration) -> String {
     if time < Duration::from_millis(1) {
         format!("{} us", time.as_micros())
     } else if time < Duration::from_secs(1) {

@@ -6,7 +6,7 @@ pub mod sniff;
 
 pub use crate::harness::http::Greeting;
 
-use crate::harness::http::MARKER;
+use crate::harness::http::MARKER_HEADER;
 use anyhow::{Context, Result};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 /// Concurrent connections; further ones wait in the listen queue.
-const CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 
 /// Arguments of `sealane app`.
 #[derive(Debug, clap::Args)]
@@ -43,10 +43,10 @@ pub async fn run(args: AppArgs) -> Result<()> {
         TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
     let cluster = args.name.split('/').next().unwrap_or_default().to_owned();
     let greeting = Arc::new(Greeting { name: args.name, cluster, marker: None });
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     tracing::info!(listen = %args.listen, "ready");
     loop {
-        let permit = Arc::clone(&room).acquire_owned().await.context("the semaphore is never closed")?;
+        let permit = Arc::clone(&permits).acquire_owned().await.context("the semaphore is never closed")?;
         let Ok((stream, _)) = listener.accept().await else { continue };
         let greeting = Arc::clone(&greeting);
         tokio::spawn(async move {
@@ -72,7 +72,7 @@ async fn serve(stream: TcpStream, greeting: Arc<Greeting>) {
 }
 
 fn answer(greeting: &Greeting, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-    let marker = request.headers().get(MARKER).and_then(|m| m.to_str().ok()).map(str::to_owned);
+    let marker = request.headers().get(MARKER_HEADER).and_then(|m| m.to_str().ok()).map(str::to_owned);
     let greeting = Greeting { marker, ..greeting.clone() };
     let body = serde_json::to_vec(&greeting).unwrap_or_default();
     let mut response = Response::new(Full::new(Bytes::from(body)));

@@ -2,7 +2,7 @@
 //!
 //! Law: everything is done by commands that an operator could type, and everything is read from what the processes
 //! themselves say. No process and no file outlives the one who started it: children die with their parent
-//! (`PR_SET_PDEATHSIG`), the directory is removed with the [`Lab`], and by its [`cleanup`] when the run is killed. Not here: what is claimed or proved with it (`demo`, and the end-to-end tests).
+//! (`PR_SET_PDEATHSIG`), the directory is removed with the [`LocalLab`], and by its [`cleanup`] when the run is killed. Not here: what is claimed or proved with it (`demo`, and the end-to-end tests).
 
 pub mod cleanup;
 pub mod cluster;
@@ -20,11 +20,11 @@ pub mod run_dir;
 pub mod traffic;
 pub mod wait;
 
-pub use cluster::{Site, SiteSpec};
-pub use federation::Federation;
-pub use lab::Lab;
-pub use loopback::Block;
-pub use pod::{Pod, PodSpec};
-pub use process::{Launcher, Process};
-pub use relay::Relay;
-pub use traffic::{Tally, Traffic};
+pub use cluster::{LabCluster, LabClusterSpec};
+pub use federation::LocalFederation;
+pub use lab::LocalLab;
+pub use loopback::LoopbackBlock;
+pub use pod::{LocalPod, LocalPodSpec};
+pub use process::{ChildProcess, ProcessLauncher};
+pub use relay::RecordingRelay;
+pub use traffic::{RequestTally, TrafficGenerator};

@@ -11,16 +11,16 @@ pub mod steps;
 pub mod topology;
 
 use anyhow::{Context, Result, anyhow};
-use console::Console;
-use harness::Lab;
-use harness::wait::Late;
+use console::DemoConsole;
+use harness::LocalLab;
+use harness::wait::WaitTimeout;
 use sealane_client::output::quoted;
-use sealane_runtime::error_text::causes;
+use sealane_runtime::error_text::error_chain;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::error::Elapsed;
-use topology::World;
+use topology::DemoEnvironment;
 
 const HELP: &str = "\
 Examples:
@@ -71,29 +71,29 @@ async fn demo(args: &DemoArgs) -> Result<()> {
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let binary = std::env::current_exe().context("cannot find the path of this executable")?;
     let filter = if args.verbose { "debug,h2=info,hyper=info,sled=info" } else { "info" };
-    let lab = Lab::new(binary, &parent, filter)?;
-    let mut console = Console::loud();
+    let lab = LocalLab::new(binary, &parent, filter)?;
+    let mut console = DemoConsole::stdout();
     console.print(&format!("Sealane demo: one federation with three clusters, on {}", lab.block()));
     if args.verbose {
         console.note(&format!("logs: {}", lab.launcher().logs().display()));
     }
-    let result = prove(&lab, &mut console, args.keep).await;
+    let result = run_steps(&lab, &mut console, args.keep).await;
     if result.is_err() {
         // Show the logs now: they are deleted with the directory.
         show_logs(&lab);
     }
-    result.map_err(with_way_out)
+    result.map_err(with_advice)
 }
 
 /// Adds advice to a timeout error.
-fn with_way_out(error: anyhow::Error) -> anyhow::Error {
-    if !error.chain().any(|cause| cause.is::<Late>() || cause.is::<Elapsed>()) {
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    if !error.chain().any(|cause| cause.is::<WaitTimeout>() || cause.is::<Elapsed>()) {
         return error;
     }
-    anyhow!("{}\nThe machine may be too busy: try again.", causes(error.as_ref()).trim_end())
+    anyhow!("{}\nThe machine may be too busy: try again.", error_chain(error.as_ref()).trim_end())
 }
 
-async fn prove(lab: &Lab, console: &mut Console, keep: bool) -> Result<()> {
+async fn run_steps(lab: &LocalLab, console: &mut DemoConsole, keep: bool) -> Result<()> {
     let mut world = steps::enrollment::enrol(lab, console).await?;
     steps(&mut world, console).await?;
     console.summary();
@@ -108,7 +108,7 @@ async fn prove(lab: &Lab, console: &mut Console, keep: bool) -> Result<()> {
 ///
 /// # Errors
 /// Fails if a claim does not hold.
-pub async fn steps(world: &mut World, console: &mut Console) -> Result<()> {
+pub async fn steps(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     steps::cross_cluster::export_becomes_callable(world, console).await?;
     steps::cross_cluster::both_identities(world, console).await?;
     steps::cross_cluster::ciphertext_only(world, console).await?;
@@ -116,18 +116,18 @@ pub async fn steps(world: &mut World, console: &mut Console) -> Result<()> {
     steps::failover::local_first(world, console).await?;
     steps::store::leader_killed(world, console).await?;
     steps::store::all_servers_down(world, console).await?;
-    steps::liveness::agent_killed(world, console, steps::liveness::MARGIN).await?;
+    steps::liveness::agent_killed(world, console, steps::liveness::OBSERVATION_PERIOD).await?;
     steps::liveness::cluster_killed(world, console).await?;
     steps::unexport::refused(world, console).await
 }
 
 /// Prints the last warnings and errors of every process.
-pub fn show_logs(lab: &Lab) {
+pub fn show_logs(lab: &LocalLab) {
     let Ok(entries) = std::fs::read_dir(lab.launcher().logs()) else { return };
     for entry in entries.flatten() {
         let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
-        let telling = |l: &&str| l.contains("WARN") || l.contains("ERROR") || l.contains("panicked");
-        let lines: Vec<&str> = text.lines().filter(telling).collect();
+        let is_notable = |l: &&str| l.contains("WARN") || l.contains("ERROR") || l.contains("panicked");
+        let lines: Vec<&str> = text.lines().filter(is_notable).collect();
         if !lines.is_empty() {
             let last = lines[lines.len().saturating_sub(4)..].join("\n    ");
             eprintln!("  {}:\n    {last}", entry.file_name().to_string_lossy());
@@ -135,13 +135,13 @@ pub fn show_logs(lab: &Lab) {
     }
 }
 
-async fn leave_running(world: &mut World, console: &Console) -> Result<()> {
+async fn leave_running(world: &mut DemoEnvironment, console: &DemoConsole) -> Result<()> {
     let exports = exports(world.lab.launcher().binary(), &world.federation.context);
-    let road = World::road(&world.east, "cart")?;
+    let address = DemoEnvironment::outbound_address(&world.east, "cart")?;
     let admin = world.east.pod("client")?.admin;
     console.print(&format!(
         "\nThe demo keeps running until Ctrl-C. Try this in another terminal:\n\n  {exports}\n  \
-         sealane status\n  sealane clusters\n  sealane explain shop/cart --from east\n  curl -s {road}\n  curl -s \
+         sealane status\n  sealane clusters\n  sealane explain shop/cart --from east\n  curl -s {address}\n  curl -s \
          http://{admin}/connections\n\n(the demo has stopped the cluster west; the logs are in {})",
         world.lab.launcher().logs().display()
     ));
@@ -168,16 +168,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waited_in_vain_is_told_to_try_again() {
+    async fn timeout_error_advises_a_retry() {
         let waited = wait::until_true("it is so", Duration::ZERO, async || Ok(false)).await;
-        let said = with_way_out(waited.context("a step").unwrap_err()).to_string();
+        let said = with_advice(waited.context("a step").unwrap_err()).to_string();
         assert_eq!(
             said,
             "a step: timed out after 0ns waiting until it is so\nThe machine may be too busy: try again."
         );
         let answer = tokio::time::timeout(Duration::ZERO, std::future::pending::<()>()).await;
-        let said = with_way_out(answer.context("no answer").unwrap_err()).to_string();
+        let said = with_advice(answer.context("no answer").unwrap_err()).to_string();
         assert!(said.ends_with("try again."), "{said}");
-        assert_eq!(with_way_out(anyhow!("west answered")).to_string(), "west answered");
+        assert_eq!(with_advice(anyhow!("west answered")).to_string(), "west answered");
     }
 }

@@ -4,13 +4,13 @@
 
 use crate::echo_app::Greeting;
 use crate::harness::http::{self, marker};
-use crate::harness::{Federation, Lab, PodSpec, Site, SiteSpec};
+use crate::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec};
 use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How long a change may take to propagate before the demo fails.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The subnets of the clusters within the demo's address block.
 const EAST: u8 = 1;
@@ -27,32 +27,32 @@ const STOCK: u16 = 18_003;
 
 /// All processes of the demo.
 #[derive(Debug)]
-pub struct World {
+pub struct DemoEnvironment {
     /// The demo's loopback addresses and directory.
-    pub lab: Lab,
+    pub lab: LocalLab,
     /// The federation servers.
-    pub federation: Federation,
+    pub federation: LocalFederation,
     /// The cluster that calls the others.
-    pub east: Site,
+    pub east: LabCluster,
     /// The cluster in another network, reached only through its gateway.
-    pub west: Site,
+    pub west: LabCluster,
     /// The cluster in the same network as `east`.
-    pub edge: Site,
+    pub edge: LabCluster,
 }
 
-impl World {
+impl DemoEnvironment {
     /// Enrols the clusters, without pods.
     ///
     /// # Errors
     /// Fails if a command fails, or a process does not become ready.
-    pub async fn enrol(federation: Federation, lab: &Lab) -> Result<Self> {
-        let site = |spec| Site::enrol(&federation, lab, spec);
+    pub async fn enrol(federation: LocalFederation, lab: &LocalLab) -> Result<Self> {
+        let site = |spec| LabCluster::enrol(&federation, lab, spec);
         let (east, west, edge) = tokio::try_join!(
-            site(SiteSpec::new("east", EAST).in_network("lan")),
-            site(SiteSpec::new("west", WEST).tapped()),
-            site(SiteSpec::new("edge", EDGE).in_network("lan")),
+            site(LabClusterSpec::new("east", EAST).in_network("lan")),
+            site(LabClusterSpec::new("west", WEST).tapped()),
+            site(LabClusterSpec::new("edge", EDGE).in_network("lan")),
         )?;
-        Ok(World { lab: lab.clone(), federation, east, west, edge })
+        Ok(DemoEnvironment { lab: lab.clone(), federation, east, west, edge })
     }
 
     /// Starts every pod, and writes every Service; nothing is exported yet.
@@ -63,26 +63,29 @@ impl World {
         let lab = self.lab.clone();
         let shared = |host| lab.address(SHARED_PODS, host);
         let client = |address| {
-            let pod = PodSpec::client("client", "client", address, 15_008);
+            let pod = LocalPodSpec::client("client", "client", address, 15_008);
             pod.calling("echo", 80, ECHO).calling("cart", 80, CART).calling("stock", 80, STOCK)
         };
         let (east, west, edge) = (&mut self.east, &mut self.west, &mut self.edge);
         let first = async {
             east.serve("shop", "cart", 80)?;
-            east.start_pod(PodSpec::server("cart-1", "cart", shared(10), 8080, 15_008).of("cart")).await?;
+            east.start_pod(LocalPodSpec::server("cart-1", "cart", shared(10), 8080, 15_008).of("cart"))
+                .await?;
             east.start_pod(client(shared(11))).await
         };
         let second = async {
             west.serve("shop", "cart", 80)?;
             west.serve("shop", "echo", 80)?;
-            west.start_pod(PodSpec::server("cart-1", "cart", shared(10), 8081, 15_018).of("cart")).await?;
-            let echo = PodSpec::server("echo-1", "echo", shared(11), 8081, 15_018).of("echo").tapped(15_028);
+            west.start_pod(LocalPodSpec::server("cart-1", "cart", shared(10), 8081, 15_018).of("cart"))
+                .await?;
+            let echo =
+                LocalPodSpec::server("echo-1", "echo", shared(11), 8081, 15_018).of("echo").tapped(15_028);
             west.start_pod(echo).await
         };
         let third = async {
             edge.serve("shop", "stock", 80)?;
-            let stock =
-                PodSpec::server("stock-1", "stock", lab.address(EDGE_PODS, 10), 8080, 15_008).of("stock");
+            let stock = LocalPodSpec::server("stock-1", "stock", lab.address(EDGE_PODS, 10), 8080, 15_008)
+                .of("stock");
             edge.start_pod(stock).await?;
             edge.start_pod(client(lab.address(EDGE_PODS, 11))).await
         };
@@ -94,7 +97,7 @@ impl World {
     ///
     /// # Errors
     /// Fails if the pod has no listener for that service.
-    pub fn road(site: &Site, service: &str) -> Result<SocketAddr> {
+    pub fn outbound_address(site: &LabCluster, service: &str) -> Result<SocketAddr> {
         site.pod("client")?.calls(&format!("shop/{service}:80"))
     }
 
@@ -102,9 +105,11 @@ impl World {
     ///
     /// # Errors
     /// Fails if there is no correct response.
-    pub async fn call(site: &Site, service: &str) -> Result<Greeting> {
+    pub async fn call(site: &LabCluster, service: &str) -> Result<Greeting> {
         let marker = marker()?;
-        let answer = http::ask(Self::road(site, service)?, &marker, Duration::from_secs(5)).await?;
+        let answer =
+            http::get_with_marker(Self::outbound_address(site, service)?, &marker, Duration::from_secs(5))
+                .await?;
         let greeting: Greeting = answer.json()?;
         anyhow::ensure!(
             greeting.marker.as_deref() == Some(&marker),
@@ -116,20 +121,21 @@ impl World {
 
     /// The three demo clusters.
     #[must_use]
-    pub fn sites(&self) -> [&Site; 3] {
+    pub fn sites(&self) -> [&LabCluster; 3] {
         [&self.east, &self.west, &self.edge]
     }
 
     /// The clusters, mutably.
-    pub fn sites_mut(&mut self) -> [&mut Site; 3] {
+    pub fn sites_mut(&mut self) -> [&mut LabCluster; 3] {
         [&mut self.east, &mut self.west, &mut self.edge]
     }
 
     /// The names of the processes that exited unexpectedly.
-    pub fn ended(&mut self) -> Vec<String> {
-        let mut names: Vec<String> = self.sites_mut().into_iter().flat_map(Site::ended).collect();
+    pub fn exited_processes(&mut self) -> Vec<String> {
+        let mut names: Vec<String> =
+            self.sites_mut().into_iter().flat_map(LabCluster::exited_processes).collect();
         let servers = self.federation.servers.iter_mut().filter_map(|s| s.process.as_mut());
-        names.extend(servers.filter_map(|p| p.ended().map(|_| p.name().to_owned())));
+        names.extend(servers.filter_map(|p| p.exit_status().map(|_| p.name().to_owned())));
         names
     }
 }

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_terminal_wraps_the_sentences_of_help() {
+    fn help_sentences_have_no_hard_line_breaks() {
         let mut command = Args::command();
         command.build();
         let mut found = Vec::new();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_an_example_that_it_understands() {
+    fn every_command_has_an_example_that_parses() {
         let mut command = Args::command();
         command.build();
         let mut found = Vec::new();

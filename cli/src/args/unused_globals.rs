@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction};
 
 /// The error for such an option.
-const REFUSAL: &str = "this command does not query the federation's servers, so the option has no effect here (use \
+const REJECTION_MESSAGE: &str = "this command does not query the federation's servers, so the option has no effect here (use \
      --kube-context for the context of a kubeconfig)";
 
 /// Options that shadow the global ones: clap omits a global option if a command has one of the same name.
@@ -13,7 +13,7 @@ pub(super) fn none() -> [Arg; 5] {
         .long("output")
         .short('o')
         .hide(true)
-        .value_parser(|_: &str| Err::<sealane_client::output::Format, _>(REFUSAL));
+        .value_parser(|_: &str| Err::<sealane_client::output::OutputFormat, _>(REJECTION_MESSAGE));
     [context, legacy_context, federation, output, consistent]
 }
 
@@ -23,22 +23,22 @@ pub(super) fn but_output() -> [Arg; 4] {
         Arg::new("context")
             .long("credentials")
             .hide(true)
-            .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REFUSAL)),
+            .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REJECTION_MESSAGE)),
         // Not an alias, so that the error names the flag that was typed.
         Arg::new("legacy_context")
             .long("context")
             .hide(true)
-            .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REFUSAL)),
+            .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REJECTION_MESSAGE)),
         Arg::new("federation_context")
             .long("federation-context")
             .hide(true)
-            .value_parser(|_: &str| Err::<String, _>(REFUSAL)),
+            .value_parser(|_: &str| Err::<String, _>(REJECTION_MESSAGE)),
         Arg::new("consistent")
             .long("consistent")
             .hide(true)
             .action(ArgAction::Set)
             .num_args(0)
             .default_missing_value("true")
-            .value_parser(|_: &str| Err::<bool, _>(REFUSAL)),
+            .value_parser(|_: &str| Err::<bool, _>(REJECTION_MESSAGE)),
     ]
 }

@@ -1,6 +1,6 @@
 //! Backups in the buckets of clouds. Only this file and `env_config.rs` know the library that speaks with them.
 
-use super::location::{Bucket, Cloud};
+use super::location::{BucketUrl, StorageProvider};
 use super::{credentials, env_config, retention};
 use anyhow::{Context, Result, anyhow};
 use futures::TryStreamExt;
@@ -18,41 +18,41 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
 /// The timeout of one request, which may transfer a lot of data.
-const PATIENCE: &str = "10 minutes";
+const REQUEST_TIMEOUT: &str = "10 minutes";
 /// The size of an upload part, and the number of parts in flight. Their product is the memory use.
-const PART: usize = 8 << 20;
-const PARTS: usize = 2;
+const UPLOAD_PART_SIZE: usize = 8 << 20;
+const MAX_CONCURRENT_PARTS: usize = 2;
 /// The number of downloaded chunks that are queued for the reader.
-const WAITING: usize = 16;
+const DOWNLOAD_QUEUE_LEN: usize = 16;
 
 /// A folder in a bucket.
 #[derive(Debug, Clone)]
-pub(super) struct Folder {
+pub(super) struct BucketFolder {
     store: Arc<dyn ObjectStore>,
     /// The path, without leading or trailing slashes.
     path: String,
 }
 
 /// Opens a bucket. The endpoint and credentials come from the environment; only the names come from the command line.
-fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
+fn open(bucket: &BucketUrl, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
     if !by_metadata {
-        let given = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        credentials::check(bucket.cloud, given)?;
+        let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        credentials::check(bucket.cloud, is_set)?;
     }
     // The library uses only the process-wide TLS crypto provider. One that is already installed is fine.
     let _ = ring::default_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
-        Cloud::Aws => open_s3(env_config::aws(), &bucket.name),
-        Cloud::Google => env_config::google()?
+        StorageProvider::Aws => open_s3(env_config::aws(), &bucket.name),
+        StorageProvider::Google => env_config::google()?
             .with_bucket_name(&bucket.name)
-            .with_config(GoogleConfigKey::Client(timeout), PATIENCE)
+            .with_config(GoogleConfigKey::Client(timeout), REQUEST_TIMEOUT)
             .build()
             .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-        Cloud::Azure => env_config::azure()
+        StorageProvider::Azure => env_config::azure()
             .with_account(&bucket.account)
             .with_container_name(&bucket.name)
-            .with_config(AzureConfigKey::Client(timeout), PATIENCE)
+            .with_config(AzureConfigKey::Client(timeout), REQUEST_TIMEOUT)
             .build()
             .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
     };
@@ -62,19 +62,19 @@ fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
 fn open_s3(builder: AmazonS3Builder, bucket: &str) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
     let builder = builder
         .with_bucket_name(bucket)
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), PATIENCE)
+        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
         // Some S3-compatible stores lack DeleteObjects. All have DeleteObject, and backups are pruned one at a time anyway.
         .with_disable_bulk_delete(true);
     Ok(Arc::new(builder.build()?))
 }
 
-impl Folder {
+impl BucketFolder {
     /// Opens the folder that a bucket URL names.
     ///
     /// # Errors
     /// Fails if there are no credentials for the bucket.
-    pub(super) fn of(bucket: &Bucket, by_metadata: bool) -> Result<Self> {
-        Ok(Folder { store: open(bucket, by_metadata)?, path: bucket.path.clone() })
+    pub(super) fn of(bucket: &BucketUrl, by_metadata: bool) -> Result<Self> {
+        Ok(BucketFolder { store: open(bucket, by_metadata)?, path: bucket.path.clone() })
     }
 
     fn at(&self, name: &str) -> Result<Path> {
@@ -95,9 +95,9 @@ impl Folder {
     ///
     /// # Errors
     /// Fails if the name is not a valid object path.
-    pub(super) fn upload(&self, name: &str) -> Result<Upload> {
-        let writer = BufWriter::with_capacity(Arc::clone(&self.store), self.at(name)?, PART);
-        Ok(Upload(writer.with_max_concurrency(PARTS)))
+    pub(super) fn upload(&self, name: &str) -> Result<BucketUpload> {
+        let writer = BufWriter::with_capacity(Arc::clone(&self.store), self.at(name)?, UPLOAD_PART_SIZE);
+        Ok(BucketUpload(writer.with_max_concurrency(MAX_CONCURRENT_PARTS)))
     }
 
     /// Deletes all but the newest `keep` backups of this federation, and returns the deleted names.
@@ -113,7 +113,7 @@ impl Folder {
         Ok(surplus)
     }
 
-    async fn fetch(&self, federation: Option<&str>) -> Result<Arriving> {
+    async fn fetch(&self, federation: Option<&str>) -> Result<BucketDownload> {
         let (path, chosen) = if retention::is_backup(&self.path) {
             (self.at("")?, None)
         } else {
@@ -125,33 +125,33 @@ impl Folder {
         tracing::info!(%path, "reading the backup");
         let found = self.store.get(&path).await;
         let mut body = found.with_context(|| format!("cannot read {path}"))?.into_stream();
-        let (to, pieces) = mpsc::channel(WAITING);
+        let (to, chunks) = mpsc::channel(DOWNLOAD_QUEUE_LEN);
         tokio::spawn(async move {
             loop {
-                let piece = match body.try_next().await {
-                    Ok(Some(piece)) => Ok(piece),
+                let chunk = match body.try_next().await {
+                    Ok(Some(chunk)) => Ok(chunk),
                     Ok(None) => return,
                     Err(error) => Err(io::Error::other(error)),
                 };
-                let last = piece.is_err();
+                let last = chunk.is_err();
                 // The reader may have stopped early.
-                if to.send(piece).await.is_err() || last {
+                if to.send(chunk).await.is_err() || last {
                     return;
                 }
             }
         });
-        Ok(Arriving { chosen, pieces, now: Bytes::new() })
+        Ok(BucketDownload { chosen, chunks, current: Bytes::new() })
     }
 }
 
 /// An upload in progress.
 #[derive(Debug)]
-pub(super) struct Upload(BufWriter);
+pub(super) struct BucketUpload(BufWriter);
 
-impl Upload {
+impl BucketUpload {
     /// Sends the next chunk.
-    pub(super) async fn put(&mut self, piece: Bytes) -> Result<()> {
-        self.0.put(piece).await.context("cannot write to the bucket")
+    pub(super) async fn put(&mut self, chunk: Bytes) -> Result<()> {
+        self.0.put(chunk).await.context("cannot write to the bucket")
     }
 
     /// Completes the upload.
@@ -160,7 +160,7 @@ impl Upload {
     }
 
     /// Aborts the upload, and deletes its parts.
-    pub(super) async fn abandon(mut self) {
+    pub(super) async fn abort(mut self) {
         if let Err(error) = self.0.abort().await {
             tracing::warn!(%error, "cannot abort the unfinished backup upload to the bucket");
         }
@@ -171,30 +171,34 @@ impl Upload {
 ///
 /// # Errors
 /// Fails if there is no such backup, or the download fails.
-pub(super) async fn fetch(bucket: &Bucket, by_metadata: bool, federation: Option<&str>) -> Result<Arriving> {
-    let arriving = Folder::of(bucket, by_metadata)?.fetch(federation).await;
-    arriving.with_context(|| format!("cannot read a backup from the bucket {}", bucket.name))
+pub(super) async fn fetch(
+    bucket: &BucketUrl,
+    by_metadata: bool,
+    federation: Option<&str>,
+) -> Result<BucketDownload> {
+    let download = BucketFolder::of(bucket, by_metadata)?.fetch(federation).await;
+    download.with_context(|| format!("cannot read a backup from the bucket {}", bucket.name))
 }
 
 /// A blocking reader over a download, for use in a separate thread.
 #[derive(Debug)]
-pub(super) struct Arriving {
+pub(super) struct BucketDownload {
     /// The name of the chosen backup, if the caller named only a folder.
     pub(super) chosen: Option<String>,
-    pieces: mpsc::Receiver<io::Result<Bytes>>,
-    now: Bytes,
+    chunks: mpsc::Receiver<io::Result<Bytes>>,
+    current: Bytes,
 }
 
-impl Read for Arriving {
+impl Read for BucketDownload {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.now.is_empty() {
-            match self.pieces.blocking_recv() {
-                Some(piece) => self.now = piece?,
+        while self.current.is_empty() {
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.current = chunk?,
                 None => return Ok(0),
             }
         }
-        let length = self.now.len().min(into.len());
-        into[..length].copy_from_slice(&self.now.split_to(length));
+        let length = self.current.len().min(into.len());
+        into[..length].copy_from_slice(&self.current.split_to(length));
         Ok(length)
     }
 }
@@ -207,11 +211,11 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::task::spawn_blocking;
 
-    async fn read(folder: &Folder) -> Vec<u8> {
-        let mut arriving = folder.fetch(None).await.unwrap();
+    async fn read(folder: &BucketFolder) -> Vec<u8> {
+        let mut download = folder.fetch(None).await.unwrap();
         let read = move || {
             let mut bytes = Vec::new();
-            arriving.read_to_end(&mut bytes).map(|_| bytes)
+            download.read_to_end(&mut bytes).map(|_| bytes)
         };
         spawn_blocking(read).await.unwrap().unwrap()
     }
@@ -255,23 +259,28 @@ mod tests {
         let names = [21, 22].map(|day| format!("sealane-07-202611{day}T000000Z.backup"));
         let (sender, mut deleted) = mpsc::channel(names.len());
         tokio::spawn(serve_s3(listener, names.clone(), sender));
-        let folder = Folder { store: open_s3(builder, "backups").unwrap(), path: String::new() };
+        let folder = BucketFolder { store: open_s3(builder, "backups").unwrap(), path: String::new() };
         assert_eq!(folder.prune("07", 1).await.unwrap(), names[..1]);
         assert_eq!(deleted.recv().await, Some(format!("/backups/{}", names[0])));
     }
 
     #[tokio::test]
     async fn only_whole_backups_are_in_a_bucket_and_the_newest_is_read() {
-        let folder = Folder { store: Arc::new(InMemory::new()), path: "a/b".to_owned() };
+        let folder = BucketFolder { store: Arc::new(InMemory::new()), path: "a/b".to_owned() };
         let names = [21, 22, 23, 24].map(|day| format!("sealane-07-202611{day}T000000Z.backup"));
         // The second backup is larger than a part. So is the last, which is aborted.
-        let contents = [b"one".to_vec(), vec![2; PART + 1], b"three".to_vec(), vec![4; PART + 1]];
+        let contents = [
+            b"one".to_vec(),
+            vec![2; UPLOAD_PART_SIZE + 1],
+            b"three".to_vec(),
+            vec![4; UPLOAD_PART_SIZE + 1],
+        ];
         for (name, content) in names.iter().zip(contents.clone()) {
             let mut upload = folder.upload(name).unwrap();
             upload.put(content.into()).await.unwrap();
             assert!(!folder.names().await.unwrap().contains(name));
             if *name == names[3] {
-                upload.abandon().await;
+                upload.abort().await;
             } else {
                 upload.finish().await.unwrap();
             }
@@ -279,7 +288,7 @@ mod tests {
         assert_eq!(read(&folder).await, contents[2]);
         assert_eq!(folder.prune("07", 2).await.unwrap(), names[..1]);
         assert_eq!(folder.names().await.unwrap(), names[1..3]);
-        let one = Folder { path: format!("a/b/{}", names[1]), ..folder };
+        let one = BucketFolder { path: format!("a/b/{}", names[1]), ..folder };
         assert_eq!(read(&one).await, contents[1]);
     }
 }

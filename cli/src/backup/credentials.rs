@@ -3,17 +3,18 @@
 //! Without other credentials, the library queries the cloud's instance metadata service. Sealane allows that only on
 //! request: on another network, anyone could own that address.
 
-use super::location::Cloud;
+use super::location::StorageProvider;
 use anyhow::{Result, ensure};
 
 /// The sets of environment variables that give credentials. All variables of one set are needed.
-const AWS: &[&[&str]] = &[
+const AWS_CREDENTIAL_VARIABLES: &[&[&str]] = &[
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
     &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
-const GOOGLE: &[&[&str]] = &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
-const AZURE: &[&[&str]] = &[
+const GOOGLE_CREDENTIAL_VARIABLES: &[&[&str]] =
+    &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
+const AZURE_CREDENTIAL_VARIABLES: &[&[&str]] = &[
     &["AZURE_STORAGE_ACCOUNT_KEY"],
     &["AZURE_STORAGE_SAS_TOKEN"],
     &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
@@ -24,19 +25,19 @@ const AZURE: &[&[&str]] = &[
 ///
 /// # Errors
 /// The error lists the variables to set.
-pub(super) fn check(cloud: Cloud, given: impl Fn(&str) -> bool) -> Result<()> {
-    let ways = match cloud {
-        Cloud::Aws => AWS,
-        Cloud::Google => GOOGLE,
-        Cloud::Azure => AZURE,
+pub(super) fn check(cloud: StorageProvider, is_set: impl Fn(&str) -> bool) -> Result<()> {
+    let methods = match cloud {
+        StorageProvider::Aws => AWS_CREDENTIAL_VARIABLES,
+        StorageProvider::Google => GOOGLE_CREDENTIAL_VARIABLES,
+        StorageProvider::Azure => AZURE_CREDENTIAL_VARIABLES,
     };
-    let known = ways.iter().any(|way| way.iter().all(|name| given(name)));
-    let said = || ways.iter().map(|way| way.join(" and ")).collect::<Vec<_>>().join(", or ");
+    let has_credentials = methods.iter().any(|method| method.iter().all(|name| is_set(name)));
+    let listed = || methods.iter().map(|method| method.join(" and ")).collect::<Vec<_>>().join(", or ");
     ensure!(
-        known,
+        has_credentials,
         "no credentials for the bucket: set the environment variables {}. Or pass --metadata-credentials \
          to use the instance metadata service",
-        said()
+        listed()
     );
     Ok(())
 }
@@ -46,14 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_whole_credentials_nobody_is_asked_for_any() {
+    fn incomplete_credentials_never_fall_back_to_metadata_service() {
         let checked = |cloud, set: &[&str]| check(cloud, |name| set.contains(&name)).is_ok();
-        assert!(checked(Cloud::Aws, &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]));
-        assert!(checked(Cloud::Google, &["GOOGLE_APPLICATION_CREDENTIALS"]));
-        assert!(checked(Cloud::Azure, &["AZURE_STORAGE_ACCOUNT_KEY"]));
-        assert!(!checked(Cloud::Aws, &["AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN"]));
-        assert!(!checked(Cloud::Google, &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]));
-        let said = check(Cloud::Azure, |_| false).unwrap_err().to_string();
-        assert!(said.contains("AZURE_STORAGE_ACCOUNT_KEY, or AZURE_STORAGE_SAS_TOKEN"), "{said}");
+        assert!(checked(StorageProvider::Aws, &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]));
+        assert!(checked(StorageProvider::Google, &["GOOGLE_APPLICATION_CREDENTIALS"]));
+        assert!(checked(StorageProvider::Azure, &["AZURE_STORAGE_ACCOUNT_KEY"]));
+        assert!(!checked(StorageProvider::Aws, &["AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN"]));
+        assert!(!checked(StorageProvider::Google, &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]));
+        let listed = check(StorageProvider::Azure, |_| false).unwrap_err().to_string();
+        assert!(listed.contains("AZURE_STORAGE_ACCOUNT_KEY, or AZURE_STORAGE_SAS_TOKEN"), "{listed}");
     }
 }

@@ -6,20 +6,20 @@ use std::str::FromStr;
 
 /// A backup location, as given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum BackupLocation {
     /// `-`: standard output, or standard input.
-    Standard,
+    Stdio,
     /// A local file.
     File(PathBuf),
     /// A bucket, with a path in it.
-    Bucket(Bucket),
+    BucketUrl(BucketUrl),
 }
 
 /// A bucket in cloud storage, with a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bucket {
+pub struct BucketUrl {
     /// The storage provider.
-    pub cloud: Cloud,
+    pub cloud: StorageProvider,
     /// The Azure storage account; empty for other providers.
     pub account: String,
     /// The bucket's name; on Azure, the container's.
@@ -30,7 +30,7 @@ pub struct Bucket {
 
 /// The provider of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cloud {
+pub enum StorageProvider {
     /// Amazon S3, and S3-compatible stores.
     Aws,
     /// Google Cloud Storage.
@@ -39,56 +39,56 @@ pub enum Cloud {
     Azure,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for BackupLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Bucket { cloud, account, name, path } = match self {
-            Place::Standard => return f.write_str("-"),
-            Place::File(path) => return write!(f, "{}", path.display()),
-            Place::Bucket(bucket) => bucket,
+        let BucketUrl { cloud, account, name, path } = match self {
+            BackupLocation::Stdio => return f.write_str("-"),
+            BackupLocation::File(path) => return write!(f, "{}", path.display()),
+            BackupLocation::BucketUrl(bucket) => bucket,
         };
         let scheme = match cloud {
-            Cloud::Aws => "s3",
-            Cloud::Google => "gs",
-            Cloud::Azure => "azblob",
+            StorageProvider::Aws => "s3",
+            StorageProvider::Google => "gs",
+            StorageProvider::Azure => "azblob",
         };
         let parts = [account, name, path].into_iter().filter(|part| !part.is_empty());
         write!(f, "{scheme}://{}", parts.map(String::as_str).collect::<Vec<_>>().join("/"))
     }
 }
 
-const FORMS: &str =
+const USAGE_HINT: &str =
     "use a file path, `-`, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or azblob://ACCOUNT/CONTAINER/FOLDER";
 
-impl FromStr for Place {
+impl FromStr for BackupLocation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "-" {
-            return Ok(Place::Standard);
+            return Ok(BackupLocation::Stdio);
         }
         let Some((scheme, rest)) = text.split_once("://") else {
             return match text.is_empty() {
-                true => Err(FORMS.to_owned()),
-                false => Ok(Place::File(PathBuf::from(text))),
+                true => Err(USAGE_HINT.to_owned()),
+                false => Ok(BackupLocation::File(PathBuf::from(text))),
             };
         };
         let cloud = match scheme {
-            "s3" => Cloud::Aws,
-            "gs" => Cloud::Google,
-            "azblob" => Cloud::Azure,
-            _ => return Err(format!("unknown scheme {scheme}://: {FORMS}")),
+            "s3" => StorageProvider::Aws,
+            "gs" => StorageProvider::Google,
+            "azblob" => StorageProvider::Azure,
+            _ => return Err(format!("unknown scheme {scheme}://: {USAGE_HINT}")),
         };
         let mut parts = rest.trim_end_matches('/').split('/');
         let mut next = || parts.next().filter(|part| !part.is_empty()).map(str::to_owned);
-        let account = if cloud == Cloud::Azure { next() } else { Some(String::new()) };
+        let account = if cloud == StorageProvider::Azure { next() } else { Some(String::new()) };
         let (Some(account), Some(name)) = (account, next()) else {
-            return Err(format!("the bucket name is missing: {FORMS}"));
+            return Err(format!("the bucket name is missing: {USAGE_HINT}"));
         };
         let folders: Vec<&str> = parts.collect();
         if folders.iter().any(|part| matches!(*part, "" | "." | "..")) {
             return Err("the bucket path must not contain empty segments, `.` or `..`".to_owned());
         }
-        Ok(Place::Bucket(Bucket { cloud, account, name, path: folders.join("/") }))
+        Ok(BackupLocation::BucketUrl(BucketUrl { cloud, account, name, path: folders.join("/") }))
     }
 }
 
@@ -97,18 +97,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_a_file_a_stream_or_a_bucket() {
-        let place = |text: &str| text.parse::<Place>();
+    fn location_parses_as_file_stream_or_bucket() {
+        let place = |text: &str| text.parse::<BackupLocation>();
         let bucket = |cloud, account: &str, name: &str, path: &str| {
             let (account, name, path) = (account.to_owned(), name.to_owned(), path.to_owned());
-            Ok(Place::Bucket(Bucket { cloud, account, name, path }))
+            Ok(BackupLocation::BucketUrl(BucketUrl { cloud, account, name, path }))
         };
-        assert_eq!(place("-"), Ok(Place::Standard));
-        assert_eq!(place("a/b.backup"), Ok(Place::File("a/b.backup".into())));
-        assert_eq!(place("s3://safe"), bucket(Cloud::Aws, "", "safe", ""));
-        assert_eq!(place("s3://safe/a/b/"), bucket(Cloud::Aws, "", "safe", "a/b"));
-        assert_eq!(place("gs://safe/a"), bucket(Cloud::Google, "", "safe", "a"));
-        assert_eq!(place("azblob://acme/safe/a"), bucket(Cloud::Azure, "acme", "safe", "a"));
+        assert_eq!(place("-"), Ok(BackupLocation::Stdio));
+        assert_eq!(place("a/b.backup"), Ok(BackupLocation::File("a/b.backup".into())));
+        assert_eq!(place("s3://safe"), bucket(StorageProvider::Aws, "", "safe", ""));
+        assert_eq!(place("s3://safe/a/b/"), bucket(StorageProvider::Aws, "", "safe", "a/b"));
+        assert_eq!(place("gs://safe/a"), bucket(StorageProvider::Google, "", "safe", "a"));
+        assert_eq!(place("azblob://acme/safe/a"), bucket(StorageProvider::Azure, "acme", "safe", "a"));
         for text in ["-", "a/b.backup", "s3://safe", "gs://safe/a/b", "azblob://acme/safe/a"] {
             assert_eq!(place(text).unwrap().to_string(), text);
         }

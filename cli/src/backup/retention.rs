@@ -5,27 +5,27 @@
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 
-const START: &str = "sealane-";
-const END: &str = ".backup";
+const NAME_PREFIX: &str = "sealane-";
+const NAME_SUFFIX: &str = ".backup";
 /// The length of a timestamp such as 20261221T133000Z.
-const TIME: usize = 16;
+const TIMESTAMP_LEN: usize = 16;
 /// The allowed difference between the time in a name and the backup's own. They come from the clocks of two machines.
-const APART: u64 = 15 * 60 * 1000;
+const CLOCK_SKEW_WINDOW_MS: u64 = 15 * 60 * 1000;
 
 /// The name of a backup of this federation.
 pub(super) fn name(federation: &str, taken: Millis) -> String {
-    format!("{START}{federation}-{}{END}", stamp(taken))
+    format!("{NAME_PREFIX}{federation}-{}{NAME_SUFFIX}", timestamp(taken))
 }
 
 /// Formats a time for a name, so that names sort by time.
-fn stamp(at: Millis) -> String {
+fn timestamp(at: Millis) -> String {
     clock::rfc3339(Millis(at.0 / 1000 * 1000)).replace(['-', ':'], "")
 }
 
 /// The federation and the time in a name; `None` if it is not a backup's name.
-fn parts(name: &str) -> Option<(&str, &str)> {
-    let (federation, time) = name.strip_prefix(START)?.strip_suffix(END)?.rsplit_once('-')?;
-    let is_time = time.len() == TIME && time.ends_with('Z') && time.is_ascii();
+fn parse_name(name: &str) -> Option<(&str, &str)> {
+    let (federation, time) = name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.rsplit_once('-')?;
+    let is_time = time.len() == TIMESTAMP_LEN && time.ends_with('Z') && time.is_ascii();
     (is_time && !federation.is_empty()).then_some((federation, time))
 }
 
@@ -34,8 +34,11 @@ fn parts(name: &str) -> Option<(&str, &str)> {
 /// # Errors
 /// Fails if the backup was made at a different time than its name says.
 pub(super) fn check(name: &str, taken: Millis) -> Result<(), String> {
-    let (first, last) = (stamp(Millis(taken.0.saturating_sub(APART))), stamp(taken.plus(APART)));
-    match parts(name) {
+    let (first, last) = (
+        timestamp(Millis(taken.0.saturating_sub(CLOCK_SKEW_WINDOW_MS))),
+        timestamp(taken.plus(CLOCK_SKEW_WINDOW_MS)),
+    );
+    match parse_name(name) {
         Some((_, time)) if first.as_str() <= time && time <= last.as_str() => Ok(()),
         _ => Err(format!(
             "{name} has the name of the newest backup, but it was made at {}: somebody renamed it. Choose \
@@ -47,12 +50,12 @@ pub(super) fn check(name: &str, taken: Millis) -> Result<(), String> {
 
 /// Whether a bucket path names a single backup rather than a folder.
 pub(super) fn is_backup(path: &str) -> bool {
-    path.ends_with(END)
+    path.ends_with(NAME_SUFFIX)
 }
 
 /// The names to delete, so that the newest `keep` backups of this federation remain.
 pub(super) fn surplus(names: &[String], federation: &str, keep: usize) -> Vec<String> {
-    let of_this = |name: &&String| parts(name).is_some_and(|(whose, _)| whose == federation);
+    let of_this = |name: &&String| parse_name(name).is_some_and(|(owner, _)| owner == federation);
     let mut own: Vec<&String> = names.iter().filter(of_this).collect();
     own.sort();
     own.iter().take(own.len().saturating_sub(keep)).map(|name| (*name).clone()).collect()
@@ -65,17 +68,17 @@ pub(super) fn surplus(names: &[String], federation: &str, keep: usize) -> Vec<St
 pub(super) fn newest<'a>(names: &'a [String], federation: Option<&str>) -> Result<&'a str, String> {
     let mut found: Vec<(&str, &str, &str)> = names
         .iter()
-        .filter_map(|name| parts(name).map(|(whose, time)| (whose, time, name.as_str())))
-        .filter(|(whose, ..)| federation.is_none_or(|federation| federation == *whose))
+        .filter_map(|name| parse_name(name).map(|(owner, time)| (owner, time, name.as_str())))
+        .filter(|(owner, ..)| federation.is_none_or(|federation| federation == *owner))
         .collect();
     found.sort_unstable();
-    let Some((whose, _, newest)) = found.last() else {
+    let Some((owner, _, newest)) = found.last() else {
         let of = federation.map(|federation| format!(" of the federation {federation}"));
         return Err(format!("there is no backup{}", of.unwrap_or_default()));
     };
     match found.first() {
-        Some((other, ..)) if other != whose => Err(format!(
-            "there are backups of the federations {other} and {whose}: name one backup, as in {newest}"
+        Some((other, ..)) if other != owner => Err(format!(
+            "there are backups of the federations {other} and {owner}: name one backup, as in {newest}"
         )),
         _ => Ok(*newest),
     }
@@ -90,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn a_name_says_whose_backup_it_is_and_when_it_was_made() {
+    fn name_contains_federation_and_time() {
         let name = name("07", Millis(1_795_261_234_567));
         assert_eq!(name, "sealane-07-20261121T114034Z.backup");
-        assert_eq!(parts(&name), Some(("07", "20261121T114034Z")));
+        assert_eq!(parse_name(&name), Some(("07", "20261121T114034Z")));
         for other in
             ["notes.txt", "sealane-07.backup", "sealane--20261121T114034Z.backup", "sealane-07-x.backup"]
         {
-            assert_eq!(parts(other), None, "{other}");
+            assert_eq!(parse_name(other), None, "{other}");
         }
     }
 
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_oldest_backups_of_this_federation_go() {
+    fn only_oldest_backups_of_this_federation_are_pruned() {
         let all = names(&[
             "sealane-07-20261123T000000Z.backup",
             "sealane-07-20261121T000000Z.backup",
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_backup_is_taken_where_nobody_can_mean_another() {
+    fn newest_backup_is_chosen_if_unambiguous() {
         let one = names(&["sealane-07-20261121T000000Z.backup", "sealane-07-20261122T000000Z.backup", "a"]);
         assert_eq!(newest(&one, None), Ok("sealane-07-20261122T000000Z.backup"));
         assert_eq!(newest(&names(&["a"]), None), Err("there is no backup".to_owned()));

@@ -6,15 +6,15 @@ mod federation;
 mod host;
 mod report;
 
-use crate::k8s::Access;
+use crate::k8s::KubeconfigArgs;
 use crate::options::GlobalArgs;
 use anyhow::{Result, ensure};
 use clap::Args;
-use report::Report;
+use report::CheckReport;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_runtime::egress::Target;
+use sealane_runtime::egress::EgressTarget;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::process::ExitCode;
@@ -45,19 +45,19 @@ pub struct CheckArgs {
     pub from: Option<ClusterName>,
     /// The options of the test call.
     #[command(flatten)]
-    pub call: CallArgs,
+    pub call: TestCallArgs,
     /// Check whether Sealane can be installed: on this machine, or in the Kubernetes cluster of --kube-context. This needs
     /// no federation.
     #[arg(long)]
     pub pre: bool,
     /// The options of the preflight checks.
     #[command(flatten)]
-    pub before: BeforeArgs,
+    pub before: PreflightArgs,
 }
 
 /// The options of a test call.
 #[derive(Debug, Clone, Args)]
-pub struct CallArgs {
+pub struct TestCallArgs {
     /// The cluster to call [default: whichever the callers would reach].
     #[arg(long, value_name = "CLUSTER", requires = "service")]
     pub to: Option<ClusterName>,
@@ -74,30 +74,30 @@ pub struct CallArgs {
 
 /// The options of the preflight checks.
 #[derive(Debug, Clone, Args)]
-pub struct BeforeArgs {
+pub struct PreflightArgs {
     /// The Kubernetes cluster to check.
     #[command(flatten)]
-    pub access: Access,
+    pub access: KubeconfigArgs,
     /// An address on this machine that a Sealane component will listen on. Repeat the option for several addresses [default:
     /// the standard ports].
     #[arg(long, value_name = "IP:PORT", requires = "pre")]
     pub listen: Vec<SocketAddr>,
     /// An address that this machine must reach, such as that of a federation server. Repeat the option for several addresses.
     #[arg(long, value_name = "HOST:PORT", requires = "pre", value_parser = target)]
-    pub reach: Vec<Target>,
+    pub reach: Vec<EgressTarget>,
 }
 
-impl BeforeArgs {
+impl PreflightArgs {
     fn names_cluster(&self) -> bool {
         self.access.kubeconfig.is_some() || self.access.kube_context.is_some()
     }
 }
 
-fn target(text: &str) -> Result<Target, String> {
+fn target(text: &str) -> Result<EgressTarget, String> {
     let refusal = || "expected HOST:PORT, such as s1.example.org:7443".to_owned();
     let uri: http::Uri = format!("https://{text}").parse().map_err(|_| refusal())?;
     let is_whole = uri.port_u16().is_some() && uri.path() == "/" && uri.query().is_none();
-    Target::of(&uri).filter(|_| is_whole).ok_or_else(refusal)
+    EgressTarget::from_uri(&uri).filter(|_| is_whole).ok_or_else(refusal)
 }
 
 /// Runs the checks. The exit code says whether any failed.
@@ -112,13 +112,13 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
         let names_cluster = before.names_cluster();
         let mut groups = if names_cluster { cluster::groups(&before.access).await } else { Vec::new() };
         groups.extend(host::groups(&before.listen, &before.reach, !names_cluster).await);
-        return Report::new(groups).print(format);
+        return CheckReport::new(groups).print(format);
     }
     let context = AdminContext::load(&global.credentials_dir())?;
     let (Some(service), Some(from)) = (service, from) else {
         let mut client = StatusClient::new(context).consistent(global.consistent);
         client.refresh_members().await;
-        return Report::new(federation::groups(&client).await).print(format);
+        return CheckReport::new(federation::groups(&client).await).print(format);
     };
     context.check_expiry()?;
     let mut client = StatusClient::new(context);

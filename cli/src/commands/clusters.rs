@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use sealane_api::{Added, Cluster, OneCluster};
-use sealane_client::output::{self, Format, ago, or_dash};
+use sealane_client::output::{self, OutputFormat, ago, or_dash};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 ///
 /// # Errors
 /// Fails if no server responds.
-pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
+pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
     let clusters = client.clusters().await?;
     output::print(format, &clusters, |answer| {
         let header = [
@@ -29,13 +29,13 @@ pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
         let members = output::table(header, answer.clusters.iter().map(row));
         match answer.added.is_empty() {
             true => members,
-            false => format!("{members}\n\n{}", added(&answer.added)),
+            false => format!("{members}\n\n{}", admissions_table(&answer.added)),
         }
     })
 }
 
 /// The table of clusters that may join with tokens of their own issuer.
-fn added(added: &[Added]) -> String {
+fn admissions_table(added: &[Added]) -> String {
     let row = |a: &Added| {
         let keys = if a.fetched { "fetched".to_owned() } else { format!("{} static", a.keys.len()) };
         [
@@ -57,8 +57,8 @@ fn row(c: &Cluster) -> [String; 10] {
     });
     [
         c.name.clone(),
-        super::word(&c.standing),
-        super::word(&c.lease.state),
+        super::enum_label(&c.standing),
+        super::enum_label(&c.lease.state),
         or_dash(c.lease.since_ms.map(since)),
         or_dash(c.last_heard_ms.map(since)),
         c.network.clone(),
@@ -82,14 +82,14 @@ fn since(ms: u64) -> String {
 
 fn lease(c: &Cluster) -> String {
     let since = c.lease.since_ms.map(|ms| format!(", since {}", since(ms))).unwrap_or_default();
-    format!("{}{since}", super::word(&c.lease.state))
+    format!("{}{since}", super::enum_label(&c.lease.state))
 }
 
 /// Shows the details of one cluster.
 ///
 /// # Errors
 /// Fails if no server responds, or there is no such cluster.
-pub async fn one(client: &StatusClient, name: &ClusterName, format: Format) -> Result<()> {
+pub async fn one(client: &StatusClient, name: &ClusterName, format: OutputFormat) -> Result<()> {
     let answer = client.cluster(name.as_str()).await?;
     output::print(format, &answer, |OneCluster { cluster, .. }| text(cluster))
 }
@@ -114,7 +114,7 @@ fn text(c: &Cluster) -> String {
         ("name", format!("{} (id {})", c.name, c.id)),
         ("trust domain", c.trust_domain.clone()),
         ("kube-system UID", or_dash(c.uid.as_ref())),
-        ("standing", super::word(&c.standing)),
+        ("standing", super::enum_label(&c.standing)),
         ("lease", lease(c)),
         ("session", or_dash(session)),
         ("certificate until", certificate(c)),
@@ -126,8 +126,8 @@ fn text(c: &Cluster) -> String {
     for (key, value) in lines {
         text.push_str(&format!("{key:<18} {value}\n"));
     }
-    for trouble in c.view.iter().flat_map(|view| view.error.lines()) {
-        text.push_str(&format!("{:<18} {trouble}\n", "trouble"));
+    for error in c.view.iter().flat_map(|view| view.error.lines()) {
+        text.push_str(&format!("{:<18} {error}\n", "trouble"));
     }
     for gateway in &c.gateways {
         let ready = match (gateway.ready, gateway.draining) {
@@ -151,7 +151,7 @@ fn text(c: &Cluster) -> String {
             "{:<18} to {}: {} since {}, {time}\n",
             "lane",
             lane.to,
-            super::word(&lane.verdict),
+            super::enum_label(&lane.verdict),
             lane.since
         ));
     }
@@ -160,7 +160,7 @@ fn text(c: &Cluster) -> String {
             "{:<18} {} reports {}\n",
             "witness",
             witness.cluster,
-            super::word(&witness.says)
+            super::enum_label(&witness.says)
         ));
     }
     text
@@ -204,7 +204,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_lease_is_told_by_since_when_and_who_never_had_one_is_not_suspected() {
+    fn lease_shows_time_since_change_and_joining_cluster_is_not_suspect() {
         let row = |standing, state, since| row(&cluster(standing, state, since))[1..5].join("|");
         assert_eq!(row(Standing::Live, LeaseState::Live, Some(240_000)), "live|live|4m ago|0s ago");
         assert_eq!(row(Standing::Joining, LeaseState::Never, None), "joining|never|-|-");
@@ -215,7 +215,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_does_not_reach_a_gateway_is_named_beside_its_state() {
+    fn clusters_that_do_not_reach_a_gateway_are_listed() {
         let shown = |unreached: &[&str]| {
             let gateway = Gateway {
                 address: "192.0.2.1:15443".to_owned(),

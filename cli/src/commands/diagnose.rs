@@ -10,12 +10,12 @@ use anyhow::{Context, Result};
 use clap::Args;
 use futures::stream::{self, StreamExt};
 use sealane_api::ask::{AnswerPart, LogQuestion, Question};
-use sealane_client::credentials::Reach;
-use sealane_client::exit::Failure;
-use sealane_client::output::{self, Format};
+use sealane_client::credentials::ServerAddress;
+use sealane_client::exit::CommandFailure;
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use sealane_trust::clock;
 use serde::Serialize;
 use serde_json::Value;
@@ -37,17 +37,17 @@ The file has what the status API answers, the metrics of the servers, and the la
 It has no secrets, but it names your clusters, services and addresses. This needs the certificate of an administrator.";
 
 /// The format identifier in the file.
-const FORMAT: &str = "sealane-diagnosis/1";
+const BUNDLE_FORMAT: &str = "sealane-diagnosis/1";
 /// The timeout for the whole collection.
-const LONGEST: Duration = Duration::from_secs(180);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout for one step.
-const PART: Duration = Duration::from_secs(50);
+const STEP_TIMEOUT: Duration = Duration::from_secs(50);
 /// The number of clusters queried concurrently.
-const BESIDE: usize = 8;
+const MAX_CONCURRENT_CLUSTERS: usize = 8;
 /// The size limit for logs and metrics together.
-const MOST: usize = 128 * 1024 * 1024;
+const MAX_LOG_BYTES: usize = 128 * 1024 * 1024;
 /// The status API paths to collect, each with its key in the file.
-const ASKED: [(&str, &str); 6] = [
+const STATUS_API_PATHS: [(&str, &str); 6] = [
     ("status", "status"),
     ("problems", "problems"),
     ("servers", "servers"),
@@ -86,7 +86,7 @@ struct Diagnosis {
     /// The version of the CLI that created the bundle.
     version: &'static str,
     /// The parts that could not be collected.
-    silent: Vec<Silent>,
+    silent: Vec<MissingPart>,
     /// The status API's responses, by the last part of each path.
     answers: BTreeMap<&'static str, Value>,
     /// The metrics of each server, in the Prometheus text format.
@@ -97,38 +97,39 @@ struct Diagnosis {
 
 /// A part that could not be collected, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Silent {
+struct MissingPart {
     what: String,
     why: String,
 }
 
 /// The summary that the command prints.
 #[derive(Debug, Serialize)]
-struct Written<'a> {
+struct DiagnoseOutput<'a> {
     file: String,
     bytes: usize,
-    silent: &'a [Silent],
+    silent: &'a [MissingPart],
 }
 
 /// Collects the support bundle, and writes it.
 ///
 /// # Errors
 /// Fails if no server responds, or the file cannot be written.
-pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: Format) -> Result<()> {
+pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: OutputFormat) -> Result<()> {
     let named = args.file.as_deref().filter(|_| !args.to_standard_output());
     let named = named.map(output_file::file).transpose()?;
-    let diagnosis = collect(client, args, Instant::now() + LONGEST).await?;
+    let diagnosis = collect(client, args, Instant::now() + TOTAL_TIMEOUT).await?;
     let mut text = serde_json::to_vec_pretty(&diagnosis).context("cannot write JSON")?;
     text.push(b'\n');
     if args.to_standard_output() {
         return io::stdout().lock().write_all(&text).context("cannot write to standard output");
     }
-    let path = named.unwrap_or_else(|| PathBuf::from(name(&diagnosis.made)));
+    let path = named.unwrap_or_else(|| PathBuf::from(default_file_name(&diagnosis.made)));
     // Private, because the file names clusters, services and addresses.
-    file::write(&path, &text, Access::Private)?;
-    let written = Written { file: path.display().to_string(), bytes: text.len(), silent: &diagnosis.silent };
+    file::write(&path, &text, FileAccess::Private)?;
+    let written =
+        DiagnoseOutput { file: path.display().to_string(), bytes: text.len(), silent: &diagnosis.silent };
     output::print(format, &written, |written| {
-        let silent = written.silent.iter().map(|Silent { what, why }| {
+        let silent = written.silent.iter().map(|MissingPart { what, why }| {
             format!("\nmissing: {}: {}", one_line(what.clone()), one_line(why.clone()))
         });
         format!("wrote {} ({} bytes){}", written.file, written.bytes, silent.collect::<String>())
@@ -136,20 +137,20 @@ pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: Format) -> 
 }
 
 /// The default file name for this creation time.
-fn name(made: &str) -> String {
+fn default_file_name(made: &str) -> String {
     let time: String = made.chars().take_while(|c| *c != '.').filter(char::is_ascii_alphanumeric).collect();
     format!("sealane-diagnosis-{}.json", time.trim_end_matches('Z'))
 }
 
 /// Prints a progress line to standard error.
-fn say(text: &str) {
+fn print_progress(text: &str) {
     // Ignore a closed standard error.
     let _ = writeln!(io::stderr(), "{}", one_line(text.to_owned()));
 }
 
-async fn collect(client: &StatusClient, args: &DiagnoseArgs, end: Instant) -> Result<Diagnosis> {
+async fn collect(client: &StatusClient, args: &DiagnoseArgs, deadline: Instant) -> Result<Diagnosis> {
     let mut diagnosis = Diagnosis {
-        format: FORMAT,
+        format: BUNDLE_FORMAT,
         made: clock::rfc3339(clock::now()),
         version: env!("CARGO_PKG_VERSION"),
         silent: Vec::new(),
@@ -157,49 +158,49 @@ async fn collect(client: &StatusClient, args: &DiagnoseArgs, end: Instant) -> Re
         metrics: BTreeMap::new(),
         logs: BTreeMap::new(),
     };
-    for (name, path) in ASKED {
-        say(&format!("fetch {name}"));
-        match within(end, client.get::<Value>(path)).await {
+    for (name, path) in STATUS_API_PATHS {
+        print_progress(&format!("fetch {name}"));
+        match with_timeout(deadline, client.get::<Value>(path)).await {
             Ok(mut answer) => {
                 redact::value(&mut answer);
                 diagnosis.answers.insert(name, answer);
             }
-            Err(why) => diagnosis.miss(name, why),
+            Err(why) => diagnosis.record_missing(name, why),
         }
     }
     if diagnosis.answers.is_empty() {
         let why = diagnosis.silent.first().map(|silent| silent.why.clone()).unwrap_or_default();
-        return Err(Failure::Unreachable(why).into());
+        return Err(CommandFailure::Unreachable(why).into());
     }
-    let mut left = MOST;
+    let mut bytes_left = MAX_LOG_BYTES;
     for server in client.context().servers() {
-        say(&format!("read the log and the metrics of the server at {}", server.status));
-        diagnosis.add_server(client, server, args.lines, end, &mut left).await;
+        print_progress(&format!("read the log and the metrics of the server at {}", server.status));
+        diagnosis.add_server(client, server, args.lines, deadline, &mut bytes_left).await;
     }
     let clusters = match &args.cluster[..] {
         [] => clusters(&diagnosis.answers),
         chosen => chosen.iter().map(ToString::to_string).collect(),
     };
     let lines = args.lines;
-    let asked = clusters.into_iter().map(|cluster| async move {
-        say(&format!("read the logs of {cluster}"));
+    let queries = clusters.into_iter().map(|cluster| async move {
+        print_progress(&format!("read the logs of {cluster}"));
         let question = Question::Logs(LogQuestion { program: "*".to_owned(), lines });
-        let answer = within(end, client.ask(&cluster, &question)).await;
+        let answer = with_timeout(deadline, client.ask(&cluster, &question)).await;
         (cluster, answer)
     });
-    let mut asked = stream::iter(asked).buffer_unordered(BESIDE);
-    while let Some((cluster, answer)) = asked.next().await {
+    let mut queries = stream::iter(queries).buffer_unordered(MAX_CONCURRENT_CLUSTERS);
+    while let Some((cluster, answer)) = queries.next().await {
         match answer {
-            Ok(parts) => diagnosis.add_cluster(&cluster, parts, &mut left),
-            Err(why) => diagnosis.miss(format!("logs of {cluster}"), why),
+            Ok(parts) => diagnosis.add_cluster(&cluster, parts, &mut bytes_left),
+            Err(why) => diagnosis.record_missing(format!("logs of {cluster}"), why),
         }
     }
     Ok(diagnosis)
 }
 
 /// Runs one step within the step timeout and the overall deadline.
-async fn within<T>(end: Instant, work: impl Future<Output = Result<T>>) -> Result<T, String> {
-    match timeout_at(end.min(Instant::now() + PART), work).await {
+async fn with_timeout<T>(deadline: Instant, work: impl Future<Output = Result<T>>) -> Result<T, String> {
+    match timeout_at(deadline.min(Instant::now() + STEP_TIMEOUT), work).await {
         Ok(done) => done.map_err(|error| format!("{error:#}")),
         Err(_) => Err("timed out with no answer".to_owned()),
     }
@@ -212,7 +213,7 @@ fn clusters(answers: &BTreeMap<&'static str, Value>) -> Vec<String> {
         list.cloned().unwrap_or_default()
     };
     let name = |value: &Value| value.as_str().map(str::to_owned);
-    let troubled: Vec<String> = listed("problems", "problems")
+    let with_problems: Vec<String> = listed("problems", "problems")
         .iter()
         .flat_map(|problem| {
             let subject = &problem["subject"];
@@ -222,70 +223,70 @@ fn clusters(answers: &BTreeMap<&'static str, Value>) -> Vec<String> {
         .collect();
     let mut all: Vec<String> =
         listed("clusters", "clusters").iter().filter_map(|cluster| name(&cluster["name"])).collect();
-    all.sort_by_key(|cluster| !troubled.contains(cluster));
+    all.sort_by_key(|cluster| !with_problems.contains(cluster));
     all
 }
 
 impl Diagnosis {
-    fn miss(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        let silent = Silent { what: what.into(), why: redact::text(&why.into()) };
-        say(&format!("no answer: {}: {}", silent.what, silent.why));
+    fn record_missing(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        let silent = MissingPart { what: what.into(), why: redact::text(&why.into()) };
+        print_progress(&format!("no answer: {}: {}", silent.what, silent.why));
         self.silent.push(silent);
     }
 
     async fn add_server(
         &mut self,
         client: &StatusClient,
-        server: &Reach,
+        server: &ServerAddress,
         lines: u32,
-        end: Instant,
-        left: &mut usize,
+        deadline: Instant,
+        bytes_left: &mut usize,
     ) {
         let name = format!("server {}", server.status);
-        match within(end, client.own(server, &format!("log?lines={lines}"))).await {
-            Ok(log) => self.add_log(name.clone(), log.lines().map(str::to_owned).collect(), left),
-            Err(why) => self.miss(format!("log of the {name}"), why),
+        match with_timeout(deadline, client.server_text(server, &format!("log?lines={lines}"))).await {
+            Ok(log) => self.add_log(name.clone(), log.lines().map(str::to_owned).collect(), bytes_left),
+            Err(why) => self.record_missing(format!("log of the {name}"), why),
         }
-        match within(end, client.own(server, "metrics")).await {
-            Ok(metrics) if metrics.len() <= *left => {
-                *left -= metrics.len();
+        match with_timeout(deadline, client.server_text(server, "metrics")).await {
+            Ok(metrics) if metrics.len() <= *bytes_left => {
+                *bytes_left -= metrics.len();
                 self.metrics.insert(name, metrics.lines().map(str::to_owned).collect());
             }
-            Ok(_) => self.miss(format!("metrics of the {name}"), FULL),
-            Err(why) => self.miss(format!("metrics of the {name}"), why),
+            Ok(_) => self.record_missing(format!("metrics of the {name}"), SIZE_LIMIT_MESSAGE),
+            Err(why) => self.record_missing(format!("metrics of the {name}"), why),
         }
     }
 
-    fn add_cluster(&mut self, cluster: &str, parts: Vec<AnswerPart>, left: &mut usize) {
+    fn add_cluster(&mut self, cluster: &str, parts: Vec<AnswerPart>, bytes_left: &mut usize) {
         for part in parts {
             match part {
                 AnswerPart::Logs(log) => {
                     let name = format!("{cluster}/{}", log.program);
                     if let Some(why) = log.silent {
-                        self.miss(format!("log of {name}"), why);
+                        self.record_missing(format!("log of {name}"), why);
                     } else if !log.program.is_empty() {
-                        self.add_log(name, log.lines, left);
+                        self.add_log(name, log.lines, bytes_left);
                     }
                 }
-                AnswerPart::Refused(why) => self.miss(format!("logs of {cluster}"), why),
+                AnswerPart::Refused(why) => self.record_missing(format!("logs of {cluster}"), why),
                 AnswerPart::Hops(_) => {}
             }
         }
     }
 
     /// Appends lines to a component's log, which may arrive in several parts.
-    fn add_log(&mut self, name: String, lines: Vec<String>, left: &mut usize) {
+    fn add_log(&mut self, name: String, lines: Vec<String>, bytes_left: &mut usize) {
         let bytes: usize = lines.iter().map(String::len).sum();
-        if bytes > *left {
-            return self.miss(format!("log of {name}"), FULL);
+        if bytes > *bytes_left {
+            return self.record_missing(format!("log of {name}"), SIZE_LIMIT_MESSAGE);
         }
-        *left -= bytes;
+        *bytes_left -= bytes;
         self.logs.entry(name).or_default().extend(lines.iter().map(|line| redact::text(line)));
     }
 }
 
 /// The reason for data that was received but omitted.
-const FULL: &str =
+const SIZE_LIMIT_MESSAGE: &str =
     "the file reached its limit of 128 MiB of logs and metrics: select clusters with --cluster";
 
 #[cfg(test)]
@@ -296,7 +297,7 @@ mod tests {
 
     fn empty() -> Diagnosis {
         Diagnosis {
-            format: FORMAT,
+            format: BUNDLE_FORMAT,
             made: "2026-12-21T17:30:00.123Z".to_owned(),
             version: "1",
             silent: Vec::new(),
@@ -312,8 +313,8 @@ mod tests {
     }
 
     #[test]
-    fn logs_come_in_parts_and_who_gives_none_is_named() {
-        let (mut diagnosis, mut left) = (empty(), 30);
+    fn log_parts_are_joined_and_missing_logs_are_listed() {
+        let (mut diagnosis, mut bytes_left) = (empty(), 30);
         let parts = vec![
             part("agent", &["one"], None),
             part("shop/web-0", &[], Some("gone")),
@@ -321,7 +322,7 @@ mod tests {
             part("shop/web-1", &["a line that has no room any more"], None),
             part("", &[], None),
         ];
-        diagnosis.add_cluster("west", parts, &mut left);
+        diagnosis.add_cluster("west", parts, &mut bytes_left);
         let logs = BTreeMap::from([(
             "west/agent".to_owned(),
             vec!["one".to_owned(), "password=(removed)".to_owned()],
@@ -329,7 +330,10 @@ mod tests {
         assert_eq!(diagnosis.logs, logs);
         let silent: Vec<(&str, &str)> =
             diagnosis.silent.iter().map(|s| (s.what.as_str(), s.why.as_str())).collect();
-        assert_eq!(silent, [("log of west/shop/web-0", "gone"), ("log of west/shop/web-1", FULL)]);
+        assert_eq!(
+            silent,
+            [("log of west/shop/web-0", "gone"), ("log of west/shop/web-1", SIZE_LIMIT_MESSAGE)]
+        );
     }
 
     #[test]
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_file_says_when_it_was_made() {
-        assert_eq!(name(&empty().made), "sealane-diagnosis-20261221T173000.json");
+    fn file_name_has_creation_time() {
+        assert_eq!(default_file_name(&empty().made), "sealane-diagnosis-20261221T173000.json");
     }
 }

@@ -3,12 +3,12 @@
 use anyhow::Result;
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_proto::federation::v1::ConfirmLapsesRequest;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
-struct Confirmed {
+struct ConfirmLapsesOutput {
     lapsed: u32,
 }
 
@@ -16,13 +16,13 @@ struct Confirmed {
 ///
 /// # Errors
 /// Fails if there is no leader, or it refuses.
-pub async fn lapses(context: &AdminContext, format: Format) -> Result<()> {
+pub async fn lapses(context: &AdminContext, format: OutputFormat) -> Result<()> {
     let mut client = admin::connect(context)?;
     let reply = admin::write(context, async || {
         Ok(client.confirm_lapses(ConfirmLapsesRequest {}).await?.into_inner())
     })
     .await?;
-    output::print(format, &Confirmed { lapsed: reply.lapsed }, |c| match c.lapsed {
+    output::print(format, &ConfirmLapsesOutput { lapsed: reply.lapsed }, |c| match c.lapsed {
         0 => "nothing to confirm: no lease expiry is being held back".to_owned(),
         1 => "1 lease expired".to_owned(),
         count => format!("{count} leases expired"),

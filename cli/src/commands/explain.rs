@@ -1,11 +1,11 @@
 //! `sealane explain`: every candidate, chosen or not, and why; the liveness evidence for each exporter; and the callers that
 //! its policies deny.
 
-use crate::options::ServiceFrom;
+use crate::options::ServiceFromArgs;
 use anyhow::Result;
 use sealane_api::{CallSide, Cause, Decision, DecisionOutcome, Explanation, SeenFailure};
-use sealane_client::exit::Failure;
-use sealane_client::output::{self, Format, ago, or_dash};
+use sealane_client::exit::CommandFailure;
+use sealane_client::output::{self, OutputFormat, ago, or_dash};
 use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use std::time::Duration;
 ///
 /// # Errors
 /// Fails if no server responds or there is no such cluster. Also fails, after printing, if no cluster exports the service.
-pub async fn run(client: &StatusClient, asked: &ServiceFrom, format: Format) -> Result<()> {
-    let answer = client.explain(&asked.service.to_string(), asked.from.as_str()).await?;
+pub async fn run(client: &StatusClient, query: &ServiceFromArgs, format: OutputFormat) -> Result<()> {
+    let answer = client.explain(&query.service.to_string(), query.from.as_str()).await?;
     output::print(format, &answer, text)?;
     if answer.exports.is_empty() {
-        return Err(Failure::NotFound(format!("no cluster exports {}", asked.service)).into());
+        return Err(CommandFailure::NotFound(format!("no cluster exports {}", query.service)).into());
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ fn text(e: &Explanation) -> String {
             text.push_str("headless: its DNS name resolves to all ready endpoints\n")
         }
         (None, None) => {}
-        (traffic, _) => text.push_str(&callers(traffic.as_deref(), &e.from)),
+        (traffic, _) => text.push_str(&traffic_policy_line(traffic.as_deref(), &e.from)),
     }
     if !e.exports.is_empty() {
         text.push_str("\nexporters, oldest first\n");
@@ -57,7 +57,7 @@ fn text(e: &Explanation) -> String {
         text.push_str(&format!(
             "  {} ({}, {counted}{reason}): {}\n",
             export.cluster,
-            super::word(&export.standing),
+            super::enum_label(&export.standing),
             export.liveness
         ));
         for witness in &export.witnesses {
@@ -65,7 +65,7 @@ fn text(e: &Explanation) -> String {
             text.push_str(&format!(
                 "    witness {} reports {}{since}\n",
                 witness.cluster,
-                super::word(&witness.says)
+                super::enum_label(&witness.says)
             ));
         }
     }
@@ -81,8 +81,8 @@ fn text(e: &Explanation) -> String {
     if !e.access.is_empty() {
         text.push_str("\ncallers that these clusters deny, and by which AccessPolicies\n");
     }
-    for said in &e.access {
-        text.push_str(&format!("  {}: {}\n", said.cluster, one_line(said.message.clone())));
+    for entry in &e.access {
+        text.push_str(&format!("  {}: {}\n", entry.cluster, one_line(entry.message.clone())));
     }
     if !e.failures.is_empty() {
         text.push_str("\nrecent call failures reported by proxies\n");
@@ -147,7 +147,7 @@ fn failure(seen: &SeenFailure) -> String {
 }
 
 /// A line that says which endpoints callers prefer, and where that is configured.
-fn callers(traffic: Option<&str>, from: &str) -> String {
+fn traffic_policy_line(traffic: Option<&str>, from: &str) -> String {
     let tried = match traffic {
         None | Some("local") => "endpoints in their own cluster first",
         Some("spread") => "endpoints in all clusters equally",
@@ -171,9 +171,9 @@ fn row(d: &Decision) -> [String; 6] {
     [
         mark.to_owned(),
         d.cluster.clone(),
-        d.endpoint.clone().unwrap_or_else(|| super::word(&d.kind)),
+        d.endpoint.clone().unwrap_or_else(|| super::enum_label(&d.kind)),
         d.address.clone(),
-        or_dash(d.candidate.as_ref().map(|c| super::word(&c.tier))),
+        or_dash(d.candidate.as_ref().map(|c| super::enum_label(&c.tier))),
         d.reason.clone(),
     ]
 }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_view_is_not_called_what_the_cluster_sees() {
+    fn title_warns_if_cluster_has_an_older_view() {
         let of = |held: Option<serde_json::Value>| -> Explanation {
             let mut explained = serde_json::json!({
                 "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "cart", "from": "east",
@@ -203,16 +203,16 @@ mod tests {
     }
 
     #[test]
-    fn which_endpoints_callers_try_first_is_said_in_a_sentence() {
+    fn traffic_policy_is_described() {
         let unset = "callers: they try endpoints in their own cluster first, unless the agent of east is set otherwise \
                      (--traffic)\n";
-        assert_eq!(callers(None, "east"), unset);
+        assert_eq!(traffic_policy_line(None, "east"), unset);
         let chosen = "callers: they try endpoints in their own zone first, as the oldest export says\n";
-        assert_eq!(callers(Some("zone"), "east"), chosen);
+        assert_eq!(traffic_policy_line(Some("zone"), "east"), chosen);
     }
 
     #[test]
-    fn a_cause_stands_in_the_place_of_the_word_that_clients_can_connect() {
+    fn known_cause_replaces_clients_can_connect() {
         let cause =
             serde_json::json!({"cluster": "west", "code": "a-code", "message": "why", "next_step": "do it"});
         let explained = serde_json::json!({
@@ -220,18 +220,18 @@ mod tests {
             "imported": true, "not_imported": null, "exports": [], "conflicts": [], "decisions": [], "ready": true,
             "causes": [cause],
         });
-        let said = text(&serde_json::from_value(explained).unwrap());
+        let entry = text(&serde_json::from_value(explained).unwrap());
         let expected = [
             "ready, but calls fail",
             "  calls to west fail: why",
             "  next step: do it (more: `sealane problem a-code`)",
         ];
-        assert_eq!(said.lines().skip(1).take(3).collect::<Vec<_>>(), expected);
+        assert_eq!(entry.lines().skip(1).take(3).collect::<Vec<_>>(), expected);
     }
 
     #[test]
     fn only_some_calls_may_fail_while_another_exporter_serves() {
-        let said = |cluster: &str, outcome: &str, unreached: bool| {
+        let entry = |cluster: &str, outcome: &str, unreached: bool| {
             let explained = serde_json::json!({
                 "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "cart", "from": "east",
                 "imported": true, "not_imported": null, "exports": [], "conflicts": [], "ready": true,
@@ -243,9 +243,12 @@ mod tests {
             });
             text(&serde_json::from_value(explained).unwrap()).lines().nth(1).unwrap().to_owned()
         };
-        assert_eq!(said("north", "chosen", false), "ready, but some calls may fail");
-        let alone =
-            [said("west", "chosen", false), said("north", "rejected", false), said("north", "chosen", true)];
+        assert_eq!(entry("north", "chosen", false), "ready, but some calls may fail");
+        let alone = [
+            entry("west", "chosen", false),
+            entry("north", "rejected", false),
+            entry("north", "chosen", true),
+        ];
         assert_eq!(alone, ["ready, but calls fail"; 3]);
     }
 }

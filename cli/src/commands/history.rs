@@ -6,27 +6,27 @@ use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use sealane_api::{History, HistoryEntry};
-use sealane_client::exit::Failure;
-use sealane_client::output::{self, Format};
+use sealane_client::exit::CommandFailure;
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::text::{one_line, visible};
+use sealane_core::text::{escape_control, one_line};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The poll interval of `--watch`.
-const LOOK: Duration = Duration::from_secs(2);
+const WATCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Endpoint changes are aggregated, so they can appear this many seconds late.
-const LATE: i64 = 180;
+const MAX_ENTRY_DELAY_SECS: i64 = 180;
 /// Servers notice the loss or return of a server within this many seconds of each other.
-const APART: i64 = 8;
+const SERVER_EVENT_WINDOW_SECS: i64 = 8;
 
 /// Arguments of `sealane history`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct HistoryArgs {
     /// Show the changes since this time: a time in the last 24 hours as in 02:50, a duration as in 30m, 2h or 3d, or a
     /// timestamp as in 2026-11-21T02:50:00Z. Without this option, show all that the servers still have.
-    #[arg(long, value_name = "TIME", value_parser = parsed)]
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub since: Option<Timestamp>,
     /// Show only changes that concern this cluster.
     #[arg(long, value_name = "CLUSTER")]
@@ -46,92 +46,100 @@ pub struct HistoryArgs {
 ///
 /// # Errors
 /// Fails if no server responds.
-pub async fn run(client: &StatusClient, asked: &HistoryArgs, format: Format) -> Result<()> {
-    let answer = client.history(&query(asked, asked.since)).await?;
+pub async fn run(client: &StatusClient, args: &HistoryArgs, format: OutputFormat) -> Result<()> {
+    let answer = client.history(&query(args, args.since)).await?;
     let zone = TimeZone::system();
-    if !asked.watch {
+    if !args.watch {
         let absent = match format {
-            Format::Table if answer.entries.is_empty() => absent(client, asked).await,
-            Format::Table | Format::Json => None,
+            OutputFormat::Table if answer.entries.is_empty() => unknown_cluster_message(client, args).await,
+            OutputFormat::Table | OutputFormat::Json => None,
         };
-        return output::print(format, &answer, |answer| text(answer, asked.since, absent, &zone));
+        return output::print(format, &answer, |answer| text(answer, args.since, absent, &zone));
     }
-    let (mut seen, mut answer) = (Seen { since: asked.since, ..Seen::default() }, anyhow::Ok(answer));
+    let (mut dedup, mut answer) =
+        (HistoryDedup { since: args.since, ..HistoryDedup::default() }, anyhow::Ok(answer));
     loop {
         match answer {
             Ok(History { entries, .. }) => {
-                for entry in seen.news(&entries) {
+                for entry in dedup.take_new(&entries) {
                     let text = match format {
-                        Format::Json => serde_json::to_string(entry)?,
-                        Format::Table => row(entry, &zone).join("  "),
+                        OutputFormat::Json => serde_json::to_string(entry)?,
+                        OutputFormat::Table => row(entry, &zone).join("  "),
                     };
-                    if !output::write(&format!("{}\n", visible(text)))? {
+                    if !output::write(&format!("{}\n", escape_control(text)))? {
                         return Ok(());
                     }
                 }
             }
             Err(error) => {
                 // Retry only unreachable or busy servers. A rejected query will always be rejected.
-                if !matches!(error.downcast_ref(), Some(Failure::Unreachable(_) | Failure::Busy(_))) {
+                if !matches!(
+                    error.downcast_ref(),
+                    Some(CommandFailure::Unreachable(_) | CommandFailure::Busy(_))
+                ) {
                     return Err(error);
                 }
                 tracing::warn!(error = format!("{error:#}"), "no server answers; retrying");
             }
         }
-        tokio::time::sleep(LOOK).await;
-        answer = client.history(&query(asked, seen.since)).await;
+        tokio::time::sleep(WATCH_POLL_INTERVAL).await;
+        answer = client.history(&query(args, dedup.since)).await;
     }
 }
 
 /// The servers' error for the requested cluster, if it does not exist. A removed cluster may still have a history.
-async fn absent(client: &StatusClient, asked: &HistoryArgs) -> Option<String> {
-    let name = asked.cluster.as_ref()?;
-    match client.cluster(name.as_str()).await.err()?.downcast::<Failure>() {
-        Ok(Failure::NotFound(message)) => Some(message),
+async fn unknown_cluster_message(client: &StatusClient, args: &HistoryArgs) -> Option<String> {
+    let name = args.cluster.as_ref()?;
+    match client.cluster(name.as_str()).await.err()?.downcast::<CommandFailure>() {
+        Ok(CommandFailure::NotFound(message)) => Some(message),
         _ => None,
     }
 }
 
 /// The entries that `--watch` has printed and a later response could repeat.
 #[derive(Default)]
-struct Seen {
+struct HistoryDedup {
     /// The start time of the next query.
     since: Option<Timestamp>,
     keys: BTreeSet<(String, String)>,
     /// The printed server events, each with its time in seconds.
-    of_servers: BTreeSet<(String, i64)>,
+    server_events: BTreeSet<(String, i64)>,
 }
 
-impl Seen {
+impl HistoryDedup {
     /// Returns the entries that were not printed yet, and marks them as printed.
-    fn news<'a>(&mut self, entries: &'a [HistoryEntry]) -> Vec<&'a HistoryEntry> {
-        let news = entries.iter().filter(|entry| !self.has(entry)).collect();
+    fn take_new<'a>(&mut self, entries: &'a [HistoryEntry]) -> Vec<&'a HistoryEntry> {
+        let new_entries = entries.iter().filter(|entry| !self.has(entry)).collect();
         if let Some(last) = entries.last() {
             let last = last.at.parse::<Timestamp>().ok();
-            let late = last.and_then(|at| Timestamp::from_second(at.as_second() - LATE).ok());
+            let late = last.and_then(|at| Timestamp::from_second(at.as_second() - MAX_ENTRY_DELAY_SECS).ok());
             self.since = self.since.max(late);
             self.keys = entries.iter().map(key).collect();
             // Keep server events longer: one that only a single server saw disappears while that server is down, and then
             // returns.
-            self.of_servers.extend(entries.iter().filter_map(of_server));
-            self.of_servers.retain(|(_, at)| self.since.is_none_or(|since| at + APART >= since.as_second()));
+            self.server_events.extend(entries.iter().filter_map(server_event));
+            self.server_events.retain(|(_, at)| {
+                self.since.is_none_or(|since| at + SERVER_EVENT_WINDOW_SECS >= since.as_second())
+            });
         }
-        news
+        new_entries
     }
 
     /// Whether an entry was printed. Server events match by time: a server can be lost twice at one revision, and each
     /// server reports the loss with its own timestamp.
     fn has(&self, entry: &HistoryEntry) -> bool {
-        match of_server(entry) {
-            Some((what, at)) => {
-                self.of_servers.range((what.clone(), at - APART)..=(what, at + APART)).next().is_some()
-            }
+        match server_event(entry) {
+            Some((what, at)) => self
+                .server_events
+                .range((what.clone(), at - SERVER_EVENT_WINDOW_SECS)..=(what, at + SERVER_EVENT_WINDOW_SECS))
+                .next()
+                .is_some(),
             None => self.keys.contains(&key(entry)),
         }
     }
 }
 
-fn of_server(entry: &HistoryEntry) -> Option<(String, i64)> {
+fn server_event(entry: &HistoryEntry) -> Option<(String, i64)> {
     let at = entry.at.parse::<Timestamp>().ok().filter(|_| entry.subject.kind == "server")?;
     Some((entry.what.clone(), at.as_second()))
 }
@@ -140,12 +148,12 @@ fn key(entry: &HistoryEntry) -> (String, String) {
     (entry.revision.clone(), entry.what.clone())
 }
 
-fn query(asked: &HistoryArgs, since: Option<Timestamp>) -> String {
-    let mut query = format!("limit={}", asked.limit);
+fn query(args: &HistoryArgs, since: Option<Timestamp>) -> String {
+    let mut query = format!("limit={}", args.limit);
     let options = [
         ("since", since.map(|since| since.to_string())),
-        ("cluster", asked.cluster.as_ref().map(ToString::to_string)),
-        ("service", asked.service.as_ref().map(ToString::to_string)),
+        ("cluster", args.cluster.as_ref().map(ToString::to_string)),
+        ("service", args.service.as_ref().map(ToString::to_string)),
     ];
     for (name, value) in options {
         if let Some(value) = value {
@@ -172,7 +180,7 @@ fn text(history: &History, since: Option<Timestamp>, absent: Option<String>, zon
     let complete = history.complete_since.as_ref().and_then(|at| at.parse::<Timestamp>().ok());
     match complete {
         Some(complete) if since.is_none_or(|since| since < complete) => {
-            text.push_str(&format!("\n\nthe history is complete since {}", shown(complete, zone)));
+            text.push_str(&format!("\n\nthe history is complete since {}", format_time(complete, zone)));
         }
         Some(_) => {}
         None => text.push_str("\n\nno server has recorded any change yet"),
@@ -188,16 +196,16 @@ fn text(history: &History, since: Option<Timestamp>, absent: Option<String>, zon
 }
 
 fn row(entry: &HistoryEntry, zone: &TimeZone) -> [String; 3] {
-    let at = entry.at.parse::<Timestamp>().map_or_else(|_| entry.at.clone(), |at| shown(at, zone));
+    let at = entry.at.parse::<Timestamp>().map_or_else(|_| entry.at.clone(), |at| format_time(at, zone));
     let gap = if entry.code == "gap" { "gap: " } else { "" };
     [at, one_line(entry.by.clone()), one_line(format!("{gap}{}", entry.what))]
 }
 
-fn shown(at: Timestamp, zone: &TimeZone) -> String {
+fn format_time(at: Timestamp, zone: &TimeZone) -> String {
     at.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-fn parsed(text: &str) -> Result<Timestamp, String> {
+fn parse_since(text: &str) -> Result<Timestamp, String> {
     let refusal = match since(text, &Zoned::now()) {
         Some(at) if at >= Timestamp::UNIX_EPOCH => return Ok(at),
         None if span(text).is_err() => {
@@ -262,12 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn a_beginning_before_1970_is_refused_as_that() {
+    fn start_before_1970_is_rejected() {
         for early in ["1000000d", "100000000000d", "1969-12-31T23:59:59Z"] {
-            assert!(parsed(early).unwrap_err().starts_with("this is before 1970"), "{early}");
+            assert!(parse_since(early).unwrap_err().starts_with("this is before 1970"), "{early}");
         }
-        assert!(parsed("soon").unwrap_err().starts_with("expected a time"));
-        assert!(parsed("2h").is_ok() && parsed("1970-01-01T00:00:00Z").is_ok());
+        assert!(parse_since("soon").unwrap_err().starts_with("expected a time"));
+        assert!(parse_since("2h").is_ok() && parse_since("1970-01-01T00:00:00Z").is_ok());
     }
 
     fn entry(revision: &str, at: &str) -> HistoryEntry {
@@ -282,34 +290,34 @@ mod tests {
     }
 
     #[test]
-    fn who_watches_sees_each_change_once() {
+    fn watch_prints_each_change_once() {
         let old = entry("1.7", "2026-11-21T01:50:00Z");
         let (late, new) = (entry("1.8", "2026-11-21T02:58:00Z"), entry("1.9", "2026-11-21T03:00:00Z"));
-        let mut seen = Seen::default();
-        assert_eq!(seen.news(&[old, new.clone()]).len(), 2);
+        let mut dedup = HistoryDedup::default();
+        assert_eq!(dedup.take_new(&[old, new.clone()]).len(), 2);
         // However long the servers are down, printed entries are not requested again.
-        assert_eq!(seen.since, Some(at("2026-11-21T02:57:00Z")));
-        assert!(seen.news(&[]).is_empty());
+        assert_eq!(dedup.since, Some(at("2026-11-21T02:57:00Z")));
+        assert!(dedup.take_new(&[]).is_empty());
         let again = [late.clone(), new];
-        assert_eq!(seen.news(&again), [&late]);
-        assert!(seen.news(&again).is_empty());
+        assert_eq!(dedup.take_new(&again), [&late]);
+        assert!(dedup.take_new(&again).is_empty());
     }
 
     #[test]
-    fn who_watches_sees_each_loss_of_a_server_once_whoever_tells_it() {
+    fn watch_prints_each_server_loss_once_whichever_server_reports_it() {
         let lost = |revision, at| HistoryEntry {
             what: "server 1 does not answer".to_owned(),
             subject: HistorySubject { kind: "server".to_owned(), name: "1".to_owned(), cluster: None },
             ..entry(revision, at)
         };
-        let mut seen = Seen::default();
-        assert_eq!(seen.news(&[lost("1.7", "2026-11-21T03:00:00Z")]).len(), 1);
+        let mut dedup = HistoryDedup::default();
+        assert_eq!(dedup.take_new(&[lost("1.7", "2026-11-21T03:00:00Z")]).len(), 1);
         let later = [lost("1.8", "2026-11-21T03:00:04Z"), lost("1.7", "2026-11-21T03:00:30Z")];
-        assert_eq!(seen.news(&later), [&later[1]]);
+        assert_eq!(dedup.take_new(&later), [&later[1]]);
     }
 
     #[test]
-    fn changes_are_shown_by_the_local_clock_with_who_made_them() {
+    fn changes_show_local_time_and_author() {
         let entry = entry("1.7", "2026-11-21T01:50:00.5Z");
         let mut history = History {
             freshness: Freshness { revision: "1.9".to_owned(), age_ms: Some(0), leader: Some(1) },

@@ -3,8 +3,8 @@
 
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use sealane_client::output::{self, Format};
-use sealane_core::diagnostics::problem::{Code, Part};
+use sealane_client::output::{self, OutputFormat};
+use sealane_core::diagnostics::problem::{Code, DocBlock};
 use serde::Serialize;
 
 /// The example of `sealane problem --help`.
@@ -15,32 +15,35 @@ Example:
 /// The value parser for problem codes.
 pub fn code() -> impl TypedValueParser<Value = Code> {
     let names = Code::ALL.iter().map(|code| code.as_str());
-    PossibleValuesParser::new(names).try_map(|name| Code::named(&name).ok_or("unknown problem code"))
+    PossibleValuesParser::new(names).try_map(|name| Code::from_name(&name).ok_or("unknown problem code"))
 }
 
 /// The explanation of a code, as JSON output.
 #[derive(Debug, Serialize)]
-struct Explained {
+struct ProblemExplanation {
     code: &'static str,
-    parts: Vec<Said>,
+    parts: Vec<ExplanationPart>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Said {
+enum ExplanationPart {
     Text(String),
     Item(String),
     Example(String),
 }
 
-impl Explained {
+impl ProblemExplanation {
     fn of(code: Code) -> Self {
-        let said = |part| match part {
-            Part::Text(text) => Said::Text(text),
-            Part::Item(text) => Said::Item(text),
-            Part::Example(lines) => Said::Example(lines),
+        let convert = |part| match part {
+            DocBlock::Text(text) => ExplanationPart::Text(text),
+            DocBlock::Item(text) => ExplanationPart::Item(text),
+            DocBlock::Example(lines) => ExplanationPart::Example(lines),
         };
-        Explained { code: code.as_str(), parts: code.explained().into_iter().map(said).collect() }
+        ProblemExplanation {
+            code: code.as_str(),
+            parts: code.documentation().into_iter().map(convert).collect(),
+        }
     }
 }
 
@@ -48,16 +51,18 @@ impl Explained {
 ///
 /// # Errors
 /// Fails if standard output cannot be written.
-pub fn run(code: Code, format: Format) -> Result<()> {
-    output::print(format, &Explained::of(code), text)
+pub fn run(code: Code, format: OutputFormat) -> Result<()> {
+    output::print(format, &ProblemExplanation::of(code), text)
 }
 
 /// Leaves line wrapping to the terminal, so that commands can be copied.
-fn text(Explained { code, parts }: &Explained) -> String {
+fn text(ProblemExplanation { code, parts }: &ProblemExplanation) -> String {
     let parts = parts.iter().map(|part| match part {
-        Said::Text(text) => format!("\n{text}\n"),
-        Said::Item(text) => format!("\n- {text}\n"),
-        Said::Example(lines) => lines.lines().fold("\n".to_owned(), |all, line| format!("{all}    {line}\n")),
+        ExplanationPart::Text(text) => format!("\n{text}\n"),
+        ExplanationPart::Item(text) => format!("\n- {text}\n"),
+        ExplanationPart::Example(lines) => {
+            lines.lines().fold("\n".to_owned(), |all, line| format!("{all}    {line}\n"))
+        }
     });
     format!("{code}\n{}", parts.collect::<String>())
 }
@@ -67,8 +72,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_is_told_with_its_example_and_what_to_do() {
-        let explained = Explained::of(Code::AgentSilent);
+    fn explanation_has_example_and_remedy() {
+        let explained = ProblemExplanation::of(Code::AgentSilent);
         let text = text(&explained);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[..2], ["agent-silent", ""]);

@@ -3,12 +3,12 @@
 //!
 //! The data comes from `kubectl`, and its evaluation is pure.
 
-use super::watch::Watch;
-use crate::k8s::tools::{Cluster, NAMESPACE};
+use super::watch::WatchArgs;
+use crate::k8s::tools::{KubectlCluster, NAMESPACE};
 use anyhow::{Context, Result};
 use clap::Args;
-use sealane_client::exit::Failure;
-use sealane_client::output::{self, Format, or_dash, quoted};
+use sealane_client::exit::CommandFailure;
+use sealane_client::output::{self, OutputFormat, or_dash, quoted};
 use sealane_core::labels;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,12 +26,12 @@ The command runs kubectl, with your kubeconfig. It compares images by name and t
 a tag stands for another image than before.";
 
 /// The agent's flag for the sidecar image.
-const SIDECAR_IMAGE: &str = "--sidecar-image=";
+const SIDECAR_IMAGE_FLAG: &str = "--sidecar-image=";
 /// The advice for pods that no rollout replaces.
-const ALONE: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today \
+const NO_ROLLOUT_HINT: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today \
      when they are recreated";
 /// The labels of all gateway pods.
-const GATEWAY: [(&str, &str); 2] =
+const GATEWAY_LABELS: [(&str, &str); 2] =
     [("app.kubernetes.io/name", "sealane"), ("app.kubernetes.io/component", "gateway")];
 
 /// Arguments of `sealane proxies`.
@@ -45,21 +45,21 @@ pub struct ProxiesArgs {
     pub outdated: bool,
     /// The watch options.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// The proxies of a cluster.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Proxies {
+struct ProxyInventory {
     /// The images that new pods get.
     #[serde(rename = "new_pods")]
-    new: Images,
-    proxies: Vec<Proxy>,
+    new: ProxyImages,
+    proxies: Vec<ProxyEntry>,
 }
 
 /// The proxy images for new pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Images {
+struct ProxyImages {
     /// Absent if the agent injects no sidecars.
     sidecar: Option<String>,
     /// Absent if the cluster has no gateways.
@@ -68,8 +68,8 @@ struct Images {
 
 /// One sidecar or gateway.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Proxy {
-    role: Role,
+struct ProxyEntry {
+    role: ProxyKind,
     namespace: String,
     pod: String,
     /// Absent if the pod should have a sidecar, but has none.
@@ -82,7 +82,7 @@ struct Proxy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Role {
+enum ProxyKind {
     Sidecar,
     Gateway,
 }
@@ -91,35 +91,37 @@ enum Role {
 ///
 /// # Errors
 /// Fails if kubectl fails, or Sealane is not installed in the cluster.
-pub async fn run(args: &ProxiesArgs, format: Format) -> Result<()> {
+pub async fn run(args: &ProxiesArgs, format: OutputFormat) -> Result<()> {
     args.watch.show(async || once(args, format).await).await
 }
 
-async fn once(args: &ProxiesArgs, format: Format) -> Result<()> {
-    let cluster = Cluster::new(&args.kube_context);
+async fn once(args: &ProxiesArgs, format: OutputFormat) -> Result<()> {
+    let cluster = KubectlCluster::new(&args.kube_context);
     let workloads =
         cluster.get(&["statefulsets,deployments", "--selector=app.kubernetes.io/name=sealane"]).await?;
-    let Some(new) = Images::of(&workloads) else {
+    let Some(new) = ProxyImages::of(&workloads) else {
         let context = &args.kube_context;
-        let said = format!("the cluster of the context {context} has no agent in the namespace {NAMESPACE}");
-        return Err(Failure::NotFound(said).into());
+        let value = format!("the cluster of the context {context} has no agent in the namespace {NAMESPACE}");
+        return Err(CommandFailure::NotFound(value).into());
     };
     // Skip finished pods, which stay listed until they are deleted.
     let running = "--field-selector=status.phase!=Succeeded,status.phase!=Failed";
     let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", running, "--output=json"], b"").await?;
     // Parse only the needed fields: a cluster may have very many pods.
-    let pods: Pods = serde_json::from_str(&pods).context("kubectl did not print a list of pods")?;
-    let asking = format!("--selector={}=enabled", labels::LABEL);
-    let asking = cluster.kubectl(&["get", "namespaces", &asking, "--output=name"], b"").await?;
-    let asking = asking.lines().filter_map(|name| name.strip_prefix("namespace/")).collect();
-    let mut found = Proxies::of(new, &pods.items, &asking, &args.kube_context);
+    let pods: KubectlPodList = serde_json::from_str(&pods).context("kubectl did not print a list of pods")?;
+    let inject_namespaces = format!("--selector={}=enabled", labels::INJECT_LABEL);
+    let inject_namespaces =
+        cluster.kubectl(&["get", "namespaces", &inject_namespaces, "--output=name"], b"").await?;
+    let inject_namespaces =
+        inject_namespaces.lines().filter_map(|name| name.strip_prefix("namespace/")).collect();
+    let mut found = ProxyInventory::of(new, &pods.items, &inject_namespaces, &args.kube_context);
     if args.outdated {
         found.proxies.retain(|proxy| proxy.current == Some(false));
     }
     output::print(format, &found, |found| text(found, args.outdated))
 }
 
-impl Images {
+impl ProxyImages {
     /// Reads the images from Sealane's workloads; `None` if there is no agent.
     fn of(workloads: &Value) -> Option<Self> {
         let find = |kind: &str, name: &str| {
@@ -129,10 +131,10 @@ impl Images {
         };
         let arguments = find("StatefulSet", "sealane-agent")?["args"].as_array();
         let arguments = arguments.into_iter().flatten().filter_map(Value::as_str);
-        let sidecar = arguments.filter_map(|argument| argument.strip_prefix(SIDECAR_IMAGE)).next_back();
+        let sidecar = arguments.filter_map(|argument| argument.strip_prefix(SIDECAR_IMAGE_FLAG)).next_back();
         // The first release runs gateways as a StatefulSet, which is removed once the Deployment is ready.
         let gateway = ["Deployment", "StatefulSet"].iter().find_map(|kind| find(kind, "sealane-gateway"));
-        Some(Images {
+        Some(ProxyImages {
             sidecar: sidecar.map(str::to_owned),
             gateway: gateway.and_then(|container| container["image"].as_str()).map(str::to_owned),
         })
@@ -141,19 +143,19 @@ impl Images {
 
 /// The relevant part of the output of `kubectl get pods`.
 #[derive(Debug, Deserialize)]
-struct Pods {
-    items: Vec<Pod>,
+struct KubectlPodList {
+    items: Vec<KubectlPod>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Pod {
-    metadata: Metadata,
-    spec: Spec,
+struct KubectlPod {
+    metadata: KubectlPodMetadata,
+    spec: KubectlPodSpec,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Metadata {
+struct KubectlPodMetadata {
     name: String,
     namespace: String,
     #[serde(default)]
@@ -161,13 +163,13 @@ struct Metadata {
     #[serde(default)]
     annotations: BTreeMap<String, String>,
     #[serde(default)]
-    owner_references: Vec<Owner>,
+    owner_references: Vec<KubectlOwner>,
     deletion_timestamp: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Owner {
+struct KubectlOwner {
     api_version: String,
     kind: String,
     name: String,
@@ -177,59 +179,69 @@ struct Owner {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Spec {
-    containers: Vec<Container>,
+struct KubectlPodSpec {
+    containers: Vec<KubectlContainer>,
     #[serde(default)]
-    init_containers: Vec<Container>,
+    init_containers: Vec<KubectlContainer>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Container {
+struct KubectlContainer {
     name: String,
     #[serde(default)]
     image: String,
 }
 
-impl Proxies {
+impl ProxyInventory {
     /// Finds the proxies among a cluster's pods, given the namespaces that have injection enabled.
-    fn of(new: Images, pods: &[Pod], asking: &BTreeSet<&str>, context: &str) -> Self {
+    fn of(new: ProxyImages, pods: &[KubectlPod], inject_namespaces: &BTreeSet<&str>, context: &str) -> Self {
         let staying = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-        let proxies = staying.filter_map(|pod| Proxy::of(&new, pod, asking, context)).collect();
-        Proxies { new, proxies }
+        let proxies =
+            staying.filter_map(|pod| ProxyEntry::of(&new, pod, inject_namespaces, context)).collect();
+        ProxyInventory { new, proxies }
     }
 }
 
-impl Proxy {
+impl ProxyEntry {
     /// The proxy of a pod, if it has or should have one.
-    fn of(new: &Images, pod: &Pod, asking: &BTreeSet<&str>, context: &str) -> Option<Self> {
-        let Metadata { name, namespace, labels, .. } = &pod.metadata;
-        let sidecar = pod.spec.init_containers.iter().find(|container| container.name == labels::PROXY);
+    fn of(
+        new: &ProxyImages,
+        pod: &KubectlPod,
+        inject_namespaces: &BTreeSet<&str>,
+        context: &str,
+    ) -> Option<Self> {
+        let KubectlPodMetadata { name, namespace, labels, .. } = &pod.metadata;
+        let sidecar =
+            pod.spec.init_containers.iter().find(|container| container.name == labels::PROXY_CONTAINER);
         let is_gateway = namespace == NAMESPACE
-            && GATEWAY.iter().all(|(key, said)| labels.get(*key).is_some_and(|l| l == said));
-        let (role, container, usual) = match sidecar {
-            Some(container) => (Role::Sidecar, Some(container), &new.sidecar),
-            None if is_gateway => {
-                (Role::Gateway, Some(pod.spec.containers.iter().find(|c| c.name == "gateway")?), &new.gateway)
-            }
-            None if new.sidecar.is_some() && lacks_sidecar(&pod.metadata, asking) => {
-                (Role::Sidecar, None, &new.sidecar)
+            && GATEWAY_LABELS.iter().all(|(key, value)| labels.get(*key).is_some_and(|l| l == value));
+        let (role, container, current_image) = match sidecar {
+            Some(container) => (ProxyKind::Sidecar, Some(container), &new.sidecar),
+            None if is_gateway => (
+                ProxyKind::Gateway,
+                Some(pod.spec.containers.iter().find(|c| c.name == "gateway")?),
+                &new.gateway,
+            ),
+            None if new.sidecar.is_some() && lacks_sidecar(&pod.metadata, inject_namespaces) => {
+                (ProxyKind::Sidecar, None, &new.sidecar)
             }
             None => return None,
         };
         let image = container.map(|container| container.image.clone());
-        let is_usual =
-            |usual: &String| image.as_deref().is_some_and(|image| version(usual) == version(image));
-        let current = usual.as_ref().map(is_usual);
+        let is_current = |current_image: &String| {
+            image.as_deref().is_some_and(|image| version(current_image) == version(image))
+        };
+        let current = current_image.as_ref().map(is_current);
         let command = || {
             let kubectl = format!("kubectl --context {} --namespace {namespace}", quoted(context));
             // Kubernetes replaces gateways by itself. `rollout status` shows what blocks that.
             let what = match role {
-                Role::Sidecar => format!("restart {}", workload(&pod.metadata)?),
-                Role::Gateway => "status deployment/sealane-gateway".to_owned(),
+                ProxyKind::Sidecar => format!("restart {}", workload(&pod.metadata)?),
+                ProxyKind::Gateway => "status deployment/sealane-gateway".to_owned(),
             };
             Some(format!("{kubectl} rollout {what}"))
         };
-        Some(Proxy {
+        Some(ProxyEntry {
             role,
             namespace: namespace.clone(),
             pod: name.clone(),
@@ -242,13 +254,15 @@ impl Proxy {
 
 /// Whether a pod requests a sidecar, but has neither one nor an annotation that says why. Then no agent answered when it
 /// started.
-fn lacks_sidecar(pod: &Metadata, asking: &BTreeSet<&str>) -> bool {
-    let asks = match pod.labels.get(labels::LABEL) {
+fn lacks_sidecar(pod: &KubectlPodMetadata, inject_namespaces: &BTreeSet<&str>) -> bool {
+    let asks = match pod.labels.get(labels::INJECT_LABEL) {
         Some(own) => own == "enabled",
-        None => asking.contains(pod.namespace.as_str()),
+        None => inject_namespaces.contains(pod.namespace.as_str()),
     };
-    let is_told = [labels::STATUS, labels::MIRROR].iter().any(|name| pod.annotations.contains_key(*name));
-    asks && !is_told && ![NAMESPACE, "kube-system"].contains(&pod.namespace.as_str())
+    let is_annotated = [labels::STATUS_ANNOTATION, labels::MIRROR_ANNOTATION]
+        .iter()
+        .any(|name| pod.annotations.contains_key(*name));
+    asks && !is_annotated && ![NAMESPACE, "kube-system"].contains(&pod.namespace.as_str())
 }
 
 /// The image name and tag, without the registry, which clusters may rewrite.
@@ -257,7 +271,7 @@ fn version(image: &str) -> &str {
 }
 
 /// The workload that owns the pod, in the form that `kubectl rollout restart` takes.
-fn workload(pod: &Metadata) -> Option<String> {
+fn workload(pod: &KubectlPodMetadata) -> Option<String> {
     let owner = pod.owner_references.iter().find(|owner| owner.controller)?;
     if !owner.api_version.starts_with("apps/") {
         return None;
@@ -275,17 +289,17 @@ fn workload(pod: &Metadata) -> Option<String> {
     }
 }
 
-fn text(found: &Proxies, outdated: bool) -> String {
-    let Proxies { new, proxies } = found;
-    let said = |image: &Option<String>| image.clone().unwrap_or_else(|| "none".to_owned());
+fn text(found: &ProxyInventory, outdated: bool) -> String {
+    let ProxyInventory { new, proxies } = found;
+    let value = |image: &Option<String>| image.clone().unwrap_or_else(|| "none".to_owned());
     let mut text =
-        format!("new pods get\n  sidecar  {}\n  gateway  {}\n\n", said(&new.sidecar), said(&new.gateway));
+        format!("new pods get\n  sidecar  {}\n  gateway  {}\n\n", value(&new.sidecar), value(&new.gateway));
     if proxies.is_empty() {
         text.push_str(if outdated { "no proxy is outdated" } else { "no proxy runs in a pod" });
         return text;
     }
-    let row = |proxy: &Proxy| {
-        let role = if proxy.role == Role::Sidecar { "sidecar" } else { "gateway" };
+    let row = |proxy: &ProxyEntry| {
+        let role = if proxy.role == ProxyKind::Sidecar { "sidecar" } else { "gateway" };
         let current = proxy.current.map(|current| if current { "yes" } else { "no" });
         let image = proxy.image.clone().unwrap_or_else(|| "none".to_owned());
         [role.to_owned(), proxy.namespace.clone(), proxy.pod.clone(), image, or_dash(current)]
@@ -298,7 +312,7 @@ fn text(found: &Proxies, outdated: bool) -> String {
     }
     commands.iter().for_each(|command| text.push_str(&format!("\n  {command}")));
     if old().any(|proxy| proxy.command.is_none()) {
-        text.push_str(ALONE);
+        text.push_str(NO_ROLLOUT_HINT);
     }
     text
 }

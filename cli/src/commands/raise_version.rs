@@ -3,12 +3,12 @@
 use anyhow::Result;
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_proto::federation::v1::RaiseVersionRequest;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
-struct Raised {
+struct RaiseVersionOutput {
     version: u32,
 }
 
@@ -16,12 +16,12 @@ struct Raised {
 ///
 /// # Errors
 /// Fails if a server does not support the newest version, or does not respond.
-pub async fn version(context: &AdminContext, format: Format) -> Result<()> {
+pub async fn version(context: &AdminContext, format: OutputFormat) -> Result<()> {
     let mut client = admin::connect(context)?;
     let reply =
         admin::write(context, async || Ok(client.raise_version(RaiseVersionRequest {}).await?.into_inner()))
             .await?;
-    output::print(format, &Raised { version: reply.version }, |r| {
+    output::print(format, &RaiseVersionOutput { version: reply.version }, |r| {
         format!("the federation is now at command version {}", r.version)
     })
 }

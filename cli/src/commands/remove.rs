@@ -1,11 +1,11 @@
 //! `sealane cluster remove` and `sealane server remove`.
 
-use crate::k8s::hub::Servers;
+use crate::k8s::hub::ServerAccess;
 use anyhow::{Context, Result, ensure};
 use sealane_api::{Cluster, Standing};
 use sealane_client::admin;
-use sealane_client::credentials::{Context as AdminContext, Reach};
-use sealane_client::output::{self, Format};
+use sealane_client::credentials::{Context as AdminContext, ServerAddress};
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_proto::federation::v1::{RemoveClusterRequest, RemoveServerRequest};
@@ -16,7 +16,7 @@ use std::io::{self, IsTerminal, Write};
 ///
 /// # Errors
 /// Fails if the answer is not yes, or no server reports whether the cluster is live.
-pub async fn ask(servers: Servers<'_>, name: &ClusterName) -> Result<()> {
+pub async fn confirm(servers: ServerAccess<'_>, name: &ClusterName) -> Result<()> {
     if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
         return Ok(());
     }
@@ -49,7 +49,7 @@ fn is_yes(answer: &str) -> bool {
 }
 
 #[derive(Debug, Serialize)]
-struct Removed {
+struct RemoveClusterOutput {
     removed: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<String>,
@@ -59,20 +59,20 @@ struct Removed {
 ///
 /// # Errors
 /// Fails if there is no such cluster, or the write is refused.
-pub async fn cluster(context: &AdminContext, name: &ClusterName, format: Format) -> Result<()> {
+pub async fn cluster(context: &AdminContext, name: &ClusterName, format: OutputFormat) -> Result<()> {
     let mut client = admin::connect(context)?;
-    let request = RemoveClusterRequest { key: admin::key()?, name: name.to_string() };
+    let request = RemoveClusterRequest { key: admin::idempotency_key()?, name: name.to_string() };
     let reply =
         admin::write(context, async || Ok(client.remove_cluster(request.clone()).await?.into_inner()))
             .await?;
     let revision = reply.revision.map(|r| format!("{}.{}", r.generation, r.index));
-    output::print(format, &Removed { removed: name.to_string(), revision }, |r| {
+    output::print(format, &RemoveClusterOutput { removed: name.to_string(), revision }, |r| {
         format!("removed cluster {} at revision {}", r.removed, output::or_dash(r.revision.as_ref()))
     })
 }
 
 #[derive(Debug, Serialize)]
-struct RemovedServer {
+struct RemoveServerOutput {
     removed: String,
     /// Whether the server was still running.
     ran: bool,
@@ -82,25 +82,25 @@ struct RemovedServer {
 ///
 /// # Errors
 /// Fails if there is no such server, or the write is refused.
-pub async fn server(context: &AdminContext, id: u64, format: Format) -> Result<()> {
-    let ran = runs(context, id).await?;
-    take_out(context, id).await?;
-    output::print(format, &RemovedServer { removed: id.to_string(), ran }, said)
+pub async fn server(context: &AdminContext, id: u64, format: OutputFormat) -> Result<()> {
+    let ran = is_running(context, id).await?;
+    remove_member(context, id).await?;
+    output::print(format, &RemoveServerOutput { removed: id.to_string(), ran }, removed_server_text)
 }
 
 /// Removes a server from the federation.
 ///
 /// # Errors
 /// Fails if there is no such server, or the write is refused.
-pub async fn take_out(context: &AdminContext, id: u64) -> Result<()> {
+pub async fn remove_member(context: &AdminContext, id: u64) -> Result<()> {
     let mut client = admin::connect(context)?;
-    let request = RemoveServerRequest { key: admin::key()?, id };
+    let request = RemoveServerRequest { key: admin::idempotency_key()?, id };
     admin::write(context, async || Ok(client.remove_server(request.clone()).await?.into_inner())).await?;
     Ok(())
 }
 
 /// Whether the server with this id responds at its address.
-async fn runs(context: &AdminContext, id: u64) -> Result<bool> {
+async fn is_running(context: &AdminContext, id: u64) -> Result<bool> {
     let client = StatusClient::new(context.clone());
     let servers = client.servers().await?.servers;
     let known = servers.into_iter().find(|s| s.id == id);
@@ -108,20 +108,20 @@ async fn runs(context: &AdminContext, id: u64) -> Result<bool> {
         return Ok(false);
     };
     // Check the id: a server that lost its disk returns at the same address under another id.
-    Ok(client.at(Reach { grpc, status }).status().await.is_ok_and(|status| status.server == id))
+    Ok(client.at(ServerAddress { grpc, status }).status().await.is_ok_and(|status| status.server == id))
 }
 
 /// The reminder not to lose the root key with a server.
-const KEY: &str =
+const ROOT_KEY_WARNING: &str =
     "Keep the file pki/root.key if its directory has one: without it no server can join any more.";
 
-fn said(removed: &RemovedServer) -> String {
-    let RemovedServer { removed: id, ran } = removed;
+fn removed_server_text(removed: &RemoveServerOutput) -> String {
+    let RemoveServerOutput { removed: id, ran } = removed;
     if !ran {
-        return format!("removed server {id}. Never start it again. {KEY}");
+        return format!("removed server {id}. Never start it again. {ROOT_KEY_WARNING}");
     }
     format!(
-        "removed server {id}, which was running: it stops now, and whenever it is started again.\n{KEY}\n\
+        "removed server {id}, which was running: it stops now, and whenever it is started again.\n{ROOT_KEY_WARNING}\n\
          To have a new server in its place, empty the directory and let the new server join there.\n\
          On Kubernetes, the pod restarts again and again until you do one of these:\n  \
          - lower servers.replicas in the chart's values, which removes the last pods\n  \
@@ -136,7 +136,7 @@ mod tests {
     use sealane_api::LeaseState;
 
     #[test]
-    fn only_what_is_live_is_asked_about_and_only_a_yes_removes_it() {
+    fn only_live_cluster_prompts_and_only_yes_confirms() {
         let of = |standing, lease| question(&cluster(standing, lease, None));
         let asked = of(Standing::Live, LeaseState::Live).unwrap();
         assert!(
@@ -150,8 +150,8 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_a_server_that_runs_is_said() {
-        let of = |ran| said(&RemovedServer { removed: "3".to_owned(), ran });
+    fn output_explains_what_happens_to_running_server() {
+        let of = |ran| removed_server_text(&RemoveServerOutput { removed: "3".to_owned(), ran });
         assert!(of(false).starts_with("removed server 3. Never start it again. Keep the file pki/root.key"));
         assert!(of(true).starts_with("removed server 3, which was running: it stops now"));
     }

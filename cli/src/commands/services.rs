@@ -1,9 +1,9 @@
 //! `sealane services` and `sealane endpoints`.
 
-use crate::options::ServiceFrom;
+use crate::options::ServiceFromArgs;
 use anyhow::Result;
 use sealane_api::{Candidate, CandidatePath, Conflict, Endpoints, Export, OneService, Service};
-use sealane_client::output::{self, Format, or_dash};
+use sealane_client::output::{self, OutputFormat, or_dash};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ServiceKey;
 use sealane_core::text::one_line;
@@ -12,7 +12,7 @@ use sealane_core::text::one_line;
 ///
 /// # Errors
 /// Fails if no server responds.
-pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
+pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
     let services = client.services().await?;
     output::print(format, &services, |answer| {
         let header = ["service", "type", "ports", "exported by (ready/all)", "imported by", "conflicts"];
@@ -44,7 +44,7 @@ fn ports(s: &Service) -> String {
 ///
 /// # Errors
 /// Fails if no server responds, or there is no such service.
-pub async fn one(client: &StatusClient, service: &ServiceKey, format: Format) -> Result<()> {
+pub async fn one(client: &StatusClient, service: &ServiceKey, format: OutputFormat) -> Result<()> {
     let answer = client.service(&service.to_string()).await?;
     output::print(format, &answer, |OneService { service, .. }| {
         let table = exports(&service.exports);
@@ -63,12 +63,12 @@ pub async fn one(client: &StatusClient, service: &ServiceKey, format: Format) ->
 
 /// The exports of a service, oldest first.
 fn exports(exports: &[Export]) -> String {
-    let rows = exports.iter().zip(1_u32..).map(|(e, place)| {
+    let rows = exports.iter().zip(1_u32..).map(|(e, rank)| {
         [
             e.cluster.clone(),
             if e.valid { "yes".to_owned() } else { format!("no: {}", or_dash(e.reason.as_ref())) },
             format!("{}/{}", e.ready, e.endpoints),
-            place.to_string(),
+            rank.to_string(),
             e.changed.clone(),
         ]
     });
@@ -79,19 +79,19 @@ fn exports(exports: &[Export]) -> String {
 ///
 /// # Errors
 /// Fails if no server responds, or there is no such service or cluster.
-pub async fn endpoints(client: &StatusClient, asked: &ServiceFrom, format: Format) -> Result<()> {
-    let answer = client.endpoints(&asked.service.to_string(), asked.from.as_str()).await?;
+pub async fn endpoints(client: &StatusClient, query: &ServiceFromArgs, format: OutputFormat) -> Result<()> {
+    let answer = client.endpoints(&query.service.to_string(), query.from.as_str()).await?;
     output::print(format, &answer, |endpoints: &Endpoints| {
         if endpoints.candidates.is_empty() {
             return format!(
                 "no usable endpoints: `sealane explain {} --from {}` shows why",
-                asked.service, asked.from
+                query.service, query.from
             );
         }
         let header = ["tier", "cluster", "path", "address", "ports", "identities"];
         let mut text = output::table(header, endpoints.candidates.iter().map(candidate));
         if endpoints.candidates.iter().any(|c| c.unreached) {
-            let (service, from) = (&asked.service, &asked.from);
+            let (service, from) = (&query.service, &query.from);
             text.push_str(&format!(
                 "\n\nunreachable: no client can connect to that target; `sealane explain {service} --from \
                  {from}` shows why"
@@ -106,7 +106,7 @@ fn candidate(c: &Candidate) -> [String; 6] {
         CandidatePath::Direct => format!("{}:{n}", if name.is_empty() { "-" } else { name }),
         CandidatePath::Gateway => format!("{} weight {n}", if name.is_empty() { "-" } else { name }),
     });
-    let mut tier = super::word(&c.tier);
+    let mut tier = super::enum_label(&c.tier);
     if c.draining {
         tier.push_str(", terminating");
     }
@@ -116,7 +116,7 @@ fn candidate(c: &Candidate) -> [String; 6] {
     [
         tier,
         c.cluster.clone(),
-        super::word(&c.path),
+        super::enum_label(&c.path),
         c.address.clone(),
         ports.collect::<Vec<_>>().join(","),
         c.identities.join(","),

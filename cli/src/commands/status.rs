@@ -1,16 +1,16 @@
 //! `sealane status`: the problems, worst first, and then an overview of servers and clusters.
 
 use super::token::span;
-use super::watch::Watch;
+use super::watch::WatchArgs;
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use futures::stream::{FuturesUnordered, StreamExt};
 use sealane_api::{Freshness, Server, ServerRole, Servers, Severity, Status};
-use sealane_client::credentials::Reach;
-use sealane_client::exit::Failure;
-use sealane_client::output::{self, Format, ago, or_dash};
-use sealane_client::problems::Problems;
-use sealane_client::rest::{SILENT, StatusClient};
+use sealane_client::credentials::ServerAddress;
+use sealane_client::exit::CommandFailure;
+use sealane_client::output::{self, OutputFormat, ago, or_dash};
+use sealane_client::problems::ProblemReport;
+use sealane_client::rest::{NO_RESPONSE_HINT, StatusClient};
 use sealane_core::text::one_line;
 use sealane_trust::clock;
 use serde::Serialize;
@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum and maximum timeout for also querying the leader. Within them it is four times the first server's response
 /// time.
-const LEADER: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
+const LEADER_TIMEOUT: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 /// The poll interval of `--wait`.
-const PAUSE: Duration = Duration::from_secs(1);
+const WAIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `sealane status`.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -41,7 +41,7 @@ pub struct StatusArgs {
     pub fail_on: Option<FailOn>,
     /// The watch options.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// The minimum severity of a problem that counts.
@@ -54,8 +54,8 @@ pub enum FailOn {
 }
 
 impl From<FailOn> for Severity {
-    fn from(least: FailOn) -> Self {
-        match least {
+    fn from(min: FailOn) -> Self {
+        match min {
             FailOn::Warning => Severity::Warning,
             FailOn::Error => Severity::Error,
         }
@@ -63,138 +63,145 @@ impl From<FailOn> for Severity {
 }
 
 #[derive(Debug, Serialize)]
-struct Glance {
+struct StatusOverview {
     status: Status,
     servers: Vec<Server>,
     /// Absent if the servers did not report problems.
     #[serde(flatten)]
-    found: Option<Problems>,
+    found: Option<ProblemReport>,
 }
 
 /// Shows problems, servers, leader and clusters, and saves the servers' addresses.
 ///
 /// # Errors
 /// Fails if no server responds. With `--wait` or `--fail-on`, also fails after printing if there are problems.
-pub async fn run(mut client: StatusClient, args: StatusArgs, format: Format) -> Result<()> {
+pub async fn run(mut client: StatusClient, args: StatusArgs, format: OutputFormat) -> Result<()> {
     let worst = args.fail_on.map(Severity::from).or(args.wait.map(|_| Severity::Warning));
     let begin = Instant::now();
-    let glance = loop {
+    let overview = loop {
         let waits = args.wait.is_some_and(|wait| begin.elapsed() < wait);
-        match Glance::now(&mut client, worst.is_some()).await {
-            Ok(glance) if !waits || glance.verdict(worst).is_none() => break glance,
+        match StatusOverview::fetch(&mut client, worst.is_some()).await {
+            Ok(overview) if !waits || overview.verdict(worst).is_none() => break overview,
             Ok(_) => {}
-            Err(error) if waits && may_pass(&error) => {}
-            Err(error) => return Err(advised(error)),
+            Err(error) if waits && is_transient(&error) => {}
+            Err(error) => return Err(with_advice(error)),
         }
-        sleep(PAUSE).await;
+        sleep(WAIT_POLL_INTERVAL).await;
     };
-    output::print(format, &glance, text)?;
-    glance.verdict(worst).map_or(Ok(()), |failure| Err(failure.into()))
+    output::print(format, &overview, text)?;
+    overview.verdict(worst).map_or(Ok(()), |failure| Err(failure.into()))
 }
 
 /// Whether the servers may respond to a retry.
-fn may_pass(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(Failure::Unreachable(_) | Failure::Busy(_)))
+fn is_transient(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_) | CommandFailure::Busy(_)))
 }
 
 /// Adds advice to the error if no server responded.
-fn advised(error: anyhow::Error) -> anyhow::Error {
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
-        Some(Failure::Unreachable(tried)) => Failure::Unreachable(format!("{tried}: {SILENT}")).into(),
+        Some(CommandFailure::Unreachable(tried)) => {
+            CommandFailure::Unreachable(format!("{tried}: {NO_RESPONSE_HINT}")).into()
+        }
         _ => error,
     }
 }
 
-impl Glance {
+impl StatusOverview {
     /// Fetches the overview from the best-informed server. With `needs_problems`, fails if the problems are unavailable.
-    async fn now(client: &mut StatusClient, must_judge: bool) -> Result<Self> {
+    async fn fetch(client: &mut StatusClient, needs_problems: bool) -> Result<Self> {
         // Start with the server list, which returns at once. A status request waits half a second for frozen servers.
         let answer = client.servers().await?;
-        let (asked, took) = client.answered().unzip();
-        let [least, most] = LEADER;
-        let patience = (took.unwrap_or_default() * 4).clamp(least, most);
+        let (asked, took) = client.last_responder().unzip();
+        let [min, max] = LEADER_TIMEOUT;
+        let leader_timeout = (took.unwrap_or_default() * 4).clamp(min, max);
         client.update_members(&answer).await;
         let Servers { freshness, servers } = answer;
         let client = &*client;
 
-        let (is_led, leader) = (freshness.leader.is_some(), leader_elsewhere(&servers, asked.as_ref()));
+        let (has_leader, leader) = (freshness.leader.is_some(), leader_elsewhere(&servers, asked.as_ref()));
         // A partitioned server knows no leader, but another server may.
-        let others = match is_led {
+        let others = match has_leader {
             true => leader.iter().map(|(_, leader)| leader.clone()).collect(),
             false => client.context().servers().to_vec(),
         };
-        let (status, better, mut told) =
-            tokio::join!(client.status(), led(client, others, patience), client.problems());
-        let mut glance = Glance { status: status?, servers, found: None };
+        let (status, better, mut problems_result) = tokio::join!(
+            client.status(),
+            first_with_leader(client, others, leader_timeout),
+            client.problems()
+        );
+        let mut overview = StatusOverview { status: status?, servers, found: None };
         match (better, leader) {
             (Some((other, better)), _) => {
-                glance = better;
-                if !is_led {
-                    told = other.problems().await;
+                overview = better;
+                if !has_leader {
+                    problems_result = other.problems().await;
                 }
             }
-            (None, Some((id, leader))) if id != glance.status.server => glance.status.warnings.push(format!(
-                "the leader is not responding at {}, so server reachability is unknown",
-                leader.status
-            )),
+            (None, Some((id, leader))) if id != overview.status.server => {
+                overview.status.warnings.push(format!(
+                    "the leader is not responding at {}, so server reachability is unknown",
+                    leader.status
+                ))
+            }
             (None, _) => {}
         }
-        match told {
-            Ok(None) if must_judge => bail!(
+        match problems_result {
+            Ok(None) if needs_problems => bail!(
                 "the servers are of a version without problem detection: upgrade them, or omit --wait and \
                  --fail-on"
             ),
-            Ok(found) => glance.found = found,
-            Err(error) if must_judge => return Err(error),
+            Ok(found) => overview.found = found,
+            Err(error) if needs_problems => return Err(error),
             Err(error) => {
-                glance
+                overview
                     .status
                     .warnings
                     .push(format!("cannot get the list of problems from the servers: {error:#}"));
             }
         }
-        glance.status.warnings.extend(client.context().ends_soon());
-        Ok(glance)
+        overview.status.warnings.extend(client.context().expiry_warning());
+        Ok(overview)
     }
 
     /// The failure to exit with, if any problem is at least this severe.
-    fn verdict(&self, worst: Option<Severity>) -> Option<Failure> {
+    fn verdict(&self, worst: Option<Severity>) -> Option<CommandFailure> {
         let count = self.found.as_ref()?.count(worst?);
         let noun = if count == 1 { "problem" } else { "problems" };
-        (count > 0).then(|| Failure::Unwell(format!("the federation has {count} {noun}")))
+        (count > 0).then(|| CommandFailure::Unhealthy(format!("the federation has {count} {noun}")))
     }
 }
 
 /// The leader with its id, unless it is the server that responded.
-fn leader_elsewhere(servers: &[Server], asked: Option<&Reach>) -> Option<(u64, Reach)> {
+fn leader_elsewhere(servers: &[Server], asked: Option<&ServerAddress>) -> Option<(u64, ServerAddress)> {
     let leader = servers.iter().find(|s| s.role == ServerRole::Leader)?;
-    Some((leader.id, Reach::of(leader).filter(|reach| Some(reach) != asked)?))
+    Some((leader.id, ServerAddress::of(leader).filter(|reach| Some(reach) != asked)?))
 }
 
 /// The first of these servers that responds and knows a leader, with its overview.
-async fn led(
+async fn first_with_leader(
     client: &StatusClient,
-    servers: Vec<Reach>,
-    patience: Duration,
-) -> Option<(StatusClient, Glance)> {
+    servers: Vec<ServerAddress>,
+    leader_timeout: Duration,
+) -> Option<(StatusClient, StatusOverview)> {
     let asked = servers.into_iter().map(|server| async move {
         let client = client.clone().at(server);
-        let Servers { freshness, servers } = timeout(patience, client.servers()).await.ok()?.ok()?;
+        let Servers { freshness, servers } = timeout(leader_timeout, client.servers()).await.ok()?.ok()?;
         freshness.leader?;
         // This server is alive, but may be waiting for a frozen one.
-        let status = timeout(LEADER[1], client.status()).await.ok()?.ok()?;
-        Some((client, Glance { status, servers, found: None }))
+        let status = timeout(LEADER_TIMEOUT[1], client.status()).await.ok()?.ok()?;
+        Some((client, StatusOverview { status, servers, found: None }))
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
-    while let Some(told) = asked.next().await {
-        if told.is_some() {
-            return told;
+    while let Some(problems_result) = asked.next().await {
+        if problems_result.is_some() {
+            return problems_result;
         }
     }
     None
 }
 
-fn text(Glance { status, servers, found }: &Glance) -> String {
+fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
     let problems = found.as_ref().map(|found| found.text(clock::now())).unwrap_or_default();
     let clusters: Vec<String> =
         status.clusters.iter().map(|(standing, n)| format!("{n} {standing}")).collect();
@@ -202,7 +209,7 @@ fn text(Glance { status, servers, found }: &Glance) -> String {
         [
             s.id.to_string(),
             or_dash(s.address.as_ref()),
-            super::word(&s.role),
+            super::enum_label(&s.role),
             if s.voter { "yes" } else { "no" }.to_owned(),
             or_dash(s.matched),
             s.reachable.map_or("-", |r| if r { "yes" } else { "no" }).to_owned(),
@@ -226,12 +233,12 @@ fn text(Glance { status, servers, found }: &Glance) -> String {
 
 /// The revision, with a warning if it may be stale.
 pub(super) fn freshness(freshness: &Freshness) -> String {
-    let doubt = match (freshness.leader, freshness.age_ms) {
+    let staleness = match (freshness.leader, freshness.age_ms) {
         (None, _) => " (there is no leader: writes fail, and this data may be stale)".to_owned(),
         (_, Some(age)) if age > 5_000 => format!(" ({} old)", ago(Duration::from_millis(age))),
         _ => String::new(),
     };
-    format!("{}{doubt}", freshness.revision)
+    format!("{}{staleness}", freshness.revision)
 }
 
 #[cfg(test)]
@@ -239,7 +246,7 @@ mod tests {
     use super::*;
     use sealane_api::{Problem, ProblemSubject};
 
-    fn glance(severity: Option<Severity>) -> Glance {
+    fn overview(severity: Option<Severity>) -> StatusOverview {
         let subject = ProblemSubject { kind: "cluster".to_owned(), name: "west".to_owned(), cluster: None };
         let problem = |severity| Problem {
             code: "cluster-gone".to_owned(),
@@ -258,27 +265,31 @@ mod tests {
             "servers": 1, "clusters": {}, "services": 0, "warnings": [], "problems": [],
         });
         let status = serde_json::from_value(status).unwrap();
-        Glance { status, servers: Vec::new(), found: Some(Problems { problems, unanswered: Vec::new() }) }
+        StatusOverview {
+            status,
+            servers: Vec::new(),
+            found: Some(ProblemReport { problems, unanswered: Vec::new() }),
+        }
     }
 
     #[test]
-    fn what_is_wrong_comes_first_and_what_was_there_stays() {
-        let bad = text(&glance(Some(Severity::Error)));
+    fn problems_come_first_and_other_output_stays() {
+        let bad = text(&overview(Some(Severity::Error)));
         assert!(bad.starts_with("error: cluster west: cluster-gone\n  west is gone\n"), "{bad}");
         assert!(bad.contains("\n\nfederation  f (t)\nrevision    1.7\n"), "{bad}");
-        let json = serde_json::to_value(glance(Some(Severity::Error))).unwrap();
+        let json = serde_json::to_value(overview(Some(Severity::Error))).unwrap();
         assert_eq!(json["problems"][0]["subject"]["name"], "west");
-        let older = Glance { found: None, ..glance(None) };
+        let older = StatusOverview { found: None, ..overview(None) };
         assert!(text(&older).starts_with("federation  f (t)\n"));
         assert_eq!(serde_json::to_value(&older).unwrap().get("problems"), None);
     }
 
     #[test]
-    fn who_reaches_no_server_is_told_what_to_do() {
-        let silent = advised(Failure::Unreachable("10.0.0.1:7444 (refused)".to_owned()).into());
-        assert_eq!(silent.to_string(), format!("10.0.0.1:7444 (refused): {SILENT}"));
-        assert!(may_pass(&silent), "it keeps its exit code");
-        assert_eq!(advised(Failure::Refused("no".to_owned()).into()).to_string(), "refused: no");
+    fn unreachable_servers_error_has_advice() {
+        let silent = with_advice(CommandFailure::Unreachable("10.0.0.1:7444 (refused)".to_owned()).into());
+        assert_eq!(silent.to_string(), format!("10.0.0.1:7444 (refused): {NO_RESPONSE_HINT}"));
+        assert!(is_transient(&silent), "it keeps its exit code");
+        assert_eq!(with_advice(CommandFailure::Refused("no".to_owned()).into()).to_string(), "refused: no");
     }
 
     #[test]
@@ -295,15 +306,15 @@ mod tests {
             snapshot: None,
         };
         let servers = [server(1, ServerRole::Follower), server(2, ServerRole::Leader)];
-        let [one, two] = servers.each_ref().map(|server| Reach::of(server).unwrap());
+        let [one, two] = servers.each_ref().map(|server| ServerAddress::of(server).unwrap());
         assert_eq!(leader_elsewhere(&servers, Some(&one)), Some((2, two.clone())));
         assert_eq!(leader_elsewhere(&servers, Some(&two)), None);
         assert_eq!(leader_elsewhere(&servers[..1], Some(&one)), None, "there is no leader");
     }
 
     #[test]
-    fn only_who_asks_for_it_is_told_by_the_exit_code() {
-        let fails = |found, worst| glance(found).verdict(worst).is_some();
+    fn exit_code_reflects_problems_only_on_request() {
+        let fails = |found, worst| overview(found).verdict(worst).is_some();
         let (warning, error) = (Some(Severity::Warning), Some(Severity::Error));
         assert!(!fails(error, None) && !fails(None, warning) && !fails(warning, error));
         assert!(fails(warning, warning) && fails(error, warning) && fails(error, error));

@@ -5,13 +5,13 @@ use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::time::parse_duration;
 use sealane_proto::federation::v1::create_token_request::Scope;
 use sealane_proto::federation::v1::{ClusterScope, CreateTokenReply, CreateTokenRequest, ServerScope};
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use sealane_trust::bundle::RootHash;
 use sealane_trust::join_token::{JoinToken, TokenKind};
 use serde::Serialize;
@@ -37,13 +37,13 @@ so it admits nobody else.";
 pub enum TokenCommand {
     /// Create a single-use join token for one cluster or one server.
     #[command(after_help = HELP)]
-    Create(CreateArgs),
+    Create(CreateTokenArgs),
 }
 
 /// Arguments of `sealane token create`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true).args(["cluster", "server"]))]
-pub struct CreateArgs {
+pub struct CreateTokenArgs {
     /// Create a token for the cluster with this name: a new cluster, or an existing member that must rejoin.
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<ClusterName>,
@@ -71,7 +71,7 @@ pub struct CreateArgs {
 
 /// The output for a token that was written to a file.
 #[derive(Debug, Serialize)]
-struct Made {
+struct TokenFileOutput {
     file: PathBuf,
     expires_ms: u64,
     /// Whether the token admits an existing member again.
@@ -80,7 +80,7 @@ struct Made {
 
 /// The output for a token that is printed.
 #[derive(Serialize)]
-struct Shown<'a> {
+struct TokenOutput<'a> {
     token: &'a str,
     expires_ms: u64,
     /// Whether the token admits an existing member again.
@@ -91,29 +91,29 @@ struct Shown<'a> {
 ///
 /// # Errors
 /// Fails if the request is refused, or the token cannot be written.
-pub async fn run(context: &AdminContext, command: TokenCommand, format: Format) -> Result<()> {
+pub async fn run(context: &AdminContext, command: TokenCommand, format: OutputFormat) -> Result<()> {
     let TokenCommand::Create(args) = command;
     if let Some(file) = args.out.as_ref().filter(|f| f.exists()) {
         bail!("{} already exists: choose another file for the token", file.display());
     }
-    let Created { token, expires_ms, member } = create(context, &args).await?;
+    let CreatedToken { token, expires_ms, member } = create(context, &args).await?;
     let text = token.to_text();
     if let Some(name) = args.cluster.as_ref().filter(|_| member) {
         // Use standard error, since standard output may be just the token.
-        let _ = writeln!(std::io::stderr(), "{}", again(name));
+        let _ = writeln!(std::io::stderr(), "{}", readmission_notice(name));
     }
     let Some(path) = args.out else {
-        let shown = Shown { token: &text, expires_ms, member };
+        let shown = TokenOutput { token: &text, expires_ms, member };
         return output::print(format, &shown, |shown| shown.token.to_owned());
     };
-    file::write(&path, text.as_bytes(), Access::Private)?;
-    output::print(format, &Made { file: path, expires_ms, member }, |made| {
+    file::write(&path, text.as_bytes(), FileAccess::Private)?;
+    output::print(format, &TokenFileOutput { file: path, expires_ms, member }, |made| {
         format!("wrote {} (single use, valid for {})", made.file.display(), output::ago(args.ttl))
     })
 }
 
 /// The notice for a token that admits an existing member again.
-fn again(name: &ClusterName) -> String {
+fn readmission_notice(name: &ClusterName) -> String {
     format!(
         "cluster {name} is a member: this token admits it again, as the same cluster, and revokes the old \
          key of its agent. It works only if the agent has kept its --dir (on Kubernetes, its Secrets). For \
@@ -128,25 +128,25 @@ fn again(name: &ClusterName) -> String {
 pub async fn for_server(context: &AdminContext, ttl: Duration) -> Result<JoinToken> {
     let (exports, imports) = (Vec::new(), Vec::new());
     let args =
-        CreateArgs { cluster: None, server: true, trust_domain: None, exports, imports, ttl, out: None };
+        CreateTokenArgs { cluster: None, server: true, trust_domain: None, exports, imports, ttl, out: None };
     Ok(create(context, &args).await?.token)
 }
 
 /// A token that the federation has registered.
-struct Created {
+struct CreatedToken {
     token: JoinToken,
     expires_ms: u64,
     member: bool,
 }
 
-async fn create(context: &AdminContext, args: &CreateArgs) -> Result<Created> {
+async fn create(context: &AdminContext, args: &CreateTokenArgs) -> Result<CreatedToken> {
     let kind = if args.server { TokenKind::Server } else { TokenKind::Cluster };
     let root = RootHash::of(context.roots().first().context("roots.pem is empty")?);
     let known = context.servers().iter().map(|s| s.grpc.clone()).collect();
     let federation: FederationId = context.federation().parse().context("context.json")?;
     let mut token = JoinToken::new(federation, kind, root, known)?;
     let request = CreateTokenRequest {
-        key: admin::key()?,
+        key: admin::idempotency_key()?,
         secret_hash: token.secret_hash().to_vec(),
         ttl_s: args.ttl.as_secs(),
         scope: Some(scope(args)),
@@ -154,12 +154,12 @@ async fn create(context: &AdminContext, args: &CreateArgs) -> Result<Created> {
     let mut client = admin::connect(context)?;
     let reply =
         admin::write(context, async || Ok(client.create_token(request.clone()).await?.into_inner())).await?;
-    take_reply(context, &mut token, &reply)?;
-    Ok(Created { token, expires_ms: reply.expires_ms, member: reply.member })
+    apply_reply(context, &mut token, &reply)?;
+    Ok(CreatedToken { token, expires_ms: reply.expires_ms, member: reply.member })
 }
 
 /// Copies the servers and the root hash from the reply into the token. Rejects a root that the context does not trust.
-fn take_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateTokenReply) -> Result<()> {
+fn apply_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateTokenReply) -> Result<()> {
     let hash: [u8; 32] =
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?;
     if !context.roots().iter().any(|root| RootHash::of(root).0 == hash) {
@@ -175,7 +175,7 @@ fn take_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateToken
     Ok(())
 }
 
-fn scope(args: &CreateArgs) -> Scope {
+fn scope(args: &CreateTokenArgs) -> Scope {
     match &args.cluster {
         Some(name) => Scope::Cluster(ClusterScope {
             name: name.to_string(),
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_has_a_unit() {
+    fn duration_needs_a_unit() {
         assert_eq!(span("90m").unwrap(), Duration::from_secs(5400));
         for bad in ["", "5", "s", "-1s", "0s", "1y", "1.5h", "999999999999999999d"] {
             assert!(span(bad).is_err(), "{bad}");

@@ -7,19 +7,19 @@ mod browser;
 mod port_forward;
 mod upstream;
 
-use crate::commands::reader::{self, WhoArgs};
-use crate::k8s::hub::{Hub, Servers};
+use crate::commands::reader::{self, ReaderIdentityArgs};
+use crate::k8s::hub::{HubCluster, ServerAccess};
 use anyhow::{Context, Result};
-use auth::Door;
+use auth::UiAuth;
 use clap::Args;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use port_forward::Tunnel;
-use sealane_client::credentials::{Context as AdminContext, Reach};
-use sealane_client::output::{self, Format};
+use port_forward::PortForward;
+use sealane_client::credentials::{Context as AdminContext, ServerAddress};
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use serde::Serialize;
 use std::convert::Infallible;
@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
-use upstream::{Body, Way};
+use upstream::{UiBody, UiUpstream};
 
 /// The examples of `--help`.
 pub const HELP: &str = "\
@@ -42,11 +42,11 @@ The pages show what `sealane status` and the other reading commands show. They c
 Ctrl-C to end the command, and with it every page.";
 
 /// Concurrent connections; further ones wait.
-const CONNECTIONS: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 /// Timeout for reading the request headers.
-const HEAD: Duration = Duration::from_secs(10);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of the certificate that is issued for one run of this command.
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const READER_CERT_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Arguments of `sealane ui`.
 #[derive(Debug, Clone, Copy, Args)]
@@ -61,7 +61,7 @@ pub struct UiArgs {
 
 /// The output of `sealane ui`.
 #[derive(Debug, Serialize)]
-struct Opened {
+struct UiOutput {
     url: String,
 }
 
@@ -69,20 +69,20 @@ struct Opened {
 ///
 /// # Errors
 /// Fails if no server responds, or the port is in use.
-pub async fn run(client: StatusClient, args: UiArgs, format: Format) -> Result<()> {
+pub async fn run(client: StatusClient, args: UiArgs, format: OutputFormat) -> Result<()> {
     // Report unreachable servers in the terminal, not in the browser.
     client.status().await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| format!("--port: cannot listen on 127.0.0.1:{}", args.port))?;
-    let door = Arc::new(Door::new(listener.local_addr()?.port())?);
-    let opened = Opened { url: door.link() };
-    output::print(format, &opened, |opened| {
-        format!("{}\nThis link opens the web UI, and works only once. Press Ctrl-C to stop.", opened.url)
+    let auth = Arc::new(UiAuth::new(listener.local_addr()?.port())?);
+    let ui_output = UiOutput { url: auth.link() };
+    output::print(format, &ui_output, |ui_output| {
+        format!("{}\nThis link opens the web UI, and works only once. Press Ctrl-C to stop.", ui_output.url)
     })?;
-    let _page = if args.no_open { None } else { browser::open(&opened.url) };
+    let _page = if args.no_open { None } else { browser::open(&ui_output.url) };
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        () = serve(listener, door, Arc::new(Way::new(client))) => {}
+        () = serve(listener, auth, Arc::new(UiUpstream::new(client))) => {}
         _ = terminate.recv() => {}
         ended = tokio::signal::ctrl_c() => ended?,
     }
@@ -93,39 +93,39 @@ pub async fn run(client: StatusClient, args: UiArgs, format: Format) -> Result<(
 ///
 /// # Errors
 /// Fails if kubectl cannot reach the servers.
-pub async fn run_through(hub: &Hub, args: UiArgs, format: Format) -> Result<()> {
+pub async fn run_through(hub: &HubCluster, args: UiArgs, format: OutputFormat) -> Result<()> {
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     let out = directory.path().join("context");
-    let who = WhoArgs { name: "ui".parse()?, ttl: DAY };
-    reader::write(Servers::Kubernetes(hub), &who, &out).await?;
-    let tunnel = Tunnel::open(hub).await?;
+    let who = ReaderIdentityArgs { name: "ui".parse()?, ttl: READER_CERT_TTL };
+    reader::write(ServerAccess::Kubernetes(hub), &who, &out).await?;
+    let tunnel = PortForward::open(hub).await?;
     let status = tunnel.address();
     let context = AdminContext::load(&out)?.without_proxy();
-    let client = StatusClient::new(context).at(Reach { grpc: status.clone(), status });
+    let client = StatusClient::new(context).at(ServerAddress { grpc: status.clone(), status });
     tokio::select! {
         ended = run(client, args, format) => ended,
-        () = tunnel.keep() => Ok(()),
+        () = tunnel.keep_running() => Ok(()),
     }
 }
 
-async fn serve(listener: TcpListener, door: Arc<Door>, way: Arc<Way>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+async fn serve(listener: TcpListener, auth: Arc<UiAuth>, upstream: Arc<UiUpstream>) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         // The semaphore is never closed.
-        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
-        let (door, way) = (Arc::clone(&door), Arc::clone(&way));
+        let (auth, upstream) = (Arc::clone(&auth), Arc::clone(&upstream));
         tokio::spawn(async move {
             let _permit = permit;
             let service = service_fn(move |request| {
-                let (door, way) = (Arc::clone(&door), Arc::clone(&way));
-                async move { Ok::<_, Infallible>(answer(&door, &way, request).await) }
+                let (auth, upstream) = (Arc::clone(&auth), Arc::clone(&upstream));
+                async move { Ok::<_, Infallible>(answer(&auth, &upstream, request).await) }
             });
             let mut http = http1::Builder::new();
-            http.timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(64 * 1024);
+            http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(64 * 1024);
             if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
                 tracing::debug!(%error, "a browser's connection ended with an error");
             }
@@ -133,11 +133,11 @@ async fn serve(listener: TcpListener, door: Arc<Door>, way: Arc<Way>) {
     }
 }
 
-async fn answer(door: &Door, way: &Way, request: Request<Incoming>) -> Response<Body> {
+async fn answer(auth: &UiAuth, upstream: &UiUpstream, request: Request<Incoming>) -> Response<UiBody> {
     let (head, _) = request.into_parts();
-    match door.judge(&head) {
-        Ok(auth::Let::Enter(cookie)) => upstream::entrance(&cookie),
-        Ok(auth::Let::Pass) => way.pass(&head).await,
+    match auth.authorize(&head) {
+        Ok(auth::UiAccess::Login(cookie)) => upstream::login_page(&cookie),
+        Ok(auth::UiAccess::Forward) => upstream.forward(&head).await,
         Err((status, message)) => upstream::text(status, message),
     }
 }

@@ -5,24 +5,24 @@
 mod plan;
 mod version;
 
-use super::watch::Watch;
-use crate::k8s::hub::Servers;
+use super::watch::WatchArgs;
+use crate::k8s::hub::ServerAccess;
 use anyhow::{Context, Result};
 use clap::Args;
 use futures::future::join_all;
-use plan::{Federation, Part, Plan, Runs, Step};
+use plan::{ComponentVersion, FederationVersions, UpgradeComponent, UpgradePlan, UpgradeStep};
 use sealane_api::{Cluster, Server};
-use sealane_client::credentials::Reach;
-use sealane_client::output::{self, Format};
+use sealane_client::credentials::ServerAddress;
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
-use sealane_core::command::VERSION;
+use sealane_core::command::COMMAND_VERSION;
 use sealane_core::text::one_line;
 use std::time::Duration;
 use tokio::time::timeout;
-use version::Version;
+use version::ReleaseVersion;
 
 /// The timeout for one server's version.
-const ANSWER: Duration = Duration::from_secs(3);
+const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `sealane upgrade`.
 #[derive(Debug, Clone, Copy, Args)]
@@ -32,21 +32,21 @@ pub struct UpgradeArgs {
     pub check: bool,
     /// The watch options.
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// Shows the running versions, and what to upgrade to this program's version.
 ///
 /// # Errors
 /// Fails if no server responds.
-pub async fn run(servers: Servers<'_>, args: UpgradeArgs, format: Format) -> Result<()> {
+pub async fn run(servers: ServerAccess<'_>, args: UpgradeArgs, format: OutputFormat) -> Result<()> {
     args.watch.show(async || once(servers, format).await).await
 }
 
-async fn once(servers: Servers<'_>, format: Format) -> Result<()> {
+async fn once(servers: ServerAccess<'_>, format: OutputFormat) -> Result<()> {
     let (answered, command_version) = match servers {
-        Servers::Dialled(context) => dialled(&StatusClient::new(context.clone())).await?,
-        Servers::Kubernetes(hub) => {
+        ServerAccess::Direct(context) => server_versions(&StatusClient::new(context.clone())).await?,
+        ServerAccess::Kubernetes(hub) => {
             let status = hub.status().await?;
             let versions = hub.versions().await?.into_iter();
             (versions.map(|(name, version)| server(name, version)).collect(), status.command_version)
@@ -54,18 +54,19 @@ async fn once(servers: Servers<'_>, format: Format) -> Result<()> {
     };
     let clusters = servers.clusters().await?.clusters;
     let kubernetes = clusters.iter().filter(|c| c.uid.is_some()).map(|c| c.name.clone()).collect();
-    let home = match servers {
-        Servers::Dialled(_) => None,
-        Servers::Kubernetes(hub) => hub.unless_among(&clusters).await,
+    let server_cluster = match servers {
+        ServerAccess::Direct(_) => None,
+        ServerAccess::Kubernetes(hub) => hub.name_unless_member(&clusters).await,
     };
     let clusters = clusters.iter().map(agent).collect();
-    let federation = Federation { servers: answered, clusters, kubernetes, home, command_version };
-    let own = env!("CARGO_PKG_VERSION").parse::<Version>().context("the version of this program")?;
-    output::print(format, &plan::plan(federation, &own, VERSION), text)
+    let federation =
+        FederationVersions { servers: answered, clusters, kubernetes, server_cluster, command_version };
+    let own = env!("CARGO_PKG_VERSION").parse::<ReleaseVersion>().context("the version of this program")?;
+    output::print(format, &plan::plan(federation, &own, COMMAND_VERSION), text)
 }
 
 /// The version of every server that responds, and the active command version.
-async fn dialled(client: &StatusClient) -> Result<(Vec<Runs>, u32)> {
+async fn server_versions(client: &StatusClient) -> Result<(Vec<ComponentVersion>, u32)> {
     let status = client.status().await?;
     let servers = client.servers().await?.servers;
     let asked =
@@ -74,26 +75,26 @@ async fn dialled(client: &StatusClient) -> Result<(Vec<Runs>, u32)> {
 }
 
 async fn version_of(client: &StatusClient, one: &Server) -> Option<String> {
-    let client = client.clone().at(Reach::of(one)?);
-    timeout(ANSWER, client.status()).await.ok()?.ok().map(|status| status.version)
+    let client = client.clone().at(ServerAddress::of(one)?);
+    timeout(VERSION_QUERY_TIMEOUT, client.status()).await.ok()?.ok().map(|status| status.version)
 }
 
-fn server(name: String, version: Option<String>) -> Runs {
-    Runs { name, answers: version.is_some(), version }
+fn server(name: String, version: Option<String>) -> ComponentVersion {
+    ComponentVersion { name, answers: version.is_some(), version }
 }
 
 /// The version that a cluster's agent last reported, if its lease is live.
-fn agent(cluster: &Cluster) -> Runs {
+fn agent(cluster: &Cluster) -> ComponentVersion {
     let view = cluster.view.as_ref().filter(|_| sealane_client::rest::is_live(cluster));
-    Runs {
+    ComponentVersion {
         name: cluster.name.clone(),
         version: view.and_then(|view| view.version.clone()),
         answers: view.is_some(),
     }
 }
 
-fn text(plan: &Plan) -> String {
-    let row = |kind: &str, one: &Runs| {
+fn text(plan: &UpgradePlan) -> String {
+    let row = |kind: &str, one: &ComponentVersion| {
         let version = match (&one.version, one.answers) {
             (Some(version), _) => version.clone(),
             (None, true) => "older".to_owned(),
@@ -119,16 +120,16 @@ fn text(plan: &Plan) -> String {
     text
 }
 
-fn sentence(step: &Step) -> String {
+fn sentence(step: &UpgradeStep) -> String {
     let of = step.of.join(", ");
     match step.upgrade {
-        Part::Crds => format!("the CRDs of {of}"),
-        Part::Servers => format!("the servers, one after the other: {of}"),
-        Part::Agents => format!("the agents of {of}, and on Kubernetes also the gateways"),
-        Part::Proxies => {
+        UpgradeComponent::Crds => format!("the CRDs of {of}"),
+        UpgradeComponent::Servers => format!("the servers, one after the other: {of}"),
+        UpgradeComponent::Agents => format!("the agents of {of}, and on Kubernetes also the gateways"),
+        UpgradeComponent::Proxies => {
             format!("the outdated proxies of {of}; on Kubernetes, `sealane proxies --outdated` lists them")
         }
-        Part::CommandVersion => {
+        UpgradeComponent::CommandVersion => {
             "when everything runs well and you will not roll back: `sealane server raise-version`".to_owned()
         }
     }
@@ -141,7 +142,7 @@ mod tests {
     use sealane_api::{AppliedView, LeaseState, Standing};
 
     #[test]
-    fn a_cluster_that_is_not_heard_has_no_version() {
+    fn cluster_without_live_lease_has_no_version() {
         let version = Some("0.1.0".to_owned());
         let view = Some(AppliedView { revision: "1.7".to_owned(), error: String::new(), server: 1, version });
         let told = |state| agent(&Cluster { view: view.clone(), ..cluster(Standing::Live, state, Some(1)) });
@@ -151,11 +152,11 @@ mod tests {
 
     #[test]
     fn the_steps_are_numbered_sentences() {
-        let federation = Federation {
+        let federation = FederationVersions {
             servers: vec![server("1".to_owned(), Some("0.1.0".to_owned())), server("2".to_owned(), None)],
             clusters: Vec::new(),
             kubernetes: Vec::new(),
-            home: None,
+            server_cluster: None,
             command_version: 4,
         };
         let said = text(&plan::plan(federation, &"0.2.0".parse().unwrap(), 4));

@@ -8,20 +8,20 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The delay between two queries.
-const PAUSE: Duration = Duration::from_secs(2);
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The ANSI escape sequence that moves the cursor to the top and clears the screen.
-const CLEAR: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// The `--watch` option.
 #[derive(Debug, Clone, Copy, Default, Args)]
-pub struct Watch {
+pub struct WatchArgs {
     /// Repeat the query every two seconds, and show each result, until you press Ctrl-C. With `-o json`, each result is a
     /// separate document.
     #[arg(short, long)]
     pub watch: bool,
 }
 
-impl Watch {
+impl WatchArgs {
     /// Shows the result once, or repeatedly with `--watch`.
     pub(crate) async fn show(self, mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
         if self.watch { repeat(show).await } else { show().await }
@@ -35,19 +35,19 @@ impl Watch {
 async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
     let is_terminal = io::stdout().is_terminal();
     loop {
-        let (shown, mut text) = output::held(show()).await;
+        let (shown, mut text) = output::capture(show()).await;
         if let Err(error) = shown {
             if is_terminal {
                 // Escape the error like all other output.
-                text.push_str(&output::held(async { output::line(&format!("{error:#}")) }).await.1);
+                text.push_str(&output::capture(async { output::line(&format!("{error:#}")) }).await.1);
             } else {
                 tracing::warn!(error = format!("{error:#}"), "no answer; retrying");
             }
         }
-        let text = if is_terminal { format!("{CLEAR}{text}") } else { text };
+        let text = if is_terminal { format!("{CLEAR_SCREEN}{text}") } else { text };
         if !output::write(&text)? {
             return Ok(());
         }
-        sleep(PAUSE).await;
+        sleep(WATCH_INTERVAL).await;
     }
 }

@@ -1,10 +1,10 @@
 //! `sealane what-if`: where callers would be routed, and which would lose a service, after hypothetical changes.
 
-use crate::k8s::hub::Hub;
+use crate::k8s::hub::HubCluster;
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
 use sealane_api::{CallersMoved, WhatIf};
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_core::text::encoding::decode_strict;
@@ -13,7 +13,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// The size limit of the file, which is the servers' limit.
-const MOST: u64 = 2 * 1024 * 1024;
+const MAX_FILE_SIZE: u64 = 2 * 1024 * 1024;
 
 /// Arguments of `sealane what-if`.
 #[derive(Debug, Clone, clap::Args)]
@@ -33,13 +33,13 @@ pub struct WhatIfArgs {
 ///
 /// # Errors
 /// Fails if no server responds, the file is unreadable, or an assumed change is invalid.
-pub async fn run(client: &StatusClient, asked: &WhatIfArgs, format: Format) -> Result<()> {
-    let facts = asked.file.as_deref().map(read).transpose()?;
+pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
+    let facts = args.file.as_deref().map(read).transpose()?;
     let mut query = Vec::new();
-    if !asked.cluster_down.is_empty() {
-        query.push(format!("cluster_down={}", names(&asked.cluster_down)));
+    if !args.cluster_down.is_empty() {
+        query.push(format!("cluster_down={}", names(&args.cluster_down)));
     }
-    query.extend(asked.cluster.as_ref().map(|cluster| format!("cluster={cluster}")));
+    query.extend(args.cluster.as_ref().map(|cluster| format!("cluster={cluster}")));
     let answer = client.what_if(&query.join("&"), facts).await?;
     output::print(format, &answer, text)
 }
@@ -48,17 +48,17 @@ pub async fn run(client: &StatusClient, asked: &WhatIfArgs, format: Format) -> R
 ///
 /// # Errors
 /// Fails if the file is unreadable, or the command in the pod fails.
-pub async fn relay(hub: &Hub, asked: &WhatIfArgs, format: Format) -> Result<()> {
-    let facts = asked.file.as_deref().map(read).transpose()?.unwrap_or_default();
+pub async fn relay(hub: &HubCluster, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
+    let facts = args.file.as_deref().map(read).transpose()?.unwrap_or_default();
     let format = match format {
-        Format::Table => "table",
-        Format::Json => "json",
+        OutputFormat::Table => "table",
+        OutputFormat::Json => "json",
     };
     let mut words = vec![format!("--output={format}"), "what-if".to_owned(), "--file=-".to_owned()];
-    if !asked.cluster_down.is_empty() {
-        words.push(format!("--cluster-down={}", names(&asked.cluster_down)));
+    if !args.cluster_down.is_empty() {
+        words.push(format!("--cluster-down={}", names(&args.cluster_down)));
     }
-    words.extend(asked.cluster.as_ref().map(|cluster| format!("--cluster={cluster}")));
+    words.extend(args.cluster.as_ref().map(|cluster| format!("--cluster={cluster}")));
     output::line(&hub.sealane(&words, &facts).await?)
 }
 
@@ -72,10 +72,10 @@ fn read(path: &Path) -> Result<Bytes> {
         false => Box::new(File::open(path).with_context(|| format!("cannot open {}", path.display()))?),
     };
     let mut bytes = Vec::new();
-    let read = source.take(MOST + 1).read_to_end(&mut bytes);
+    let read = source.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes);
     read.with_context(|| format!("cannot read {}", path.display()))?;
     ensure!(
-        bytes.len() as u64 <= MOST,
+        bytes.len() as u64 <= MAX_FILE_SIZE,
         "{} is larger than 2 MiB: leave out what does not change",
         path.display()
     );
@@ -100,12 +100,12 @@ fn text(answer: &WhatIf) -> String {
 }
 
 fn row(moved: &CallersMoved) -> [String; 4] {
-    let places = |clusters: &[String]| match clusters {
+    let destinations = |clusters: &[String]| match clusters {
         [] => "nowhere".to_owned(),
         clusters => clusters.join(", "),
     };
-    let after = if moved.loses { "nowhere: they lose it".to_owned() } else { places(&moved.after) };
-    [moved.service.clone(), moved.importer.clone(), places(&moved.before), after]
+    let after = if moved.loses { "nowhere: they lose it".to_owned() } else { destinations(&moved.after) };
+    [moved.service.clone(), moved.importer.clone(), destinations(&moved.before), after]
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
     use sealane_api::Freshness;
 
     #[test]
-    fn who_moves_and_who_loses_a_service_is_told_apart() {
+    fn rerouted_callers_are_distinguished_from_those_that_lose_a_service() {
         let moved = |after: &[&str]| CallersMoved {
             importer: "east".to_owned(),
             service: "shop/cart".to_owned(),

@@ -8,18 +8,18 @@ use std::path::PathBuf;
 
 /// The word to complete.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Next {
+pub(super) struct CompletionTarget {
     /// The text before the value in the same word, such as `--from=`.
-    pub(super) before: String,
+    pub(super) prefix: String,
     /// The part of the value that is already typed.
     pub(super) typed: String,
     /// The kind of value.
-    pub(super) what: What,
+    pub(super) kind: CompletionKind,
 }
 
 /// The kind of value that completes a word.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum CompletionKind {
     /// One of these words, each with its description.
     Words(Vec<(String, String)>),
     /// Completes a file or directory path.
@@ -33,49 +33,50 @@ pub(super) enum What {
 }
 
 /// Determines how to complete the last word. `words` is the line up to the cursor, without the program's name.
-pub(super) fn next(root: &Command, words: &[String]) -> Next {
+pub(super) fn next(root: &Command, words: &[String]) -> CompletionTarget {
     let (last, earlier) = match words.split_last() {
         Some((last, earlier)) => (last.as_str(), earlier),
         None => ("", words),
     };
-    let (mut command, mut given, mut takes, mut only_values) = (root, 0, None, false);
+    let (mut command, mut given, mut pending_option, mut only_values) = (root, 0, None, false);
     for word in earlier {
         // Bash splits `--from=east` into three words.
-        if takes.is_some() && word == "=" {
+        if pending_option.is_some() && word == "=" {
             continue;
         }
-        if takes.take().is_some() {
+        if pending_option.take().is_some() {
             continue;
         }
         if !only_values && word.starts_with('-') {
             only_values = word == "--";
-            takes = option(command, word).filter(|option| needs_value(option));
-        } else if let Some(below) = command.find_subcommand(word).filter(|_| given == 0 && !only_values) {
-            command = below;
+            pending_option = option(command, word).filter(|option| needs_value(option));
+        } else if let Some(subcommand) = command.find_subcommand(word).filter(|_| given == 0 && !only_values)
+        {
+            command = subcommand;
         } else {
             given += 1;
         }
     }
-    let whole = |what| Next { before: String::new(), typed: last.to_owned(), what };
-    if let Some(option) = takes {
+    let whole = |kind| CompletionTarget { prefix: String::new(), typed: last.to_owned(), kind };
+    if let Some(option) = pending_option {
         // Bash: the cursor is right after the `=`.
         let typed = if last == "=" { "" } else { last };
-        return Next { typed: typed.to_owned(), ..whole(values(option)) };
+        return CompletionTarget { typed: typed.to_owned(), ..whole(values(option)) };
     }
     if !only_values && last.starts_with('-') {
         return match last.split_once('=') {
-            None => whole(What::Words(options(command))),
+            None => whole(CompletionKind::Words(options(command))),
             Some((name, typed)) => {
-                let what = option(command, name).map_or(What::Words(Vec::new()), values);
-                Next { before: format!("{name}="), typed: typed.to_owned(), what }
+                let kind = option(command, name).map_or(CompletionKind::Words(Vec::new()), values);
+                CompletionTarget { prefix: format!("{name}="), typed: typed.to_owned(), kind }
             }
         };
     }
     let positional = command.get_positionals().filter(|arg| !arg.is_hide_set()).nth(given).map(values);
     match positional {
-        Some(what) => whole(what),
-        None if given == 0 && !only_values => whole(What::Words(commands(command))),
-        None => whole(What::Words(Vec::new())),
+        Some(kind) => whole(kind),
+        None if given == 0 && !only_values => whole(CompletionKind::Words(commands(command))),
+        None => whole(CompletionKind::Words(Vec::new())),
     }
 }
 
@@ -100,36 +101,36 @@ fn needs_value(option: &Arg) -> bool {
 
 fn options(command: &Command) -> Vec<(String, String)> {
     let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
-    shown.filter_map(|arg| Some((format!("--{}", arg.get_long()?), meaning(arg.get_help())))).collect()
+    shown.filter_map(|arg| Some((format!("--{}", arg.get_long()?), description(arg.get_help())))).collect()
 }
 
 fn commands(command: &Command) -> Vec<(String, String)> {
-    let shown = command.get_subcommands().filter(|below| !below.is_hide_set());
-    shown.map(|below| (below.get_name().to_owned(), meaning(below.get_about()))).collect()
+    let shown = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    shown.map(|subcommand| (subcommand.get_name().to_owned(), description(subcommand.get_about()))).collect()
 }
 
 /// The kind of value that an option or argument takes.
-fn values(arg: &Arg) -> What {
+fn values(arg: &Arg) -> CompletionKind {
     let possible = arg.get_possible_values();
     let kind = arg.get_value_parser().type_id();
     if !possible.is_empty() {
         let shown = possible.iter().filter(|value| !value.is_hide_set());
-        What::Words(shown.map(|v| (v.get_name().to_owned(), meaning(v.get_help()))).collect())
+        CompletionKind::Words(shown.map(|v| (v.get_name().to_owned(), description(v.get_help()))).collect())
     } else if kind == TypeId::of::<ClusterName>() {
-        What::Cluster
+        CompletionKind::Cluster
     } else if kind == TypeId::of::<ServiceKey>() {
-        What::Service
+        CompletionKind::Service
     } else if kind == TypeId::of::<PathBuf>() {
-        What::Path
+        CompletionKind::Path
     } else if ["kube_context", "federation_context"].contains(&arg.get_id().as_str()) {
-        What::KubeContext
+        CompletionKind::KubeContext
     } else {
-        What::Words(Vec::new())
+        CompletionKind::Words(Vec::new())
     }
 }
 
 /// The first sentence of a help text.
-fn meaning(help: Option<&impl ToString>) -> String {
+fn description(help: Option<&impl ToString>) -> String {
     let text = help.map(ToString::to_string).unwrap_or_default();
     let end = text.find(". ").or_else(|| text.find('\n')).unwrap_or(text.len());
     one_line(text[..end].trim_end_matches('.').to_owned())
@@ -141,15 +142,15 @@ mod tests {
     use crate::args::Args;
     use clap::CommandFactory;
 
-    fn of(line: &str) -> Next {
+    fn of(line: &str) -> CompletionTarget {
         let mut root = Args::command();
         root.build();
         next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>())
     }
 
     fn words(line: &str) -> Vec<String> {
-        match of(line).what {
-            What::Words(words) => words.into_iter().map(|(word, _)| word).collect(),
+        match of(line).kind {
+            CompletionKind::Words(words) => words.into_iter().map(|(word, _)| word).collect(),
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -173,19 +174,19 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_known_by_what_stands_before_it() {
-        let what = |line: &str| of(line).what;
-        assert_eq!(what("explain "), What::Service);
-        assert_eq!(what("explain shop/cart --from "), What::Cluster);
-        assert_eq!(what("--context /tmp clusters ea"), What::Cluster);
-        assert_eq!(what("proxies --kube-context "), What::KubeContext);
-        assert_eq!(what("status --context "), What::Path);
-        assert_eq!(what("status --credentials "), What::Path);
+    fn name_kind_follows_from_preceding_word() {
+        let what = |line: &str| of(line).kind;
+        assert_eq!(what("explain "), CompletionKind::Service);
+        assert_eq!(what("explain shop/cart --from "), CompletionKind::Cluster);
+        assert_eq!(what("--context /tmp clusters ea"), CompletionKind::Cluster);
+        assert_eq!(what("proxies --kube-context "), CompletionKind::KubeContext);
+        assert_eq!(what("status --context "), CompletionKind::Path);
+        assert_eq!(what("status --credentials "), CompletionKind::Path);
         // As bash splits it, and as the other shells do.
-        let next = |before: &str, typed: &str| Next {
-            before: before.to_owned(),
+        let next = |before: &str, typed: &str| CompletionTarget {
+            prefix: before.to_owned(),
             typed: typed.to_owned(),
-            what: What::Cluster,
+            kind: CompletionKind::Cluster,
         };
         assert_eq!(of("explain shop/cart --from = ea"), next("", "ea"));
         assert_eq!(of("explain shop/cart --from ="), next("", ""));

@@ -2,27 +2,27 @@
 
 mod deadline;
 
-use super::bootstrap_plan::{Beginning, Disk, Place, Step, decide};
-use super::federation_secret::{Record, Records, Written};
-use super::{EnterArgs, Member};
+use super::bootstrap_plan::{BootstrapAction, BootstrapSource, ServerDiskState, ServerOrdinal, decide};
+use super::federation_secret::{FederationRecord, RecordStore, RecordWriteOutcome};
+use super::{EnterArgs, ServerPod};
 use crate::backup;
 use crate::commands::{remove, token};
 use anyhow::{Context, Result, ensure};
-use deadline::Patience;
+use deadline::BootstrapDeadline;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::exit::Failure;
+use sealane_client::exit::CommandFailure;
 use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_core::name::ServiceAccount;
-use sealane_federation::app::{self, Directory};
-use sealane_federation::args::{Addresses, InitArgs, JoinArgs, RestoreArgs};
-use sealane_federation::backup::Backup;
+use sealane_federation::app::{self, ServerDirectory};
+use sealane_federation::args::{AdvertisedAddresses, InitArgs, JoinArgs, RestoreArgs};
+use sealane_federation::backup::VerifiedBackup;
 use sealane_federation::identity::pki;
-use sealane_runtime::error_text::causes;
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::error_text::error_chain;
+use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::key_file;
 use sealane_trust::clock;
-use sealane_trust::issue::{Authority, Validity};
+use sealane_trust::issue::{CertificateAuthority, Validity};
 use sealane_trust::key::PrivateKey;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -31,118 +31,124 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The delay before a failed step is retried.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The lifetime of the token with which this server joins.
-const TOKEN: Duration = Duration::from_secs(300);
+const JOIN_TOKEN_TTL: Duration = Duration::from_secs(300);
 /// If no server responds for this long, none is left.
-const SILENCE: Duration = Duration::from_secs(30);
+const SURVIVOR_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prepares the disk as a server of the recorded federation, and writes an administrator's context.
 ///
 /// # Errors
 /// Fails on a timeout, or if the disk belongs to another federation.
 pub async fn enter(args: EnterArgs) -> Result<()> {
-    let mut patience = Patience::begin();
-    let enter = Enter::new(args).await?;
-    while let Some(record) = patience.within(enter.run()).await? {
-        let restored = match patience.besides(enter.download(&record)).await {
-            Ok(backup) => patience.within(enter.restore(&record, backup)).await,
+    let mut deadline = BootstrapDeadline::begin();
+    let enter = Bootstrapper::new(args).await?;
+    while let Some(record) = deadline.within(enter.run()).await? {
+        let restored = match deadline.download(enter.download(&record)).await {
+            Ok(backup) => deadline.within(enter.restore(&record, backup)).await,
             Err(error) => Err(error),
         };
         if let Err(error) = restored {
             let federation = record.federation;
-            tracing::warn!(%federation, error = causes(error.as_ref()), "cannot restore the federation yet");
-            sleep(PAUSE).await;
+            tracing::warn!(%federation, error = error_chain(error.as_ref()), "cannot restore the federation yet");
+            sleep(RETRY_DELAY).await;
         }
     }
     Ok(())
 }
 
-struct Enter {
+struct Bootstrapper {
     args: EnterArgs,
-    me: Member,
-    place: Place,
-    records: Records,
+    me: ServerPod,
+    ordinal: ServerOrdinal,
+    records: RecordStore,
 }
 
-impl Enter {
+impl Bootstrapper {
     async fn new(args: EnterArgs) -> Result<Self> {
         args.at.check()?;
-        let at = args.at.place()?;
+        let at = args.at.ordinal()?;
         let me = args.at.servers[at].clone();
-        let place = if at == 0 { Place::First } else { Place::Further };
+        let ordinal = if at == 0 { ServerOrdinal::First } else { ServerOrdinal::Other };
         let records = args.at.records(args.at.client().await?);
-        Ok(Enter { args, me, place, records })
+        Ok(Bootstrapper { args, me, ordinal, records })
     }
 
     /// Runs until the disk is ready, or returns the federation that must be restored from the backup.
-    async fn run(&self) -> Result<Option<Record>> {
+    async fn run(&self) -> Result<Option<FederationRecord>> {
         loop {
-            let found = self.records.read().await?;
+            let secret_state = self.records.read().await?;
             let named = || format!("the Secret {}", self.args.at.secret);
-            let recorded = found.recorded().with_context(named)?;
+            let recorded = secret_state.recorded().with_context(named)?;
             // Restore each backup only once. A server that loses its disk later joins instead.
             let asked = self.args.restore.as_ref().map(ToString::to_string);
-            let backup = asked.filter(|from| found.restored() != Some(from.as_str()));
-            let beginning = if backup.is_some() { Beginning::Backup } else { Beginning::New };
-            let decided = decide(disk(&self.args.dir)?, recorded, self.place, beginning);
+            let backup = asked.filter(|from| secret_state.restored() != Some(from.as_str()));
+            let bootstrap_source =
+                if backup.is_some() { BootstrapSource::Backup } else { BootstrapSource::New };
+            let decided = decide(disk(&self.args.dir)?, recorded, self.ordinal, bootstrap_source);
             match decided.with_context(named)? {
-                Step::Found => self.found().await?,
-                Step::Record => {
-                    let record = kept(&self.args.dir)?;
-                    match self.records.write(found, &record).await? {
-                        Written::Done => {
+                BootstrapAction::Create => self.create_federation().await?,
+                BootstrapAction::Record => {
+                    let record = record_from_disk(&self.args.dir)?;
+                    match self.records.write(secret_state, &record).await? {
+                        RecordWriteOutcome::Done => {
                             tracing::info!(federation = %record.federation, "recorded the federation in the Secret");
                         }
-                        Written::Overtaken => sleep(PAUSE).await,
+                        RecordWriteOutcome::Conflict => sleep(RETRY_DELAY).await,
                     }
                 }
-                Step::Wait if backup.is_some() && self.place == Place::First => {
+                BootstrapAction::Wait if backup.is_some() && self.ordinal == ServerOrdinal::First => {
                     tracing::info!(
                         secret = self.args.at.secret,
                         "waiting for you to restore the Secret from your copy: its root key is needed to \
                          restore the backup"
                     );
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
-                Step::Wait => {
+                BootstrapAction::Wait => {
                     tracing::info!(
                         secret = self.args.at.secret,
                         "waiting until the first server has recorded the federation in the Secret"
                     );
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
-                Step::Restore(federation) => {
-                    let record = found.record.context("the federation record is missing from the Secret")?;
+                BootstrapAction::Restore(federation) => {
+                    let record =
+                        secret_state.record.context("the federation record is missing from the Secret")?;
                     match self.is_lost(&record).await {
                         Ok(true) => return Ok(Some(record)),
                         Ok(false) => {}
                         Err(error) => {
-                            tracing::warn!(%federation, error = causes(error.as_ref()), "cannot restore the federation yet");
-                            sleep(PAUSE).await;
+                            tracing::warn!(%federation, error = error_chain(error.as_ref()), "cannot restore the federation yet");
+                            sleep(RETRY_DELAY).await;
                         }
                     }
                 }
-                Step::Join(federation) => {
-                    let record = found.record.context("the federation record is missing from the Secret")?;
-                    if let Err(error) = self.join(&record).await {
-                        tracing::warn!(%federation, error = causes(error.as_ref()), "cannot join the federation yet");
-                        sleep(PAUSE).await;
-                    }
-                }
-                Step::GoOn if backup.is_some() || !found.is_marked() => {
+                BootstrapAction::Join(federation) => {
                     let record =
-                        found.record.clone().context("the federation record is missing from the Secret")?;
-                    let found = match &backup {
-                        Some(from) => found.with_restored(from),
-                        None => found,
-                    };
-                    if self.records.write(found, &record).await? == Written::Overtaken {
-                        sleep(PAUSE).await;
+                        secret_state.record.context("the federation record is missing from the Secret")?;
+                    if let Err(error) = self.join(&record).await {
+                        tracing::warn!(%federation, error = error_chain(error.as_ref()), "cannot join the federation yet");
+                        sleep(RETRY_DELAY).await;
                     }
                 }
-                Step::GoOn => {
-                    let record = found.record.context("the federation record is missing from the Secret")?;
+                BootstrapAction::Ready if backup.is_some() || !secret_state.is_marked() => {
+                    let record = secret_state
+                        .record
+                        .clone()
+                        .context("the federation record is missing from the Secret")?;
+                    let secret_state = match &backup {
+                        Some(from) => secret_state.with_restored(from),
+                        None => secret_state,
+                    };
+                    if self.records.write(secret_state, &record).await? == RecordWriteOutcome::Conflict {
+                        sleep(RETRY_DELAY).await;
+                    }
+                }
+                BootstrapAction::Ready => {
+                    let record =
+                        secret_state.record.context("the federation record is missing from the Secret")?;
                     self.ready(&record)?;
                     return Ok(None);
                 }
@@ -151,7 +157,7 @@ impl Enter {
     }
 
     /// Creates a federation on the empty disk. No other server knows of it until it is recorded.
-    async fn found(&self) -> Result<()> {
+    async fn create_federation(&self) -> Result<()> {
         clear(&self.args.dir)?;
         clear(&self.args.admin_out)?;
         let (dir, admin_out) = (self.args.dir.clone(), self.args.admin_out.clone());
@@ -159,41 +165,41 @@ impl Enter {
         app::init(InitArgs { dir, addresses: self.addresses(), trust_domain, admin_out }).await
     }
 
-    async fn join(&self, record: &Record) -> Result<()> {
-        self.join_by(self.administrator(record)?).await
+    async fn join(&self, record: &FederationRecord) -> Result<()> {
+        self.join_with_context(self.administrator(record)?).await
     }
 
     /// Joins with a token that it creates itself. Access to the root key implies the right to admit servers.
-    async fn join_by(&self, mut context: AdminContext) -> Result<()> {
+    async fn join_with_context(&self, mut context: AdminContext) -> Result<()> {
         let others = self.args.at.servers.iter().filter(|m| m.pod != self.me.pod);
         context.prefer(&others.map(|m| m.address.clone()).collect::<Vec<_>>());
-        self.forget_former_self(&context).await?;
-        let token = token::for_server(&context, TOKEN).await?;
+        self.remove_previous_member(&context).await?;
+        let token = token::for_server(&context, JOIN_TOKEN_TTL).await?;
         clear(&self.args.dir)?;
         let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
         let token_file = directory.path().join("token");
-        file::write(&token_file, token.to_text().as_bytes(), Access::Private)?;
+        file::write(&token_file, token.to_text().as_bytes(), FileAccess::Private)?;
         app::join(JoinArgs { dir: self.args.dir.clone(), token_file, addresses: self.addresses() }).await
     }
 
     /// Whether no server of the federation is left. Surviving servers are newer than any backup, so this one joins them.
-    async fn is_lost(&self, record: &Record) -> Result<bool> {
+    async fn is_lost(&self, record: &FederationRecord) -> Result<bool> {
         let context = self.administrator(record)?;
-        if is_anybody_left(&context).await {
+        if any_server_responds(&context).await {
             tracing::warn!("joining the federation's remaining servers instead of restoring the backup");
-            self.join_by(context).await?;
+            self.join_with_context(context).await?;
             return Ok(false);
         }
         Ok(true)
     }
 
-    async fn download(&self, record: &Record) -> Result<Backup> {
+    async fn download(&self, record: &FederationRecord) -> Result<VerifiedBackup> {
         let from = self.args.restore.as_ref().context("no backup was given with --restore")?;
         backup::read(from, self.args.credentials, Some(record.federation)).await
     }
 
     /// Restores the server from the backup.
-    async fn restore(&self, record: &Record, backup: Backup) -> Result<()> {
+    async fn restore(&self, record: &FederationRecord, backup: VerifiedBackup) -> Result<()> {
         let from = self.args.restore.as_ref().context("no backup was given with --restore")?;
         if self.records.read().await?.restored() == Some(from.to_string().as_str()) {
             // Another server has found its disk meanwhile. It records that in the Secret before it serves.
@@ -217,21 +223,21 @@ impl Enter {
     }
 
     /// Removes the member that this server was before it lost its disk, which would count as a voter forever.
-    async fn forget_former_self(&self, context: &AdminContext) -> Result<()> {
+    async fn remove_previous_member(&self, context: &AdminContext) -> Result<()> {
         let servers = StatusClient::new(context.clone()).consistent(true).servers().await?.servers;
         let mine = |address: &Option<String>| address.as_ref() == Some(&self.me.address);
-        for former in servers.iter().filter(|s| mine(&s.address)) {
+        for previous in servers.iter().filter(|s| mine(&s.address)) {
             tracing::warn!(
-                server = former.id,
+                server = previous.id,
                 "removing the previous server at this address, because its disk was lost"
             );
-            remove::take_out(context, former.id).await?;
+            remove::remove_member(context, previous.id).await?;
         }
         Ok(())
     }
 
     /// Finishes the bootstrap. Every server keeps the root key, so that any of them can admit one that lost its disk.
-    fn ready(&self, record: &Record) -> Result<()> {
+    fn ready(&self, record: &FederationRecord) -> Result<()> {
         let key = self.args.dir.join("pki").join("root.key");
         if !key.exists() {
             key_file::write(&key, record.root.key())?;
@@ -242,41 +248,44 @@ impl Enter {
     }
 
     /// Writes and loads a new administrator's context.
-    fn administrator(&self, record: &Record) -> Result<AdminContext> {
+    fn administrator(&self, record: &FederationRecord) -> Result<AdminContext> {
         self.write_admin(record)?;
         Ok(AdminContext::load(&self.args.admin_out)?.without_proxy())
     }
 
-    fn write_admin(&self, record: &Record) -> Result<()> {
+    fn write_admin(&self, record: &FederationRecord) -> Result<()> {
         let out = &self.args.admin_out;
         clear(out)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(out);
         made.with_context(|| format!("cannot create {}", out.display()))?;
-        let validity = Validity::starting(clock::now(), pki::ADMIN_VALIDITY);
+        let validity = Validity::starting(clock::now(), pki::ADMIN_CERT_TTL);
         let issuer = record.root.intermediate(PrivateKey::generate()?, "Sealane administrators", validity)?;
         pki::write_admin(&issuer, out, &ServiceAccount::parse("kubernetes")?)?;
         let (federation, trust_domain) = (record.federation.to_string(), record.root.trust_domain());
-        AdminContext::write_file(out, &federation, trust_domain, self.args.at.reaches())
+        AdminContext::write_file(out, &federation, trust_domain, self.args.at.server_addresses())
     }
 
-    fn addresses(&self) -> Addresses {
-        Addresses { address: self.me.address.clone(), status_address: self.me.status_address.clone() }
+    fn addresses(&self) -> AdvertisedAddresses {
+        AdvertisedAddresses {
+            address: self.me.address.clone(),
+            status_address: self.me.status_address.clone(),
+        }
     }
 }
 
 /// Whether any server of the federation responds, even with an error. Retries, since all pods may have just started.
-async fn is_anybody_left(context: &AdminContext) -> bool {
+async fn any_server_responds(context: &AdminContext) -> bool {
     let client = StatusClient::new(context.clone());
-    let end = Instant::now() + SILENCE;
+    let end = Instant::now() + SURVIVOR_PROBE_TIMEOUT;
     loop {
         match client.servers().await {
-            Err(error) if matches!(error.downcast_ref(), Some(Failure::Unreachable(_))) => {}
+            Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_))) => {}
             _ => return true,
         }
         if Instant::now() >= end {
             return false;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -285,25 +294,26 @@ fn has_server(dir: &Path) -> Result<bool> {
     dir.join("server.json").try_exists().with_context(|| format!("cannot read {}", dir.display()))
 }
 
-fn disk(dir: &Path) -> Result<Disk> {
+fn disk(dir: &Path) -> Result<ServerDiskState> {
     if !has_server(dir)? {
-        return Ok(Disk::NoServer);
+        return Ok(ServerDiskState::NoServer);
     }
-    Ok(Disk::Server(Directory::load(dir)?.identity.federation))
+    Ok(ServerDiskState::Server(ServerDirectory::load(dir)?.identity.federation))
 }
 
 /// The record from a disk, with the root key that the creating server has.
-fn kept(dir: &Path) -> Result<Record> {
-    let federation: FederationId = Directory::load(dir)?.identity.federation;
+fn record_from_disk(dir: &Path) -> Result<FederationRecord> {
+    let federation: FederationId = ServerDirectory::load(dir)?.identity.federation;
     let pki = dir.join("pki");
-    let key = file::read_private(&pki.join("root.key"), pki::MAX_FILE).with_context(|| {
+    let key = file::read_private(&pki.join("root.key"), pki::MAX_PEM_FILE_BYTES).with_context(|| {
         format!(
             "the Secret has no federation record, and this server of the federation {federation} cannot \
              write one, because its disk lacks the root key: restore the Secret from your copy"
         )
     })?;
-    let root = Authority::load(&file::read(&pki.join("root.pem"), pki::MAX_FILE)?, &key)?;
-    Ok(Record { federation, root })
+    let root =
+        CertificateAuthority::load(&file::read(&pki.join("root.pem"), pki::MAX_PEM_FILE_BYTES)?, &key)?;
+    Ok(FederationRecord { federation, root })
 }
 
 /// Removes a directory that holds no server, only leftovers of an interrupted attempt.
@@ -321,12 +331,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_interrupted_is_cleared() {
+    fn only_leftovers_without_a_server_are_cleared() {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path().join("server");
         clear(&dir).unwrap();
         std::fs::create_dir_all(dir.join("store")).unwrap();
-        assert_eq!(disk(&dir).unwrap(), Disk::NoServer);
+        assert_eq!(disk(&dir).unwrap(), ServerDiskState::NoServer);
         clear(&dir).unwrap();
         assert!(!dir.exists());
         std::fs::create_dir(&dir).unwrap();

@@ -1,11 +1,11 @@
 //! Decides the next bootstrap action, from the disk and the Secret.
 
-use super::federation_secret::UNUSED;
+use super::federation_secret::UNUSED_ANNOTATION;
 use sealane_core::identity::FederationId;
 
 /// The state of the server's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Disk {
+pub(super) enum ServerDiskState {
     /// Empty, or left by an interrupted creation or join: a server's identity is written last.
     NoServer,
     /// The disk holds a server of the federation with this id.
@@ -14,16 +14,16 @@ pub(super) enum Disk {
 
 /// Whether this is the first server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ServerOrdinal {
     /// The first server, which creates the federation.
     First,
     /// Any other server.
-    Further,
+    Other,
 }
 
 /// How the federation starts if no server has a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Beginning {
+pub(super) enum BootstrapSource {
     /// As a new federation.
     New,
     /// From the backup of `--restore`.
@@ -32,9 +32,9 @@ pub(super) enum Beginning {
 
 /// The next bootstrap action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum BootstrapAction {
     /// Create a federation, then decide again.
-    Found,
+    Create,
     /// Write the disk's federation into the Secret, then decide again.
     Record,
     /// Wait until the Secret records a federation.
@@ -44,12 +44,12 @@ pub(super) enum Step {
     /// Restore this federation from the backup, then decide again.
     Restore(FederationId),
     /// Nothing to do: the disk belongs to a server of the recorded federation.
-    GoOn,
+    Ready,
 }
 
 /// What the Secret records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Recorded {
+pub(super) enum SecretState {
     /// It records this federation.
     Federation(FederationId),
     /// It recorded this federation, but the record is gone.
@@ -57,12 +57,12 @@ pub(super) enum Recorded {
     /// It is marked as never used.
     Unused,
     /// It is empty, and not marked as new.
-    Nothing,
+    Unmarked,
 }
 
 /// Why the disk and the Secret forbid starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum BootstrapError {
     /// The disk belongs to a different federation than the recorded one.
     #[error(
         "this disk belongs to the federation {disk}, but the Secret records the federation {recorded}. If \
@@ -88,36 +88,50 @@ pub(super) enum Refusal {
         "the Secret is empty but not marked as new, and this disk is empty. No federation is created, \
          because one may already exist. If so, restore the Secret from your copy, or delete the pod of a \
          server that still has its volume: it rewrites the record when it restarts. If there never was a \
-         federation, run: kubectl annotate secret NAME {UNUSED}=true"
+         federation, run: kubectl annotate secret NAME {UNUSED_ANNOTATION}=true"
     )]
     Unknown,
 }
 
 /// Decides the next action.
 pub(super) fn decide(
-    disk: Disk,
-    recorded: Recorded,
-    place: Place,
-    beginning: Beginning,
-) -> Result<Step, Refusal> {
-    let restores = place == Place::First && beginning == Beginning::Backup;
+    disk: ServerDiskState,
+    recorded: SecretState,
+    ordinal: ServerOrdinal,
+    bootstrap_source: BootstrapSource,
+) -> Result<BootstrapAction, BootstrapError> {
+    let restores = ordinal == ServerOrdinal::First && bootstrap_source == BootstrapSource::Backup;
     match (disk, recorded) {
-        (Disk::Server(disk), Recorded::Federation(recorded)) if disk == recorded => Ok(Step::GoOn),
-        (Disk::Server(disk), Recorded::Lost(recorded)) if disk == recorded => Ok(Step::Record),
-        (Disk::Server(disk), Recorded::Federation(recorded) | Recorded::Lost(recorded)) => {
-            Err(Refusal::OtherFederation { disk, recorded })
+        (ServerDiskState::Server(disk), SecretState::Federation(recorded)) if disk == recorded => {
+            Ok(BootstrapAction::Ready)
+        }
+        (ServerDiskState::Server(disk), SecretState::Lost(recorded)) if disk == recorded => {
+            Ok(BootstrapAction::Record)
+        }
+        (ServerDiskState::Server(disk), SecretState::Federation(recorded) | SecretState::Lost(recorded)) => {
+            Err(BootstrapError::OtherFederation { disk, recorded })
         }
         // The creation was interrupted before it was recorded, or the Secret was lost. A server with a disk records its
         // federation before one with an empty disk can create a second.
-        (Disk::Server(_), Recorded::Unused | Recorded::Nothing) => Ok(Step::Record),
-        (Disk::NoServer, Recorded::Federation(recorded)) if restores => Ok(Step::Restore(recorded)),
-        (Disk::NoServer, Recorded::Federation(recorded)) => Ok(Step::Join(recorded)),
-        (Disk::NoServer, Recorded::Lost(recorded)) => Err(Refusal::Lost(recorded)),
+        (ServerDiskState::Server(_), SecretState::Unused | SecretState::Unmarked) => {
+            Ok(BootstrapAction::Record)
+        }
+        (ServerDiskState::NoServer, SecretState::Federation(recorded)) if restores => {
+            Ok(BootstrapAction::Restore(recorded))
+        }
+        (ServerDiskState::NoServer, SecretState::Federation(recorded)) => Ok(BootstrapAction::Join(recorded)),
+        (ServerDiskState::NoServer, SecretState::Lost(recorded)) => Err(BootstrapError::Lost(recorded)),
         // The root key arrives when the Secret is restored from its copy.
-        (Disk::NoServer, Recorded::Unused | Recorded::Nothing) if restores => Ok(Step::Wait),
-        (Disk::NoServer, Recorded::Unused) if place == Place::First => Ok(Step::Found),
-        (Disk::NoServer, Recorded::Nothing) if place == Place::First => Err(Refusal::Unknown),
-        (Disk::NoServer, Recorded::Unused | Recorded::Nothing) => Ok(Step::Wait),
+        (ServerDiskState::NoServer, SecretState::Unused | SecretState::Unmarked) if restores => {
+            Ok(BootstrapAction::Wait)
+        }
+        (ServerDiskState::NoServer, SecretState::Unused) if ordinal == ServerOrdinal::First => {
+            Ok(BootstrapAction::Create)
+        }
+        (ServerDiskState::NoServer, SecretState::Unmarked) if ordinal == ServerOrdinal::First => {
+            Err(BootstrapError::Unknown)
+        }
+        (ServerDiskState::NoServer, SecretState::Unused | SecretState::Unmarked) => Ok(BootstrapAction::Wait),
     }
 }
 
@@ -126,22 +140,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_founds_and_only_where_nothing_was_ever_recorded() {
+    fn only_first_server_creates_and_only_with_an_unused_secret() {
         let (one, other) = (FederationId([1; 16]), FederationId([2; 16]));
-        let places = [Place::First, Place::Further];
-        let empty = |recorded| places.map(|place| decide(Disk::NoServer, recorded, place, Beginning::New));
-        assert_eq!(empty(Recorded::Unused), [Ok(Step::Found), Ok(Step::Wait)]);
-        assert_eq!(empty(Recorded::Nothing), [Err(Refusal::Unknown), Ok(Step::Wait)]);
-        assert_eq!(empty(Recorded::Lost(one)), [Err(Refusal::Lost(one)); 2]);
-        assert_eq!(empty(Recorded::Federation(one)), [Ok(Step::Join(one)); 2]);
-        for place in places {
-            let of_one = |recorded| decide(Disk::Server(one), recorded, place, Beginning::New);
-            assert_eq!(of_one(Recorded::Federation(one)), Ok(Step::GoOn));
-            for recorded in [Recorded::Lost(one), Recorded::Unused, Recorded::Nothing] {
-                assert_eq!(of_one(recorded), Ok(Step::Record));
+        let places = [ServerOrdinal::First, ServerOrdinal::Other];
+        let empty = |recorded| {
+            places.map(|ordinal| decide(ServerDiskState::NoServer, recorded, ordinal, BootstrapSource::New))
+        };
+        assert_eq!(empty(SecretState::Unused), [Ok(BootstrapAction::Create), Ok(BootstrapAction::Wait)]);
+        assert_eq!(empty(SecretState::Unmarked), [Err(BootstrapError::Unknown), Ok(BootstrapAction::Wait)]);
+        assert_eq!(empty(SecretState::Lost(one)), [Err(BootstrapError::Lost(one)); 2]);
+        assert_eq!(empty(SecretState::Federation(one)), [Ok(BootstrapAction::Join(one)); 2]);
+        for ordinal in places {
+            let of_one =
+                |recorded| decide(ServerDiskState::Server(one), recorded, ordinal, BootstrapSource::New);
+            assert_eq!(of_one(SecretState::Federation(one)), Ok(BootstrapAction::Ready));
+            for recorded in [SecretState::Lost(one), SecretState::Unused, SecretState::Unmarked] {
+                assert_eq!(of_one(recorded), Ok(BootstrapAction::Record));
             }
-            for recorded in [Recorded::Lost(other), Recorded::Federation(other)] {
-                let refusal = Refusal::OtherFederation { disk: one, recorded: other };
+            for recorded in [SecretState::Lost(other), SecretState::Federation(other)] {
+                let refusal = BootstrapError::OtherFederation { disk: one, recorded: other };
                 assert_eq!(of_one(recorded), Err(refusal));
             }
         }
@@ -151,14 +168,22 @@ mod tests {
     fn a_backup_is_restored_by_the_first_server_once_its_root_key_is_there() {
         let one = FederationId([1; 16]);
         let empty = |recorded| {
-            [Place::First, Place::Further]
-                .map(|place| decide(Disk::NoServer, recorded, place, Beginning::Backup))
+            [ServerOrdinal::First, ServerOrdinal::Other]
+                .map(|ordinal| decide(ServerDiskState::NoServer, recorded, ordinal, BootstrapSource::Backup))
         };
-        assert_eq!(empty(Recorded::Federation(one)), [Ok(Step::Restore(one)), Ok(Step::Join(one))]);
-        assert_eq!(empty(Recorded::Unused), [Ok(Step::Wait), Ok(Step::Wait)]);
-        assert_eq!(empty(Recorded::Nothing), [Ok(Step::Wait), Ok(Step::Wait)]);
-        assert_eq!(empty(Recorded::Lost(one)), [Err(Refusal::Lost(one)); 2]);
-        let kept = decide(Disk::Server(one), Recorded::Federation(one), Place::First, Beginning::Backup);
-        assert_eq!(kept, Ok(Step::GoOn), "a disk knows more than a backup");
+        assert_eq!(
+            empty(SecretState::Federation(one)),
+            [Ok(BootstrapAction::Restore(one)), Ok(BootstrapAction::Join(one))]
+        );
+        assert_eq!(empty(SecretState::Unused), [Ok(BootstrapAction::Wait), Ok(BootstrapAction::Wait)]);
+        assert_eq!(empty(SecretState::Unmarked), [Ok(BootstrapAction::Wait), Ok(BootstrapAction::Wait)]);
+        assert_eq!(empty(SecretState::Lost(one)), [Err(BootstrapError::Lost(one)); 2]);
+        let kept = decide(
+            ServerDiskState::Server(one),
+            SecretState::Federation(one),
+            ServerOrdinal::First,
+            BootstrapSource::Backup,
+        );
+        assert_eq!(kept, Ok(BootstrapAction::Ready), "a disk knows more than a backup");
     }
 }

@@ -7,15 +7,15 @@
 mod decide;
 mod schema_version;
 
-use crate::k8s::ask;
+use crate::k8s::unless_conflict;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use decide::{CHART, Crd, Mode, Step, decide};
+use decide::{CHART_LABELS, CrdAction, CrdInstallMode, CrdState, decide};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use sealane_agent_k8s::Kubernetes;
-use sealane_agent_k8s::object::Object;
+use sealane_agent_k8s::object::LenientObject;
 use sealane_core::name::Namespace;
 use sealane_core::text::encoding::decode_strict;
 use serde_json::{Value, json};
@@ -24,11 +24,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The maximum number of attempts after write conflicts.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 /// How long a new CRD may take to become established.
-const SERVED: Duration = Duration::from_secs(30);
+const ESTABLISHED_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks for that.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `sealane kubernetes crds`.
 #[derive(Debug, Args)]
@@ -59,9 +59,9 @@ pub async fn crds(args: CrdsArgs) -> Result<()> {
         namespace: Namespace::parse("default")?,
         replica: String::new(),
     };
-    let definitions = Definitions::new(sealane_agent_k8s::client(&kubernetes).await?);
-    let auto = args.auto.iter().map(|file| (file, Mode::Auto));
-    for (file, mode) in auto.chain(args.always.iter().map(|file| (file, Mode::Always))) {
+    let definitions = CrdApi::new(sealane_agent_k8s::client(&kubernetes).await?);
+    let auto = args.auto.iter().map(|file| (file, CrdInstallMode::Auto));
+    for (file, mode) in auto.chain(args.always.iter().map(|file| (file, CrdInstallMode::Always))) {
         let given = read(file)?;
         definitions.install(&given, mode).await.with_context(|| given.name.clone())?;
     }
@@ -69,106 +69,108 @@ pub async fn crds(args: CrdsArgs) -> Result<()> {
 }
 
 /// A CustomResourceDefinition from a file.
-struct Given {
+struct CrdFile {
     name: String,
-    crd: Crd,
-    whole: Value,
+    crd: CrdState,
+    object: Value,
 }
 
-fn read(file: &Path) -> Result<Given> {
+fn read(file: &Path) -> Result<CrdFile> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let text = decode_strict(&bytes).with_context(|| file.display().to_string())?;
-    given(&text).with_context(|| file.display().to_string())
+    parse_crd(&text).with_context(|| file.display().to_string())
 }
 
-fn given(text: &str) -> Result<Given> {
-    let mut whole: Value = serde_saphyr::from_str(text).context("expected a single YAML document")?;
-    ensure!(whole["kind"] == "CustomResourceDefinition", "it is not a CustomResourceDefinition");
-    let metadata: ObjectMeta = serde_json::from_value(whole["metadata"].clone()).context("metadata")?;
+fn parse_crd(text: &str) -> Result<CrdFile> {
+    let mut object: Value = serde_saphyr::from_str(text).context("expected a single YAML document")?;
+    ensure!(object["kind"] == "CustomResourceDefinition", "it is not a CustomResourceDefinition");
+    let metadata: ObjectMeta = serde_json::from_value(object["metadata"].clone()).context("metadata")?;
     let name = metadata.name.clone().context("metadata.name is missing")?;
     // Add the chart's labels to files that it did not render. The next run recognizes its own CRDs by them.
-    for (label, value) in CHART {
-        whole["metadata"]["labels"][label] = json!(value);
+    for (label, value) in CHART_LABELS {
+        object["metadata"]["labels"][label] = json!(value);
     }
     if metadata.annotations.is_none() {
-        whole["metadata"]["annotations"] = json!({});
+        object["metadata"]["annotations"] = json!({});
     }
-    Ok(Given { name, crd: Crd::of(&metadata), whole })
+    Ok(CrdFile { name, crd: CrdState::of(&metadata), object })
 }
 
 /// The cluster's CustomResourceDefinitions.
-struct Definitions(Api<Object>, ApiResource);
+struct CrdApi(Api<LenientObject>, ApiResource);
 
-impl Definitions {
+impl CrdApi {
     fn new(client: Client) -> Self {
         let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
         let resource = ApiResource::from_gvk_with_plural(&kind, "customresourcedefinitions");
-        Definitions(Api::all_with(client, &resource), resource)
+        CrdApi(Api::all_with(client, &resource), resource)
     }
 
-    async fn install(&self, given: &Given, mode: Mode) -> Result<()> {
+    async fn install(&self, given: &CrdFile, mode: CrdInstallMode) -> Result<()> {
         let name = &given.name;
-        for _ in 0..TRIES {
-            let there = ask("read it", self.0.get_opt(name)).await?.flatten();
-            let known = there.as_ref().map(|object| Crd::of(&object.metadata));
+        for _ in 0..MAX_ATTEMPTS {
+            let existing = unless_conflict("read it", self.0.get_opt(name)).await?.flatten();
+            let known = existing.as_ref().map(|object| CrdState::of(&object.metadata));
             let step = decide(known.as_ref(), &given.crd, mode)?;
-            let version = there.and_then(|object| object.metadata.resource_version);
+            let version = existing.and_then(|object| object.metadata.resource_version);
             let written = match &step {
-                Step::Leave(why) => {
+                CrdAction::Leave(why) => {
                     tracing::info!(name, why = %why, "left unchanged");
                     return Ok(());
                 }
-                Step::Create => self.create(&given.whole).await?,
-                Step::Replace => self.patch(name, &replacement(&given.whole, version)).await?,
-                Step::Mark => self.patch(name, &marks(&given.whole, version)).await?,
+                CrdAction::Create => self.create(&given.object).await?,
+                CrdAction::Replace => self.patch(name, &replace_patch(&given.object, version)).await?,
+                CrdAction::Annotate => self.patch(name, &annotations_patch(&given.object, version)).await?,
             };
             if written {
-                self.served(name).await?;
+                self.wait_established(name).await?;
                 tracing::info!(name, "{step}");
                 return Ok(());
             }
         }
-        bail!("it was modified concurrently {TRIES} times during the installation")
+        bail!("it was modified concurrently {MAX_ATTEMPTS} times during the installation")
     }
 
     /// Creates a CRD. Returns false on a conflict.
     async fn create(&self, crd: &Value) -> Result<bool> {
         let object: DynamicObject = serde_json::from_value(crd.clone()).context("it is not an object")?;
         let all: Api<DynamicObject> = Api::all_with(self.0.clone().into_client(), &self.1);
-        Ok(ask("create it", all.create(&PostParams::default(), &object)).await?.is_some())
+        Ok(unless_conflict("create it", all.create(&PostParams::default(), &object)).await?.is_some())
     }
 
     /// Patches a CRD. Returns false on a conflict.
     async fn patch(&self, name: &str, change: &Value) -> Result<bool> {
         let change = Patch::Merge(change);
-        Ok(ask("change it", self.0.patch(name, &PatchParams::default(), &change)).await?.is_some())
+        Ok(unless_conflict("change it", self.0.patch(name, &PatchParams::default(), &change))
+            .await?
+            .is_some())
     }
 
     /// Waits until the CRD is established, since the next applied object may be of its kind.
-    async fn served(&self, name: &str) -> Result<()> {
-        let deadline = Instant::now() + SERVED;
+    async fn wait_established(&self, name: &str) -> Result<()> {
+        let deadline = Instant::now() + ESTABLISHED_TIMEOUT;
         loop {
-            let there = ask("read it", self.0.get_opt(name)).await?.flatten();
-            if there.is_some_and(|object| is_served(&object.data["status"]["conditions"])) {
+            let existing = unless_conflict("read it", self.0.get_opt(name)).await?.flatten();
+            if existing.is_some_and(|object| is_established(&object.data["status"]["conditions"])) {
                 return Ok(());
             }
             ensure!(
                 Instant::now() < deadline,
                 "the API server did not start serving it within {} s",
-                SERVED.as_secs()
+                ESTABLISHED_TIMEOUT.as_secs()
             );
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn is_served(conditions: &Value) -> bool {
+fn is_established(conditions: &Value) -> bool {
     let mut conditions = conditions.as_array().into_iter().flatten();
     conditions.any(|c| c["type"] == "Established" && c["status"] == "True")
 }
 
 /// The merge patch that replaces a CRD at the resourceVersion that was read. Other labels and annotations stay.
-fn replacement(given: &Value, version: Option<String>) -> Value {
+fn replace_patch(given: &Value, version: Option<String>) -> Value {
     let mut spec = given["spec"].clone();
     // Set it to null: a merge patch would keep a field that the given CRD lacks.
     spec["conversion"].take();
@@ -180,7 +182,7 @@ fn replacement(given: &Value, version: Option<String>) -> Value {
 }
 
 /// The patch with only the annotations that keep tools from pruning a CRD.
-fn marks(given: &Value, version: Option<String>) -> Value {
+fn annotations_patch(given: &Value, version: Option<String>) -> Value {
     json!({"metadata": {"resourceVersion": version, "annotations": given["metadata"]["annotations"]}})
 }
 

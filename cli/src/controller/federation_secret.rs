@@ -4,8 +4,8 @@
 //! overwritten. An annotation marks that a record was written, and survives if the data is emptied. The chart marks a new
 //! Secret as unused.
 
-use super::bootstrap_plan::Recorded;
-use crate::k8s::in_time;
+use super::bootstrap_plan::SecretState;
+use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -13,15 +13,15 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use sealane_core::identity::FederationId;
 use sealane_core::text::encoding::decode_value;
-use sealane_trust::issue::Authority;
+use sealane_trust::issue::CertificateAuthority;
 use std::collections::BTreeMap;
 
 /// The annotation on a Secret that never had a record.
-pub(super) const UNUSED: &str = "sealane.dev/unused";
+pub(super) const UNUSED_ANNOTATION: &str = "sealane.dev/unused";
 /// The annotation with the recorded federation's id.
-const MARK: &str = "sealane.dev/federation";
+const FEDERATION_ANNOTATION: &str = "sealane.dev/federation";
 /// The annotation with the backup that was restored last.
-const RESTORED: &str = "sealane.dev/restored";
+const RESTORED_ANNOTATION: &str = "sealane.dev/restored";
 
 const FEDERATION: &str = "federation";
 const ROOT: &str = "root.pem";
@@ -29,103 +29,110 @@ const KEY: &str = "root.key";
 
 /// The federation's id and root CA.
 #[derive(Debug, Clone)]
-pub(super) struct Record {
+pub(super) struct FederationRecord {
     pub(super) federation: FederationId,
-    pub(super) root: Authority,
+    pub(super) root: CertificateAuthority,
 }
 
 /// The Secret that was read, with its parsed federation record.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) record: Option<Record>,
+pub(super) struct RecordSecret {
+    pub(super) record: Option<FederationRecord>,
     secret: Secret,
 }
 
-impl Found {
+impl RecordSecret {
     /// Classifies the Secret.
     ///
     /// # Errors
     /// Fails if the annotation is invalid, or names another federation.
-    pub(super) fn recorded(&self) -> Result<Recorded> {
+    pub(super) fn recorded(&self) -> Result<SecretState> {
         let annotations = self.secret.metadata.annotations.as_ref();
-        let mark = annotations.and_then(|a| a.get(MARK));
-        let mark: Option<FederationId> = mark.map(|id| id.parse()).transpose().context(MARK)?;
+        let mark = annotations.and_then(|a| a.get(FEDERATION_ANNOTATION));
+        let mark: Option<FederationId> =
+            mark.map(|id| id.parse()).transpose().context(FEDERATION_ANNOTATION)?;
         Ok(match (&self.record, mark) {
             (Some(record), Some(mark)) if record.federation != mark => {
                 bail!(
-                    "it records the federation {}, but its annotation {MARK} says {mark}: somebody changed one of them. \
+                    "it records the federation {}, but its annotation {FEDERATION_ANNOTATION} says {mark}: somebody changed one of them. \
                      Restore the Secret from its copy",
                     record.federation
                 )
             }
-            (Some(record), _) => Recorded::Federation(record.federation),
-            (None, Some(lost)) => Recorded::Lost(lost),
-            (None, None) if annotations.is_some_and(|a| a.get(UNUSED).is_some_and(|v| v == "true")) => {
-                Recorded::Unused
+            (Some(record), _) => SecretState::Federation(record.federation),
+            (None, Some(lost)) => SecretState::Lost(lost),
+            (None, None)
+                if annotations.is_some_and(|a| a.get(UNUSED_ANNOTATION).is_some_and(|v| v == "true")) =>
+            {
+                SecretState::Unused
             }
-            (None, None) => Recorded::Nothing,
+            (None, None) => SecretState::Unmarked,
         })
     }
 
     /// Whether the Secret has the federation annotation, which older servers do not write.
     pub(super) fn is_marked(&self) -> bool {
         let annotations = self.secret.metadata.annotations.as_ref();
-        annotations.is_some_and(|a| a.contains_key(MARK))
+        annotations.is_some_and(|a| a.contains_key(FEDERATION_ANNOTATION))
     }
 
     /// The backup that was restored last.
     pub(super) fn restored(&self) -> Option<&str> {
-        self.secret.metadata.annotations.as_ref()?.get(RESTORED).map(String::as_str)
+        self.secret.metadata.annotations.as_ref()?.get(RESTORED_ANNOTATION).map(String::as_str)
     }
 
     /// Sets the annotation for the restored backup.
     pub(super) fn with_restored(mut self, from: &str) -> Self {
         let annotations = self.secret.metadata.annotations.get_or_insert_default();
-        annotations.insert(RESTORED.to_owned(), from.to_owned());
+        annotations.insert(RESTORED_ANNOTATION.to_owned(), from.to_owned());
         self
     }
 }
 
 /// The outcome of writing the Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Written {
+pub(super) enum RecordWriteOutcome {
     /// The write succeeded.
     Done,
     /// The Secret was changed since it was read.
-    Overtaken,
+    Conflict,
 }
 
 /// Reads and writes the record's Secret.
 #[derive(Debug)]
-pub(super) struct Records {
+pub(super) struct RecordStore {
     secrets: Api<Secret>,
     name: String,
 }
 
-impl Records {
+impl RecordStore {
     pub(super) fn new(client: Client, namespace: &str, name: &str) -> Self {
-        Records { secrets: Api::namespaced(client, namespace), name: name.to_owned() }
+        RecordStore { secrets: Api::namespaced(client, namespace), name: name.to_owned() }
     }
 
     /// Reads the Secret. An empty one has no record.
-    pub(super) async fn read(&self) -> Result<Found> {
-        let secret = in_time(self.secrets.get_opt(&self.name)).await?;
+    pub(super) async fn read(&self) -> Result<RecordSecret> {
+        let secret = with_api_timeout(self.secrets.get_opt(&self.name)).await?;
         let secret = secret.with_context(|| format!("cannot read the Secret {}", self.name))?;
         let secret = secret.with_context(|| {
             format!("the Secret {} does not exist: install the chart, which creates it empty", self.name)
         })?;
         let record = parse(secret.data.as_ref()).with_context(|| format!("the Secret {}", self.name))?;
-        Ok(Found { record, secret })
+        Ok(RecordSecret { record, secret })
     }
 
     /// Writes the record and its annotation, unless the Secret records another federation.
-    pub(super) async fn write(&self, found: Found, record: &Record) -> Result<Written> {
+    pub(super) async fn write(
+        &self,
+        found: RecordSecret,
+        record: &FederationRecord,
+    ) -> Result<RecordWriteOutcome> {
         let other = found.record.as_ref().is_some_and(|r| r.federation != record.federation);
         ensure!(!other, "the Secret {} already records another federation", self.name);
         let mut secret = found.secret;
         let annotations = secret.metadata.annotations.get_or_insert_default();
         // Keep the unused annotation: reapplying the rendered chart would restore it anyway, and this one takes precedence.
-        annotations.insert(MARK.to_owned(), record.federation.to_string());
+        annotations.insert(FEDERATION_ANNOTATION.to_owned(), record.federation.to_string());
         let key = record.root.key().to_pem();
         let content = [
             (FEDERATION, record.federation.to_string().into_bytes()),
@@ -136,16 +143,16 @@ impl Records {
         data.extend(content.map(|(key, value)| (key.to_owned(), ByteString(value))));
         // The Secret carries the resourceVersion that was read, so the API server refuses a stale write.
         let parameters = PostParams::default();
-        match in_time(self.secrets.replace(&self.name, &parameters, &secret)).await? {
-            Ok(_) => Ok(Written::Done),
-            Err(kube::Error::Api(status)) if status.code == 409 => Ok(Written::Overtaken),
+        match with_api_timeout(self.secrets.replace(&self.name, &parameters, &secret)).await? {
+            Ok(_) => Ok(RecordWriteOutcome::Done),
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(RecordWriteOutcome::Conflict),
             Err(error) => Err(error).with_context(|| format!("cannot write the Secret {}", self.name)),
         }
     }
 }
 
 /// Requires all three keys or none. A partial record is a mistake, and creating a federation over it would be worse.
-fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Record>> {
+fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<FederationRecord>> {
     let get = |key: &str| data.and_then(|d| d.get(key)).map(|v| v.0.as_slice());
     let (federation, root, key) = match (get(FEDERATION), get(ROOT), get(KEY)) {
         (None, None, None) => return Ok(None),
@@ -153,8 +160,8 @@ fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Record>> 
         _ => bail!("it must contain {FEDERATION}, {ROOT} and {KEY}, or none of them"),
     };
     let federation = decode_value(federation).parse().context(FEDERATION)?;
-    let root = Authority::load(root, key).context("its root certificate and key")?;
-    Ok(Some(Record { federation, root }))
+    let root = CertificateAuthority::load(root, key).context("its root certificate and key")?;
+    Ok(Some(FederationRecord { federation, root }))
 }
 
 #[cfg(test)]
@@ -168,7 +175,7 @@ mod tests {
     fn a_record_is_whole_or_refused() {
         assert!(parse(None).unwrap().is_none() && parse(Some(&BTreeMap::new())).unwrap().is_none());
         let validity = Validity::starting(clock::now(), Duration::from_secs(3600));
-        let root = Authority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
+        let root = CertificateAuthority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
         let id = FederationId([7; 16]);
         let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
         let whole = BTreeMap::from([
@@ -188,28 +195,29 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_lost_its_record_is_told_from_a_new_one() {
+    fn secret_that_lost_its_record_is_distinguished_from_a_new_one() {
         let id = FederationId([7; 16]);
         let recorded = |annotations: &[(&str, &str)], record: Option<FederationId>| {
             let pairs = annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
             let mut secret = Secret::default();
             secret.metadata.annotations = Some(pairs.collect());
             let validity = Validity::starting(clock::now(), Duration::from_secs(3600));
-            let root = || Authority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
-            let record = record.map(|federation| Record { federation, root: root() });
-            let found = Found { record, secret };
+            let root =
+                || CertificateAuthority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
+            let record = record.map(|federation| FederationRecord { federation, root: root() });
+            let found = RecordSecret { record, secret };
             (found.recorded().map_err(drop), found.is_marked())
         };
         let text = id.to_string();
-        let (unused, mark) = ((UNUSED, "true"), (MARK, text.as_str()));
-        assert_eq!(recorded(&[], None), (Ok(Recorded::Nothing), false));
-        assert_eq!(recorded(&[unused], None), (Ok(Recorded::Unused), false));
+        let (unused, mark) = ((UNUSED_ANNOTATION, "true"), (FEDERATION_ANNOTATION, text.as_str()));
+        assert_eq!(recorded(&[], None), (Ok(SecretState::Unmarked), false));
+        assert_eq!(recorded(&[unused], None), (Ok(SecretState::Unused), false));
         // The chart's unused annotation stays in rendered manifests, and returns with a rollback.
-        assert_eq!(recorded(&[unused, mark], None), (Ok(Recorded::Lost(id)), true));
-        assert_eq!(recorded(&[unused, mark], Some(id)), (Ok(Recorded::Federation(id)), true));
-        assert_eq!(recorded(&[mark], Some(id)), (Ok(Recorded::Federation(id)), true));
-        assert_eq!(recorded(&[], Some(id)), (Ok(Recorded::Federation(id)), false));
+        assert_eq!(recorded(&[unused, mark], None), (Ok(SecretState::Lost(id)), true));
+        assert_eq!(recorded(&[unused, mark], Some(id)), (Ok(SecretState::Federation(id)), true));
+        assert_eq!(recorded(&[mark], Some(id)), (Ok(SecretState::Federation(id)), true));
+        assert_eq!(recorded(&[], Some(id)), (Ok(SecretState::Federation(id)), false));
         assert_eq!(recorded(&[mark], Some(FederationId([8; 16]))), (Err(()), true));
-        assert_eq!(recorded(&[(MARK, "nonsense")], None), (Err(()), true));
+        assert_eq!(recorded(&[(FEDERATION_ANNOTATION, "nonsense")], None), (Err(()), true));
     }
 }

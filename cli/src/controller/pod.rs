@@ -1,18 +1,18 @@
 //! The flags that say which server a pod is, and where the federation is recorded.
 
-use super::federation_secret::Records;
+use super::federation_secret::RecordStore;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kube::Client;
 use sealane_agent_k8s::Kubernetes;
-use sealane_client::credentials::Reach;
+use sealane_client::credentials::ServerAddress;
 use sealane_core::name::Namespace;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 /// Arguments that identify a server's pod and the federation's Secret.
 #[derive(Debug, Clone, Args)]
-pub struct PodArgs {
+pub struct ServerPodArgs {
     /// The name of the Secret that records the federation. The Secret must exist; it is empty at first.
     #[arg(long, value_name = "NAME")]
     pub secret: String,
@@ -25,7 +25,7 @@ pub struct PodArgs {
     /// A server of the federation: the name of its pod, the address of its gRPC API and the address of its status API.
     /// Repeat the option for every server; the first one creates the federation.
     #[arg(long = "server", value_name = "POD=HOST:PORT,HOST:PORT", required = true)]
-    pub servers: Vec<Member>,
+    pub servers: Vec<ServerPod>,
     /// The kubeconfig file for access to the cluster [default: the command runs in a pod of the cluster].
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
@@ -36,7 +36,7 @@ pub struct PodArgs {
 
 /// One server of the federation, by the name of its pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct ServerPod {
     /// The name of the server's pod.
     pub pod: String,
     /// HOST:PORT of the server's gRPC API.
@@ -45,9 +45,9 @@ pub struct Member {
     pub status_address: String,
 }
 
-impl PodArgs {
+impl ServerPodArgs {
     /// The index of this pod among the servers.
-    pub(super) fn place(&self) -> Result<usize> {
+    pub(super) fn ordinal(&self) -> Result<usize> {
         let at = self.servers.iter().position(|m| m.pod == self.pod);
         at.with_context(|| format!("--pod {} is not one of the pods given with --server", self.pod))
     }
@@ -63,8 +63,9 @@ impl PodArgs {
     }
 
     /// The addresses of all servers.
-    pub(super) fn reaches(&self) -> Vec<Reach> {
-        let reach = |m: &Member| Reach { grpc: m.address.clone(), status: m.status_address.clone() };
+    pub(super) fn server_addresses(&self) -> Vec<ServerAddress> {
+        let reach =
+            |m: &ServerPod| ServerAddress { grpc: m.address.clone(), status: m.status_address.clone() };
         self.servers.iter().map(reach).collect()
     }
 
@@ -80,12 +81,12 @@ impl PodArgs {
     }
 
     /// The store for the federation's record.
-    pub(super) fn records(&self, client: Client) -> Records {
-        Records::new(client, self.namespace.as_str(), &self.secret)
+    pub(super) fn records(&self, client: Client) -> RecordStore {
+        RecordStore::new(client, self.namespace.as_str(), &self.secret)
     }
 }
 
-impl FromStr for Member {
+impl FromStr for ServerPod {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -97,7 +98,7 @@ impl FromStr for Member {
         }
         let address = sealane_federation::args::host_port(address)?;
         let status_address = sealane_federation::args::host_port(status_address)?;
-        Ok(Member { pod: pod.to_owned(), address, status_address })
+        Ok(ServerPod { pod: pod.to_owned(), address, status_address })
     }
 }
 
@@ -107,15 +108,15 @@ mod tests {
 
     #[test]
     fn a_server_is_a_pod_and_two_addresses() {
-        let member = "fed-0=fed-0.fed.ns.svc:7443,[fd00::1]:7444".parse::<Member>().unwrap();
-        let expected = Member {
+        let member = "fed-0=fed-0.fed.ns.svc:7443,[fd00::1]:7444".parse::<ServerPod>().unwrap();
+        let expected = ServerPod {
             pod: "fed-0".to_owned(),
             address: "fed-0.fed.ns.svc:7443".to_owned(),
             status_address: "[fd00::1]:7444".to_owned(),
         };
         assert_eq!(member, expected);
         for bad in ["", "fed-0", "fed-0=a:1", "=a:1,b:2", "fed-0=a,b:2", "fed-0=0.0.0.0:1,b:2"] {
-            assert!(bad.parse::<Member>().is_err(), "{bad}");
+            assert!(bad.parse::<ServerPod>().is_err(), "{bad}");
         }
     }
 }

@@ -6,28 +6,28 @@
 mod admissions;
 mod backup_identity;
 
-use super::{Member, PodArgs};
-use admissions::Admissions;
+use super::{ServerPod, ServerPodArgs};
+use admissions::AdmissionReconciler;
 use anyhow::Result;
 use clap::Args;
 use kube::Client;
-use sealane_client::credentials::{Context as AdminContext, Reach};
+use sealane_client::credentials::{Context as AdminContext, ServerAddress};
 use sealane_client::rest::StatusClient;
-use sealane_runtime::error_text::causes;
+use sealane_runtime::error_text::error_chain;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 /// The interval between reconciliations.
-const PAUSE: Duration = Duration::from_secs(10);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Arguments of `sealane kubernetes attend`.
 #[derive(Debug, Args)]
 pub struct AttendArgs {
     /// This pod's server.
     #[command(flatten)]
-    pub at: PodArgs,
+    pub at: ServerPodArgs,
     /// The administrator's context that `sealane kubernetes enter` wrote.
     #[arg(long, value_name = "CONTEXT-DIR")]
     pub admin: PathBuf,
@@ -42,24 +42,24 @@ pub struct AttendArgs {
 /// Fails if the flags are inconsistent, or no API server client can be created.
 pub async fn attend(args: AttendArgs) -> Result<()> {
     args.at.check()?;
-    let me = args.at.servers[args.at.place()?].clone();
+    let me = args.at.servers[args.at.ordinal()?].clone();
     let client = args.at.client().await?;
-    let mut admissions = Admissions::new(client.clone(), &args.at.namespace);
+    let mut admissions = AdmissionReconciler::new(client.clone(), &args.at.namespace);
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut said = None;
+    let mut last_error = None;
     loop {
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
-            () = sleep(PAUSE) => {}
+            () = sleep(RECONCILE_INTERVAL) => {}
         }
-        let Some((context, version)) = leading(&args, &me).await else { continue };
-        match look(&args, &client, &mut admissions, (&context, version)).await {
-            Ok(()) => said = None,
+        let Some((context, version)) = context_if_leader(&args, &me).await else { continue };
+        match reconcile(&args, &client, &mut admissions, (&context, version)).await {
+            Ok(()) => last_error = None,
             Err(error) => {
-                let why = causes(error.as_ref());
-                if said.as_ref() != Some(&why) {
+                let why = error_chain(error.as_ref());
+                if last_error.as_ref() != Some(&why) {
                     tracing::warn!(error = why, "cannot reconcile this cluster's objects; retrying");
-                    said = Some(why);
+                    last_error = Some(why);
                 }
             }
         }
@@ -68,21 +68,21 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
 
 /// The administrator's context and the command version, if this pod's server is the leader. A server that does not respond
 /// counts as not leading.
-async fn leading(args: &AttendArgs, me: &Member) -> Option<(AdminContext, u32)> {
+async fn context_if_leader(args: &AttendArgs, me: &ServerPod) -> Option<(AdminContext, u32)> {
     let context = AdminContext::load(&args.admin).ok()?.without_proxy();
-    let here = Reach { grpc: me.address.clone(), status: me.status_address.clone() };
+    let here = ServerAddress { grpc: me.address.clone(), status: me.status_address.clone() };
     let status = StatusClient::new(context.clone()).at(here).status().await.ok()?;
     (status.freshness.leader == Some(status.server)).then_some((context, status.command_version))
 }
 
-async fn look(
+async fn reconcile(
     args: &AttendArgs,
     client: &Client,
-    admissions: &mut Admissions,
+    admissions: &mut AdmissionReconciler,
     (context, version): (&AdminContext, u32),
 ) -> Result<()> {
     if let Some(name) = &args.backup_secret {
-        backup_identity::keep(&args.at, client, name).await?;
+        backup_identity::renew_if_needed(&args.at, client, name).await?;
     }
-    admissions.follow(context, version).await
+    admissions.reconcile(context, version).await
 }

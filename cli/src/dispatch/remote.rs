@@ -1,18 +1,18 @@
 //! `--federation-context`: runs this command line in a server's pod.
 
 use crate::args::{ClusterCommand, Command};
-use crate::backup::{Checked, Place, spare_terminal};
+use crate::backup::{BackupLocation, VerifyingWriter, refuse_terminal};
 use crate::commands::token::TokenCommand;
-use crate::k8s::hub::{EXEC, Hub, PROGRAM};
+use crate::k8s::hub::{HubCluster, KUBECTL_EXEC_ARGS, SEALANE_COMMAND_ARGS};
 use anyhow::{Result, ensure};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 /// The option that selects the Kubernetes cluster of the federation servers.
-const OPTION: &str = "--federation-context";
+const FEDERATION_CONTEXT_FLAG: &str = "--federation-context";
 
-impl Hub {
+impl HubCluster {
     /// Runs this process's command in a server's pod, and returns its exit code.
     ///
     /// # Errors
@@ -21,30 +21,33 @@ impl Hub {
         let writes = matches!(command, Command::Token(TokenCommand::Create(args)) if args.out.is_some());
         ensure!(
             !writes,
-            "with {OPTION} the token is created in a server's pod, which cannot write the local --out \
+            "with {FEDERATION_CONTEXT_FLAG} the token is created in a server's pod, which cannot write the local --out \
              file: omit --out, and redirect standard output into a file that only you can read"
         );
-        let backs_up = matches!(command, Command::Backup(args) if args.to != Place::Standard);
+        let backs_up = matches!(command, Command::Backup(args) if args.to != BackupLocation::Stdio);
         ensure!(
             !backs_up,
-            "with {OPTION} the backup is created in a server's pod, which cannot write local files or use \
+            "with {FEDERATION_CONTEXT_FLAG} the backup is created in a server's pod, which cannot write local files or use \
              your bucket credentials: give `-`, and redirect standard output into a file"
         );
         let diagnoses = matches!(command, Command::Diagnose(args) if !args.to_standard_output());
         ensure!(
             !diagnoses,
-            "with {OPTION} the file would be written in a server's pod: give `-`, and redirect standard output into a file"
+            "with {FEDERATION_CONTEXT_FLAG} the file would be written in a server's pod: give `-`, and redirect standard output into a file"
         );
         let mut backup = None;
         if matches!(command, Command::Backup(_)) {
             // The command in the pod cannot see where its output goes, or whether it arrives.
-            spare_terminal()?;
-            backup = Some(Checked::new(io::stdout().lock()));
+            refuse_terminal()?;
+            backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }
-        let words =
-            EXEC.iter().chain(&PROGRAM).map(OsString::from).chain(released_spelling(command, own(arguments)));
+        let words = KUBECTL_EXEC_ARGS
+            .iter()
+            .chain(&SEALANE_COMMAND_ARGS)
+            .map(OsString::from)
+            .chain(released_spelling(command, pod_arguments(arguments)));
         let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
-        let ended = self.cluster().hand_over(words, |said| self.instead(said), through)?;
+        let ended = self.cluster().run_attached(words, |said| self.rewrite_stderr(said), through)?;
         if let Some(backup) = backup.filter(|_| ended.success()) {
             backup.finish()?;
         }
@@ -54,13 +57,13 @@ impl Hub {
 }
 
 /// The command line for the pod: without the program's name and `--federation-context`.
-fn own(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+fn pod_arguments(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let _program = arguments.next();
     let mut words = Vec::new();
     while let Some(word) = arguments.next() {
-        if word == OsStr::new(OPTION) {
+        if word == OsStr::new(FEDERATION_CONTEXT_FLAG) {
             let _context = arguments.next();
-        } else if !word.as_encoded_bytes().starts_with(format!("{OPTION}=").as_bytes()) {
+        } else if !word.as_encoded_bytes().starts_with(format!("{FEDERATION_CONTEXT_FLAG}=").as_bytes()) {
             words.push(word);
         }
     }
@@ -84,9 +87,12 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn the_pod_is_told_all_but_the_way_to_it() {
+    fn pod_gets_all_arguments_except_federation_context() {
         let words = |line: &str| {
-            own(line.split(' ').map(OsString::from)).join(OsStr::new(" ")).to_string_lossy().into_owned()
+            pod_arguments(line.split(' ').map(OsString::from))
+                .join(OsStr::new(" "))
+                .to_string_lossy()
+                .into_owned()
         };
         assert_eq!(words("sealane clusters --federation-context hub east"), "clusters east");
         assert_eq!(words("sealane --federation-context=hub -o json status"), "-o json status");
@@ -96,7 +102,7 @@ mod tests {
     fn the_pod_gets_the_released_name_of_a_command() {
         let sent = |line: &str| {
             let command = Args::parse_from(line.split(' ')).command;
-            released_spelling(&command, own(line.split(' ').map(OsString::from)))
+            released_spelling(&command, pod_arguments(line.split(' ').map(OsString::from)))
         };
         assert_eq!(sent("sealane cluster expire-leases"), ["cluster", "confirm-lapses"]);
         assert_eq!(sent("sealane clusters expire-leases"), ["clusters", "expire-leases"]);
@@ -106,15 +112,15 @@ mod tests {
     fn a_token_is_not_written_into_a_file_of_the_pod() {
         let line = ["sealane", "token", "create", "--cluster", "east", "--out", "east.token"];
         let command = Args::try_parse_from(line).unwrap().command;
-        let refused = Hub::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
+        let refused = HubCluster::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
         assert!(refused.contains("redirect standard output"), "{refused}");
         for place in ["federation.backup", "s3://safe"] {
             let command = Args::try_parse_from(["sealane", "backup", place]).unwrap().command;
-            let refused = Hub::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
+            let refused = HubCluster::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
             assert!(refused.contains("give `-`"), "{refused}");
         }
         let command = Args::try_parse_from(["sealane", "diagnose"]).unwrap().command;
-        let refused = Hub::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
+        let refused = HubCluster::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
         assert!(refused.contains("give `-`"), "{refused}");
     }
 }

@@ -8,48 +8,48 @@ use std::ops::Range;
 
 /// Why no server block can be added to a Corefile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Malformed {
+pub(super) enum CorefileError {
     /// A quotation mark is not closed, so the rest of the file is one word.
     #[error("a quotation mark is not closed")]
-    Quote,
+    UnclosedQuote,
     /// A server has no braces, so the rest of the file belongs to it.
     #[error("the server block in line {0} has no braces, so no other block can be added")]
     NoBraces(usize),
     /// A block has no closing brace.
     #[error("the block that begins in line {0} has no closing brace")]
-    Open(usize),
+    UnclosedBlock(usize),
 }
 
 /// A parsed Corefile.
 #[derive(Debug, Default)]
 pub(super) struct Corefile {
     /// The Corefile's server blocks and snippets. A snippet's only key is in parentheses.
-    pub(super) blocks: Vec<Block>,
+    pub(super) blocks: Vec<ServerBlock>,
     /// The top-level imports.
     imports: Vec<String>,
 }
 
 /// A server block of a Corefile.
 #[derive(Debug)]
-pub(super) struct Block {
+pub(super) struct ServerBlock {
     /// The zones that the block serves, as written.
     keys: Vec<String>,
-    directives: Vec<Directive>,
+    directives: Vec<CorefileDirective>,
     /// The byte range from its first key to its closing brace.
-    pub(super) at: Range<usize>,
+    pub(super) span: Range<usize>,
 }
 
 /// One plugin directive in a block.
 #[derive(Debug)]
-struct Directive {
+struct CorefileDirective {
     /// The tokens of the directive's first line.
-    words: Vec<String>,
-    at: Range<usize>,
+    tokenize: Vec<String>,
+    span: Range<usize>,
 }
 
 impl Corefile {
-    pub(super) fn read(text: &str) -> Result<Self, Malformed> {
-        let words = words(text)?;
+    pub(super) fn read(text: &str) -> Result<Self, CorefileError> {
+        let words = tokenize(text)?;
         let mut file = Corefile::default();
         let mut at = 0;
         while at < words.len() {
@@ -70,9 +70,9 @@ impl Corefile {
     pub(super) fn serves(&self, name: &str) -> bool {
         self.blocks.iter().any(|block| {
             block.port(name).is_some()
-                || ["kubernetes", "forward"]
-                    .iter()
-                    .any(|plugin| block.directive(plugin).any(|words| words.iter().any(|w| zone(w) == name)))
+                || ["kubernetes", "forward"].iter().any(|plugin| {
+                    block.directive(plugin).any(|words| words.iter().any(|w| normalize_zone(w) == name))
+                })
         })
     }
 
@@ -87,7 +87,7 @@ impl Corefile {
     }
 }
 
-impl Block {
+impl ServerBlock {
     /// The port at which the block serves a zone by plain DNS, such as `:53`; empty for the default port.
     pub(super) fn port(&self, of: &str) -> Option<&str> {
         self.keys.iter().find_map(|key| {
@@ -101,13 +101,13 @@ impl Block {
                 Some(name) if name.len() + 1 < key.len() => key.split_at(name.len()),
                 _ => (key, ""),
             };
-            (!name.is_empty() && zone(name) == of).then_some(port)
+            (!name.is_empty() && normalize_zone(name) == of).then_some(port)
         })
     }
 
     /// The first-line arguments of each directive of a plugin.
     pub(super) fn directive<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = &'a [String]> {
-        self.directives.iter().filter_map(move |directive| match &directive.words[..] {
+        self.directives.iter().filter_map(move |directive| match &directive.tokenize[..] {
             [name, rest @ ..] if name == plugin => Some(rest),
             _ => None,
         })
@@ -117,8 +117,8 @@ impl Block {
     pub(super) fn copy(&self, text: &str, key: &str, without: &str) -> String {
         let mut copy = format!("{key} {{\n");
         for directive in &self.directives {
-            if directive.words.first().is_some_and(|name| name != without) {
-                copy.push_str(&format!("    {}\n", &text[directive.at.clone()]));
+            if directive.tokenize.first().is_some_and(|name| name != without) {
+                copy.push_str(&format!("    {}\n", &text[directive.span.clone()]));
             }
         }
         copy + "}"
@@ -126,22 +126,22 @@ impl Block {
 }
 
 /// Normalizes a zone name for comparison. The root zone becomes empty.
-fn zone(name: &str) -> String {
+fn normalize_zone(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// One token, without its quotation marks.
 #[derive(Debug)]
-struct Word {
+struct CorefileToken {
     text: String,
-    at: Range<usize>,
+    span: Range<usize>,
     /// The token's first and last line.
     lines: (usize, usize),
 }
 
-fn words(source: &str) -> Result<Vec<Word>, Malformed> {
+fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
     let mut found = Vec::new();
-    let mut open: Option<Word> = None;
+    let mut open: Option<CorefileToken> = None;
     let (mut line, mut comment, mut quoted, mut escaped) = (1, false, false, false);
     for (at, c) in source.char_indices() {
         let end = at + c.len_utf8();
@@ -150,7 +150,7 @@ fn words(source: &str) -> Result<Vec<Word>, Malformed> {
         }
         match &mut open {
             Some(word) if quoted => {
-                (word.at.end, word.lines.1) = (end, line);
+                (word.span.end, word.lines.1) = (end, line);
                 if c == '\\' && !escaped {
                     escaped = true;
                     continue;
@@ -176,39 +176,39 @@ fn words(source: &str) -> Result<Vec<Word>, Malformed> {
             _ if comment || c == '#' => comment = true,
             Some(word) => {
                 word.text.push(c);
-                word.at.end = end;
+                word.span.end = end;
             }
             None => {
                 quoted = c == '"';
                 let text = if quoted { String::new() } else { c.to_string() };
-                open = Some(Word { text, at: at..end, lines: (line, line) });
+                open = Some(CorefileToken { text, span: at..end, lines: (line, line) });
             }
         }
     }
     if quoted {
-        return Err(Malformed::Quote);
+        return Err(CorefileError::UnclosedQuote);
     }
     found.extend(open);
     Ok(found)
 }
 
-fn begins_line(words: &[Word], at: usize) -> bool {
+fn begins_line(words: &[CorefileToken], at: usize) -> bool {
     at == 0 || words[at - 1].lines.1 < words[at].lines.0
 }
 
 /// The index of the first token of the next line.
-fn line_end(words: &[Word], at: usize) -> usize {
+fn line_end(words: &[CorefileToken], at: usize) -> usize {
     (at + 1..words.len()).find(|next| begins_line(words, *next)).unwrap_or(words.len())
 }
 
 /// Parses the block that starts at this token. Also returns the index after it.
-fn block(words: &[Word], first: usize) -> Result<(Block, usize), Malformed> {
+fn block(words: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize), CorefileError> {
     let mut keys: Vec<String> = Vec::new();
     let (mut at, mut more) = (first, true);
     while words.get(at).is_some_and(|word| word.text != "{") {
         // After a comma the keys continue on the next line.
         if !more && begins_line(words, at) {
-            return Err(Malformed::NoBraces(words[first].lines.0));
+            return Err(CorefileError::NoBraces(words[first].lines.0));
         }
         let key = &words[at].text;
         more = key.ends_with(',');
@@ -216,7 +216,7 @@ fn block(words: &[Word], first: usize) -> Result<(Block, usize), Malformed> {
         at += 1;
     }
     if at == words.len() {
-        return Err(Malformed::NoBraces(words[first].lines.0));
+        return Err(CorefileError::NoBraces(words[first].lines.0));
     }
     at += 1;
     let mut directives = Vec::new();
@@ -224,15 +224,16 @@ fn block(words: &[Word], first: usize) -> Result<(Block, usize), Malformed> {
         let end = directive_end(words, at);
         let line = words[at..end.min(line_end(words, at))].iter().map(|word| word.text.clone());
         let line = line.take_while(|word| word != "{").collect();
-        directives.push(Directive { words: line, at: words[at].at.start..words[end - 1].at.end });
+        directives
+            .push(CorefileDirective { tokenize: line, span: words[at].span.start..words[end - 1].span.end });
         at = end;
     }
-    let close = words.get(at).ok_or(Malformed::Open(words[first].lines.0))?;
-    Ok((Block { keys, directives, at: words[first].at.start..close.at.end }, at + 1))
+    let close = words.get(at).ok_or(CorefileError::UnclosedBlock(words[first].lines.0))?;
+    Ok((ServerBlock { keys, directives, span: words[first].span.start..close.span.end }, at + 1))
 }
 
 /// The index after a directive, which ends with its line or with the brace that closes its body.
-fn directive_end(words: &[Word], first: usize) -> usize {
+fn directive_end(words: &[CorefileToken], first: usize) -> usize {
     let mut depth = 0_usize;
     for (at, word) in words.iter().enumerate().skip(first) {
         match word.text.as_str() {
@@ -253,7 +254,7 @@ mod tests {
     /// The keys of each block, and the first lines of its directives.
     fn read(text: &str) -> Vec<(String, Vec<String>)> {
         let file = Corefile::read(text).unwrap();
-        let lines = |block: &Block| block.directives.iter().map(|d| d.words.join(" ")).collect();
+        let lines = |block: &ServerBlock| block.directives.iter().map(|d| d.tokenize.join(" ")).collect();
         file.blocks.iter().map(|block| (block.keys.join(" "), lines(block))).collect()
     }
 
@@ -274,7 +275,7 @@ mod tests {
         assert_eq!(read(text), expected);
         let file = Corefile::read(text).unwrap();
         assert!(file.imports_servers() && file.has("log") && !file.has("pods"));
-        assert_eq!(&text[file.blocks[2].at.clone()], ". { cache 30 }");
+        assert_eq!(&text[file.blocks[2].span.clone()], ". { cache 30 }");
     }
 
     #[test]
@@ -285,10 +286,10 @@ mod tests {
     #[test]
     fn a_text_that_no_block_can_follow_is_refused() {
         let table = [
-            ("a {\n log \"x\n}\n", Malformed::Quote),
-            ("\n.:53\nerrors\n", Malformed::NoBraces(2)),
-            ("a {\n}\nb", Malformed::NoBraces(3)),
-            ("a {\n}\nb {\n log {\n}\n", Malformed::Open(3)),
+            ("a {\n log \"x\n}\n", CorefileError::UnclosedQuote),
+            ("\n.:53\nerrors\n", CorefileError::NoBraces(2)),
+            ("a {\n}\nb", CorefileError::NoBraces(3)),
+            ("a {\n}\nb {\n log {\n}\n", CorefileError::UnclosedBlock(3)),
         ];
         for (text, malformed) in table {
             assert_eq!(Corefile::read(text).unwrap_err(), malformed, "{text:?}");

@@ -3,19 +3,19 @@
 //! Invariant: a marker comment identifies our block. All other bytes are preserved, and a block that somebody else changed
 //! is no longer managed.
 
-use super::corefile::{Block, Corefile, Malformed};
+use super::corefile::{Corefile, CorefileError, ServerBlock};
 use std::net::IpAddr;
 use std::ops::Range;
 
 /// The DNS zone of imported services.
 pub(super) const ZONE: &str = "clusterset.local";
 /// The start of the marker comment.
-const MARK: &str = "# sealane-dns:";
-const ABOUT: &str = "`sealane dns apply` added this block, and `sealane dns undo` removes it";
+const MARKER_PREFIX: &str = "# sealane-dns:";
+const MARKER_TEXT: &str = "`sealane dns apply` added this block, and `sealane dns undo` removes it";
 
 /// Which server answers for the zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Delegation {
+pub(super) enum ZoneDelegation {
     /// CoreDNS resolves the zone itself, from the ServiceImports.
     Plugin,
     /// CoreDNS forwards the zone to the agents' Service, which has this address.
@@ -24,7 +24,7 @@ pub(super) enum Delegation {
 
 /// Where a DNS server listens. Our block must listen there too, or it gets no queries.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Listen {
+pub(super) struct CorefileListener {
     /// The port, such as `:53`; empty for the server's default.
     port: String,
     bind: Vec<String>,
@@ -32,22 +32,22 @@ pub(super) struct Listen {
 
 /// The result of editing a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum TextEdit {
     /// The new text. If it equals the old one, there is nothing to do.
     Text(String),
     /// No edit: somebody else configured the zone, or changed our block.
-    Theirs,
+    Unmanaged,
 }
 
-impl Listen {
+impl CorefileListener {
     /// The listener of the block that answers for a zone. The root zone's name is empty.
     pub(super) fn like(file: &Corefile, zone: &str) -> Option<Self> {
-        file.blocks.iter().find_map(|block| Listen::of(block, zone))
+        file.blocks.iter().find_map(|block| CorefileListener::of(block, zone))
     }
 
-    fn of(block: &Block, zone: &str) -> Option<Self> {
+    fn of(block: &ServerBlock, zone: &str) -> Option<Self> {
         let bind = block.directive("bind").flatten().cloned().collect();
-        Some(Listen { port: block.port(zone)?.to_owned(), bind })
+        Some(CorefileListener { port: block.port(zone)?.to_owned(), bind })
     }
 
     /// The key of Sealane's server block: the zone and the port.
@@ -56,66 +56,72 @@ impl Listen {
     }
 }
 
-impl Default for Listen {
+impl Default for CorefileListener {
     fn default() -> Self {
-        Listen { port: ":53".to_owned(), bind: Vec::new() }
+        CorefileListener { port: ":53".to_owned(), bind: Vec::new() }
     }
 }
 
 /// Renders Sealane's server block, without a trailing newline.
-pub(super) fn block(listen: &Listen, delegation: Delegation) -> String {
+pub(super) fn block(listen: &CorefileListener, delegation: ZoneDelegation) -> String {
     let mut lines = vec![format!("{} {{", listen.key()), "    errors".to_owned()];
     if !listen.bind.is_empty() {
         lines.push(format!("    bind {}", listen.bind.join(" ")));
     }
     match delegation {
-        Delegation::Plugin => {
+        ZoneDelegation::Plugin => {
             lines.push(format!("    kubernetes {ZONE} {{"));
             lines.push(format!("        multicluster {ZONE}"));
             lines.push("    }".to_owned());
             lines.push("    loadbalance".to_owned());
         }
-        Delegation::Stub(address) => lines.push(format!("    forward . {address}")),
+        ZoneDelegation::Stub(address) => lines.push(format!("    forward . {address}")),
     }
     lines.push("}".to_owned());
     lines.join("\n")
 }
 
 /// Returns the text with exactly one copy of our block.
-pub(super) fn apply(text: &str, listen: &Listen, delegation: Delegation) -> Result<Next, Malformed> {
+pub(super) fn apply(
+    text: &str,
+    listen: &CorefileListener,
+    delegation: ZoneDelegation,
+) -> Result<TextEdit, CorefileError> {
     let file = Corefile::read(text)?;
-    let Some(at) = ours(text, &file) else {
+    let Some(at) = managed_range(text, &file) else {
         if file.serves(ZONE) {
-            return Ok(Next::Theirs);
+            return Ok(TextEdit::Unmanaged);
         }
         let end = line_end(text);
-        let block = marked(listen, delegation, end);
-        return Ok(Next::Text(if text.is_empty() || text.ends_with('\n') {
+        let block = block_with_marker(listen, delegation, end);
+        return Ok(TextEdit::Text(if text.is_empty() || text.ends_with('\n') {
             [text, block.as_str(), end].concat()
         } else {
             [text, end, block.as_str()].concat()
         }));
     };
-    let there = &text[at.clone()];
-    if !is_as_written(there) {
-        return Ok(Next::Theirs);
+    let existing = &text[at.clone()];
+    if !is_unmodified(existing) {
+        return Ok(TextEdit::Unmanaged);
     }
-    let block = marked(listen, delegation, line_end(there));
-    Ok(Next::Text([&text[..at.start], block.as_str(), &text[at.end..]].concat()))
+    let block = block_with_marker(listen, delegation, line_end(existing));
+    Ok(TextEdit::Text([&text[..at.start], block.as_str(), &text[at.end..]].concat()))
 }
 
 /// Returns the text without our block.
-pub(super) fn undo(text: &str) -> Result<Next, Malformed> {
-    if !text.contains(MARK) {
-        return Ok(Next::Text(text.to_owned()));
+pub(super) fn undo(text: &str) -> Result<TextEdit, CorefileError> {
+    if !text.contains(MARKER_PREFIX) {
+        return Ok(TextEdit::Text(text.to_owned()));
     }
-    let Some(at) = ours(text, &Corefile::read(text)?) else { return Ok(Next::Text(text.to_owned())) };
-    let there = &text[at.clone()];
-    if !is_as_written(there) {
-        return Ok(Next::Theirs);
+    let Some(at) = managed_range(text, &Corefile::read(text)?) else {
+        return Ok(TextEdit::Text(text.to_owned()));
+    };
+    let existing = &text[at.clone()];
+    if !is_unmodified(existing) {
+        return Ok(TextEdit::Unmanaged);
     }
-    let (end, before, after) = (line_end(there), &text[..at.start], &text[at.end..]);
-    Ok(Next::Text(match after.strip_prefix(end) {
+    let (end, before, after) = (line_end(existing), &text[..at.start], &text[at.end..]);
+    Ok(TextEdit::Text(match after.strip_prefix(end) {
         Some(after) => [before, after].concat(),
         // The text had no final line end, so one was added before the block.
         None if after.is_empty() => before.strip_suffix(end).unwrap_or(before).to_owned(),
@@ -124,20 +130,20 @@ pub(super) fn undo(text: &str) -> Result<Next, Malformed> {
 }
 
 /// The byte range of our block, with its marker comment.
-fn ours(text: &str, file: &Corefile) -> Option<Range<usize>> {
+fn managed_range(text: &str, file: &Corefile) -> Option<Range<usize>> {
     let mut gap = 0;
     for block in &file.blocks {
-        let mark = text[gap..block.at.start].rfind(MARK).filter(|_| block.port(ZONE).is_some());
+        let mark = text[gap..block.span.start].rfind(MARKER_PREFIX).filter(|_| block.port(ZONE).is_some());
         if let Some(mark) = mark {
-            return Some(gap + mark..block.at.end);
+            return Some(gap + mark..block.span.end);
         }
-        gap = block.at.end;
+        gap = block.span.end;
     }
     None
 }
 
-fn marked(listen: &Listen, delegation: Delegation, end: &str) -> String {
-    format!("{MARK} {ABOUT}\n{}", block(listen, delegation)).replace('\n', end)
+fn block_with_marker(listen: &CorefileListener, delegation: ZoneDelegation, end: &str) -> String {
+    format!("{MARKER_PREFIX} {MARKER_TEXT}\n{}", block(listen, delegation)).replace('\n', end)
 }
 
 /// The line ending that a text uses.
@@ -146,13 +152,14 @@ fn line_end(text: &str) -> &'static str {
 }
 
 /// Whether our block is unmodified, ignoring indentation.
-fn is_as_written(there: &str) -> bool {
-    let Ok(file) = Corefile::read(there) else { return false };
+fn is_unmodified(existing: &str) -> bool {
+    let Ok(file) = Corefile::read(existing) else { return false };
     let [own] = &file.blocks[..] else { return false };
-    let Some(listen) = Listen::of(own, ZONE) else { return false };
+    let Some(listen) = CorefileListener::of(own, ZONE) else { return false };
     let address = own.directive("forward").flatten().find_map(|word| word.parse().ok());
-    let written = marked(&listen, address.map_or(Delegation::Plugin, Delegation::Stub), "\n");
-    there.lines().map(str::trim).eq(written.lines().map(str::trim))
+    let written =
+        block_with_marker(&listen, address.map_or(ZoneDelegation::Plugin, ZoneDelegation::Stub), "\n");
+    existing.lines().map(str::trim).eq(written.lines().map(str::trim))
 }
 
 #[cfg(test)]
@@ -163,28 +170,28 @@ mod tests {
     const KUBEADM: &str = ".:53 {\n    errors\n    kubernetes cluster.local in-addr.arpa ip6.arpa {\n       pods insecure\n    \
                            }\n    forward . /etc/resolv.conf\n    reload\n}\n";
 
-    fn stub() -> Delegation {
-        Delegation::Stub("10.96.0.53".parse().unwrap())
+    fn stub() -> ZoneDelegation {
+        ZoneDelegation::Stub("10.96.0.53".parse().unwrap())
     }
 
-    fn applied(text: &str, delegation: Delegation) -> String {
-        let listen = Listen::like(&Corefile::read(text).unwrap(), "").unwrap_or_default();
-        let Next::Text(next) = apply(text, &listen, delegation).unwrap() else { panic!("{text:?}") };
+    fn applied(text: &str, delegation: ZoneDelegation) -> String {
+        let listen = CorefileListener::like(&Corefile::read(text).unwrap(), "").unwrap_or_default();
+        let TextEdit::Text(next) = apply(text, &listen, delegation).unwrap() else { panic!("{text:?}") };
         next
     }
 
     #[test]
-    fn the_block_stands_after_the_others_and_says_whose_it_is() {
+    fn block_is_appended_with_marker() {
         let expected = format!(
             "{KUBEADM}# sealane-dns: `sealane dns apply` added this block, and `sealane dns undo` removes it\n\
              clusterset.local:53 {{\n    errors\n    kubernetes clusterset.local {{\n        multicluster \
              clusterset.local\n    }}\n    loadbalance\n}}\n"
         );
-        assert_eq!(applied(KUBEADM, Delegation::Plugin), expected);
+        assert_eq!(applied(KUBEADM, ZoneDelegation::Plugin), expected);
         let stub = applied(KUBEADM, stub());
         assert!(stub.ends_with("clusterset.local:53 {\n    errors\n    forward . 10.96.0.53\n}\n"), "{stub}");
         // The other kind of delegation replaces the first.
-        assert_eq!(applied(&stub, Delegation::Plugin), expected);
+        assert_eq!(applied(&stub, ZoneDelegation::Plugin), expected);
     }
 
     #[test]
@@ -198,29 +205,33 @@ mod tests {
     }
 
     #[test]
-    fn what_others_wrote_about_the_zone_stays() {
+    fn foreign_configuration_of_the_zone_stays() {
         let own = format!("{KUBEADM}clusterset.local {{\n    forward . 10.0.0.1\n}}\n");
-        assert_eq!(apply(&own, &Listen::default(), stub()), Ok(Next::Theirs));
-        assert_eq!(undo(&own), Ok(Next::Text(own.clone())));
+        assert_eq!(apply(&own, &CorefileListener::default(), stub()), Ok(TextEdit::Unmanaged));
+        assert_eq!(undo(&own), Ok(TextEdit::Text(own.clone())));
         let text = applied(KUBEADM, stub());
         for changed in [
             text.replace("10.96.0.53\n", "10.96.0.53\n    cache 30\n"),
             text.replace("    forward . 10.96.0.53\n", "    # by hand\n    forward . 10.96.0.53\n"),
         ] {
-            assert_eq!(apply(&changed, &Listen::default(), stub()), Ok(Next::Theirs), "{changed}");
-            assert_eq!(undo(&changed), Ok(Next::Theirs), "{changed}");
+            assert_eq!(
+                apply(&changed, &CorefileListener::default(), stub()),
+                Ok(TextEdit::Unmanaged),
+                "{changed}"
+            );
+            assert_eq!(undo(&changed), Ok(TextEdit::Unmanaged), "{changed}");
         }
     }
 
     #[test]
     fn undo_keeps_what_others_changed_around_the_block_since() {
-        let text = applied(KUBEADM.trim_end(), Delegation::Plugin);
+        let text = applied(KUBEADM.trim_end(), ZoneDelegation::Plugin);
         let later = text.replace("    reload\n", "    reload\n    log\n") + "\nlater.test {\n    errors\n}\n";
         let tabs = later.replace("    ", "\t");
         let expected =
             KUBEADM.replace("    reload\n", "    reload\n    log\n") + "later.test {\n    errors\n}\n";
-        assert_eq!(undo(&later), Ok(Next::Text(expected.clone())));
-        assert_eq!(undo(&tabs), Ok(Next::Text(expected.replace("    ", "\t"))));
+        assert_eq!(undo(&later), Ok(TextEdit::Text(expected.clone())));
+        assert_eq!(undo(&tabs), Ok(TextEdit::Text(expected.replace("    ", "\t"))));
     }
 
     /// A proptest strategy for realistic Corefiles.
@@ -250,7 +261,7 @@ mod tests {
     }
 
     /// Arbitrary sequences of tokens that are special to CoreDNS.
-    fn soup() -> impl Strategy<Value = String> {
+    fn token_soup() -> impl Strategy<Value = String> {
         let part = prop::sample::select(vec![
             "a",
             ".",
@@ -279,27 +290,27 @@ mod tests {
         prop::collection::vec(part, 0..24).prop_map(|parts| parts.concat())
     }
 
-    fn holds(text: &str, delegation: Delegation) -> Result<(), TestCaseError> {
+    fn check_round_trip(text: &str, delegation: ZoneDelegation) -> Result<(), TestCaseError> {
         let Ok(before) = Corefile::read(text) else { return Ok(()) };
-        let listen = Listen::like(&before, "").unwrap_or_default();
-        let Next::Text(once) = apply(text, &listen, delegation).unwrap() else {
+        let listen = CorefileListener::like(&before, "").unwrap_or_default();
+        let TextEdit::Text(once) = apply(text, &listen, delegation).unwrap() else {
             prop_assert!(before.serves(ZONE));
             return Ok(());
         };
         let after = Corefile::read(&once).unwrap();
         prop_assert_eq!(after.blocks.len(), before.blocks.len() + 1);
         prop_assert!(after.serves(ZONE));
-        prop_assert_eq!(apply(&once, &listen, delegation), Ok(Next::Text(once.clone())));
-        prop_assert_eq!(undo(&once), Ok(Next::Text(text.to_owned())));
+        prop_assert_eq!(apply(&once, &listen, delegation), Ok(TextEdit::Text(once.clone())));
+        prop_assert_eq!(undo(&once), Ok(TextEdit::Text(text.to_owned())));
         Ok(())
     }
 
     proptest! {
         #[test]
         fn to_apply_twice_is_to_apply_once_and_undo_gives_back_every_byte(
-            text in prop_oneof![corefile(), soup()], plugin in any::<bool>(),
+            text in prop_oneof![corefile(), token_soup()], plugin in any::<bool>(),
         ) {
-            holds(&text, if plugin { Delegation::Plugin } else { stub() })?;
+            check_round_trip(&text, if plugin { ZoneDelegation::Plugin } else { stub() })?;
         }
     }
 }

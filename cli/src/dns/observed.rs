@@ -26,7 +26,7 @@ pub enum Distribution {
 
 impl Distribution {
     /// Detects it from the API server's version, a node's metadata, and the presence of kubeadm's ConfigMap.
-    pub(super) fn of(version: &str, node: &Node, kubeadm: bool) -> Self {
+    pub(super) fn of(version: &str, node: &DnsNodeInfo, kubeadm: bool) -> Self {
         if version.contains("-eks-") {
             Distribution::Eks
         } else if version.contains("-gke.") {
@@ -58,7 +58,7 @@ impl fmt::Display for Distribution {
 
 /// One of the cluster's nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Node {
+pub(super) struct DnsNodeInfo {
     pub(super) name: String,
     /// The node's `spec.providerID`.
     pub(super) provider: String,
@@ -67,22 +67,22 @@ pub(super) struct Node {
 
 /// A ConfigMap of kube-system.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct ConfigMap {
+pub(super) struct DnsConfigMap {
     pub(super) data: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
     /// The ConfigMap's resourceVersion.
     pub(super) version: String,
     /// Whether this command created it.
-    pub(super) ours: bool,
+    pub(super) is_managed: bool,
     /// Whether EKS manages the Corefile in this ConfigMap.
-    pub(super) of_eks: bool,
+    pub(super) is_managed_by_eks: bool,
 }
 
 /// The Deployment of CoreDNS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Server {
+pub(super) struct CorednsDeployment {
     /// `None` if the image has no version tag.
-    pub(super) version: Option<Version>,
+    pub(super) version: Option<CorednsVersion>,
     /// The ServiceAccount of CoreDNS.
     pub(super) account: String,
     /// Whether CoreDNS also reads the ConfigMap `coredns-custom`.
@@ -91,9 +91,9 @@ pub(super) struct Server {
 
 /// A version such as 1.12.2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Version(pub(super) [u32; 3]);
+pub(super) struct CorednsVersion(pub(super) [u32; 3]);
 
-impl Version {
+impl CorednsVersion {
     /// Parses an image tag: `eks/coredns:v1.12.2-eksbuild.4` is 1.12.2.
     pub(super) fn of(image: &str) -> Option<Self> {
         let (_, tag) = image.split('@').next()?.rsplit('/').next()?.split_once(':')?;
@@ -101,51 +101,51 @@ impl Version {
             .trim_start_matches('v')
             .split(|c: char| !c.is_ascii_digit())
             .map(|number| number.parse().ok());
-        Some(Version([numbers.next()??, numbers.next()??, numbers.next()??]))
+        Some(CorednsVersion([numbers.next()??, numbers.next()??, numbers.next()??]))
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for CorednsVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Version([major, minor, patch]) = self;
+        let CorednsVersion([major, minor, patch]) = self;
         write!(f, "{major}.{minor}.{patch}")
     }
 }
 
 /// All inputs of a DNS plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct ObservedDns {
     pub(super) distribution: Distribution,
     /// Whether there are nodes of EKS Auto Mode, which run a DNS server of their own.
     pub(super) auto_mode: bool,
     /// Whether GKE's pods use Cloud DNS; `None` if that cannot be determined.
     pub(super) cloud_dns: Option<bool>,
-    pub(super) coredns: Option<Server>,
+    pub(super) coredns: Option<CorednsDeployment>,
     /// The ConfigMap `coredns`.
-    pub(super) corefile: Option<ConfigMap>,
+    pub(super) corefile: Option<DnsConfigMap>,
     /// The ConfigMap `coredns-custom`.
-    pub(super) custom: Option<ConfigMap>,
+    pub(super) custom: Option<DnsConfigMap>,
     /// The ConfigMap `kube-dns`.
-    pub(super) kube_dns: Option<ConfigMap>,
+    pub(super) kube_dns: Option<DnsConfigMap>,
     /// The ConfigMap `node-local-dns`.
-    pub(super) node_local: Option<ConfigMap>,
+    pub(super) node_local: Option<DnsConfigMap>,
     /// The address of the Service `sealane-dns`.
     pub(super) service: Option<IpAddr>,
     /// Whether there is a CRD for ServiceImports.
-    pub(super) imports: bool,
+    pub(super) has_import_crd: bool,
     /// Whether our ClusterRole exists.
-    pub(super) role: bool,
+    pub(super) has_role: bool,
     /// The ServiceAccount that Sealane's ClusterRoleBinding is bound to.
-    pub(super) bound: Option<String>,
+    pub(super) bound_account: Option<String>,
 }
 
 /// Whether GKE's pods use Cloud DNS instead of kube-dns. Autopilot always does, and shows in the node name. Otherwise the
 /// kubelet's DNS servers decide.
-pub(super) fn cloud_dns(node: &str, told: Option<&[IpAddr]>, kube_dns: &[IpAddr]) -> Option<bool> {
+pub(super) fn cloud_dns(node: &str, kubelet_dns: Option<&[IpAddr]>, kube_dns: &[IpAddr]) -> Option<bool> {
     if node.starts_with("gk3-") {
         return Some(true);
     }
-    told.map(|told| !told.iter().any(|address| kube_dns.contains(address)))
+    kubelet_dns.map(|kubelet_dns| !kubelet_dns.iter().any(|address| kube_dns.contains(address)))
 }
 
 #[cfg(test)]
@@ -153,11 +153,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_distribution_is_known_by_what_it_says() {
-        let node = |provider: &str, label: &str| Node {
+    fn each_distribution_is_detected() {
+        let node = |provider: &str, label: &str| DnsNodeInfo {
             provider: provider.to_owned(),
             labels: [(label.to_owned(), "x".to_owned())].into(),
-            ..Node::default()
+            ..DnsNodeInfo::default()
         };
         let plain = node("", "kubernetes.io/os");
         let azure = node("azure:///subscriptions/x", "kubernetes.azure.com/cluster");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_tells_the_version_of_what_is_in_it() {
+    fn version_is_parsed_from_image_tag() {
         let table = [
             ("registry.k8s.io/coredns/coredns:v1.12.2", Some([1, 12, 2])),
             ("localhost:5000/eks/coredns:v1.11.4-eksbuild.14@sha256:0a", Some([1, 11, 4])),
@@ -187,13 +187,13 @@ mod tests {
             ("coredns:latest", None),
         ];
         for (image, version) in table {
-            assert_eq!(Version::of(image), version.map(Version), "{image}");
+            assert_eq!(CorednsVersion::of(image), version.map(CorednsVersion), "{image}");
         }
-        assert!(Version([1, 9, 4]) < Version([1, 12, 2]));
+        assert!(CorednsVersion([1, 9, 4]) < CorednsVersion([1, 12, 2]));
     }
 
     #[test]
-    fn cloud_dns_is_what_pods_ask_instead_of_kube_dns() {
+    fn cloud_dns_is_detected_from_kubelet_servers() {
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
         let service = [address("10.0.0.10")];
         assert_eq!(cloud_dns("gke-a-1", Some(&service), &service), Some(false));

@@ -4,8 +4,8 @@
 //! the cluster, or a provider overwrites the configuration, the plan lists manual settings instead.
 
 use super::corefile::Corefile;
-use super::delegation::{self, Delegation, Listen, Next, ZONE};
-use super::observed::{ConfigMap, Distribution, Found, Server, Version};
+use super::delegation::{self, CorefileListener, TextEdit, ZONE, ZoneDelegation};
+use super::observed::{CorednsDeployment, CorednsVersion, Distribution, DnsConfigMap, ObservedDns};
 use super::stub_domains;
 use clap::ValueEnum;
 use serde::Serialize;
@@ -13,22 +13,22 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The first CoreDNS version that answers from ServiceImports.
-const PLUGIN: Version = Version([1, 12, 2]);
+const MIN_MULTICLUSTER_VERSION: CorednsVersion = CorednsVersion([1, 12, 2]);
 /// The key of Sealane's server block in the ConfigMap `coredns-custom`.
 const OWN_KEY: &str = "sealane.server";
 /// The annotation on the ConfigMap `kube-dns` that records our entry.
-const MARK: &str = "sealane.dev/stub-domain";
+const STUB_DOMAIN_ANNOTATION: &str = "sealane.dev/stub-domain";
 
 /// The ConfigMaps and keys that `sealane dns` writes.
-const COREDNS: (&str, &str) = ("coredns", "Corefile");
-const CUSTOM: (&str, &str) = ("coredns-custom", OWN_KEY);
+const COREDNS_CONFIG: (&str, &str) = ("coredns", "Corefile");
+const COREDNS_CUSTOM_CONFIG: (&str, &str) = ("coredns-custom", OWN_KEY);
 const KUBE_DNS: (&str, &str) = ("kube-dns", "stubDomains");
 /// The key of NodeLocal DNSCache's configuration in the ConfigMap `node-local-dns`.
-const NODE_LOCAL: &str = "Corefile";
+const NODE_LOCAL_KEY: &str = "Corefile";
 
 /// How the cluster's DNS server resolves the names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Method {
+pub enum DnsMethod {
     /// CoreDNS 1.12.2 or newer reads the ServiceImports directly.
     Multicluster,
     /// The DNS server forwards queries to the agents' Service `sealane-dns`.
@@ -37,15 +37,15 @@ pub enum Method {
 
 /// The planned or applied DNS changes in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Plan {
+pub struct DnsPlan {
     /// The cluster's distribution.
     pub cluster: Distribution,
     /// The DNS server that its pods use.
     pub server: String,
     /// The changes that the command makes.
-    pub changes: Vec<Change>,
+    pub changes: Vec<DnsChange>,
     /// The settings that the user must make manually.
-    pub by_hand: Vec<Setting>,
+    pub by_hand: Vec<ManualSetting>,
     /// Further notes.
     pub notes: Vec<String>,
 }
@@ -53,9 +53,9 @@ pub struct Plan {
 /// One change that a DNS plan makes in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Change {
+pub enum DnsChange {
     /// Write a ConfigMap.
-    ConfigMap(Write),
+    ConfigMap(ConfigMapWrite),
     /// Allow CoreDNS to read ServiceImports.
     Grant {
         /// The ServiceAccount of CoreDNS.
@@ -67,7 +67,7 @@ pub enum Change {
 
 /// A write to one key of a ConfigMap in kube-system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Write {
+pub struct ConfigMapWrite {
     /// The ConfigMap's name.
     pub name: &'static str,
     /// The key in the ConfigMap's data.
@@ -76,7 +76,7 @@ pub struct Write {
     pub value: Option<String>,
     /// The part that is added or removed.
     #[serde(skip)]
-    pub(super) part: Part,
+    pub(super) part: ValueDiff,
     #[serde(skip)]
     pub(super) annotations: BTreeMap<&'static str, Option<String>>,
     /// The resourceVersion that was read; `None` creates the ConfigMap.
@@ -89,7 +89,7 @@ pub struct Write {
 
 /// The difference between the old and the new value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum ValueDiff {
     /// This text is added.
     Added(String),
     /// This managed part is removed.
@@ -98,7 +98,7 @@ pub(super) enum Part {
 
 /// A setting that this command cannot make, or that would be overwritten.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Setting {
+pub struct ManualSetting {
     /// Where to set it, and why there.
     pub place: String,
     /// The text to set.
@@ -107,7 +107,7 @@ pub struct Setting {
 
 /// Why no plan can be made.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum DnsPlanError {
     #[error(
         "this cluster has no Deployment `coredns` in kube-system, and is neither GKE nor EKS Auto Mode: \
          configure its DNS server manually (see docs/kubernetes/dns.md)"
@@ -123,16 +123,16 @@ pub(super) enum Refusal {
     )]
     NoService,
     #[error(
-        "CoreDNS {0} cannot read ServiceImports, which requires {PLUGIN} or newer: use --method stub-domain"
+        "CoreDNS {0} cannot read ServiceImports, which requires {MIN_MULTICLUSTER_VERSION} or newer: use --method stub-domain"
     )]
-    TooOld(Version),
+    TooOld(CorednsVersion),
     #[error("kube-dns cannot read ServiceImports, only CoreDNS can: use --method stub-domain")]
     NoPlugin,
     #[error(
         "cannot find out whether the pods of this GKE cluster use kube-dns or Cloud DNS: reading that from \
          a node's kubelet needs the permission to `get` the resource nodes/proxy"
     )]
-    Unseen,
+    UnknownGkeDns,
     #[error("{key} in the ConfigMap kube-system/{name} cannot be changed: {why}")]
     Malformed { name: &'static str, key: &'static str, why: String },
     #[error(
@@ -143,53 +143,53 @@ pub(super) enum Refusal {
 }
 
 /// Plans the changes that make the zone's names resolve.
-pub(super) fn apply(found: &Found, wish: Option<Method>) -> Result<Plan, Refusal> {
-    let mut plan = Plan::of(found);
-    if found.distribution == Distribution::Gke && found.coredns.is_none() {
-        if found.cloud_dns.ok_or(Refusal::Unseen)? {
+pub(super) fn apply(observed: &ObservedDns, requested: Option<DnsMethod>) -> Result<DnsPlan, DnsPlanError> {
+    let mut plan = DnsPlan::of(observed);
+    if observed.distribution == Distribution::Gke && observed.coredns.is_none() {
+        if observed.cloud_dns.ok_or(DnsPlanError::UnknownGkeDns)? {
             plan.by_hand.push(cloud_dns());
-        } else if wish == Some(Method::Multicluster) {
-            return Err(Refusal::NoPlugin);
+        } else if requested == Some(DnsMethod::Multicluster) {
+            return Err(DnsPlanError::NoPlugin);
         } else {
-            kube_dns(found, &mut plan)?;
+            kube_dns(observed, &mut plan)?;
         }
         return Ok(plan);
     }
-    if found.auto_mode {
-        plan.by_hand.push(auto_mode(found.service()?));
+    if observed.auto_mode {
+        plan.by_hand.push(auto_mode(observed.service()?));
     }
-    match &found.coredns {
-        Some(server) => coredns(found, server, wish, &mut plan)?,
-        None if found.auto_mode => {}
-        None => return Err(Refusal::NoServer),
+    match &observed.coredns {
+        Some(server) => coredns(observed, server, requested, &mut plan)?,
+        None if observed.auto_mode => {}
+        None => return Err(DnsPlanError::NoServer),
     }
     Ok(plan)
 }
 
 /// Plans the removal of everything that [`apply`] added.
-pub(super) fn undo(found: &Found) -> Result<Plan, Refusal> {
-    let mut plan = Plan::of(found);
+pub(super) fn undo(observed: &ObservedDns) -> Result<DnsPlan, DnsPlanError> {
+    let mut plan = DnsPlan::of(observed);
     let mut served = false;
-    for (map, place) in [(&found.corefile, COREDNS), (&found.custom, CUSTOM)] {
+    for (map, place) in [(&observed.corefile, COREDNS_CONFIG), (&observed.custom, COREDNS_CUSTOM_CONFIG)] {
         let Some((map, text)) = map.as_ref().and_then(|map| Some((map, map.data.get(place.1)?))) else {
             continue;
         };
         let next = delegation::undo(text).map_err(|why| malformed(place, &why))?;
-        let Next::Text(next) = next else { return Err(changed(place)) };
+        let TextEdit::Text(next) = next else { return Err(changed(place)) };
         served |= Corefile::read(&next).is_ok_and(|file| file.serves(ZONE));
         if next != *text {
-            let part = Part::Removed(format!("the block of {ZONE}"));
+            let part = ValueDiff::Removed(format!("the block of {ZONE}"));
             plan.changes.push(write(Some(map), place, next, part, BTreeMap::new()));
         }
     }
-    if let Some(map) = &found.kube_dns
-        && let Some(mark) = map.annotations.get(MARK)
+    if let Some(map) = &observed.kube_dns
+        && let Some(mark) = map.annotations.get(STUB_DOMAIN_ANNOTATION)
     {
         let value = map.data.get(KUBE_DNS.1).map_or("", String::as_str);
         let next = stub_domains::undo(value, mark).map_err(|why| malformed(KUBE_DNS, &why))?;
-        let Next::Text(next) = next else { return Err(changed(KUBE_DNS)) };
-        let part = Part::Removed(format!("the domain {ZONE}"));
-        plan.changes.push(write(Some(map), KUBE_DNS, next, part, [(MARK, None)].into()));
+        let TextEdit::Text(next) = next else { return Err(changed(KUBE_DNS)) };
+        let part = ValueDiff::Removed(format!("the domain {ZONE}"));
+        plan.changes.push(write(Some(map), KUBE_DNS, next, part, [(STUB_DOMAIN_ANNOTATION, None)].into()));
     }
     if served {
         plan.notes.push(format!(
@@ -198,32 +198,33 @@ pub(super) fn undo(found: &Found) -> Result<Plan, Refusal> {
              upgrade` can drop comments. If the configuration is not needed, delete it, and run this \
              command again"
         ));
-    } else if found.role || found.bound.is_some() {
-        plan.changes.push(Change::Revoke);
+    } else if observed.has_role || observed.bound_account.is_some() {
+        plan.changes.push(DnsChange::Revoke);
     }
-    let of_eks = found.corefile.as_ref().is_some_and(|map| map.of_eks) && !plan.changes.is_empty();
-    let elsewhere = found.auto_mode || found.cloud_dns == Some(true);
-    if of_eks || elsewhere || found.node_local.as_ref().is_some_and(serves) {
+    let of_eks =
+        observed.corefile.as_ref().is_some_and(|map| map.is_managed_by_eks) && !plan.changes.is_empty();
+    let elsewhere = observed.auto_mode || observed.cloud_dns == Some(true);
+    if of_eks || elsewhere || observed.node_local.as_ref().is_some_and(serves) {
         plan.notes.push(format!("the manual configuration for {ZONE} is kept: remove it where you set it"));
     }
     Ok(plan)
 }
 
-impl Plan {
-    fn of(found: &Found) -> Self {
-        let server = match &found.coredns {
-            Some(Server { version: Some(version), .. }) => format!("CoreDNS {version}"),
+impl DnsPlan {
+    fn of(observed: &ObservedDns) -> Self {
+        let server = match &observed.coredns {
+            Some(CorednsDeployment { version: Some(version), .. }) => format!("CoreDNS {version}"),
             Some(_) => "CoreDNS".to_owned(),
-            None if found.distribution == Distribution::Gke => match found.cloud_dns {
+            None if observed.distribution == Distribution::Gke => match observed.cloud_dns {
                 Some(true) => "Cloud DNS".to_owned(),
                 Some(false) => "kube-dns".to_owned(),
                 None => "kube-dns or Cloud DNS".to_owned(),
             },
-            None if found.auto_mode => "CoreDNS on the nodes of EKS Auto Mode".to_owned(),
+            None if observed.auto_mode => "CoreDNS on the nodes of EKS Auto Mode".to_owned(),
             None => "unknown".to_owned(),
         };
-        Plan {
-            cluster: found.distribution,
+        DnsPlan {
+            cluster: observed.distribution,
             server,
             changes: Vec::new(),
             by_hand: Vec::new(),
@@ -232,26 +233,32 @@ impl Plan {
     }
 }
 
-impl Found {
-    fn service(&self) -> Result<IpAddr, Refusal> {
-        self.service.ok_or(Refusal::NoService)
+impl ObservedDns {
+    fn service(&self) -> Result<IpAddr, DnsPlanError> {
+        self.service.ok_or(DnsPlanError::NoService)
     }
 }
 
 /// Plans for CoreDNS. Its blocks are in one ConfigMap, or in two if a provider manages the first.
-fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan) -> Result<(), Refusal> {
-    let main = found.corefile.as_ref().ok_or(Refusal::NoCorefile)?;
-    let text = main.data.get(COREDNS.1).ok_or(Refusal::NoCorefile)?;
-    let file = Corefile::read(text).map_err(|why| malformed(COREDNS, &why))?;
-    node_local(found, &file, plan);
-    let delegation = method(found, server, wish)?;
-    let listen = Listen::like(&file, "").unwrap_or_default();
+fn coredns(
+    observed: &ObservedDns,
+    server: &CorednsDeployment,
+    requested: Option<DnsMethod>,
+    plan: &mut DnsPlan,
+) -> Result<(), DnsPlanError> {
+    let main = observed.corefile.as_ref().ok_or(DnsPlanError::NoCorefile)?;
+    let text = main.data.get(COREDNS_CONFIG.1).ok_or(DnsPlanError::NoCorefile)?;
+    let file = Corefile::read(text).map_err(|why| malformed(COREDNS_CONFIG, &why))?;
+    node_local(observed, &file, plan);
+    let delegation = method(observed, server, requested)?;
+    let listen = CorefileListener::like(&file, "").unwrap_or_default();
     let custom = server.custom && file.imports_servers();
-    let (map, place) = if custom { (found.custom.as_ref(), CUSTOM) } else { (Some(main), COREDNS) };
+    let (map, place) =
+        if custom { (observed.custom.as_ref(), COREDNS_CUSTOM_CONFIG) } else { (Some(main), COREDNS_CONFIG) };
     let before = map.and_then(|map| map.data.get(place.1)).map_or("", String::as_str);
-    let taken = custom && (file.serves(ZONE) || found.custom.as_ref().is_some_and(others_serve));
+    let is_foreign = custom && (file.serves(ZONE) || observed.custom.as_ref().is_some_and(others_serve));
     let next = match delegation::apply(before, &listen, delegation).map_err(|why| malformed(place, &why))? {
-        Next::Text(next) if !taken => next,
+        TextEdit::Text(next) if !is_foreign => next,
         _ => {
             plan.notes.push(format!(
                 "somebody else configured {ZONE} in CoreDNS, or changed what this command wrote: it is left unchanged"
@@ -259,11 +266,11 @@ fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan
             return Ok(());
         }
     };
-    if delegation == Delegation::Plugin {
-        if !(found.role && found.bound.as_ref() == Some(&server.account)) {
-            plan.changes.push(Change::Grant { service_account: server.account.clone() });
+    if delegation == ZoneDelegation::Plugin {
+        if !(observed.has_role && observed.bound_account.as_ref() == Some(&server.account)) {
+            plan.changes.push(DnsChange::Grant { service_account: server.account.clone() });
         }
-        if !found.imports {
+        if !observed.has_import_crd {
             plan.notes.push(
                 "this cluster has no CRD for ServiceImports yet: names resolve once the chart sealane-crds is installed"
                     .to_owned(),
@@ -271,8 +278,8 @@ fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan
         }
     }
     if next != before {
-        if main.of_eks {
-            plan.by_hand.push(Setting {
+        if main.is_managed_by_eks {
+            plan.by_hand.push(ManualSetting {
                 place: "the value `corefile` of the EKS add-on `coredns`. EKS manages the Corefile and may \
                      overwrite it"
                     .to_owned(),
@@ -286,46 +293,59 @@ fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan
              restart deployment/coredns"
                 .to_owned()
         });
-        let part = Part::Added(delegation::block(&listen, delegation));
+        let part = ValueDiff::Added(delegation::block(&listen, delegation));
         plan.changes.push(write(map, place, next, part, BTreeMap::new()));
     }
     Ok(())
 }
 
-fn method(found: &Found, server: &Server, wish: Option<Method>) -> Result<Delegation, Refusal> {
-    let able = server.version.is_some_and(|version| version >= PLUGIN);
-    let method = wish.unwrap_or(if able { Method::Multicluster } else { Method::StubDomain });
+fn method(
+    observed: &ObservedDns,
+    server: &CorednsDeployment,
+    requested: Option<DnsMethod>,
+) -> Result<ZoneDelegation, DnsPlanError> {
+    let has_plugin = server.version.is_some_and(|version| version >= MIN_MULTICLUSTER_VERSION);
+    let method =
+        requested.unwrap_or(if has_plugin { DnsMethod::Multicluster } else { DnsMethod::StubDomain });
     match (method, server.version) {
-        (Method::Multicluster, Some(version)) if !able => Err(Refusal::TooOld(version)),
-        (Method::Multicluster, _) => Ok(Delegation::Plugin),
-        (Method::StubDomain, _) => Ok(Delegation::Stub(found.service()?)),
+        (DnsMethod::Multicluster, Some(version)) if !has_plugin => Err(DnsPlanError::TooOld(version)),
+        (DnsMethod::Multicluster, _) => Ok(ZoneDelegation::Plugin),
+        (DnsMethod::StubDomain, _) => Ok(ZoneDelegation::Stub(observed.service()?)),
     }
 }
 
 /// Plans for kube-dns, and for GKE's NodeLocal DNSCache, which reads the same ConfigMap.
-fn kube_dns(found: &Found, plan: &mut Plan) -> Result<(), Refusal> {
-    let servers = stub_domains::servers(found.service()?);
-    let map = found.kube_dns.as_ref();
+fn kube_dns(observed: &ObservedDns, plan: &mut DnsPlan) -> Result<(), DnsPlanError> {
+    let servers = stub_domains::servers(observed.service()?);
+    let map = observed.kube_dns.as_ref();
     let before = map.and_then(|map| map.data.get(KUBE_DNS.1)).map_or("", String::as_str);
-    let mark = map.and_then(|map| map.annotations.get(MARK)).map(String::as_str);
+    let mark = map.and_then(|map| map.annotations.get(STUB_DOMAIN_ANNOTATION)).map(String::as_str);
     match stub_domains::apply(before, mark, &servers).map_err(|why| malformed(KUBE_DNS, &why))? {
-        Next::Theirs => {
+        TextEdit::Unmanaged => {
             plan.notes.push(format!("somebody else configured {ZONE} in kube-dns: it is left unchanged"));
         }
-        Next::Text(next) if next != before => {
-            let part = Part::Added(format!("{ZONE:?}: {servers}"));
-            plan.changes.push(write(map, KUBE_DNS, next, part, [(MARK, Some(servers))].into()));
+        TextEdit::Text(next) if next != before => {
+            let part = ValueDiff::Added(format!("{ZONE:?}: {servers}"));
+            plan.changes.push(write(
+                map,
+                KUBE_DNS,
+                next,
+                part,
+                [(STUB_DOMAIN_ANNOTATION, Some(servers))].into(),
+            ));
         }
-        Next::Text(_) => {}
+        TextEdit::Text(_) => {}
     }
     Ok(())
 }
 
 /// Plans for NodeLocal DNSCache, which forwards only the cluster's own zone to the cluster's DNS server.
-fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
-    let Some(text) = found.node_local.as_ref().and_then(|map| map.data.get(NODE_LOCAL)) else { return };
+fn node_local(observed: &ObservedDns, main: &Corefile, plan: &mut DnsPlan) {
+    let Some(text) = observed.node_local.as_ref().and_then(|map| map.data.get(NODE_LOCAL_KEY)) else {
+        return;
+    };
     // NodeLocal DNSCache generates a server block for each stub domain, and rejects two blocks for one zone.
-    if found
+    if observed
         .kube_dns
         .as_ref()
         .and_then(|map| map.data.get(KUBE_DNS.1))
@@ -348,7 +368,7 @@ fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
     let block = cache.blocks.iter().find(|block| block.port(own).is_some());
     if let Some(block) = block.filter(|_| !cache.serves(ZONE)) {
         let key = format!("{ZONE}{}", block.port(own).unwrap_or_default());
-        plan.by_hand.push(Setting {
+        plan.by_hand.push(ManualSetting {
             place: "the Corefile of NodeLocal DNSCache (ConfigMap kube-system/node-local-dns), as an \
                  additional block. Without it, the cache forwards these queries to DNS servers outside the \
                  cluster"
@@ -358,8 +378,8 @@ fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
     }
 }
 
-fn cloud_dns() -> Setting {
-    Setting {
+fn cloud_dns() -> ManualSetting {
+    ManualSetting {
         place: "Cloud DNS, as a forwarding zone of this cluster. Cloud DNS cannot reach Kubernetes Service \
              addresses: first put an internal load balancer (port 53, UDP and TCP) in front of the agents' \
              port 5353, and allow traffic from 35.199.192.0/19. ADDRESS is the load balancer's address"
@@ -372,47 +392,47 @@ fn cloud_dns() -> Setting {
     }
 }
 
-fn auto_mode(service: IpAddr) -> Setting {
-    Setting {
+fn auto_mode(service: IpAddr) -> ManualSetting {
+    ManualSetting {
         place: "the Corefile in the ConfigMap that the NodeClass of EKS Auto Mode names, as one more block \
                 (https://docs.aws.amazon.com/eks/latest/userguide/auto-coredns.html). If the other blocks have a `bind` \
                 line, copy it too"
             .to_owned(),
-        text: delegation::block(&Listen::default(), Delegation::Stub(service)),
+        text: delegation::block(&CorefileListener::default(), ZoneDelegation::Stub(service)),
     }
 }
 
 /// Whether an unmanaged block that CoreDNS imports answers for the zone.
-fn others_serve(custom: &ConfigMap) -> bool {
+fn others_serve(custom: &DnsConfigMap) -> bool {
     let mut blocks =
         custom.data.iter().filter(|(key, _)| key.ends_with(".server") && key.as_str() != OWN_KEY);
     blocks.any(|(_, text)| Corefile::read(text).is_ok_and(|file| file.serves(ZONE)))
 }
 
-fn serves(map: &ConfigMap) -> bool {
-    map.data.get(NODE_LOCAL).is_some_and(|text| Corefile::read(text).is_ok_and(|file| file.serves(ZONE)))
+fn serves(map: &DnsConfigMap) -> bool {
+    map.data.get(NODE_LOCAL_KEY).is_some_and(|text| Corefile::read(text).is_ok_and(|file| file.serves(ZONE)))
 }
 
 fn write(
-    map: Option<&ConfigMap>,
+    map: Option<&DnsConfigMap>,
     (name, key): (&'static str, &'static str),
     value: String,
-    part: Part,
+    part: ValueDiff,
     annotations: BTreeMap<&'static str, Option<String>>,
-) -> Change {
+) -> DnsChange {
     // Remove a key that becomes empty, except the Corefile, which must exist.
-    let value = Some(value).filter(|value| !value.trim().is_empty() || key == COREDNS.1);
-    let last = value.is_none() && map.is_some_and(|map| map.ours && map.data.len() <= 1);
+    let value = Some(value).filter(|value| !value.trim().is_empty() || key == COREDNS_CONFIG.1);
+    let last = value.is_none() && map.is_some_and(|map| map.is_managed && map.data.len() <= 1);
     let version = map.map(|map| map.version.clone());
-    Change::ConfigMap(Write { name, key, value, part, annotations, version, last })
+    DnsChange::ConfigMap(ConfigMapWrite { name, key, value, part, annotations, version, last })
 }
 
-fn malformed((name, key): (&'static str, &'static str), why: &impl ToString) -> Refusal {
-    Refusal::Malformed { name, key, why: why.to_string() }
+fn malformed((name, key): (&'static str, &'static str), why: &impl ToString) -> DnsPlanError {
+    DnsPlanError::Malformed { name, key, why: why.to_string() }
 }
 
-fn changed((name, key): (&'static str, &'static str)) -> Refusal {
-    Refusal::Changed { name, key }
+fn changed((name, key): (&'static str, &'static str)) -> DnsPlanError {
+    DnsPlanError::Changed { name, key }
 }
 
 #[cfg(test)]

@@ -4,54 +4,66 @@
 //! Invariant: an object that somebody else wrote is never changed. The servers admit the cluster before the object exists,
 //! so a user who may not write one is not blocked.
 
-use super::lanes::{MANAGER, is_own};
-use super::membership::found;
-use super::{say, step};
+use super::lanes::{FIELD_MANAGER, is_managed};
+use super::membership::get_optional;
+use super::{print_progress, step};
 use crate::install::cluster_add::AddArgs;
-use crate::k8s::hub::{Hub, Servers};
-use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
+use crate::k8s::hub::{HubCluster, ServerAccess};
+use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Result, bail, ensure};
 use sealane_api::Clusters;
 use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::ClusterName;
-use sealane_core::state::Grant;
+use sealane_core::state::NamespaceGrant;
 use sealane_proto::federation::v1::add_cluster_request::Issuer;
 use serde_json::{Value, json};
 
 /// The resource name for kubectl.
-pub(super) const KIND: &str = "admissions.sealane.dev";
+pub(super) const ADMISSION_RESOURCE: &str = "admissions.sealane.dev";
 /// Makes kubectl show an object's field managers.
-const WRITERS: &str = "--show-managed-fields";
+const SHOW_MANAGED_FIELDS: &str = "--show-managed-fields";
 
 /// Rejects a command that the servers would revert, because the cluster's Admission contradicts it.
 ///
 /// # Errors
 /// Fails with advice on such a conflict, or if the servers do not respond.
-pub(super) async fn ensure_followed(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<()> {
-    let Servers::Kubernetes(hub) = servers else { return Ok(()) };
-    let Some(object) = seen(hub.cluster(), &args.name).await? else { return Ok(()) };
-    let unsaid = manifest(args, issuer, &servers.clusters().await?).err();
-    agree(hub.cluster().name(), &args.name, &object, unsaid)
+pub(super) async fn ensure_no_conflict(
+    servers: ServerAccess<'_>,
+    args: &AddArgs,
+    issuer: &Issuer,
+) -> Result<()> {
+    let ServerAccess::Kubernetes(hub) = servers else { return Ok(()) };
+    let Some(object) = get_if_visible(hub.cluster(), &args.name).await? else { return Ok(()) };
+    let unsupported_option = manifest(args, issuer, &servers.clusters().await?).err();
+    check_conflict(hub.cluster().name(), &args.name, &object, unsupported_option)
 }
 
 /// The object that the command would write, if any.
-pub(super) async fn planned(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<Option<Value>> {
-    let Servers::Kubernetes(hub) = servers else { return Ok(None) };
-    if seen(hub.cluster(), &args.name).await?.is_some_and(|object| !is_own(&object)) {
+pub(super) async fn planned(
+    servers: ServerAccess<'_>,
+    args: &AddArgs,
+    issuer: &Issuer,
+) -> Result<Option<Value>> {
+    let ServerAccess::Kubernetes(hub) = servers else { return Ok(None) };
+    if get_if_visible(hub.cluster(), &args.name).await?.is_some_and(|object| !is_managed(&object)) {
         return Ok(None);
     }
     Ok(manifest(args, issuer, &servers.clusters().await?).ok())
 }
 
 /// Writes the object, if the servers are reached by `--federation-context`. If their cluster refuses it, prints why.
-pub(super) async fn write(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<()> {
-    let Servers::Kubernetes(hub) = servers else { return Ok(()) };
+pub(super) async fn write(servers: ServerAccess<'_>, args: &AddArgs, issuer: &Issuer) -> Result<()> {
+    let ServerAccess::Kubernetes(hub) = servers else { return Ok(()) };
     step("write the cluster's Admission for the servers", async {
         let context = hub.cluster().name();
         match manifest(args, issuer, &servers.clusters().await?) {
-            Ok(object) => told(put(hub.cluster(), &args.name, object).await, |said| unwritten(context, said)),
+            Ok(object) => warn_if_refused(put(hub.cluster(), &args.name, object).await, |stderr| {
+                not_written_message(context, stderr)
+            }),
             Err(option) => {
-                say(&format!("  no Admission is written, because an Admission cannot express {option}"));
+                print_progress(&format!(
+                    "  no Admission is written, because an Admission cannot express {option}"
+                ));
                 Ok(())
             }
         }
@@ -64,35 +76,35 @@ pub(super) async fn write(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer)
 ///
 /// # Errors
 /// Fails if kubectl cannot run.
-pub(crate) async fn forget(hub: &Hub, name: &ClusterName) -> Result<()> {
+pub(crate) async fn delete_managed(hub: &HubCluster, name: &ClusterName) -> Result<()> {
     let cluster = hub.cluster();
-    let forgotten = async {
-        match found(cluster, &[KIND, name.as_str(), WRITERS]).await? {
-            Some(object) if is_own(&object) => delete(cluster, name).await,
+    let deletion = async {
+        match get_optional(cluster, &[ADMISSION_RESOURCE, name.as_str(), SHOW_MANAGED_FIELDS]).await? {
+            Some(object) if is_managed(&object) => delete(cluster, name).await,
             _ => Ok(()),
         }
     };
-    told(forgotten.await, |said| {
+    warn_if_refused(deletion.await, |stderr| {
         let context = cluster.name();
-        format!("cannot delete the Admission {name} in the context {context}, if there is one: {said}")
+        format!("cannot delete the Admission {name} in the context {context}, if there is one: {stderr}")
     })
 }
 
 /// The object, if it exists and the user may read it.
-async fn seen(hub: &Cluster, name: &ClusterName) -> Result<Option<Value>> {
-    match found(hub, &[KIND, name.as_str(), WRITERS]).await {
-        Err(error) if error.is::<Refused>() => Ok(None),
+async fn get_if_visible(hub: &KubectlCluster, name: &ClusterName) -> Result<Option<Value>> {
+    match get_optional(hub, &[ADMISSION_RESOURCE, name.as_str(), SHOW_MANAGED_FIELDS]).await {
+        Err(error) if error.is::<ProgramFailure>() => Ok(None),
         seen => seen,
     }
 }
 
-async fn put(hub: &Cluster, name: &ClusterName, mut object: Value) -> Result<()> {
+async fn put(hub: &KubectlCluster, name: &ClusterName, mut object: Value) -> Result<()> {
     // The hub may have got the CRD only a moment ago. Ignore errors: the next steps report missing permissions better.
-    let crd = format!("customresourcedefinition/{KIND}");
+    let crd = format!("customresourcedefinition/{ADMISSION_RESOURCE}");
     let _ = hub.kubectl(&["wait", "--for=condition=Established", "--timeout=20s", &crd], b"").await;
-    match found(hub, &[KIND, name.as_str(), WRITERS]).await? {
-        Some(known) if !is_own(&known) => {
-            say(&format!(
+    match get_optional(hub, &[ADMISSION_RESOURCE, name.as_str(), SHOW_MANAGED_FIELDS]).await? {
+        Some(known) if !is_managed(&known) => {
+            print_progress(&format!(
                 "  the context {} already has an Admission {name} from another source. It is left \
                  unchanged, and the servers apply it",
                 hub.name()
@@ -103,22 +115,22 @@ async fn put(hub: &Cluster, name: &ClusterName, mut object: Value) -> Result<()>
         Some(known) if is_refused(&known) => delete(hub, name).await?,
         _ => {}
     }
-    object["metadata"]["labels"] = json!({MANAGED_BY: MANAGER});
-    let manager = format!("--field-manager={MANAGER}");
+    object["metadata"]["labels"] = json!({MANAGED_BY: FIELD_MANAGER});
+    let manager = format!("--field-manager={FIELD_MANAGER}");
     let words = ["apply", "--server-side", &manager, "--filename=-"];
     hub.kubectl(&words, object.to_string().as_bytes()).await.map(drop)
 }
 
-async fn delete(hub: &Cluster, name: &ClusterName) -> Result<()> {
-    hub.kubectl(&["delete", KIND, name.as_str(), "--ignore-not-found"], b"").await.map(drop)
+async fn delete(hub: &KubectlCluster, name: &ClusterName) -> Result<()> {
+    hub.kubectl(&["delete", ADMISSION_RESOURCE, name.as_str(), "--ignore-not-found"], b"").await.map(drop)
 }
 
 /// Turns a refusal by the cluster into a warning.
-fn told(done: Result<()>, tell: impl FnOnce(&str) -> String) -> Result<()> {
+fn warn_if_refused(done: Result<()>, message: impl FnOnce(&str) -> String) -> Result<()> {
     match done {
-        Err(error) => match error.downcast_ref::<Refused>() {
+        Err(error) => match error.downcast_ref::<ProgramFailure>() {
             Some(refused) => {
-                say(&tell(&refused.said));
+                print_progress(&message(&refused.stderr));
                 Ok(())
             }
             None => Err(error),
@@ -128,11 +140,11 @@ fn told(done: Result<()>, tell: impl FnOnce(&str) -> String) -> Result<()> {
 }
 
 /// The warning for an object that could not be written.
-fn unwritten(context: &str, said: &str) -> String {
-    let why = if said.contains("no matches for kind") {
+fn not_written_message(context: &str, stderr: &str) -> String {
+    let why = if stderr.contains("no matches for kind") {
         "that cluster does not have the CRD. Install the chart sealane-crds there, and run this command again"
     } else {
-        said
+        stderr
     };
     format!("  the cluster may join, but its Admission could not be written in the context {context}: {why}")
 }
@@ -144,14 +156,20 @@ fn is_refused(object: &Value) -> bool {
 }
 
 /// Checks the command against an existing object.
-fn agree(context: &str, name: &ClusterName, object: &Value, unsaid: Option<&str>) -> Result<()> {
-    let delete = format!("`kubectl --context {context} --namespace {NAMESPACE} delete {KIND} {name}`");
+fn check_conflict(
+    context: &str,
+    name: &ClusterName,
+    object: &Value,
+    unsupported_option: Option<&str>,
+) -> Result<()> {
+    let delete =
+        format!("`kubectl --context {context} --namespace {NAMESPACE} delete {ADMISSION_RESOURCE} {name}`");
     ensure!(
         object["spec"]["removed"] != true,
         "the Admission {name} in the context {context} has `removed: true`, so the servers would remove \
          the cluster again. Change that at the object's source, or delete the object: {delete}"
     );
-    if let Some(option) = unsaid {
+    if let Some(option) = unsupported_option {
         bail!(
             "the servers apply the Admission {name} in the context {context}, which cannot express \
              {option}. Omit the option, or first delete the object, which removes no cluster: {delete}"
@@ -181,12 +199,12 @@ fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, 
         Issuer::Discovery(_) => return Err("--oidc-ca"),
     }
     let added = known.added.iter().find(|added| added.name == name);
-    for (field, given, known, usual) in [
-        ("exports", &args.exports, added.map(|added| &added.exports), Grant::exports()),
-        ("imports", &args.imports, added.map(|added| &added.imports), Grant::all()),
+    for (field, given, known, default_grant) in [
+        ("exports", &args.exports, added.map(|added| &added.exports), NamespaceGrant::exports()),
+        ("imports", &args.imports, added.map(|added| &added.imports), NamespaceGrant::all()),
     ] {
         let patterns = if given.is_empty() { known.unwrap_or(given) } else { given };
-        if !patterns.is_empty() && *patterns != usual.namespaces {
+        if !patterns.is_empty() && *patterns != default_grant.namespaces {
             spec[field] = json!(patterns);
         }
     }
@@ -197,7 +215,7 @@ fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::cluster_add::AGENT;
+    use crate::install::cluster_add::DEFAULT_SUBJECT;
     use crate::install::lanes::tests::member;
     use anyhow::anyhow;
     use clap::Parser;
@@ -230,7 +248,7 @@ mod tests {
             issuer: None,
             fetched: false,
             keys: Vec::new(),
-            subject: AGENT.to_owned(),
+            subject: DEFAULT_SUBJECT.to_owned(),
             last_joined: None,
             declared: false,
         };
@@ -243,13 +261,13 @@ mod tests {
     }
 
     #[test]
-    fn the_object_says_what_the_command_line_and_the_servers_say() {
-        let usual = known(&[], &["*", "!kube-*", "!sealane-system"]);
-        let object = manifest(&args(&[]), &keys(""), &usual).unwrap();
+    fn admission_reflects_flags_and_server_state() {
+        let default_grant = known(&[], &["*", "!kube-*", "!sealane-system"]);
+        let object = manifest(&args(&[]), &keys(""), &default_grant).unwrap();
         let expected = json!({
             "apiVersion": "sealane.dev/v1alpha1", "kind": "Admission",
             "metadata": {"name": "east", "namespace": "sealane-system"},
-            "spec": {"subject": AGENT, "jwks": "{\"keys\":[]}"},
+            "spec": {"subject": DEFAULT_SUBJECT, "jwks": "{\"keys\":[]}"},
         });
         assert_eq!(object, expected);
 
@@ -258,7 +276,8 @@ mod tests {
         };
         let fetched = Discovery { url: "https://a.example".to_owned(), authorities: Vec::new() };
         let fetched = spec(&[], &Issuer::Discovery(fetched), &["shop"]);
-        let expected = json!({"subject": AGENT, "issuer": "https://a.example", "exports": ["shop"]});
+        let expected =
+            json!({"subject": DEFAULT_SUBJECT, "issuer": "https://a.example", "exports": ["shop"]});
         assert_eq!(fetched, expected, "a second run keeps what the first one said");
         let more = ["--exports", "cart", "--imports", "shop", "--subject", "me"];
         let given = spec(&more, &keys("https://b.example"), &["shop"]);
@@ -270,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_object_can_state_is_named() {
+    fn unsupported_option_is_named() {
         let own = Discovery { url: "https://a.example".to_owned(), authorities: vec![vec![1]] };
         let of = |more: &[&str], issuer: &Issuer, members: &[&str]| {
             manifest(&args(more), issuer, &known(members, &["*"])).err()
@@ -282,21 +301,25 @@ mod tests {
     }
 
     #[test]
-    fn what_the_servers_would_undo_is_refused_with_the_way_out() {
-        let check = |spec: Value, unsaid| {
+    fn conflicting_admission_is_rejected_with_advice() {
+        let check = |spec: Value, unsupported_option| {
             let object = json!({ "spec": spec });
-            agree("hub", &args(&[]).name, &object, unsaid).map_err(|error| error.to_string())
+            check_conflict("hub", &args(&[]).name, &object, unsupported_option)
+                .map_err(|error| error.to_string())
         };
         assert_eq!(check(json!({"jwks": "a", "removed": false}), None), Ok(()));
         let way_out = "`kubectl --context hub --namespace sealane-system delete admissions.sealane.dev east`";
         let removed = check(json!({"removed": true}), None).unwrap_err();
         assert!(removed.contains("`removed: true`") && removed.ends_with(way_out), "{removed}");
-        let unsaid = check(json!({"jwks": "a"}), Some("--oidc-ca")).unwrap_err();
-        assert!(unsaid.contains("what --oidc-ca does") && unsaid.ends_with(way_out), "{unsaid}");
+        let unsupported_option = check(json!({"jwks": "a"}), Some("--oidc-ca")).unwrap_err();
+        assert!(
+            unsupported_option.contains("what --oidc-ca does") && unsupported_option.ends_with(way_out),
+            "{unsupported_option}"
+        );
     }
 
     #[test]
-    fn only_an_object_that_the_servers_do_not_follow_is_created_anew() {
+    fn only_unaccepted_admission_is_recreated() {
         let object =
             |status: &str| json!({"status": {"conditions": [{"type": "Accepted", "status": status}]}});
         assert!(is_refused(&object("False")));
@@ -304,13 +327,17 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_refuses_the_object_holds_nobody_up() {
-        let refused = |said: &str| Refused { program: "kubectl", code: Some(1), said: said.to_owned() };
+    fn refused_admission_write_does_not_block_install() {
+        let refused =
+            |stderr: &str| ProgramFailure { program: "kubectl", code: Some(1), stderr: stderr.to_owned() };
         let forbidden = "Error from server (Forbidden): admissions.sealane.dev is forbidden";
-        assert!(told(Err(refused(forbidden).into()), |said| unwritten("hub", said)).is_ok());
-        assert!(told(Err(anyhow!("kubectl is missing")), str::to_owned).is_err());
-        assert!(unwritten("hub", forbidden).ends_with(forbidden));
+        assert!(
+            warn_if_refused(Err(refused(forbidden).into()), |stderr| not_written_message("hub", stderr))
+                .is_ok()
+        );
+        assert!(warn_if_refused(Err(anyhow!("kubectl is missing")), str::to_owned).is_err());
+        assert!(not_written_message("hub", forbidden).ends_with(forbidden));
         let older = "error: resource mapping not found: no matches for kind \"Admission\" in version";
-        assert!(unwritten("hub", older).contains("Install the chart sealane-crds there"));
+        assert!(not_written_message("hub", older).contains("Install the chart sealane-crds there"));
     }
 }

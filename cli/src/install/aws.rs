@@ -4,10 +4,10 @@
 //! existing one under a new host name, and could make an internal one public.
 
 use super::expose::load_balancer_services;
-use super::membership::found;
-use super::release::Release;
-use super::say;
-use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
+use super::membership::get_optional;
+use super::print_progress;
+use super::release::ChartRelease;
+use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::Result;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -20,11 +20,11 @@ pub(super) const GATEWAY_LINGER_SECONDS: u32 = 150;
 const ANNOTATION_PREFIX: &str = "service.beta.kubernetes.io/aws-load-balancer-";
 const SCHEME: &str = "service.beta.kubernetes.io/aws-load-balancer-scheme";
 /// The deprecated form of [`SCHEME`]. The controller ignores it if both are set.
-const INTERNAL: &str = "service.beta.kubernetes.io/aws-load-balancer-internal";
-const TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-type";
+const INTERNAL_ANNOTATION: &str = "service.beta.kubernetes.io/aws-load-balancer-internal";
+const TYPE_ANNOTATION: &str = "service.beta.kubernetes.io/aws-load-balancer-type";
 const TARGET_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-nlb-target-type";
 const TARGET_GROUP_ATTRIBUTES: &str = "service.beta.kubernetes.io/aws-load-balancer-target-group-attributes";
-const ATTRIBUTES: &str = "service.beta.kubernetes.io/aws-load-balancer-attributes";
+const ATTRIBUTES_ANNOTATION: &str = "service.beta.kubernetes.io/aws-load-balancer-attributes";
 const IP_ADDRESS_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-ip-address-type";
 
 /// Namespace labels that enable readiness gates. EKS Auto Mode ignores the label of the AWS Load Balancer Controller.
@@ -32,11 +32,11 @@ const CONTROLLER_GATE_LABEL: &str = "elbv2.k8s.aws/pod-readiness-gate-inject";
 const AUTO_MODE_GATE_LABEL: &str = "eks.amazonaws.com/pod-readiness-gate-inject";
 
 /// Annotations or labels.
-pub(super) type Metadata = Map<String, Value>;
+pub(super) type MetadataMap = Map<String, Value>;
 
 /// The load balancer capabilities of a cluster on AWS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Aws {
+pub(super) struct AwsPlatform {
     /// Whether EKS Auto Mode manages load balancers.
     pub(super) auto_mode: bool,
     /// Whether the AWS Load Balancer Controller runs.
@@ -45,21 +45,25 @@ pub(super) struct Aws {
     pub(super) ipv6: bool,
 }
 
-impl Aws {
+impl AwsPlatform {
     pub(super) fn has_nlb_controller(self) -> bool {
         self.auto_mode || self.controller
     }
 
     /// The annotations to add to these values for the release's load balancers; `None` if it has none.
-    pub(super) async fn annotations(self, release: &Release<'_>, values: &Value) -> Result<Option<Metadata>> {
+    pub(super) async fn annotations(
+        self,
+        release: &ChartRelease<'_>,
+        values: &Value,
+    ) -> Result<Option<MetadataMap>> {
         let rendered = load_balancer_services(&release.render(values).await?, release.chart)?;
         let Some(first) = rendered.first() else { return Ok(None) };
         for service in rendered.iter().filter_map(|service| service["metadata"]["name"].as_str()) {
-            let live = found(release.cluster, &["service", service]).await?;
+            let live = get_optional(release.cluster, &["service", service]).await?;
             let Some(live) = live.filter(|live| live["spec"]["type"] == "LoadBalancer") else { continue };
             let kept = aws_annotations(&live);
             if self.has_nlb_controller() && kept.get(TARGET_TYPE).is_none_or(|kind| kind != "ip") {
-                say(&format!(
+                print_progress(&format!(
                     "  warning: the load balancer of {service} exists and keeps its settings. It may be internal, and has no \
                      readiness gates: see \"Amazon EKS\" in docs/kubernetes/install.md"
                 ));
@@ -68,7 +72,7 @@ impl Aws {
         }
         let added = self.defaults(&aws_annotations(first));
         if added.contains_key(SCHEME) {
-            say(&format!(
+            print_progress(&format!(
                 "  new load balancers are internet-facing. For internal ones, set the annotation {SCHEME}"
             ));
         }
@@ -76,21 +80,22 @@ impl Aws {
     }
 
     /// The default annotations of a new load balancer, except those that the user sets.
-    fn defaults(self, stated: &Metadata) -> Metadata {
+    fn defaults(self, stated: &MetadataMap) -> MetadataMap {
         let has_nlb = self.has_nlb_controller();
         // If the user chose the load balancer type, the legacy controller may handle it, and it rejects some of Sealane's
         // annotations.
-        let has_nlb = has_nlb && stated.get(TYPE).is_none_or(|kind| kind == "external" || kind == "nlb-ip");
+        let has_nlb =
+            has_nlb && stated.get(TYPE_ANNOTATION).is_none_or(|kind| kind == "external" || kind == "nlb-ip");
         let defaults = [
-            (SCHEME, "internet-facing", !stated.contains_key(INTERNAL)),
+            (SCHEME, "internet-facing", !stated.contains_key(INTERNAL_ANNOTATION)),
             // Readiness gates need pods as targets.
             (TARGET_TYPE, "ip", true),
             // The controller's Service webhook may be turned off.
-            (TYPE, "external", self.controller),
+            (TYPE_ANNOTATION, "external", self.controller),
             // With client IP preservation, a hairpin connection to the client's own node or pod times out.
             (TARGET_GROUP_ATTRIBUTES, "preserve_client_ip.enabled=false", has_nlb),
             // Each server is a single pod in one zone, so it needs cross-zone load balancing.
-            (ATTRIBUTES, "load_balancing.cross_zone.enabled=true", has_nlb),
+            (ATTRIBUTES_ANNOTATION, "load_balancing.cross_zone.enabled=true", has_nlb),
             (IP_ADDRESS_TYPE, "dualstack", self.ipv6),
         ];
         let missing = defaults.into_iter().filter(|(key, _, applies)| *applies && !stated.contains_key(*key));
@@ -98,7 +103,7 @@ impl Aws {
     }
 
     /// The namespace labels that keep a new pod unready until its load balancer reports it healthy.
-    pub(super) fn readiness_gate_labels(self) -> Metadata {
+    pub(super) fn readiness_gate_labels(self) -> MetadataMap {
         let labels = [
             (CONTROLLER_GATE_LABEL, self.controller || !self.auto_mode),
             (AUTO_MODE_GATE_LABEL, self.auto_mode),
@@ -111,7 +116,7 @@ impl Aws {
     }
 }
 
-fn aws_annotations(service: &Value) -> Metadata {
+fn aws_annotations(service: &Value) -> MetadataMap {
     let annotations = service["metadata"]["annotations"].as_object().into_iter().flatten();
     annotations
         .filter(|(key, value)| key.starts_with(ANNOTATION_PREFIX) && *value != "")
@@ -122,8 +127,8 @@ fn aws_annotations(service: &Value) -> Metadata {
 /// Empties the type annotation in the values of a LoadBalancer Service that is to become a NodePort. With the type `external`, the
 /// controller would keep its load balancer.
 pub(super) fn clear_load_balancer_type(service: &mut Value) {
-    if service["type"] == "LoadBalancer" && service["annotations"][TYPE] == "external" {
-        service["annotations"][TYPE] = json!("");
+    if service["type"] == "LoadBalancer" && service["annotations"][TYPE_ANNOTATION] == "external" {
+        service["annotations"][TYPE_ANNOTATION] = json!("");
     }
 }
 
@@ -133,7 +138,7 @@ pub(super) fn is_load_balancer_address(address: &str) -> bool {
 }
 
 /// Adds missing labels to Sealane's namespace. Only warns if the user lacks permission: the installation works without them.
-pub(super) async fn label_namespace(cluster: &Cluster, labels: &Metadata) -> Result<()> {
+pub(super) async fn label_namespace(cluster: &KubectlCluster, labels: &MetadataMap) -> Result<()> {
     if labels.is_empty() {
         return Ok(());
     }
@@ -143,8 +148,12 @@ pub(super) async fn label_namespace(cluster: &Cluster, labels: &Metadata) -> Res
     {
         let label = format!("{key}={}", value.as_str().unwrap_or_default());
         match cluster.kubectl(&["label", "namespace", NAMESPACE, &label], b"").await {
-            Err(error) if error.downcast_ref::<Refused>().is_some_and(|e| e.said.contains("(Forbidden)")) => {
-                say(&format!(
+            Err(error)
+                if error
+                    .downcast_ref::<ProgramFailure>()
+                    .is_some_and(|e| e.stderr.contains("(Forbidden)")) =>
+            {
+                print_progress(&format!(
                     "  warning: you lack permission to label the namespace {NAMESPACE} with {label}. Until \
                      an administrator does, upgrades interrupt calls"
                 ));
@@ -159,11 +168,11 @@ pub(super) async fn label_namespace(cluster: &Cluster, labels: &Metadata) -> Res
 mod tests {
     use super::*;
 
-    const CONTROLLER: Aws = Aws { auto_mode: false, controller: true, ipv6: false };
-    const AUTO_MODE: Aws = Aws { auto_mode: true, controller: false, ipv6: true };
-    const CLASSIC: Aws = Aws { auto_mode: false, controller: false, ipv6: false };
+    const CONTROLLER: AwsPlatform = AwsPlatform { auto_mode: false, controller: true, ipv6: false };
+    const AUTO_MODE: AwsPlatform = AwsPlatform { auto_mode: true, controller: false, ipv6: true };
+    const CLASSIC: AwsPlatform = AwsPlatform { auto_mode: false, controller: false, ipv6: false };
 
-    fn defaults(aws: Aws, stated: &Value) -> Value {
+    fn defaults(aws: AwsPlatform, stated: &Value) -> Value {
         aws.defaults(stated.as_object().unwrap()).into()
     }
 
@@ -172,13 +181,13 @@ mod tests {
         let (client_ip, cross_zone) =
             ("preserve_client_ip.enabled=false", "load_balancing.cross_zone.enabled=true");
         let expected = json!({
-            SCHEME: "internet-facing", TARGET_TYPE: "ip", TYPE: "external",
-            TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES: cross_zone,
+            SCHEME: "internet-facing", TARGET_TYPE: "ip", TYPE_ANNOTATION: "external",
+            TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES_ANNOTATION: cross_zone,
         });
         assert_eq!(defaults(CONTROLLER, &json!({})), expected);
         let expected = json!({
             SCHEME: "internet-facing", TARGET_TYPE: "ip", IP_ADDRESS_TYPE: "dualstack",
-            TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES: cross_zone,
+            TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES_ANNOTATION: cross_zone,
         });
         assert_eq!(defaults(AUTO_MODE, &json!({})), expected);
         // With the type `external`, no controller would create a load balancer.
@@ -187,14 +196,17 @@ mod tests {
 
     #[test]
     fn a_load_balancer_that_the_user_wants_internal_stays_internal() {
-        for stated in [json!({SCHEME: "internal", TYPE: "nlb"}), json!({INTERNAL: "true", TYPE: "nlb"})] {
+        for stated in [
+            json!({SCHEME: "internal", TYPE_ANNOTATION: "nlb"}),
+            json!({INTERNAL_ANNOTATION: "true", TYPE_ANNOTATION: "nlb"}),
+        ] {
             assert_eq!(defaults(CONTROLLER, &stated), json!({TARGET_TYPE: "ip"}));
         }
     }
 
     #[test]
     fn a_change_to_node_ports_removes_the_load_balancer() {
-        let service = |kind: &str, annotation: &str| json!({"type": kind, "annotations": {TYPE: annotation}});
+        let service = |kind: &str, annotation: &str| json!({"type": kind, "annotations": {TYPE_ANNOTATION: annotation}});
         for (kind, expected) in [("LoadBalancer", ""), ("NodePort", "external")] {
             let mut values = service(kind, "external");
             clear_load_balancer_type(&mut values);
@@ -204,9 +216,9 @@ mod tests {
 
     #[test]
     fn each_controller_has_its_own_readiness_gate_label() {
-        let labels = |aws: Aws| aws.readiness_gate_labels().keys().cloned().collect::<Vec<_>>();
+        let labels = |aws: AwsPlatform| aws.readiness_gate_labels().keys().cloned().collect::<Vec<_>>();
         assert_eq!(labels(CONTROLLER), [CONTROLLER_GATE_LABEL]);
         assert_eq!(labels(AUTO_MODE), [AUTO_MODE_GATE_LABEL]);
-        assert_eq!(labels(Aws { controller: true, ..AUTO_MODE }).len(), 2);
+        assert_eq!(labels(AwsPlatform { controller: true, ..AUTO_MODE }).len(), 2);
     }
 }

@@ -10,9 +10,9 @@ include!(concat!(env!("OUT_DIR"), "/charts.rs"));
 
 /// The temporary directory with the charts.
 #[derive(Debug)]
-pub(super) struct Charts(TempDir);
+pub(super) struct UnpackedCharts(TempDir);
 
-impl Charts {
+impl UnpackedCharts {
     /// Unpacks all charts into a temporary directory, which is removed on drop.
     pub(super) fn unpack() -> Result<Self> {
         let folder = tempfile::tempdir().context("cannot create a temporary directory for the charts")?;
@@ -23,7 +23,7 @@ impl Charts {
                 .and_then(|()| std::fs::write(&path, text))
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
-        Ok(Charts(folder))
+        Ok(UnpackedCharts(folder))
     }
 
     /// The path of a chart.
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn the_charts_of_the_sources_are_built_in() {
-        let charts = Charts::unpack().unwrap();
+        let charts = UnpackedCharts::unpack().unwrap();
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts");
         for chart in ["sealane-crds", "sealane-federation", "sealane-cluster"] {
             for file in ["Chart.yaml", "values.yaml", "values.schema.json", "templates/_helpers.tpl"] {

@@ -5,8 +5,8 @@
 //! servers' problems, because two clusters may enter a network at the same time.
 
 use super::step;
-use crate::k8s::hub::Servers;
-use crate::k8s::tools::Cluster;
+use crate::k8s::hub::ServerAccess;
+use crate::k8s::tools::KubectlCluster;
 use anyhow::{Result, bail};
 use sealane_api::{Cluster as Member, Problem, Standing};
 use sealane_core::diagnostics::problem::Code;
@@ -18,25 +18,25 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long to wait for the servers to learn the pod ranges. Agents report them every ten seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const POD_RANGES_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval between checks.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The kubectl output with one line per node: its network annotation, if any, and its pod ranges.
-const NODES: &str = r#"--output=jsonpath={range .items[*]}{.metadata.annotations.sealane\.dev/network}={.spec.podCIDRs[*]}{"\n"}{end}"#;
+const NODE_RANGES_OUTPUT: &str = r#"--output=jsonpath={range .items[*]}{.metadata.annotations.sealane\.dev/network}={.spec.podCIDRs[*]}{"\n"}{end}"#;
 /// The kubectl output with the addresses of all pods.
-const PODS: &str = "--output=jsonpath={.items[*].status.podIPs[*].ip}";
+const POD_IPS_OUTPUT: &str = "--output=jsonpath={.items[*].status.podIPs[*].ip}";
 
 /// Rejects adding a cluster to a network in which another one has overlapping pod addresses.
 pub(super) async fn ensure_none(
-    servers: Servers<'_>,
-    cluster: &Cluster,
+    servers: ServerAccess<'_>,
+    cluster: &KubectlCluster,
     name: &str,
     network: &str,
 ) -> Result<()> {
-    let same = foresee(servers, cluster, name, network);
+    let overlap = predict_overlap(servers, cluster, name, network);
     let Some((other, range)) =
-        step("compare the pod addresses with those of the network's other clusters", same).await?
+        step("compare the pod addresses with those of the network's other clusters", overlap).await?
     else {
         return Ok(());
     };
@@ -50,9 +50,9 @@ pub(super) async fn ensure_none(
 }
 
 /// Finds a cluster of the network with overlapping pod addresses, and the overlapping range.
-async fn foresee(
-    servers: Servers<'_>,
-    cluster: &Cluster,
+async fn predict_overlap(
+    servers: ServerAccess<'_>,
+    cluster: &KubectlCluster,
     name: &str,
     network: &str,
 ) -> Result<Option<(String, Cidr)>> {
@@ -60,21 +60,21 @@ async fn foresee(
     if neighbours(&members, name, network).is_empty() {
         return Ok(None);
     }
-    let nodes = cluster.kubectl(&["get", "nodes", NODES], b"").await?;
-    let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", PODS], b"").await?;
+    let nodes = cluster.kubectl(&["get", "nodes", NODE_RANGES_OUTPUT], b"").await?;
+    let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", POD_IPS_OUTPUT], b"").await?;
     let own = ranges(&nodes, &pods, network);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + POD_RANGES_TIMEOUT;
     loop {
         let others = neighbours(&members, name, network);
-        let same = shared(&own, &others);
-        if same.is_some()
+        let overlap = first_overlap(&own, &others);
+        if overlap.is_some()
             || own.is_empty()
-            || !others.into_iter().any(may_yet_tell)
+            || !others.into_iter().any(may_still_report)
             || Instant::now() >= deadline
         {
-            return Ok(same);
+            return Ok(overlap);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         members = servers.clusters().await?.clusters;
     }
 }
@@ -87,7 +87,7 @@ fn neighbours<'a>(members: &'a [Member], name: &str, network: &str) -> Vec<&'a M
 }
 
 /// Whether a Kubernetes cluster may still report its pod ranges: its agent may have just started.
-fn may_yet_tell(member: &Member) -> bool {
+fn may_still_report(member: &Member) -> bool {
     member.pod_ranges.is_empty() && member.uid.is_some() && member.standing == Standing::Live
 }
 
@@ -106,9 +106,9 @@ fn parsed<'a>(ranges: impl Iterator<Item = &'a str>) -> Vec<Cidr> {
     cidr::merge(ranges.filter_map(|range| range.parse().ok()))
 }
 
-fn shared(own: &[Cidr], others: &[&Member]) -> Option<(String, Cidr)> {
+fn first_overlap(own: &[Cidr], others: &[&Member]) -> Option<(String, Cidr)> {
     others.iter().find_map(|other| {
-        let range = cidr::shared(own, &parsed(other.pod_ranges.iter().map(String::as_str)))?;
+        let range = cidr::first_overlap(own, &parsed(other.pod_ranges.iter().map(String::as_str)))?;
         Some((other.name.clone(), range))
     })
 }
@@ -116,11 +116,11 @@ fn shared(own: &[Cidr], others: &[&Member]) -> Option<(String, Cidr)> {
 /// The servers' overlap problem for this cluster, with advice; `None` if there is none. `stated` is the cluster's intended
 /// network.
 pub(super) async fn find(
-    servers: Servers<'_>,
+    servers: ServerAccess<'_>,
     name: &str,
     stated: Option<&NetworkName>,
 ) -> Result<Option<String>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + POD_RANGES_TIMEOUT;
     loop {
         let members = servers.clusters().await?.clusters;
         if let Some(network) = network(&members, name, stated) {
@@ -128,13 +128,13 @@ pub(super) async fn find(
                 return Ok(None);
             }
             if let Some(problem) = of(&servers.problems().await?, &network, name) {
-                return Ok(Some(told(problem)));
+                return Ok(Some(problem_text(problem)));
             }
         }
         if Instant::now() >= deadline {
             return Ok(None);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -144,8 +144,8 @@ fn network<'a>(members: &'a [Member], name: &str, stated: Option<&NetworkName>) 
     if stated.is_some_and(|stated| own.network != stated.as_str()) {
         return None;
     }
-    let same = members.iter().filter(|member| member.network == own.network);
-    Some(same.map(|member| member.name.as_str()).collect())
+    let overlap = members.iter().filter(|member| member.network == own.network);
+    Some(overlap.map(|member| member.name.as_str()).collect())
 }
 
 /// Finds the overlap problem between a cluster and another of its network. Its subject is the cluster that joined later. If
@@ -162,7 +162,7 @@ fn of<'a>(problems: &'a [Problem], network: &[&str], name: &str) -> Option<&'a P
     })
 }
 
-fn told(problem: &Problem) -> String {
+fn problem_text(problem: &Problem) -> String {
     let Problem { message, next_step, .. } = problem;
     one_line(format!("{message}, so calls between them fail. Next step: {next_step}"))
 }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_problem_is_told_with_its_next_step_to_the_clusters_that_have_it() {
+    fn overlap_problem_is_reported_with_next_step() {
         let problem = |code: &str, cluster: &str| -> Problem {
             let message = format!("pods of {cluster} have the same addresses as pods of east");
             let problem = json!({
@@ -204,13 +204,13 @@ mod tests {
         let found = [problem("gateway-down", "west"), problem(overlap, "west")];
         let expected = "pods of west have the same addresses as pods of east, so calls between them fail. Next step: change it";
         for name in ["west", "east"] {
-            assert_eq!(of(&found, &network, name).map(told).as_deref(), Some(expected), "{name}");
+            assert_eq!(of(&found, &network, name).map(problem_text).as_deref(), Some(expected), "{name}");
         }
         assert_eq!(of(&found, &network, "south"), None, "two others have the same addresses");
     }
 
     #[test]
-    fn equal_addresses_are_found_before_a_cluster_enters_a_network() {
+    fn overlap_is_found_before_cluster_enters_network() {
         let with = |name: &str, network: &str, range: &str| Member {
             pod_ranges: vec![range.to_owned()],
             ..in_network(name, network)
@@ -221,8 +221,8 @@ mod tests {
             with("west", "west", "10.244.3.0/24"),
         ];
         let enter = |name: &str, network: &str, range: &str| {
-            let same = shared(&[range.parse().unwrap()], &neighbours(&members, name, network));
-            same.map(|(other, range)| format!("{other} {range}"))
+            let overlap = first_overlap(&[range.parse().unwrap()], &neighbours(&members, name, network));
+            overlap.map(|(other, range)| format!("{other} {range}"))
         };
         for name in ["west", "new"] {
             assert_eq!(enter(name, "flat", "10.244.3.0/24").as_deref(), Some("east 10.244.3.0/24"));
@@ -232,12 +232,12 @@ mod tests {
         assert_eq!(enter("east", "flat", "10.244.0.0/16"), None, "it is there already");
 
         let silent = Member { uid: Some("u".to_owned()), ..in_network("east", "flat") };
-        assert!(may_yet_tell(&silent) && !may_yet_tell(&in_network("hosts", "flat")));
-        assert!(!may_yet_tell(&Member { pod_ranges: vec!["10.1.0.0/16".to_owned()], ..silent }));
+        assert!(may_still_report(&silent) && !may_still_report(&in_network("hosts", "flat")));
+        assert!(!may_still_report(&Member { pod_ranges: vec!["10.1.0.0/16".to_owned()], ..silent }));
     }
 
     #[test]
-    fn ranges_of_nodes_count_where_pods_of_the_network_are() {
+    fn only_node_ranges_with_pods_of_the_network_count() {
         let nodes =
             "=10.244.0.0/24 fd00:1::/64\nflat=10.244.1.0/24\nother=10.244.2.0/24\n=10.244.9.0/24\n=\n";
         let found = ranges(nodes, "10.244.1.7 10.244.2.7 192.0.2.1", "flat");

@@ -1,22 +1,22 @@
 //! `sealane cluster add --kube-context`: admits a cluster to the federation, and installs Sealane in it.
 
-use super::aws::{self, Metadata};
-use super::charts::Charts;
-use super::client_only::{self, Uncalled};
+use super::aws::{self, MetadataMap};
+use super::charts::UnpackedCharts;
+use super::client_only::{self, NotCallableReason};
 use super::expose::{self, Expose};
-use super::membership::Standing;
+use super::membership::MembershipState;
 use super::platform::Platform;
-use super::release::Release;
+use super::release::ChartRelease;
 use super::{
-    Common, admission, cidr_overlap, crds, dns_setup, lanes, orphaned_gateways, plan, prepare, rollout, say,
-    step,
+    InstallOptions, admission, cidr_overlap, crds, dns_setup, ensure_namespace, lanes, orphaned_gateways,
+    print_plan, print_progress, rollout, step,
 };
-use crate::install::cluster_add::{self, AddArgs, Added};
-use crate::k8s::hub::Servers;
-use crate::k8s::tools::Cluster;
+use crate::install::cluster_add::{self, AddArgs, JoinValues};
+use crate::k8s::hub::ServerAccess;
+use crate::k8s::tools::KubectlCluster;
 use crate::k8s::tools::selector;
 use anyhow::{Context, Result, bail};
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_core::name::NetworkName;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_trust::oidc;
@@ -28,14 +28,14 @@ const CHART: &str = "sealane-cluster";
 
 /// The output for a cluster that was added and is running.
 #[derive(Debug, Serialize)]
-struct Joined {
+struct ClusterAddOutput {
     cluster: String,
     federation: String,
     trust_domain: String,
     /// The clusters that its probes reach. Their probes reach it too, unless it is not callable.
     reached: Vec<String>,
     /// Why other clusters cannot call it; `null` if they can, or if it has no gateways.
-    uncalled: Option<Uncalled>,
+    uncalled: Option<NotCallableReason>,
 }
 
 /// Adds a cluster, and waits until its agent and gateways are ready and probes pass to another cluster's gateways. Probes
@@ -44,23 +44,31 @@ struct Joined {
 /// # Errors
 /// The error names the failed step. Also fails if pod addresses overlap within the network; if that is known in advance,
 /// nothing is changed.
-pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Format) -> Result<()> {
+pub async fn run(
+    servers: ServerAccess<'_>,
+    context: &str,
+    args: &AddArgs,
+    format: OutputFormat,
+) -> Result<()> {
     args.common.ensure_readable()?;
-    let (cluster, charts) = (Cluster::new(context), Charts::unpack()?);
-    let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
+    let (cluster, charts) = (KubectlCluster::new(context), UnpackedCharts::unpack()?);
+    let release =
+        ChartRelease { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
     let known = step("inspect the cluster", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, known.is_some())?;
     let known = known.unwrap_or_else(|| json!({}));
-    let standing = Standing::of(servers, &cluster);
-    let standing = step("check whether the cluster is already a member", standing).await?;
+    let membership = MembershipState::of(servers, &cluster);
+    let membership = step("check whether the cluster is already a member", membership).await?;
     // Check outside the step, whose name would mislead in the error.
-    standing.ensure_free(&cluster, &args.name)?;
+    membership.ensure_can_join(&cluster, &args.name)?;
     let issuer = step("read the cluster's token signing keys", issuer(&cluster, args, &platform)).await?;
-    admission::ensure_followed(servers, args, &issuer).await?;
-    let mut values =
-        step("determine how other clusters reach the gateways", exposed(&cluster, known, args, &platform))
-            .await?;
+    admission::ensure_no_conflict(servers, args, &issuer).await?;
+    let mut values = step(
+        "determine how other clusters reach the gateways",
+        values_with_gateways(&cluster, known, args, &platform),
+    )
+    .await?;
     if let Some(network) = network(servers, release, &values, args, &issuer).await? {
         cidr_overlap::ensure_none(servers, &cluster, args.name.as_str(), &network).await?;
     }
@@ -70,16 +78,16 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
         "add the cluster to the federation"
     };
     let added = step(what, cluster_add::admit(servers, args, issuer.clone())).await?;
-    lay(joining(&added, args), &mut values);
+    merge_values(join_values(&added, args), &mut values);
     let labels = configure_load_balancer(&release, &args.common, &platform, &mut values).await?;
     if args.common.dry_run {
         let admission = admission::planned(servers, args, &issuer).await?;
-        return plan(format, &args.common, release, values, admission, labels).await;
+        return print_plan(format, &args.common, release, values, admission, labels).await;
     }
     step("install the CRDs", async {
-        prepare(&cluster).await?;
+        ensure_namespace(&cluster).await?;
         aws::label_namespace(&cluster, &labels).await?;
-        crds::beside(&release).install(&json!({})).await
+        crds::release_for(&release).install(&json!({})).await
     })
     .await?;
     let orphans = step("install the agent and the gateways", async {
@@ -88,7 +96,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     })
     .await?;
     admission::write(servers, args, &issuer).await?;
-    step("start the agent", rollout::ready(&cluster, "agent", Duration::ZERO)).await?;
+    step("start the agent", rollout::wait_ready(&cluster, "agent", Duration::ZERO)).await?;
     if !orphans.is_empty() {
         step(
             "replace the gateways that have the cluster's previous root",
@@ -97,53 +105,61 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
         .await?;
     }
     // Do this early: a DNS server may take two minutes to reload.
-    step("configure the cluster's DNS for clusterset.local", dns_setup::resolve(&cluster, context)).await?;
-    let (reached, uncalled) =
+    step("configure the cluster's DNS for clusterset.local", dns_setup::configure_dns(&cluster, context))
+        .await?;
+    let (reached, not_callable) =
         start_gateways(servers, &cluster, args, platform.registration_timeout()).await?;
-    let same = cidr_overlap::find(servers, &added.cluster, args.network.as_ref());
-    if let Some(problem) = step("check for overlapping pod addresses in the same network", same).await? {
+    let overlap = cidr_overlap::find(servers, &added.cluster, args.network.as_ref());
+    if let Some(problem) = step("check for overlapping pod addresses in the same network", overlap).await? {
         bail!("cluster {} is a member now, but {problem}", added.cluster);
     }
-    let Added { cluster, federation, trust_domain, .. } = added;
-    output::print(format, &Joined { cluster, federation, trust_domain, reached, uncalled }, text)
+    let JoinValues { cluster, federation, trust_domain, .. } = added;
+    output::print(
+        format,
+        &ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable },
+        text,
+    )
 }
 
 /// Waits for the gateways, if there are any. Returns the clusters that they reach, and why this one is not callable.
 async fn start_gateways(
-    servers: Servers<'_>,
-    cluster: &Cluster,
+    servers: ServerAccess<'_>,
+    cluster: &KubectlCluster,
     args: &AddArgs,
     registration_timeout: Duration,
-) -> Result<(Vec<String>, Option<Uncalled>)> {
+) -> Result<(Vec<String>, Option<NotCallableReason>)> {
     if rollout::workloads(cluster, &selector("gateway")).await?.is_empty() {
         return Ok((Vec::new(), None));
     }
-    step("start the gateways", rollout::ready(cluster, "gateway", registration_timeout)).await?;
+    step("start the gateways", rollout::wait_ready(cluster, "gateway", registration_timeout)).await?;
     if args.common.expose != Some(Expose::None) {
-        step("find the gateways' load balancer, if they have one", expose::balanced_gateways(cluster))
-            .await?;
+        step(
+            "find the gateways' load balancer, if they have one",
+            expose::wait_for_gateway_load_balancer(cluster),
+        )
+        .await?;
     }
-    let uncalled = client_only::find(servers, cluster, args.name.as_str());
-    let uncalled = step("check whether other clusters can call this one", uncalled).await?;
-    let test = lanes::open(servers, cluster, args.name.as_str(), uncalled, registration_timeout);
-    Ok((step("test the connection to other clusters", test).await?, uncalled))
+    let not_callable = client_only::find(servers, cluster, args.name.as_str());
+    let not_callable = step("check whether other clusters can call this one", not_callable).await?;
+    let test = lanes::verify_lanes(servers, cluster, args.name.as_str(), not_callable, registration_timeout);
+    Ok((step("test the connection to other clusters", test).await?, not_callable))
 }
 
 /// Adds what the platform's load balancer needs to the values. Returns the labels that the namespace needs.
 async fn configure_load_balancer(
-    release: &Release<'_>,
-    common: &Common,
+    release: &ChartRelease<'_>,
+    common: &InstallOptions,
     platform: &Platform,
     values: &mut Value,
-) -> Result<Metadata> {
+) -> Result<MetadataMap> {
     let Some(aws) = platform.aws.filter(|_| common.expose != Some(Expose::None)) else {
-        return Ok(Metadata::new());
+        return Ok(MetadataMap::new());
     };
     let annotations = aws.annotations(release, values);
     let Some(annotations) = step("configure the gateways' load balancer", annotations).await? else {
-        return Ok(Metadata::new());
+        return Ok(MetadataMap::new());
     };
-    lay(json!({"gateway": {"service": {"annotations": annotations}}}), values);
+    merge_values(json!({"gateway": {"service": {"annotations": annotations}}}), values);
     if values["gateway"]["lingerSeconds"].is_null() {
         values["gateway"]["lingerSeconds"] = json!(aws::GATEWAY_LINGER_SECONDS);
     }
@@ -153,8 +169,8 @@ async fn configure_load_balancer(
 /// The cluster's configured network, if any. The `--values` files take precedence, so they are rendered here if they can be
 /// read twice.
 async fn network(
-    servers: Servers<'_>,
-    release: Release<'_>,
+    servers: ServerAccess<'_>,
+    release: ChartRelease<'_>,
     values: &Value,
     args: &AddArgs,
     issuer: &Issuer,
@@ -164,7 +180,7 @@ async fn network(
     }
     step("use the files of --values", async {
         let mut planned = values.clone();
-        lay(joining(&cluster_add::expected(servers, args, issuer).await?, args), &mut planned);
+        merge_values(join_values(&cluster_add::preview(servers, args, issuer).await?, args), &mut planned);
         Ok(rendered_network(&release.render(&planned).await?).map(str::to_owned))
     })
     .await
@@ -182,12 +198,12 @@ fn rendered_network(manifests: &str) -> Option<&str> {
 }
 
 /// The issuer of the cluster's tokens: from the flags, or else read from the cluster.
-async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Result<Issuer> {
+async fn issuer(cluster: &KubectlCluster, args: &AddArgs, platform: &Platform) -> Result<Issuer> {
     if args.jwks.is_some() || args.oidc_issuer.is_some() {
         return cluster_add::issuer(args);
     }
     if let Some(url) = &platform.rotating_issuer {
-        say(&format!(
+        print_progress(&format!(
             "  EKS rotates its signing keys, so the servers fetch them from {url}. If they cannot reach it, give --jwks"
         ));
         return Ok(Issuer::Discovery(Discovery { url: url.clone(), authorities: Vec::new() }));
@@ -198,7 +214,12 @@ async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Resul
 }
 
 /// The release's values with gateways enabled. Existing gateway settings stay unless `--expose` is given.
-async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs, platform: &Platform) -> Result<Value> {
+async fn values_with_gateways(
+    cluster: &KubectlCluster,
+    mut known: Value,
+    args: &AddArgs,
+    platform: &Platform,
+) -> Result<Value> {
     let expose = match args.common.expose {
         Some(Expose::None) => return Ok(known),
         None if has_gateways(&known) => return Ok(known),
@@ -210,7 +231,7 @@ async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs, platform: 
     {
         aws::clear_load_balancer_type(service);
     }
-    lay(expose::gateway(expose), &mut known);
+    merge_values(expose::gateway(expose), &mut known);
     Ok(known)
 }
 
@@ -221,7 +242,7 @@ fn has_gateways(values: &Value) -> bool {
 }
 
 /// The chart values that the agent needs to join.
-fn joining(added: &Added, args: &AddArgs) -> Value {
+fn join_values(added: &JoinValues, args: &AddArgs) -> Value {
     let mut values = json!({"join": {
         "method": "serviceAccount",
         "cluster": added.cluster,
@@ -236,28 +257,28 @@ fn joining(added: &Added, args: &AddArgs) -> Value {
 }
 
 /// Merges values as Helm does: objects are merged, and everything else is replaced.
-fn lay(over: Value, values: &mut Value) {
-    match (values, over) {
-        (Value::Object(values), Value::Object(over)) => {
-            for (key, value) in over {
-                lay(value, values.entry(key).or_insert(Value::Null));
+fn merge_values(overlay: Value, values: &mut Value) {
+    match (values, overlay) {
+        (Value::Object(values), Value::Object(overlay)) => {
+            for (key, value) in overlay {
+                merge_values(value, values.entry(key).or_insert(Value::Null));
             }
         }
-        (values, over) => *values = over,
+        (values, overlay) => *values = overlay,
     }
 }
 
-fn text(joined: &Joined) -> String {
-    let Joined { cluster, federation, trust_domain, reached, uncalled } = joined;
+fn text(joined: &ClusterAddOutput) -> String {
+    let ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable } = joined;
     let others = reached.join(", ");
-    let ways = match uncalled {
+    let directions = match not_callable {
         _ if reached.is_empty() => String::new(),
         None => format!(" Probes pass in both directions between its gateways and those of: {others}."),
         Some(_) => format!(" It can call others: probes pass from its gateways to those of: {others}."),
     };
-    let uncalled = uncalled.map(|why| format!(" {why}.")).unwrap_or_default();
+    let not_callable = not_callable.map(|why| format!(" {why}.")).unwrap_or_default();
     format!(
-        "Cluster {cluster} is a member of the federation {federation}, with the trust domain {trust_domain}.{ways}{uncalled}"
+        "Cluster {cluster} is a member of the federation {federation}, with the trust domain {trust_domain}.{directions}{not_callable}"
     )
 }
 
@@ -266,14 +287,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_that_somebody_set_stay_beside_those_of_the_command() {
+    fn existing_values_are_merged_with_those_of_the_command() {
         let mut values = json!({
             "cluster": {"network": "flat", "gatewayAddresses": ["a:1", "b:1"]}, "agent": {"replicas": 2},
             "join": {"method": "token"},
         });
         assert!(has_gateways(&values) && !has_gateways(&json!({"gateway": {"enabled": false}})));
-        lay(expose::gateway(Expose::NodePort), &mut values);
-        lay(json!({"join": {"method": "serviceAccount", "cluster": "east"}}), &mut values);
+        merge_values(expose::gateway(Expose::NodePort), &mut values);
+        merge_values(json!({"join": {"method": "serviceAccount", "cluster": "east"}}), &mut values);
         assert_eq!(values["cluster"], json!({"network": "flat", "gatewayAddresses": []}));
         assert!(has_gateways(&values));
         assert_eq!(values["agent"], json!({"replicas": 2}));
@@ -281,11 +302,11 @@ mod tests {
     }
 
     #[test]
-    fn people_are_told_which_directions_are_open() {
-        let joined = |reached: &[&str], uncalled| {
+    fn output_names_the_open_directions() {
+        let joined = |reached: &[&str], not_callable| {
             let reached = reached.iter().map(|name| (*name).to_owned()).collect();
             let [cluster, federation, trust_domain] = ["west", "07", "west.fed"].map(str::to_owned);
-            text(&Joined { cluster, federation, trust_domain, reached, uncalled })
+            text(&ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable })
         };
         let first = "Cluster west is a member of the federation 07, with the trust domain west.fed.";
         assert_eq!(joined(&[], None), first);
@@ -295,9 +316,9 @@ mod tests {
         let one = format!(
             "{first} It can call others: probes pass from its gateways to those of: east. No cluster of "
         );
-        assert!(joined(&["east"], Some(Uncalled::NoAddress)).starts_with(&one));
+        assert!(joined(&["east"], Some(NotCallableReason::NoAddress)).starts_with(&one));
         assert!(
-            joined(&[], Some(Uncalled::NoExports))
+            joined(&[], Some(NotCallableReason::NoExports))
                 .starts_with(&format!("{first} No other cluster can call it"))
         );
     }

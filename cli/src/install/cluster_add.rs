@@ -1,13 +1,13 @@
 //! `sealane cluster add`.
 
-use super::Common;
-use crate::k8s::hub::{Hub, OTHER_VERSION, Servers};
+use super::InstallOptions;
+use crate::k8s::hub::{HubCluster, OTHER_VERSION_MESSAGE, ServerAccess};
 use crate::options::pattern;
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, IssuerName, NetworkName, Subject, TrustDomain};
@@ -21,7 +21,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The default subject of a cluster's tokens: its agent's ServiceAccount.
-pub(crate) const AGENT: &str = "system:serviceaccount:sealane-system:sealane-agent";
+pub(crate) const DEFAULT_SUBJECT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 
 /// The examples of `sealane cluster add --help`.
 pub const HELP: &str = "\
@@ -67,7 +67,7 @@ pub struct AddArgs {
     #[arg(long, value_name = "FILE")]
     pub jwks: Option<PathBuf>,
     /// The subject that the cluster's tokens must have: the ServiceAccount of its agent.
-    #[arg(long, default_value = AGENT)]
+    #[arg(long, default_value = DEFAULT_SUBJECT)]
     pub subject: Subject,
     /// The cluster's trust domain [default: NAME.FEDERATION-TRUST-DOMAIN, or a member's current trust domain].
     #[arg(long)]
@@ -88,12 +88,12 @@ pub struct AddArgs {
     pub network: Option<NetworkName>,
     /// The installation options.
     #[command(flatten)]
-    pub common: Common,
+    pub common: InstallOptions,
 }
 
 /// The settings that the cluster's agent needs to join. None of them is secret.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Added {
+pub(crate) struct JoinValues {
     pub(crate) cluster: String,
     pub(crate) federation: String,
     pub(crate) root: String,
@@ -105,35 +105,39 @@ pub(crate) struct Added {
 ///
 /// # Errors
 /// Fails if a file is unusable, or the write is refused.
-pub async fn run(servers: Servers<'_>, args: &AddArgs, format: Format) -> Result<()> {
+pub async fn run(servers: ServerAccess<'_>, args: &AddArgs, format: OutputFormat) -> Result<()> {
     if let Some(context) = &args.kube_context {
         return super::cluster(servers, context, args, format).await;
     }
     let added = admit(servers, args, issuer(args)?).await?;
-    output::print(format, &added, |added| values(added, args.common.dry_run))
+    output::print(format, &added, |added| format_values(added, args.common.dry_run))
 }
 
 /// Allows a cluster to join with tokens from this issuer.
-pub(crate) async fn admit(servers: Servers<'_>, args: &AddArgs, issuer: Issuer) -> Result<Added> {
+pub(crate) async fn admit(servers: ServerAccess<'_>, args: &AddArgs, issuer: Issuer) -> Result<JoinValues> {
     if args.common.dry_run {
-        return expected(servers, args, &issuer).await;
+        return preview(servers, args, &issuer).await;
     }
     match servers {
-        Servers::Dialled(context) => add(context, args, issuer).await,
-        Servers::Kubernetes(hub) => add_in_pod(hub, args, &issuer, false).await,
+        ServerAccess::Direct(context) => add(context, args, issuer).await,
+        ServerAccess::Kubernetes(hub) => add_in_pod(hub, args, &issuer, false).await,
     }
 }
 
 /// The result of a dry run, which changes nothing.
-pub(crate) async fn expected(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<Added> {
+pub(crate) async fn preview(
+    servers: ServerAccess<'_>,
+    args: &AddArgs,
+    issuer: &Issuer,
+) -> Result<JoinValues> {
     match servers {
-        Servers::Dialled(context) => foresee(context, args).await,
-        Servers::Kubernetes(hub) => add_in_pod(hub, args, issuer, true).await,
+        ServerAccess::Direct(context) => preview_from_status(context, args).await,
+        ServerAccess::Kubernetes(hub) => add_in_pod(hub, args, issuer, true).await,
     }
 }
 
 /// Computes the result of a dry run from the servers' list of clusters.
-async fn foresee(context: &AdminContext, args: &AddArgs) -> Result<Added> {
+async fn preview_from_status(context: &AdminContext, args: &AddArgs) -> Result<JoinValues> {
     let client = StatusClient::new(context.clone());
     let clusters = client.clusters().await?;
     let cluster = args.name.to_string();
@@ -144,12 +148,12 @@ async fn foresee(context: &AdminContext, args: &AddArgs) -> Result<Added> {
     let trust_domain = given.or(known).unwrap_or_else(|| format!("{cluster}.{}", context.trust_domain()));
     let servers = client.servers().await?.servers.into_iter().filter_map(|server| server.address).collect();
     let root = RootHash::of(context.roots().first().context("roots.pem is empty")?).to_string();
-    Ok(Added { cluster, federation: context.federation().to_owned(), root, servers, trust_domain })
+    Ok(JoinValues { cluster, federation: context.federation().to_owned(), root, servers, trust_domain })
 }
 
-async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<Added> {
+async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<JoinValues> {
     let request = AddClusterRequest {
-        key: admin::key()?,
+        key: admin::idempotency_key()?,
         name: args.name.to_string(),
         trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
         exports: args.exports.clone(),
@@ -161,18 +165,18 @@ async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<A
     let mut client = admin::connect(context)?;
     let reply =
         admin::write(context, async || Ok(client.add_cluster(request.clone()).await?.into_inner())).await?;
-    added(context, &args.name, reply)
+    join_values(context, &args.name, reply)
 }
 
 /// Runs the command, or its dry run, in a server's pod. Local files are passed on standard input.
-async fn add_in_pod(hub: &Hub, args: &AddArgs, issuer: &Issuer, dry_run: bool) -> Result<Added> {
-    let (words, input) = words(args, issuer, dry_run);
-    let said = hub.sealane(&words, &input).await?;
-    serde_json::from_str(&said).context(OTHER_VERSION)
+async fn add_in_pod(hub: &HubCluster, args: &AddArgs, issuer: &Issuer, dry_run: bool) -> Result<JoinValues> {
+    let (words, input) = pod_command(args, issuer, dry_run);
+    let stdout = hub.sealane(&words, &input).await?;
+    serde_json::from_str(&stdout).context(OTHER_VERSION_MESSAGE)
 }
 
 /// The command line for a server's pod, and its standard input.
-fn words(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8>) {
+fn pod_command(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8>) {
     let mut words = ["--output=json", "cluster", "add"].map(str::to_owned).to_vec();
     words.extend([args.name.to_string(), format!("--subject={}", args.subject)]);
     words.extend(args.trust_domain.iter().map(|domain| format!("--trust-domain={domain}")));
@@ -223,19 +227,19 @@ fn authorities(path: &Path) -> Result<Vec<Vec<u8>>> {
 }
 
 /// Reads a file or standard input. Reads one byte beyond the limit, so that oversized input is reported as such.
-fn read(path: &Path, most: usize) -> Result<Vec<u8>> {
-    let limit = most as u64 + 1;
+fn read(path: &Path, max_size: usize) -> Result<Vec<u8>> {
+    let limit = max_size as u64 + 1;
     let mut bytes = Vec::new();
     if path == Path::new("-") {
         std::io::stdin().take(limit).read_to_end(&mut bytes)?;
     } else {
         std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     }
-    Ok(if bytes.len() > most { bytes } else { decode(&bytes).into_bytes() })
+    Ok(if bytes.len() > max_size { bytes } else { decode(&bytes).into_bytes() })
 }
 
 /// Converts the reply, and rejects a root or federation that the context does not trust.
-fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<Added> {
+fn join_values(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<JoinValues> {
     let root = RootHash(
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?,
     );
@@ -251,7 +255,7 @@ fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> 
         "the server belongs to the federation {federation}, but the context belongs to {}",
         context.federation()
     );
-    Ok(Added {
+    Ok(JoinValues {
         cluster: name.to_string(),
         federation: federation.to_string(),
         root: root.to_string(),
@@ -261,7 +265,7 @@ fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> 
 }
 
 /// Formats the settings as values for the chart.
-fn values(added: &Added, dry_run: bool) -> String {
+fn format_values(added: &JoinValues, dry_run: bool) -> String {
     let may = if dry_run { "was not changed. It could join" } else { "may join" };
     let mut text = format!(
         "# Cluster {} {may}, with the trust domain {}. These are values for the chart sealane-cluster; none of them \
@@ -304,11 +308,11 @@ mod tests {
     }
 
     #[test]
-    fn a_server_s_pod_is_told_the_same_without_files_of_this_machine() {
+    fn pod_command_passes_local_files_on_stdin() {
         let parse = |more: &[&str]| Line::try_parse_from(["add", "east"].iter().chain(more)).unwrap().args;
         let keys = Issuer::Keys(GivenKeys { name: String::new(), jwks: b"keys".to_vec() });
         let args = parse(&["--jwks", "east.json", "--exports", "!kube-*", "--trust-domain", "a.test"]);
-        let (told, input) = words(&args, &keys, false);
+        let (told, input) = pod_command(&args, &keys, false);
         assert_eq!(input, b"keys");
         let subject = "--subject=system:serviceaccount:sealane-system:sealane-agent";
         let expected = ["--output=json", "cluster", "add", "east", subject, "--trust-domain=a.test"];
@@ -319,38 +323,38 @@ mod tests {
 
         let args = parse(&["--oidc-issuer", "https://a.example", "--oidc-ca", "ca.pem"]);
         let discovery = Discovery { url: "https://a.example".to_owned(), authorities: vec![vec![1, 2, 3]] };
-        let (told, input) = words(&args, &Issuer::Discovery(discovery), false);
+        let (told, input) = pod_command(&args, &Issuer::Discovery(discovery), false);
         assert!(told.ends_with(&["--oidc-issuer=https://a.example".to_owned(), "--oidc-ca=-".to_owned()]));
         assert!(input.starts_with(b"-----BEGIN CERTIFICATE-----\nAQID\n"));
-        assert!(words(&args, &keys, true).0.contains(&"--dry-run".to_owned()));
+        assert!(pod_command(&args, &keys, true).0.contains(&"--dry-run".to_owned()));
 
         // An issuer that was detected in the cluster.
         let detected = Discovery { url: "https://b.example".to_owned(), authorities: Vec::new() };
-        let (told, _) = words(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);
+        let (told, _) = pod_command(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);
         assert_eq!(told.last().unwrap(), "--oidc-issuer=https://b.example");
     }
 
     #[test]
-    fn a_file_that_holds_no_keys_is_named() {
+    fn file_without_keys_is_named_in_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("jwks.json");
         std::fs::write(&path, "{}").unwrap();
         let path = path.to_string_lossy().into_owned();
         let line = Line::try_parse_from(["add", "east", "--jwks", &path]).unwrap();
-        let said = format!("{:#}", issuer(&line.args).unwrap_err());
-        assert!(said.starts_with(&format!("--jwks {path}: this is not a set of keys")), "{said}");
+        let stdout = format!("{:#}", issuer(&line.args).unwrap_err());
+        assert!(stdout.starts_with(&format!("--jwks {path}: this is not a set of keys")), "{stdout}");
     }
 
     #[test]
-    fn what_is_printed_are_values_of_the_chart() {
-        let added = Added {
+    fn output_is_chart_values() {
+        let added = JoinValues {
             cluster: "east".to_owned(),
             federation: "07".repeat(16),
             root: "08".repeat(32),
             servers: vec!["[fd00::1]:7443".to_owned(), "b:7443".to_owned()],
             trust_domain: "east.fed".to_owned(),
         };
-        let parsed: serde_json::Value = serde_saphyr::from_str(&values(&added, false)).unwrap();
+        let parsed: serde_json::Value = serde_saphyr::from_str(&format_values(&added, false)).unwrap();
         let join = serde_json::json!({
             "method": "serviceAccount", "cluster": "east", "federation": "07".repeat(16), "root": "08".repeat(32),
             "servers": ["[fd00::1]:7443", "b:7443"],

@@ -1,10 +1,10 @@
 //! Sealane's CRDs. They are a separate release in every cluster, because they outlive an uninstall, and another product may
 //! have installed some of them.
 
-use super::membership::found;
-use super::release::Release;
-use super::{admission, say};
-use crate::k8s::tools::Cluster;
+use super::membership::get_optional;
+use super::release::ChartRelease;
+use super::{admission, print_progress};
+use crate::k8s::tools::KubectlCluster;
 use anyhow::Result;
 use serde_json::{Value, json};
 
@@ -12,26 +12,26 @@ use serde_json::{Value, json};
 pub(super) const CHART: &str = "sealane-crds";
 
 /// The CRD release in the same cluster as another release.
-pub(super) fn beside<'a>(other: &Release<'a>) -> Release<'a> {
-    Release { chart: CHART, files: &[], ..*other }
+pub(super) fn release_for<'a>(other: &ChartRelease<'a>) -> ChartRelease<'a> {
+    ChartRelease { chart: CHART, files: &[], ..*other }
 }
 
 /// Installs the CRDs in the servers' cluster. Servers use only Admission and run without it, so a user who may not create
 /// CRDs gets a warning, not an error.
-pub(super) async fn for_servers(servers: &Release<'_>) -> Result<()> {
+pub(super) async fn for_servers(servers: &ChartRelease<'_>) -> Result<()> {
     let cluster = servers.cluster;
     if may_create(cluster).await {
-        return beside(servers).install(&json!({})).await;
+        return release_for(servers).install(&json!({})).await;
     }
     // An administrator may have installed them already.
-    if matches!(found(cluster, &[admission::KIND]).await, Ok(None)) {
-        say(&missing(cluster.name()));
+    if matches!(get_optional(cluster, &[admission::ADMISSION_RESOURCE]).await, Ok(None)) {
+        print_progress(&missing_permission_message(cluster.name()));
     }
     Ok(())
 }
 
 /// Whether the user may create CRDs. If the review fails, assume so and let the attempt decide.
-async fn may_create(cluster: &Cluster) -> bool {
+async fn may_create(cluster: &KubectlCluster) -> bool {
     let attributes =
         json!({"group": "apiextensions.k8s.io", "resource": "customresourcedefinitions", "verb": "create"});
     let review = json!({
@@ -40,17 +40,17 @@ async fn may_create(cluster: &Cluster) -> bool {
         "spec": {"resourceAttributes": attributes},
     });
     let words = ["create", "--filename=-", "--output=json"];
-    let said = cluster.kubectl(&words, review.to_string().as_bytes()).await;
-    !said.is_ok_and(|said| denies(&said))
+    let output = cluster.kubectl(&words, review.to_string().as_bytes()).await;
+    !output.is_ok_and(|output| denies(&output))
 }
 
 /// Whether an access review denies the permission.
-fn denies(said: &str) -> bool {
-    serde_json::from_str::<Value>(said).is_ok_and(|review| review["status"]["allowed"] == false)
+fn denies(output: &str) -> bool {
+    serde_json::from_str::<Value>(output).is_ok_and(|review| review["status"]["allowed"] == false)
 }
 
 /// The warning for a user who may not install CRDs.
-fn missing(context: &str) -> String {
+fn missing_permission_message(context: &str) -> String {
     format!(
         "  you lack permission to create CRDs in the context {context}. Without them, Terraform and GitOps \
          cannot admit clusters with Admission objects, but `sealane cluster add` still works. If you need \
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clear_no_keeps_anybody_from_trying() {
+    fn only_explicit_denial_skips_crd_install() {
         let answer = |status: Value| json!({"kind": "SelfSubjectAccessReview", "status": status}).to_string();
         assert!(denies(&answer(json!({"allowed": false, "reason": "no RBAC policy matched"}))));
         assert!(!denies(&answer(json!({"allowed": true}))));
@@ -71,12 +71,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_not_install_them_is_told_the_way_out_in_one_line() {
-        let said = missing("hub");
+    fn missing_permission_warning_is_one_line_with_advice() {
+        let output = missing_permission_message("hub");
         assert!(
-            said.contains("context hub") && said.ends_with("install the chart sealane-crds there"),
-            "{said}"
+            output.contains("context hub") && output.ends_with("install the chart sealane-crds there"),
+            "{output}"
         );
-        assert!(!said.contains('\n'));
+        assert!(!output.contains('\n'));
     }
 }

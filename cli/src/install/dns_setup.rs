@@ -1,45 +1,46 @@
 //! DNS setup for `clusterset.local` in a cluster that joined. Self-managed DNS servers, as with kubeadm and kind, are
 //! configured automatically. Otherwise the user is told which command to run.
 
-use super::say;
-use crate::dns::{Cluster as Dns, Distribution, Plan};
-use crate::k8s::Access;
-use crate::k8s::tools::{Cluster, NAMESPACE};
+use super::print_progress;
+use crate::dns::{Distribution, DnsCluster as Dns, DnsPlan};
+use crate::k8s::KubeconfigArgs;
+use crate::k8s::tools::{KubectlCluster, NAMESPACE};
 use anyhow::{Context, Result};
 use sealane_core::name::Namespace;
 use std::io::Write;
 use tempfile::NamedTempFile;
 
 /// Makes the names resolve, or prints what is left to do.
-pub(super) async fn resolve(cluster: &Cluster, context: &str) -> Result<()> {
-    let (dns, plan) = match look(cluster, context).await {
+pub(super) async fn configure_dns(cluster: &KubectlCluster, context: &str) -> Result<()> {
+    let (dns, plan) = match plan_dns(cluster, context).await {
         Ok(found) => found,
         // A cluster with an unsupported DNS server is still a member.
         Err(why) => {
-            say(&left(context, Some(&why)));
+            print_progress(&manual_step_message(context, Some(&why)));
             return Ok(());
         }
     };
-    if is_its_owners(plan.cluster) {
+    if is_self_managed(plan.cluster) {
         let made = dns.apply(None).await?;
-        told(&made, context).iter().for_each(|line| say(line));
+        notes(&made, context).iter().for_each(|line| print_progress(line));
     } else if !plan.changes.is_empty() || !plan.by_hand.is_empty() {
-        say(&left(context, None));
+        print_progress(&manual_step_message(context, None));
     }
     Ok(())
 }
 
 /// Connects to the cluster, and plans its DNS changes.
-async fn look(cluster: &Cluster, context: &str) -> Result<(Dns, Plan)> {
+async fn plan_dns(cluster: &KubectlCluster, context: &str) -> Result<(Dns, DnsPlan)> {
     let file = kubeconfig(cluster).await?;
-    let access = Access { kubeconfig: Some(file.path().to_owned()), kube_context: Some(context.to_owned()) };
+    let access =
+        KubeconfigArgs { kubeconfig: Some(file.path().to_owned()), kube_context: Some(context.to_owned()) };
     let dns = Dns::new(access.client().await?, Namespace::parse(NAMESPACE)?);
     let plan = dns.plan(None).await?;
     Ok((dns, plan))
 }
 
 /// Writes the cluster's kubeconfig to one private file. The user's may be spread over several.
-async fn kubeconfig(cluster: &Cluster) -> Result<NamedTempFile> {
+async fn kubeconfig(cluster: &KubectlCluster) -> Result<NamedTempFile> {
     let text = cluster.kubectl(&["config", "view", "--raw", "--minify", "--flatten"], b"").await?;
     let mut file = NamedTempFile::new().context("cannot create a temporary file for the kubeconfig")?;
     file.write_all(text.as_bytes()).context("cannot write a temporary file for the kubeconfig")?;
@@ -47,12 +48,12 @@ async fn kubeconfig(cluster: &Cluster) -> Result<NamedTempFile> {
 }
 
 /// Whether changes to the DNS server's configuration persist. Clouds overwrite them.
-fn is_its_owners(distribution: Distribution) -> bool {
+fn is_self_managed(distribution: Distribution) -> bool {
     matches!(distribution, Distribution::Kind | Distribution::Kubeadm)
 }
 
 /// The message for when the user must configure DNS.
-fn left(context: &str, why: Option<&anyhow::Error>) -> String {
+fn manual_step_message(context: &str, why: Option<&anyhow::Error>) -> String {
     let why = why.map(|why| format!(" ({why:#})")).unwrap_or_default();
     format!(
         "  pods of this cluster cannot resolve clusterset.local yet{why}: `sealane dns plan --kube-context \
@@ -61,37 +62,37 @@ fn left(context: &str, why: Option<&anyhow::Error>) -> String {
 }
 
 /// The notes to print after the changes were applied.
-fn told(plan: &Plan, context: &str) -> Vec<String> {
-    let by_hand = (!plan.by_hand.is_empty()).then(|| left(context, None));
+fn notes(plan: &DnsPlan, context: &str) -> Vec<String> {
+    let by_hand = (!plan.by_hand.is_empty()).then(|| manual_step_message(context, None));
     plan.notes.iter().map(|note| format!("  {note}")).chain(by_hand).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dns::Setting;
+    use crate::dns::ManualSetting;
 
     #[test]
-    fn only_clusters_whose_owners_configure_the_dns_server_are_changed() {
+    fn only_self_managed_dns_is_changed() {
         use Distribution::{Aks, Eks, Gke, Kind, Kubeadm, Other};
-        let changed = [Eks, Gke, Aks, Kind, Kubeadm, Other].map(is_its_owners);
+        let changed = [Eks, Gke, Aks, Kind, Kubeadm, Other].map(is_self_managed);
         assert_eq!(changed, [false, false, false, true, true, false]);
     }
 
     #[test]
-    fn people_are_told_what_is_left_to_them() {
-        let mut plan = Plan {
+    fn manual_steps_are_printed() {
+        let mut plan = DnsPlan {
             cluster: Distribution::Kubeadm,
             server: "CoreDNS 1.12.2".to_owned(),
             changes: Vec::new(),
             by_hand: Vec::new(),
             notes: vec!["wait".to_owned()],
         };
-        assert_eq!(told(&plan, "east"), ["  wait"]);
-        plan.by_hand.push(Setting { place: "there".to_owned(), text: "this".to_owned() });
-        assert_eq!(told(&plan, "east"), ["  wait".to_owned(), left("east", None)]);
+        assert_eq!(notes(&plan, "east"), ["  wait"]);
+        plan.by_hand.push(ManualSetting { place: "there".to_owned(), text: "this".to_owned() });
+        assert_eq!(notes(&plan, "east"), ["  wait".to_owned(), manual_step_message("east", None)]);
         let why = anyhow::anyhow!("no CoreDNS");
-        assert!(left("east", Some(&why)).starts_with(
+        assert!(manual_step_message("east", Some(&why)).starts_with(
             "  pods of this cluster cannot resolve clusterset.local yet (no CoreDNS): `sealane dns plan \
              --kube-context east`"
         ));

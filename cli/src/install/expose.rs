@@ -2,8 +2,8 @@
 //! installation. The agent finds the gateways' addresses.
 
 use super::platform::Platform;
-use super::release::Release;
-use crate::k8s::tools::Cluster;
+use super::release::ChartRelease;
+use crate::k8s::tools::KubectlCluster;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde_json::{Value, json};
@@ -11,23 +11,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a load balancer may take to get an address.
-const BALANCED: Duration = Duration::from_secs(300);
+const LOAD_BALANCER_TIMEOUT: Duration = Duration::from_secs(300);
 /// The interval between checks for that address.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of node addresses to advertise.
-const NODES: usize = 3;
+const MAX_NODE_ADDRESSES: usize = 3;
 /// The node providers that have no load balancers.
-const WITHOUT_BALANCER: [&str; 3] = ["", "kind", "k3s"];
+const PROVIDERS_WITHOUT_LOAD_BALANCER: [&str; 3] = ["", "kind", "k3s"];
 
 /// The first server's node ports, for gRPC and status. Each further server's are ten higher.
-const SERVER_AT_NODE: (u16, u16) = (30_443, 30_444);
+const SERVER_NODE_PORTS: (u16, u16) = (30_443, 30_444);
 /// The gRPC and status ports of a server behind its own load balancer.
-const SERVER: (u16, u16) = (7443, 7444);
+const SERVER_PORTS: (u16, u16) = (7443, 7444);
 
 /// The node port of the gateways.
-const GATEWAY_AT_NODE: u16 = 31_443;
+const GATEWAY_NODE_PORT: u16 = 31_443;
 /// The gateways' Service.
-pub(super) const GATEWAYS: &str = "sealane-gateway";
+pub(super) const GATEWAY_SERVICE: &str = "sealane-gateway";
 
 /// How other clusters reach the installed programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -42,13 +42,13 @@ pub enum Expose {
 
 /// The addresses at which a cluster's nodes are dialled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Nodes {
+pub(super) struct NodeAddresses {
     hosts: Vec<String>,
-    balanced: bool,
+    has_load_balancers: bool,
 }
 
-impl Nodes {
-    pub(super) async fn of(cluster: &Cluster) -> Result<Self> {
+impl NodeAddresses {
+    pub(super) async fn of(cluster: &KubectlCluster) -> Result<Self> {
         let nodes = Self::read(&cluster.get(&["nodes"]).await?);
         ensure!(
             !nodes.hosts.is_empty(),
@@ -67,29 +67,31 @@ impl Nodes {
             let conditions = node["status"]["conditions"].as_array();
             conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
         };
-        Nodes {
+        NodeAddresses {
             hosts: nodes.iter().filter(is_ready).filter_map(address).collect(),
-            balanced: nodes.iter().any(|node| !WITHOUT_BALANCER.contains(&provider(node).as_str())),
+            has_load_balancers: nodes
+                .iter()
+                .any(|node| !PROVIDERS_WITHOUT_LOAD_BALANCER.contains(&provider(node).as_str())),
         }
     }
 
     /// The default way to expose services on these nodes.
-    fn usual(&self) -> Expose {
-        if self.balanced { Expose::LoadBalancer } else { Expose::NodePort }
+    fn default_expose(&self) -> Expose {
+        if self.has_load_balancers { Expose::LoadBalancer } else { Expose::NodePort }
     }
 
     /// The node hosts to advertise for a node port.
     pub(super) fn hosts(&self) -> &[String] {
-        &self.hosts[..self.hosts.len().min(NODES)]
+        &self.hosts[..self.hosts.len().min(MAX_NODE_ADDRESSES)]
     }
 }
 
 /// The default for `--expose`. A managed cluster may have no nodes yet.
-pub(super) async fn default_expose(cluster: &Cluster, platform: &Platform) -> Result<Expose> {
+pub(super) async fn default_expose(cluster: &KubectlCluster, platform: &Platform) -> Result<Expose> {
     if platform.is_managed || platform.aws.is_some() {
         return Ok(Expose::LoadBalancer);
     }
-    Ok(Nodes::of(cluster).await?.usual())
+    Ok(NodeAddresses::of(cluster).await?.default_expose())
 }
 
 /// A node's address: the external one if it has one.
@@ -106,18 +108,18 @@ fn host(address: &str) -> String {
 
 /// The chart values for servers exposed this way. `hosts` are nodes, or one load balancer for each server.
 pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
-    let places = || (0..u16::from(count)).zip(hosts.iter().cycle());
+    let indexed_hosts = || (0..u16::from(count)).zip(hosts.iter().cycle());
     let address = |host: &String, (grpc, status): (u16, u16)| {
         let [grpc, status] = [grpc, status].map(|port| format!("{host}:{port}"));
         json!({"grpc": grpc, "status": status})
     };
-    let at_node = |n: u16| (SERVER_AT_NODE.0 + 10 * n, SERVER_AT_NODE.1 + 10 * n);
+    let at_node = |n: u16| (SERVER_NODE_PORTS.0 + 10 * n, SERVER_NODE_PORTS.1 + 10 * n);
     match expose {
         Expose::None => json!({"servers": {"replicas": count}}),
         Expose::LoadBalancer => json!({
             "servers": {
                 "replicas": count,
-                "addresses": places().map(|(_, host)| address(host, SERVER)).collect::<Vec<_>>(),
+                "addresses": indexed_hosts().map(|(_, host)| address(host, SERVER_PORTS)).collect::<Vec<_>>(),
             },
             "external": {"enabled": true, "type": "LoadBalancer"},
         }),
@@ -127,7 +129,7 @@ pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
             json!({
                 "servers": {
                     "replicas": count,
-                    "addresses": places().map(|(n, host)| address(host, at_node(n))).collect::<Vec<_>>(),
+                    "addresses": indexed_hosts().map(|(n, host)| address(host, at_node(n))).collect::<Vec<_>>(),
                 },
                 "external": {"enabled": true, "type": "NodePort", "nodePorts": ports.collect::<Vec<_>>()},
             })
@@ -139,28 +141,28 @@ pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
 /// balancers change.
 pub(super) fn gateway(expose: Expose) -> Value {
     let service = match expose {
-        Expose::NodePort => json!({"type": "NodePort", "nodePort": GATEWAY_AT_NODE}),
+        Expose::NodePort => json!({"type": "NodePort", "nodePort": GATEWAY_NODE_PORT}),
         Expose::LoadBalancer | Expose::None => json!({"type": "LoadBalancer"}),
     };
     json!({"cluster": {"gatewayAddresses": []}, "gateway": {"enabled": true, "service": service}})
 }
 
 /// Waits until the gateways' load balancer has an address, if they have one.
-pub(super) async fn balanced_gateways(cluster: &Cluster) -> Result<()> {
-    let service = cluster.get(&["service", GATEWAYS]).await?;
+pub(super) async fn wait_for_gateway_load_balancer(cluster: &KubectlCluster) -> Result<()> {
+    let service = cluster.get(&["service", GATEWAY_SERVICE]).await?;
     if service["spec"]["type"] == "LoadBalancer" {
-        balancer(cluster, GATEWAYS).await?;
+        wait_for_load_balancer(cluster, GATEWAY_SERVICE).await?;
     }
     Ok(())
 }
 
 /// Placeholder hosts for load balancers that do not exist yet.
-pub(super) fn pending(count: u8) -> Vec<String> {
+pub(super) fn placeholder_hosts(count: u8) -> Vec<String> {
     (0..count).map(|n| format!("pending-{n}.invalid")).collect()
 }
 
 /// Creates a release's LoadBalancer Services, and returns their hosts. The release adopts the Services when it is installed.
-pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Vec<String>> {
+pub(super) async fn create_load_balancers(release: &ChartRelease<'_>, values: &Value) -> Result<Vec<String>> {
     let services = load_balancer_services(&release.render(values).await?, release.chart)?;
     for service in &services {
         // Use Helm's field manager name, so that Helm later owns these fields.
@@ -169,7 +171,7 @@ pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Ve
     let mut hosts = Vec::new();
     for service in &services {
         let name = service["metadata"]["name"].as_str().context("a Service without a name")?;
-        hosts.push(balancer(release.cluster, name).await?);
+        hosts.push(wait_for_load_balancer(release.cluster, name).await?);
     }
     Ok(hosts)
 }
@@ -191,8 +193,8 @@ pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Ve
 }
 
 /// Waits for the host of a Service's load balancer.
-async fn balancer(cluster: &Cluster, name: &str) -> Result<String> {
-    let deadline = Instant::now() + BALANCED;
+async fn wait_for_load_balancer(cluster: &KubectlCluster, name: &str) -> Result<String> {
+    let deadline = Instant::now() + LOAD_BALANCER_TIMEOUT;
     loop {
         let service = cluster.get(&["service", name]).await?;
         let ingress = &service["status"]["loadBalancer"]["ingress"][0];
@@ -203,9 +205,9 @@ async fn balancer(cluster: &Cluster, name: &str) -> Result<String> {
             Instant::now() < deadline,
             "the Service {name} got no load balancer address within {} s. If the cluster has no load \
              balancers, use --expose node-port",
-            BALANCED.as_secs()
+            LOAD_BALANCER_TIMEOUT.as_secs()
         );
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -230,14 +232,14 @@ mod tests {
             node("", "False", &[("InternalIP", "10.0.0.2")]),
             node("", "True", &[("InternalIP", "10.0.0.3"), ("ExternalIP", "fd00::3")]),
         ]});
-        let nodes = Nodes::read(&own);
+        let nodes = NodeAddresses::read(&own);
         assert_eq!(
-            (nodes.usual(), nodes.hosts()),
+            (nodes.default_expose(), nodes.hosts()),
             (Expose::NodePort, &["10.0.0.1", "[fd00::3]"].map(str::to_owned)[..])
         );
         let cloud = json!({"items": [node("aws:///eu-west-1a/i-1", "True", &[internal])]});
-        assert_eq!(Nodes::read(&cloud).usual(), Expose::LoadBalancer);
-        assert!(Nodes::read(&json!({"items": []})).hosts().is_empty());
+        assert_eq!(NodeAddresses::read(&cloud).default_expose(), Expose::LoadBalancer);
+        assert!(NodeAddresses::read(&json!({"items": []})).hosts().is_empty());
     }
 
     #[test]
@@ -250,14 +252,14 @@ mod tests {
         };
         assert_eq!(grpc(&values), ["10.0.0.1:30443", "10.0.0.2:30453", "10.0.0.1:30463"]);
         assert_eq!(values["external"]["nodePorts"][2], json!({"grpc": 30463, "status": 30464}));
-        let values = servers(Expose::LoadBalancer, &pending(3), 3);
+        let values = servers(Expose::LoadBalancer, &placeholder_hosts(3), 3);
         assert_eq!(grpc(&values)[2], "pending-2.invalid:7443");
         assert_eq!(values["servers"]["addresses"][0]["status"], "pending-0.invalid:7444");
         assert_eq!(servers(Expose::None, &[], 1), json!({"servers": {"replicas": 1}}));
     }
 
     #[test]
-    fn where_gateways_are_reached_is_left_to_the_agent() {
+    fn gateway_addresses_are_left_to_the_agent() {
         let values = |service: Value| {
             let gateway = json!({"enabled": true, "service": service});
             json!({"cluster": {"gatewayAddresses": []}, "gateway": gateway})
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_services_that_get_a_load_balancer_are_made_before() {
+    fn only_load_balancer_services_are_created_in_advance() {
         let rendered = "---\n# Source: a\napiVersion: v1\nkind: Service\nmetadata:\n  name: a\nspec:\n  type: LoadBalancer\n\
                         ---\napiVersion: v1\nkind: Service\nmetadata:\n  name: b\nspec:\n  type: ClusterIP\n\
                         ---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: c\n";

@@ -1,28 +1,28 @@
 //! Checks whether a cluster is already a member of a federation, so that a wrong context is reported before anything
 //! changes.
 
-use super::client_only::AGENT;
-use crate::k8s::hub::Servers;
-use crate::k8s::tools::{Cluster, Refused};
+use super::client_only::AGENT_STATEFULSET;
+use crate::k8s::hub::ServerAccess;
+use crate::k8s::tools::{KubectlCluster, ProgramFailure};
 use anyhow::{Result, bail, ensure};
 use sealane_api::Cluster as Member;
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::name::ClusterName;
 use serde_json::Value;
 
 /// The ClusterProperty resource, for kubectl.
-const KIND: &str = "clusterproperties.about.k8s.io";
+const CLUSTER_PROPERTY_RESOURCE: &str = "clusterproperties.about.k8s.io";
 /// The ClusterProperty that holds a cluster's name in its ClusterSet.
-const NAME: &str = "cluster.clusterset.k8s.io";
+const NAME_PROPERTY: &str = "cluster.clusterset.k8s.io";
 /// The ClusterProperty that holds a cluster's ClusterSet, which is its federation.
-const FEDERATION: &str = "clusterset.k8s.io";
+const CLUSTERSET_PROPERTY: &str = "clusterset.k8s.io";
 
 /// The agent's flag that names its federation. An agent that was removed from it keeps its identity.
-const JOINS: &str = "--join-federation=";
+const JOIN_FEDERATION_FLAG: &str = "--join-federation=";
 
 /// A cluster's identity, as read from the cluster itself.
 #[derive(Debug)]
-struct Identity {
+struct ClusterSelfIdentity {
     /// The UID of its namespace kube-system, by which the servers identify it.
     uid: String,
     /// The cluster's name, from its ClusterProperty.
@@ -30,28 +30,37 @@ struct Identity {
     /// The cluster's federation, from its ClusterProperty or else from its agent.
     federation: Option<String>,
     /// Whether another product wrote that ClusterProperty.
-    is_claimed: bool,
+    is_foreign_clusterset: bool,
 }
 
 /// A cluster's own identity, and the federation's id and members.
 #[derive(Debug)]
-pub(super) struct Standing {
-    own: Identity,
+pub(super) struct MembershipState {
+    own: ClusterSelfIdentity,
     federation: String,
     members: Vec<Member>,
 }
 
-impl Standing {
+impl MembershipState {
     /// Reads the state from the cluster and the servers.
-    pub(super) async fn of(servers: Servers<'_>, cluster: &Cluster) -> Result<Self> {
+    pub(super) async fn of(servers: ServerAccess<'_>, cluster: &KubectlCluster) -> Result<Self> {
         let uid = cluster.uid().await?;
-        let name = property(cluster, NAME).await?;
-        let (federation, is_claimed) = match found(cluster, &[KIND, FEDERATION]).await? {
-            Some(property) => (value(&property), property["metadata"]["labels"][MANAGED_BY] != MANAGER),
-            None => (found(cluster, &["statefulset", AGENT]).await?.as_ref().and_then(joins), false),
-        };
-        let own = Identity { uid, name, federation, is_claimed };
-        Ok(Standing {
+        let name = property(cluster, NAME_PROPERTY).await?;
+        let (federation, is_foreign_clusterset) =
+            match get_optional(cluster, &[CLUSTER_PROPERTY_RESOURCE, CLUSTERSET_PROPERTY]).await? {
+                Some(property) => {
+                    (value(&property), property["metadata"]["labels"][MANAGED_BY] != MANAGER_NAME)
+                }
+                None => (
+                    get_optional(cluster, &["statefulset", AGENT_STATEFULSET])
+                        .await?
+                        .as_ref()
+                        .and_then(federation_of_agent),
+                    false,
+                ),
+            };
+        let own = ClusterSelfIdentity { uid, name, federation, is_foreign_clusterset };
+        Ok(MembershipState {
             own,
             federation: servers.federation().await?,
             members: servers.clusters().await?.clusters,
@@ -59,20 +68,20 @@ impl Standing {
     }
 
     /// Rejects a member of another federation, a member under another name, and a name that another cluster has.
-    pub(super) fn ensure_free(&self, cluster: &Cluster, name: &ClusterName) -> Result<()> {
-        ensure_ours(cluster.name(), &self.own, &self.federation)?;
-        judge(name.as_ref(), cluster.name(), &self.own, &self.members)
+    pub(super) fn ensure_can_join(&self, cluster: &KubectlCluster, name: &ClusterName) -> Result<()> {
+        ensure_same_federation(cluster.name(), &self.own, &self.federation)?;
+        check_name(name.as_ref(), cluster.name(), &self.own, &self.members)
     }
 }
 
 /// The federation that a cluster's ClusterProperty names.
-pub(super) async fn federation(cluster: &Cluster) -> Result<Option<String>> {
-    property(cluster, FEDERATION).await
+pub(super) async fn federation(cluster: &KubectlCluster) -> Result<Option<String>> {
+    property(cluster, CLUSTERSET_PROPERTY).await
 }
 
 /// The value of a ClusterProperty.
-async fn property(cluster: &Cluster, name: &str) -> Result<Option<String>> {
-    Ok(found(cluster, &[KIND, name]).await?.as_ref().and_then(value))
+async fn property(cluster: &KubectlCluster, name: &str) -> Result<Option<String>> {
+    Ok(get_optional(cluster, &[CLUSTER_PROPERTY_RESOURCE, name]).await?.as_ref().and_then(value))
 }
 
 fn value(property: &Value) -> Option<String> {
@@ -80,10 +89,12 @@ fn value(property: &Value) -> Option<String> {
 }
 
 /// Gets an object, if it exists. A cluster that never was a member may not even have its CRD.
-pub(super) async fn found(cluster: &Cluster, words: &[&str]) -> Result<Option<Value>> {
+pub(super) async fn get_optional(cluster: &KubectlCluster, words: &[&str]) -> Result<Option<Value>> {
     match cluster.get(words).await {
         Ok(object) => Ok(Some(object)),
-        Err(error) if error.downcast_ref::<Refused>().is_some_and(|refused| is_absent(&refused.said)) => {
+        Err(error)
+            if error.downcast_ref::<ProgramFailure>().is_some_and(|refused| is_absent(&refused.stderr)) =>
+        {
             Ok(None)
         }
         Err(error) => Err(error),
@@ -91,26 +102,26 @@ pub(super) async fn found(cluster: &Cluster, words: &[&str]) -> Result<Option<Va
 }
 
 /// The federation in an agent's StatefulSet; `None` if it joins with a join token.
-fn joins(agent: &Value) -> Option<String> {
+fn federation_of_agent(agent: &Value) -> Option<String> {
     let containers = agent["spec"]["template"]["spec"]["containers"].as_array()?;
     let mut arguments = containers.iter().filter_map(|container| container["args"].as_array()).flatten();
-    arguments.find_map(|argument| argument.as_str()?.strip_prefix(JOINS).map(str::to_owned))
+    arguments.find_map(|argument| argument.as_str()?.strip_prefix(JOIN_FEDERATION_FLAG).map(str::to_owned))
 }
 
 /// Whether kubectl's error means that the object or its kind does not exist.
-fn is_absent(said: &str) -> bool {
-    said.contains("(NotFound)") || said.contains("the server doesn't have a resource type")
+fn is_absent(stderr: &str) -> bool {
+    stderr.contains("(NotFound)") || stderr.contains("the server doesn't have a resource type")
 }
 
 /// Rejects a cluster whose agent belongs to another federation, which it would silently leave. Also rejects another
 /// product's ClusterSet, from which an agent refuses to join.
-fn ensure_ours(context: &str, own: &Identity, federation: &str) -> Result<()> {
+fn ensure_same_federation(context: &str, own: &ClusterSelfIdentity, federation: &str) -> Result<()> {
     let Some(other) = own.federation.as_deref().filter(|other| *other != federation) else { return Ok(()) };
     ensure!(
-        !own.is_claimed,
+        !own.is_foreign_clusterset,
         "the cluster of the context {context} belongs to the ClusterSet {other}, which is not a Sealane \
          federation. Leave that ClusterSet, and delete its ClusterProperty if it remains: `kubectl \
-         --context {context} delete {KIND} {FEDERATION}`"
+         --context {context} delete {CLUSTER_PROPERTY_RESOURCE} {CLUSTERSET_PROPERTY}`"
     );
     let name = own.name.as_deref().unwrap_or("NAME");
     bail!(
@@ -121,7 +132,7 @@ fn ensure_ours(context: &str, own: &Identity, federation: &str) -> Result<()> {
     )
 }
 
-fn judge(name: &str, context: &str, own: &Identity, members: &[Member]) -> Result<()> {
+fn check_name(name: &str, context: &str, own: &ClusterSelfIdentity, members: &[Member]) -> Result<()> {
     let has_uid = |member: &&Member| member.uid.as_ref() == Some(&own.uid);
     let has_name = |member: &&Member| member.uid.is_none() && own.name.as_ref() == Some(&member.name);
     let known = members.iter().find(has_uid).or_else(|| members.iter().find(has_name));
@@ -132,9 +143,9 @@ fn judge(name: &str, context: &str, own: &Identity, members: &[Member]) -> Resul
              context of the cluster that you mean"
         );
     }
-    let holder = members.iter().find(|member| member.name == name);
+    let name_owner = members.iter().find(|member| member.name == name);
     ensure!(
-        holder.and_then(|holder| holder.uid.as_ref()).is_none_or(|uid| *uid == own.uid),
+        name_owner.and_then(|name_owner| name_owner.uid.as_ref()).is_none_or(|uid| *uid == own.uid),
         "the member {name} is a different cluster than that of the context {context}: choose another name \
          or another context. If the other cluster is permanently gone, run `sealane cluster remove {name}` \
          first"
@@ -143,8 +154,8 @@ fn judge(name: &str, context: &str, own: &Identity, members: &[Member]) -> Resul
     let called = own.name.as_deref().unwrap_or(name);
     ensure!(
         called == name,
-        "the cluster of the context {context} is called {called} by its ClusterProperty {NAME}: give that name, or, if nothing \
-         needs the property, run `kubectl --context {context} delete {KIND} {NAME}`"
+        "the cluster of the context {context} is called {called} by its ClusterProperty {NAME_PROPERTY}: give that name, or, if nothing \
+         needs the property, run `kubectl --context {context} delete {CLUSTER_PROPERTY_RESOURCE} {NAME_PROPERTY}`"
     );
     Ok(())
 }
@@ -160,10 +171,11 @@ mod tests {
         let known =
             |name: &str, uid: Option<&str>| Member { uid: uid.map(str::to_owned), ..member(name, &[]) };
         let members = [known("east", Some("u-east")), known("west", Some("u-west")), known("old", None)];
-        let add = |name: &str, uid: &str, said: Option<&str>| {
-            let (uid, name_said) = (uid.to_owned(), said.map(str::to_owned));
-            let own = Identity { uid, name: name_said, federation: None, is_claimed: false };
-            judge(name, "here", &own, &members).map_err(|error| error.to_string())
+        let add = |name: &str, uid: &str, stderr: Option<&str>| {
+            let (uid, name_said) = (uid.to_owned(), stderr.map(str::to_owned));
+            let own =
+                ClusterSelfIdentity { uid, name: name_said, federation: None, is_foreign_clusterset: false };
+            check_name(name, "here", &own, &members).map_err(|error| error.to_string())
         };
         for name in ["east", "north"] {
             let refused = add(name, "u-west", Some("west")).unwrap_err();
@@ -172,10 +184,10 @@ mod tests {
         assert!(add("north", "u-old", Some("old")).unwrap_err().contains("its name is old"));
         assert!(add("east", "u-new", None).unwrap_err().contains("`sealane cluster remove east`"));
 
-        for (name, uid, said) in
+        for (name, uid, stderr) in
             [("west", "u-west", Some("west")), ("old", "u-old", None), ("north", "u-new", None)]
         {
-            assert_eq!(add(name, uid, said), Ok(()));
+            assert_eq!(add(name, uid, stderr), Ok(()));
         }
         // Another tool named the cluster, or the property was left over from an earlier federation.
         assert!(
@@ -186,12 +198,16 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_another_federation_is_refused_with_the_way_out() {
-        let check = |federation: Option<&str>, is_claimed: bool| {
+    fn member_of_another_federation_is_rejected_with_advice() {
+        let check = |federation: Option<&str>, is_foreign_clusterset: bool| {
             let [uid, name] = ["u-west", "west"].map(str::to_owned);
-            let own =
-                Identity { uid, name: Some(name), federation: federation.map(str::to_owned), is_claimed };
-            ensure_ours("here", &own, "07").map_err(|error| error.to_string())
+            let own = ClusterSelfIdentity {
+                uid,
+                name: Some(name),
+                federation: federation.map(str::to_owned),
+                is_foreign_clusterset,
+            };
+            ensure_same_federation("here", &own, "07").map_err(|error| error.to_string())
         };
         assert_eq!((check(None, false), check(Some("07"), false)), (Ok(()), Ok(())));
         assert_eq!(check(Some("07"), true), Ok(()), "somebody prepared the cluster");
@@ -208,7 +224,7 @@ mod tests {
     fn an_agent_that_was_removed_still_names_its_federation() {
         let agent = |arguments: &[&str]| {
             let containers = json!([{"name": "other"}, {"args": arguments}]);
-            joins(&json!({"spec": {"template": {"spec": {"containers": containers}}}}))
+            federation_of_agent(&json!({"spec": {"template": {"spec": {"containers": containers}}}}))
         };
         let projected = ["agent", "run", "--join-cluster=west", "--join-federation=08"];
         assert_eq!(agent(&projected).as_deref(), Some("08"));
@@ -216,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_not_there_counts_as_unsaid() {
+    fn only_not_found_counts_as_absent() {
         let missing =
             "Error from server (NotFound): clusterproperties.about.k8s.io \"clusterset.k8s.io\" not found";
         assert!(is_absent(missing));

@@ -2,28 +2,28 @@
 //! new root. These gateways stay ready, but trust the old root until the kubelet delivers the new one, about a minute later.
 //! No peer accepts their certificates meanwhile, so they are replaced.
 
-use super::client_only::AGENT;
-use super::membership::found;
-use crate::k8s::tools::{Cluster, selector};
+use super::client_only::AGENT_STATEFULSET;
+use super::membership::get_optional;
+use crate::k8s::tools::{KubectlCluster, selector};
 use anyhow::Result;
 use serde_json::Value;
 
 /// The ConfigMap with the roots by which proxies verify their agent.
-const ROOTS: &str = "sealane-roots";
+const ROOTS_CONFIG_MAP: &str = "sealane-roots";
 
 /// The names of the orphaned gateway pods. Call it before the agent is installed.
-pub(super) async fn find(cluster: &Cluster) -> Result<Vec<String>> {
-    if found(cluster, &["statefulset", AGENT]).await?.is_some() {
+pub(super) async fn find(cluster: &KubectlCluster) -> Result<Vec<String>> {
+    if get_optional(cluster, &["statefulset", AGENT_STATEFULSET]).await?.is_some() {
         return Ok(Vec::new());
     }
     Ok(of(
         &cluster.get(&["pods", &selector("gateway")]).await?,
-        found(cluster, &["configmap", ROOTS]).await?.as_ref(),
+        get_optional(cluster, &["configmap", ROOTS_CONFIG_MAP]).await?.as_ref(),
     ))
 }
 
 /// Deletes the pods once the new agent is ready. They carry no call by then, so they get no time to drain.
-pub(super) async fn replace(cluster: &Cluster, pods: &[String]) -> Result<()> {
+pub(super) async fn replace(cluster: &KubectlCluster, pods: &[String]) -> Result<()> {
     let mut words = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
     words.extend(pods.iter().map(String::as_str));
     cluster.kubectl(&words, b"").await.map(drop)

@@ -3,16 +3,16 @@
 //! [`Platform::from_responses`] is a pure function of the API server's responses. An object that the user may not read
 //! counts as absent.
 
-use super::aws::Aws;
-use super::say;
-use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
+use super::aws::AwsPlatform;
+use super::print_progress;
+use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const VERSION: &str = "/version";
+const VERSION_PATH: &str = "/version";
 const API_GROUPS: &str = "/apis";
 const OIDC_DISCOVERY: &str = "/.well-known/openid-configuration";
 /// The `kubernetes` Service, which has the cluster's primary IP family.
@@ -20,7 +20,7 @@ const API_SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 const FARGATE_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type%3Dfargate";
 const OTHER_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type!%3Dfargate";
 /// Used to detect the AWS Load Balancer Controller, because its CRDs outlive it and its webhooks do not.
-const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+const WEBHOOKS_PATH: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
 const AUTO_MODE_RESOURCES: &str = "/apis/eks.amazonaws.com/v1";
 /// The admission policy that identifies AKS Automatic: AKS Standard does not have it.
 const AKS_AUTOMATIC_POLICY: &str =
@@ -28,14 +28,14 @@ const AKS_AUTOMATIC_POLICY: &str =
 /// The rule of AKS Deployment Safeguards against Services with equal selectors. The charts have such Services.
 const UNIQUE_SELECTOR_CONSTRAINTS: &str =
     "/apis/constraints.gatekeeper.sh/v1beta1/k8sazurev1uniqueserviceselector";
-const PATHS: [&str; 10] = [
-    VERSION,
+const DETECTION_PATHS: [&str; 10] = [
+    VERSION_PATH,
     API_GROUPS,
     OIDC_DISCOVERY,
     API_SERVICE,
     FARGATE_NODES,
     OTHER_NODES,
-    WEBHOOKS,
+    WEBHOOKS_PATH,
     AUTO_MODE_RESOURCES,
     AKS_AUTOMATIC_POLICY,
     UNIQUE_SELECTOR_CONSTRAINTS,
@@ -43,9 +43,9 @@ const PATHS: [&str; 10] = [
 
 /// The API server's responses, by path.
 #[derive(Debug, Default)]
-struct Responses(BTreeMap<&'static str, Value>);
+struct ApiResponses(BTreeMap<&'static str, Value>);
 
-impl Responses {
+impl ApiResponses {
     fn get(&self, path: &str) -> &Value {
         self.0.get(path).unwrap_or(&Value::Null)
     }
@@ -67,18 +67,18 @@ fn list(value: &Value) -> &[Value] {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Platform {
     /// The AWS load balancer capabilities; `None` outside AWS.
-    pub(super) aws: Option<Aws>,
+    pub(super) aws: Option<AwsPlatform>,
     /// The public OIDC issuer of an EKS cluster. EKS rotates its signing key every 7 days, so a copy of the keys expires.
     pub(super) rotating_issuer: Option<String>,
     /// Whether the platform is EKS, GKE or AKS. These provide load balancers, even while they have no nodes.
     pub(super) is_managed: bool,
     /// The platform's known limitations.
-    pub(crate) limitations: Vec<Limitation>,
+    pub(crate) limitations: Vec<PlatformLimitation>,
 }
 
 /// A known limitation of a platform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Limitation {
+pub(crate) enum PlatformLimitation {
     /// All pods run on EKS Fargate.
     FargateOnly,
     /// Some pods run on EKS Fargate.
@@ -91,31 +91,31 @@ pub(crate) enum Limitation {
     AksAutomatic,
 }
 
-impl Limitation {
+impl PlatformLimitation {
     /// Whether this limitation would make an installation fail.
     pub(crate) fn blocks_install(self) -> bool {
-        matches!(self, Limitation::FargateOnly | Limitation::AksSafeguards)
+        matches!(self, PlatformLimitation::FargateOnly | PlatformLimitation::AksSafeguards)
     }
 
     pub(crate) fn cause(self) -> &'static str {
         match self {
-            Limitation::FargateOnly => {
+            PlatformLimitation::FargateOnly => {
                 "EKS Fargate is not supported, and the cluster has only Fargate nodes: Fargate has no EBS volumes for servers \
                  and agents, and no NET_ADMIN for sidecars"
             }
-            Limitation::FargateNodes => {
+            PlatformLimitation::FargateNodes => {
                 "the cluster has EKS Fargate nodes, which are not supported: Fargate has no EBS volumes for servers and \
                  agents, and no NET_ADMIN for sidecars"
             }
-            Limitation::ClassicLoadBalancer => {
+            PlatformLimitation::ClassicLoadBalancer => {
                 "found neither the AWS Load Balancer Controller nor EKS Auto Mode: Classic Load Balancers have no IPv6 and no \
                  readiness gates, so replacing gateways interrupts calls"
             }
-            Limitation::AksSafeguards => {
+            PlatformLimitation::AksSafeguards => {
                 "AKS Automatic and enforced AKS Deployment Safeguards are not supported: they reject Services with equal \
                  selectors, which the charts have"
             }
-            Limitation::AksAutomatic => {
+            PlatformLimitation::AksAutomatic => {
                 "AKS Automatic is not supported: it may forbid the change in kube-system that makes clusterset.local resolve"
             }
         }
@@ -123,17 +123,17 @@ impl Limitation {
 
     pub(crate) fn remedy(self) -> &'static str {
         match self {
-            Limitation::FargateOnly => {
+            PlatformLimitation::FargateOnly => {
                 "add EC2 nodes, and make sure that no Fargate profile selects the namespace sealane-system"
             }
-            Limitation::FargateNodes => {
+            PlatformLimitation::FargateNodes => {
                 "make sure that no Fargate profile selects the namespace sealane-system"
             }
-            Limitation::ClassicLoadBalancer => "install the AWS Load Balancer Controller first",
-            Limitation::AksSafeguards => {
+            PlatformLimitation::ClassicLoadBalancer => "install the AWS Load Balancer Controller first",
+            PlatformLimitation::AksSafeguards => {
                 "use AKS Standard, or exclude the namespace: `az aks safeguards update --excluded-ns sealane-system`"
             }
-            Limitation::AksAutomatic => "use AKS Standard",
+            PlatformLimitation::AksAutomatic => "use AKS Standard",
         }
     }
 }
@@ -141,13 +141,14 @@ impl Limitation {
 impl Platform {
     /// Detects the platform. `get` returns the JSON at a path of the API server, or `None` if it is absent or forbidden.
     pub(crate) async fn detect(get: impl AsyncFn(&'static str) -> Result<Option<Value>>) -> Result<Self> {
-        let responses = try_join_all(PATHS.map(|path| get(path))).await?;
-        let found = PATHS.into_iter().zip(responses).filter_map(|(path, response)| Some((path, response?)));
-        Ok(Self::from_responses(&Responses(found.collect())))
+        let responses = try_join_all(DETECTION_PATHS.map(|path| get(path))).await?;
+        let found =
+            DETECTION_PATHS.into_iter().zip(responses).filter_map(|(path, response)| Some((path, response?)));
+        Ok(Self::from_responses(&ApiResponses(found.collect())))
     }
 
     /// Detects the platform with kubectl. With `--skip-platform-check`, a path that cannot be read counts as absent.
-    pub(super) async fn of(cluster: &Cluster, common: &super::Common) -> Result<Self> {
+    pub(super) async fn of(cluster: &KubectlCluster, common: &super::InstallOptions) -> Result<Self> {
         let get = async |path: &str| -> Result<Option<Value>> {
             let text = unless_hidden(cluster.kubectl(&["get", "--raw", path], b"").await)?;
             text.map(|text| serde_json::from_str(&text).with_context(|| format!("{path} is not JSON")))
@@ -155,7 +156,7 @@ impl Platform {
         };
         Self::detect(async |path| match get(path).await {
             Err(error) if common.skip_platform_check => {
-                say(&format!("  warning: cannot read {path}: {error:#}"));
+                print_progress(&format!("  warning: cannot read {path}: {error:#}"));
                 Ok(None)
             }
             result => {
@@ -165,8 +166,8 @@ impl Platform {
         .await
     }
 
-    fn from_responses(responses: &Responses) -> Self {
-        let version = responses.get(VERSION)["gitVersion"].as_str().unwrap_or_default();
+    fn from_responses(responses: &ApiResponses) -> Self {
+        let version = responses.get(VERSION_PATH)["gitVersion"].as_str().unwrap_or_default();
         let issuer = responses.get(OIDC_DISCOVERY)["issuer"].as_str();
         let rotating_issuer = issuer.filter(|issuer| is_eks_issuer(issuer)).map(str::to_owned);
         // EKS Anywhere has the same version strings as EKS, but a different issuer.
@@ -175,7 +176,8 @@ impl Platform {
             .and_then(issuer_host)
             .is_some_and(|host| host.ends_with(".azmk8s.io") || host.ends_with(".oic.prod-aks.azure.com"));
         let aws = detect_aws(responses, is_eks);
-        let classic = aws.filter(|aws| !aws.has_nlb_controller()).map(|_| Limitation::ClassicLoadBalancer);
+        let classic =
+            aws.filter(|aws| !aws.has_nlb_controller()).map(|_| PlatformLimitation::ClassicLoadBalancer);
         let limitations = [fargate_limitation(responses, aws), classic, aks_limitation(responses)];
         Platform {
             aws,
@@ -187,14 +189,14 @@ impl Platform {
 
     /// Prints the platform's limitations, and fails if one blocks a first installation. Upgrades and `--skip-platform-check`
     /// continue.
-    pub(super) fn ensure_supported(&self, common: &super::Common, is_installed: bool) -> Result<()> {
+    pub(super) fn ensure_supported(&self, common: &super::InstallOptions, is_installed: bool) -> Result<()> {
         for limitation in &self.limitations {
             let (cause, remedy) = (limitation.cause(), limitation.remedy());
             if limitation.blocks_install() && !is_installed && !common.skip_platform_check && !common.dry_run
             {
                 bail!("{cause}. To fix this, {remedy}. To install anyway, give --skip-platform-check");
             }
-            say(&format!("  warning: {cause}. To fix this, {remedy}"));
+            print_progress(&format!("  warning: {cause}. To fix this, {remedy}"));
         }
         Ok(())
     }
@@ -207,8 +209,9 @@ impl Platform {
 
 /// The result of a kubectl request; `None` if the object is not found or access is forbidden.
 fn unless_hidden<T>(result: Result<T>) -> Result<Option<T>> {
-    let is_hidden =
-        |refused: &Refused| ["(NotFound)", "(Forbidden)"].iter().any(|why| refused.said.contains(why));
+    let is_hidden = |refused: &ProgramFailure| {
+        ["(NotFound)", "(Forbidden)"].iter().any(|why| refused.stderr.contains(why))
+    };
     match result {
         Err(error) if error.downcast_ref().is_some_and(is_hidden) => Ok(None),
         result => result.map(Some),
@@ -222,47 +225,47 @@ fn issuer_host(issuer: &str) -> Option<&str> {
 /// Whether an issuer is that of EKS: `oidc.eks.REGION.amazonaws.com`, also in China, or the dual-stack
 /// `oidc-eks.REGION.api.aws`.
 fn is_eks_issuer(issuer: &str) -> bool {
-    const DOMAINS: [&str; 4] =
+    const AWS_DOMAINS: [&str; 4] =
         [".amazonaws.com", ".amazonaws.com.cn", ".api.aws", ".api.amazonwebservices.com.cn"];
     issuer_host(issuer).is_some_and(|host| {
         (host.starts_with("oidc.eks.") || host.starts_with("oidc-eks."))
-            && DOMAINS.iter().any(|domain| host.ends_with(domain))
+            && AWS_DOMAINS.iter().any(|domain| host.ends_with(domain))
     })
 }
 
-fn detect_aws(responses: &Responses, is_eks: bool) -> Option<Aws> {
+fn detect_aws(responses: &ApiResponses, is_eks: bool) -> Option<AwsPlatform> {
     let resources = list(&responses.get(AUTO_MODE_RESOURCES)["resources"]);
     let auto_mode = resources.iter().any(|resource| resource["name"] == "targetgroupbindings");
-    let controller = if responses.get(WEBHOOKS).is_null() {
+    let controller = if responses.get(WEBHOOKS_PATH).is_null() {
         responses.has_api_group("elbv2.k8s.aws")
     } else {
-        let mut webhooks = responses.items(WEBHOOKS).iter().flat_map(|item| list(&item["webhooks"]));
+        let mut webhooks = responses.items(WEBHOOKS_PATH).iter().flat_map(|item| list(&item["webhooks"]));
         webhooks.any(|webhook| webhook["name"].as_str().is_some_and(|name| name.ends_with(".elbv2.k8s.aws")))
     };
     let is_ec2 =
         |node: &Value| node["spec"]["providerID"].as_str().is_some_and(|id| id.starts_with("aws://"));
     let ipv6 = responses.get(API_SERVICE)["spec"]["ipFamilies"][0] == "IPv6";
     let is_aws = is_eks || auto_mode || controller || responses.items(OTHER_NODES).iter().any(is_ec2);
-    is_aws.then_some(Aws { auto_mode, controller, ipv6 })
+    is_aws.then_some(AwsPlatform { auto_mode, controller, ipv6 })
 }
 
-fn fargate_limitation(responses: &Responses, aws: Option<Aws>) -> Option<Limitation> {
+fn fargate_limitation(responses: &ApiResponses, aws: Option<AwsPlatform>) -> Option<PlatformLimitation> {
     responses.items(FARGATE_NODES).first()?;
     // Karpenter often runs on Fargate itself, and starts EC2 nodes for other pods.
     let gets_ec2_nodes = !responses.items(OTHER_NODES).is_empty()
         || responses.has_api_group("karpenter.sh")
         || aws.is_some_and(|aws| aws.auto_mode);
-    Some(if gets_ec2_nodes { Limitation::FargateNodes } else { Limitation::FargateOnly })
+    Some(if gets_ec2_nodes { PlatformLimitation::FargateNodes } else { PlatformLimitation::FargateOnly })
 }
 
-fn aks_limitation(responses: &Responses) -> Option<Limitation> {
+fn aks_limitation(responses: &ApiResponses) -> Option<PlatformLimitation> {
     let is_automatic = !responses.get(AKS_AUTOMATIC_POLICY).is_null();
     let constraints = responses.items(UNIQUE_SELECTOR_CONSTRAINTS);
     // AKS Automatic enforces the constraint even if the user cannot read it.
     if constraints.iter().any(denies_our_namespace) || (is_automatic && constraints.is_empty()) {
-        return Some(Limitation::AksSafeguards);
+        return Some(PlatformLimitation::AksSafeguards);
     }
-    is_automatic.then_some(Limitation::AksAutomatic)
+    is_automatic.then_some(PlatformLimitation::AksAutomatic)
 }
 
 /// Whether a Gatekeeper constraint is enforced in Sealane's namespace.

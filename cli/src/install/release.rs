@@ -1,14 +1,14 @@
 //! A Helm release of one of the charts, named after its chart.
 
-use super::charts::Charts;
+use super::charts::UnpackedCharts;
 use super::crds;
-use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
+use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
 /// The errors of Helm 3 and 4 when another command is installing the same release.
-const TAKEN: [&str; 3] = [
+const CONCURRENT_INSTALL_ERRORS: [&str; 3] = [
     "another operation (install/upgrade/rollback) is in progress",
     "release: already exists",
     "a name that is still in use",
@@ -16,23 +16,23 @@ const TAKEN: [&str; 3] = [
 
 /// A Helm release, which may not be installed yet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Release<'a> {
-    pub(super) cluster: &'a Cluster,
-    pub(super) charts: &'a Charts,
+pub(super) struct ChartRelease<'a> {
+    pub(super) cluster: &'a KubectlCluster,
+    pub(super) charts: &'a UnpackedCharts,
     pub(super) chart: &'static str,
     /// The user's values files, which take precedence.
     pub(super) files: &'a [PathBuf],
 }
 
-impl Release<'_> {
+impl ChartRelease<'_> {
     /// The release's values; `None` if it is not installed.
     pub(super) async fn values(&self) -> Result<Option<Value>> {
         let filter = format!("--filter=^{}$", self.chart);
-        let releases = self.ask(&["list", &filter, "--output=json"]).await?;
+        let releases = self.helm_json(&["list", &filter, "--output=json"]).await?;
         if !is_installed(&releases[0]) {
             return Ok(None);
         }
-        let values = self.ask(&["get", "values", self.chart, "--output=json"]).await?;
+        let values = self.helm_json(&["get", "values", self.chart, "--output=json"]).await?;
         Ok(Some(if values.is_null() { json!({}) } else { values }))
     }
 
@@ -43,7 +43,9 @@ impl Release<'_> {
         let mut words = vec!["upgrade", self.chart, &chart, "--install", "--reset-then-reuse-values"];
         words.extend(files.iter().map(String::as_str));
         let installed = self.cluster.helm(&words).await;
-        installed.map(drop).map_err(|error| explained(error, self.cluster.name(), self.chart))
+        installed
+            .map(drop)
+            .map_err(|error| explain_concurrent_install(error, self.cluster.name(), self.chart))
     }
 
     /// Renders the release's objects as YAML.
@@ -65,15 +67,17 @@ impl Release<'_> {
         Ok(std::iter::once(own).chain(given).map(|file| format!("--values={file}")).collect())
     }
 
-    async fn ask(&self, words: &[&str]) -> Result<Value> {
+    async fn helm_json(&self, words: &[&str]) -> Result<Value> {
         serde_json::from_str(&self.cluster.helm(words).await?).context("helm did not print JSON")
     }
 }
 
 /// Explains Helm's error for a concurrent installation, with advice. An installation that was killed causes the same error.
-fn explained(error: anyhow::Error, context: &str, chart: &str) -> anyhow::Error {
-    let is_taken = |refused: &Refused| TAKEN.iter().any(|words| refused.said.contains(words));
-    if !error.downcast_ref().is_some_and(is_taken) {
+fn explain_concurrent_install(error: anyhow::Error, context: &str, chart: &str) -> anyhow::Error {
+    let is_concurrent = |refused: &ProgramFailure| {
+        CONCURRENT_INSTALL_ERRORS.iter().any(|words| refused.stderr.contains(words))
+    };
+    if !error.downcast_ref().is_some_and(is_concurrent) {
         return error;
     }
     anyhow!(
@@ -97,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_installation_that_failed_is_none() {
+    fn failed_first_installation_is_not_installed() {
         let list = |status: &str, revision: &str| json!([{"status": status, "revision": revision}]);
         assert!(!is_installed(&json!([])[0]) && !is_installed(&list("failed", "1")[0]));
         assert!(is_installed(&list("deployed", "1")[0]) && is_installed(&list("failed", "2")[0]));
@@ -109,10 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn the_later_of_two_commands_is_told_what_happened_and_what_to_do() {
+    fn concurrent_install_error_is_explained() {
         let told = |said: &str| {
-            let refused = Refused { program: "helm", code: Some(1), said: said.to_owned() };
-            explained(refused.into(), "east", "sealane-crds").to_string()
+            let refused = ProgramFailure { program: "helm", code: Some(1), stderr: said.to_owned() };
+            explain_concurrent_install(refused.into(), "east", "sealane-crds").to_string()
         };
         for said in [
             "Error: UPGRADE FAILED: another operation (install/upgrade/rollback) is in progress",

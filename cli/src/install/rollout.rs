@@ -1,22 +1,27 @@
 //! Waits for the rollout of installed workloads, and reports why they are not ready.
 
-use crate::k8s::tools::{Cluster, PATIENCE, selector};
+use crate::k8s::tools::{KubectlCluster, ROLLOUT_TIMEOUT, selector};
 use anyhow::{Result, bail};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long an image pull may keep failing. A node tries about three times in this period.
-const IMAGE: Duration = Duration::from_secs(30);
+const IMAGE_PULL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The waiting reasons of a container that cannot get its image.
-const NO_IMAGE: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
+const IMAGE_ERROR_REASONS: [&str; 4] =
+    ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
 /// The reasons among those that a retry cannot fix.
-const FINAL: [&str; 2] = ["ErrImageNeverPull", "InvalidImageName"];
+const PERMANENT_IMAGE_ERRORS: [&str; 2] = ["ErrImageNeverPull", "InvalidImageName"];
 
 /// Waits until all workloads of a component are ready. Behind a load balancer, each pod may take `registration_timeout` longer.
-pub(super) async fn ready(cluster: &Cluster, component: &str, registration_timeout: Duration) -> Result<()> {
+pub(super) async fn wait_ready(
+    cluster: &KubectlCluster,
+    component: &str,
+    registration_timeout: Duration,
+) -> Result<()> {
     let selector = selector(component);
     replace_imageless(cluster, &selector).await?;
     for workload in workloads(cluster, &selector).await? {
@@ -29,15 +34,15 @@ pub(super) async fn ready(cluster: &Cluster, component: &str, registration_timeo
 /// The rollout timeout of a workload. Pods are replaced one at a time, and each waits for its readiness gate.
 fn rollout_timeout(workload: &Value, registration_timeout: Duration) -> Duration {
     let replicas = workload["spec"]["replicas"].as_u64().and_then(|replicas| u32::try_from(replicas).ok());
-    PATIENCE + registration_timeout * replicas.unwrap_or(1)
+    ROLLOUT_TIMEOUT + registration_timeout * replicas.unwrap_or(1)
 }
 
 /// Deletes pods that still wait for an image from an earlier run. Their pull backoff is a minute or more, while new pods
 /// pull at once.
-async fn replace_imageless(cluster: &Cluster, selector: &str) -> Result<()> {
-    let pods = waiting(&cluster.get(&["pods", selector]).await?);
+async fn replace_imageless(cluster: &KubectlCluster, selector: &str) -> Result<()> {
+    let pods = unready_pods(&cluster.get(&["pods", selector]).await?);
     let names: Vec<&str> =
-        pods.iter().filter(|pod| pod.missing.is_some()).map(|pod| pod.name.as_str()).collect();
+        pods.iter().filter(|pod| pod.missing_image.is_some()).map(|pod| pod.name.as_str()).collect();
     if !names.is_empty() {
         let words = [&["delete", "pods", "--ignore-not-found", "--wait=false"][..], &names[..]].concat();
         cluster.kubectl(&words, b"").await?;
@@ -46,14 +51,14 @@ async fn replace_imageless(cluster: &Cluster, selector: &str) -> Result<()> {
 }
 
 /// The workloads of a component that are not being replaced, as `KIND/NAME`.
-pub(super) async fn workloads(cluster: &Cluster, selector: &str) -> Result<Vec<String>> {
+pub(super) async fn workloads(cluster: &KubectlCluster, selector: &str) -> Result<Vec<String>> {
     let words = ["get", "statefulsets,deployments", selector, "--output=name"];
-    Ok(staying(&cluster.kubectl(&words, b"").await?))
+    Ok(without_replaced(&cluster.kubectl(&words, b"").await?))
 }
 
 /// Filters workload names, one per line. A StatefulSet with a Deployment of the same name is the legacy gateway, which the
 /// agent deletes.
-fn staying(names: &str) -> Vec<String> {
+fn without_replaced(names: &str) -> Vec<String> {
     let is_replaced = |name: &str| {
         let replacement =
             name.strip_prefix("statefulset.apps/").map(|name| format!("deployment.apps/{name}"));
@@ -63,49 +68,49 @@ fn staying(names: &str) -> Vec<String> {
 }
 
 /// Whether a workload becomes ready within some seconds.
-async fn is_ready_within(cluster: &Cluster, workload: &str, seconds: u8) -> bool {
+async fn is_ready_within(cluster: &KubectlCluster, workload: &str, seconds: u8) -> bool {
     let limit = format!("--timeout={seconds}s");
     cluster.kubectl(&["rollout", "status", workload, &limit], b"").await.is_ok()
 }
 
-async fn roll_out(cluster: &Cluster, workload: &str, selector: &str, timeout: Duration) -> Result<()> {
-    let begun = Instant::now();
+async fn roll_out(cluster: &KubectlCluster, workload: &str, selector: &str, timeout: Duration) -> Result<()> {
+    let started = Instant::now();
     let mut without_image: Option<Instant> = None;
-    let mut said = String::new();
+    let mut last_status = String::new();
     while !is_ready_within(cluster, workload, 5).await {
-        let waiting = waiting(&cluster.get(&["pods", selector]).await?);
-        let waiting = awaited(waiting, cluster.get(&[workload])).await?;
+        let waiting = unready_pods(&cluster.get(&["pods", selector]).await?);
+        let waiting = without_stale_pods(waiting, cluster.get(&[workload])).await?;
         let now =
             waiting.iter().map(|pod| format!("{}: {}", pod.name, pod.state)).collect::<Vec<_>>().join("; ");
-        if now != said && !now.is_empty() {
-            super::say(&format!("  {now}"));
+        if now != last_status && !now.is_empty() {
+            super::print_progress(&format!("  {now}"));
         }
-        said = now;
-        let missing = waiting.iter().find_map(|pod| pod.missing.as_ref());
+        last_status = now;
+        let missing = waiting.iter().find_map(|pod| pod.missing_image.as_ref());
         without_image = missing.map(|_| without_image.unwrap_or_else(Instant::now));
-        let is_late = begun.elapsed() > timeout;
-        let was_tried = without_image.is_some_and(|since| since.elapsed() > IMAGE);
+        let is_late = started.elapsed() > timeout;
+        let was_tried = without_image.is_some_and(|since| since.elapsed() > IMAGE_PULL_TIMEOUT);
         if let Some(missing) = missing.filter(|missing| missing.is_final || was_tried || is_late) {
             bail!(no_image(&missing.image));
         }
         if is_late {
             let log = log(cluster, waiting.first()).await;
-            bail!("{workload} is not ready after {} s: {said}{log}", begun.elapsed().as_secs());
+            bail!("{workload} is not ready after {} s: {last_status}{log}", started.elapsed().as_secs());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Drops pods from an earlier run that lack their image. They stay until new ones are ready, but do not block the rollout.
 /// The workload is read only if a pod lacks an image.
-async fn awaited(
-    mut pods: Vec<Waiting>,
+async fn without_stale_pods(
+    mut pods: Vec<UnreadyPod>,
     workload: impl Future<Output = Result<Value>>,
-) -> Result<Vec<Waiting>> {
-    if pods.iter().any(|pod| pod.missing.is_some()) {
+) -> Result<Vec<UnreadyPod>> {
+    if pods.iter().any(|pod| pod.missing_image.is_some()) {
         let wanted = images(&workload.await?);
-        pods.retain(|pod| pod.missing.as_ref().is_none_or(|missing| wanted.contains(&missing.image)));
+        pods.retain(|pod| pod.missing_image.as_ref().is_none_or(|missing| wanted.contains(&missing.image)));
     }
     Ok(pods)
 }
@@ -128,7 +133,7 @@ fn no_image(image: &str) -> String {
 }
 
 /// The tail of a pod's log, to append to an error; empty if there is none.
-async fn log(cluster: &Cluster, pod: Option<&Waiting>) -> String {
+async fn log(cluster: &KubectlCluster, pod: Option<&UnreadyPod>) -> String {
     let Some(pod) = pod else { return String::new() };
     let words = ["logs", &pod.name, "--all-containers", "--tail=3"];
     // Ignore errors: the log is only extra detail, and a pod that did not start has none.
@@ -139,23 +144,23 @@ async fn log(cluster: &Cluster, pod: Option<&Waiting>) -> String {
 
 /// A pod that is not ready.
 #[derive(Debug, PartialEq, Eq)]
-struct Waiting {
+struct UnreadyPod {
     name: String,
     state: String,
     /// The image that the pod's node cannot pull.
-    missing: Option<Missing>,
+    missing_image: Option<MissingImage>,
 }
 
 /// An image that a node cannot pull.
 #[derive(Debug, PartialEq, Eq)]
-struct Missing {
+struct MissingImage {
     image: String,
     /// Whether the node will never try to pull the image.
     is_final: bool,
 }
 
 /// Lists the pods that are not ready, each with the reason.
-fn waiting(list: &Value) -> Vec<Waiting> {
+fn unready_pods(list: &Value) -> Vec<UnreadyPod> {
     let pods = list["items"].as_array().into_iter().flatten();
     pods.filter(|pod| condition(pod, "Ready").is_none_or(|c| c["status"] != "True")).map(state).collect()
 }
@@ -164,18 +169,18 @@ fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
     pod["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == kind)
 }
 
-fn state(pod: &Value) -> Waiting {
+fn state(pod: &Value) -> UnreadyPod {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     if !pod["metadata"]["deletionTimestamp"].is_null() {
         let state = "is being deleted".to_owned();
-        return Waiting { name: text(&pod["metadata"]["name"]), state, missing: None };
+        return UnreadyPod { name: text(&pod["metadata"]["name"]), state, missing_image: None };
     }
     let containers = ["initContainerStatuses", "containerStatuses"].into_iter();
     let containers = containers.filter_map(|key| pod["status"][key].as_array()).flatten();
     let reasons = containers.filter(|container| container["state"]["waiting"]["reason"].is_string());
     // A node's image pull message is long and changes with every attempt, so it is summarized.
-    let (imageless, others): (Vec<&Value>, Vec<&Value>) =
-        reasons.partition(|c| NO_IMAGE.iter().any(|reason| c["state"]["waiting"]["reason"] == *reason));
+    let (imageless, others): (Vec<&Value>, Vec<&Value>) = reasons
+        .partition(|c| IMAGE_ERROR_REASONS.iter().any(|reason| c["state"]["waiting"]["reason"] == *reason));
     let mut words = vec![text(&pod["status"]["phase"])];
     if let Some(refused) = condition(pod, "PodScheduled").filter(|c| c["status"] == "False") {
         words.push(text(&refused["message"]));
@@ -186,15 +191,19 @@ fn state(pod: &Value) -> Waiting {
             words.push(format!("waits for the readiness gate {gate}"));
         }
     }
-    let missing = imageless.first().map(|container| Missing {
+    let missing_image = imageless.first().map(|container| MissingImage {
         image: text(&container["image"]),
-        is_final: FINAL.iter().any(|reason| container["state"]["waiting"]["reason"] == *reason),
+        is_final: PERMANENT_IMAGE_ERRORS
+            .iter()
+            .any(|reason| container["state"]["waiting"]["reason"] == *reason),
     });
-    words.extend(missing.iter().map(|m| format!("its node has no image {} and could not pull it", m.image)));
+    words.extend(
+        missing_image.iter().map(|m| format!("its node has no image {} and could not pull it", m.image)),
+    );
     words.extend(others.iter().map(|container| &container["state"]["waiting"]).map(|waiting| {
         format!("{} {}", text(&waiting["reason"]), text(&waiting["message"])).trim().to_owned()
     }));
-    Waiting { name: text(&pod["metadata"]["name"]), state: words.join(", "), missing }
+    UnreadyPod { name: text(&pod["metadata"]["name"]), state: words.join(", "), missing_image }
 }
 
 #[cfg(test)]
@@ -203,20 +212,26 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nobody_waits_for_a_workload_that_another_one_replaces() {
+    fn replaced_workload_is_not_awaited() {
         let former = "statefulset.apps/sealane-gateway\n";
-        assert_eq!(staying(former), ["statefulset.apps/sealane-gateway"]);
+        assert_eq!(without_replaced(former), ["statefulset.apps/sealane-gateway"]);
         let both = format!("{former}deployment.apps/sealane-gateway\n");
-        assert_eq!(staying(&both), ["deployment.apps/sealane-gateway"]);
+        assert_eq!(without_replaced(&both), ["deployment.apps/sealane-gateway"]);
         let others = "statefulset.apps/sealane-agent\ndeployment.apps/sealane-gateway\n";
-        assert_eq!(staying(others), ["statefulset.apps/sealane-agent", "deployment.apps/sealane-gateway"]);
+        assert_eq!(
+            without_replaced(others),
+            ["statefulset.apps/sealane-agent", "deployment.apps/sealane-gateway"]
+        );
     }
 
     #[test]
     fn a_rollout_waits_for_the_readiness_gate_of_each_pod() {
         let workload = json!({"spec": {"replicas": 3}});
-        assert_eq!(rollout_timeout(&workload, Duration::ZERO), PATIENCE);
-        assert_eq!(rollout_timeout(&workload, Duration::from_secs(100)), PATIENCE + Duration::from_secs(300));
+        assert_eq!(rollout_timeout(&workload, Duration::ZERO), ROLLOUT_TIMEOUT);
+        assert_eq!(
+            rollout_timeout(&workload, Duration::from_secs(100)),
+            ROLLOUT_TIMEOUT + Duration::from_secs(300)
+        );
         let pod =
             json!({"spec": {"readinessGates": [{"conditionType": "a/b"}]}, "status": {"phase": "Running"}});
         assert_eq!(state(&pod).state, "Running, waits for the readiness gate a/b");
@@ -255,10 +270,11 @@ mod tests {
             pod("d", "False", json!({"phase": "Pending", "containerStatuses": never})),
             ending,
         ]});
-        let waits = |name: &str, state: &str, missing: Option<(&str, bool)>| Waiting {
+        let waits = |name: &str, state: &str, missing: Option<(&str, bool)>| UnreadyPod {
             name: name.to_owned(),
             state: state.to_owned(),
-            missing: missing.map(|(image, is_final)| Missing { image: image.to_owned(), is_final }),
+            missing_image: missing
+                .map(|(image, is_final)| MissingImage { image: image.to_owned(), is_final }),
         };
         let imageless = |image: &str| format!("Pending, its node has no image {image} and could not pull it");
         let expected = [
@@ -267,7 +283,7 @@ mod tests {
             waits("d", &imageless("sealane:2"), Some(("sealane:2", true))),
             waits("e", "is being deleted", None),
         ];
-        assert_eq!(waiting(&list), expected);
+        assert_eq!(unready_pods(&list), expected);
         assert!(no_image("sealane:1").ends_with("Then run this command again"));
         assert!(
             no_image("sealane:1")
@@ -277,15 +293,18 @@ mod tests {
 
     #[tokio::test]
     async fn the_workload_is_read_only_if_a_pod_lacks_its_image() {
-        let pod = |image: Option<&str>| Waiting {
+        let pod = |image: Option<&str>| UnreadyPod {
             name: "a".to_owned(),
             state: "Pending".to_owned(),
-            missing: image.map(|image| Missing { image: image.to_owned(), is_final: false }),
+            missing_image: image.map(|image| MissingImage { image: image.to_owned(), is_final: false }),
         };
         let unread = async { bail!("it was read") };
-        assert_eq!(awaited(vec![pod(None)], unread).await.unwrap(), [pod(None)]);
+        assert_eq!(without_stale_pods(vec![pod(None)], unread).await.unwrap(), [pod(None)]);
         let workload = json!({"spec": {"template": {"spec": {"containers": [{"image": "new"}]}}}});
         let pods = vec![pod(None), pod(Some("former")), pod(Some("new"))];
-        assert_eq!(awaited(pods, async { Ok(workload) }).await.unwrap(), [pod(None), pod(Some("new"))]);
+        assert_eq!(
+            without_stale_pods(pods, async { Ok(workload) }).await.unwrap(),
+            [pod(None), pod(Some("new"))]
+        );
     }
 }

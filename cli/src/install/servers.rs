@@ -1,16 +1,16 @@
 //! `sealane federation install`.
 
-use super::aws::{self, Metadata};
-use super::charts::Charts;
-use super::expose::{self, Expose, Nodes};
+use super::aws::{self, MetadataMap};
+use super::charts::UnpackedCharts;
+use super::expose::{self, Expose, NodeAddresses};
 use super::platform::Platform;
-use super::release::Release;
-use super::{Common, crds, membership, plan, prepare, rollout, say, step};
-use crate::k8s::hub::Hub;
-use crate::k8s::tools::Cluster;
+use super::release::ChartRelease;
+use super::{InstallOptions, crds, ensure_namespace, membership, print_plan, print_progress, rollout, step};
+use crate::k8s::hub::HubCluster;
+use crate::k8s::tools::KubectlCluster;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -20,9 +20,9 @@ const CHART: &str = "sealane-federation";
 /// The delay before servers behind a new load balancer are queried again.
 const STATUS_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The default number of servers.
-const SERVERS: u8 = 3;
+const DEFAULT_SERVER_COUNT: u8 = 3;
 /// The chart's error if the number of addresses differs from the number of servers.
-const MISCOUNTED: &str = "servers: give one for each";
+const ADDRESS_COUNT_ERROR: &str = "servers: give one for each";
 
 /// The examples of `sealane federation install --help`.
 pub const HELP: &str = "\
@@ -48,10 +48,10 @@ pub struct InstallArgs {
     pub servers: Option<u8>,
     /// The installation options.
     #[command(flatten)]
-    pub common: Common,
+    pub common: InstallOptions,
     /// The output format.
     #[arg(short, long, value_enum, default_value_t)]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 fn count(text: &str) -> Result<u8, String> {
@@ -65,7 +65,7 @@ fn count(text: &str) -> Result<u8, String> {
 
 /// The output of `sealane federation install`.
 #[derive(Debug, Serialize)]
-struct Installed {
+struct FederationInstallOutput {
     federation: String,
     servers: Vec<Value>,
     context: String,
@@ -78,39 +78,40 @@ struct Installed {
 /// # Errors
 /// The error names the failed step.
 pub async fn run(args: InstallArgs) -> Result<()> {
-    install(args).await.map_err(explained)
+    install(args).await.map_err(explain_address_count)
 }
 
 async fn install(args: InstallArgs) -> Result<()> {
     args.common.ensure_readable()?;
-    let (cluster, charts) = (Cluster::new(&args.kube_context), Charts::unpack()?);
-    let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
+    let (cluster, charts) = (KubectlCluster::new(&args.kube_context), UnpackedCharts::unpack()?);
+    let release =
+        ChartRelease { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
     let known = step("check for installed servers", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, known.is_some())?;
     let values = match known {
         Some(known) => {
-            agree(&known, &args)?;
+            ensure_unchanged(&known, &args)?;
             known
         }
         None => step("determine the servers' external addresses", values(&release, &args, &platform)).await?,
     };
     let labels = match platform.aws {
         Some(aws) if exposure(&values) == Expose::LoadBalancer => aws.readiness_gate_labels(),
-        _ => Metadata::new(),
+        _ => MetadataMap::new(),
     };
     if args.common.dry_run {
-        return plan(args.output, &args.common, release, values, None, labels).await;
+        return print_plan(args.output, &args.common, release, values, None, labels).await;
     }
     step("install the CRDs", async {
-        prepare(&cluster).await?;
+        ensure_namespace(&cluster).await?;
         aws::label_namespace(&cluster, &labels).await?;
         crds::for_servers(&release).await
     })
     .await?;
     step("install the servers", release.install(&values)).await?;
     let timeout = platform.registration_timeout();
-    step("start the servers", rollout::ready(&cluster, "federation", timeout)).await?;
+    step("start the servers", rollout::wait_ready(&cluster, "federation", timeout)).await?;
     let mut installed = step("query the servers", ask_with_retries(&args.kube_context, timeout)).await?;
     // Ignore errors: the user may not be allowed to read it, and it is only informational.
     let member_of = membership::federation(&cluster).await.ok().flatten();
@@ -120,8 +121,8 @@ async fn install(args: InstallArgs) -> Result<()> {
 
 /// Adds advice if the chart reports that there is not one address for each server. The command plans addresses for
 /// `--servers`, and does not read the values files.
-fn explained(error: anyhow::Error) -> anyhow::Error {
-    if !format!("{error:#}").contains(MISCOUNTED) {
+fn explain_address_count(error: anyhow::Error) -> anyhow::Error {
+    if !format!("{error:#}").contains(ADDRESS_COUNT_ERROR) {
         return error;
     }
     error.context(
@@ -132,8 +133,8 @@ fn explained(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// The chart values for a first installation.
-async fn values(release: &Release<'_>, args: &InstallArgs, platform: &Platform) -> Result<Value> {
-    let count = args.servers.unwrap_or(SERVERS);
+async fn values(release: &ChartRelease<'_>, args: &InstallArgs, platform: &Platform) -> Result<Value> {
+    let count = args.servers.unwrap_or(DEFAULT_SERVER_COUNT);
     let expose = match args.common.expose {
         Some(expose) => expose,
         None => expose::default_expose(release.cluster, platform).await?,
@@ -141,19 +142,19 @@ async fn values(release: &Release<'_>, args: &InstallArgs, platform: &Platform) 
     match expose {
         Expose::None => return Ok(expose::servers(expose, &[], count)),
         Expose::NodePort => {
-            return Ok(expose::servers(expose, Nodes::of(release.cluster).await?.hosts(), count));
+            return Ok(expose::servers(expose, NodeAddresses::of(release.cluster).await?.hosts(), count));
         }
         Expose::LoadBalancer => {}
     }
-    args.common.ensure_balanced("servers.addresses")?;
-    prepare(release.cluster).await?;
-    let mut values = expose::servers(expose, &expose::pending(count), count);
+    args.common.ensure_not_dry_run("servers.addresses")?;
+    ensure_namespace(release.cluster).await?;
+    let mut values = expose::servers(expose, &expose::placeholder_hosts(count), count);
     if let Some(aws) = platform.aws
         && let Some(annotations) = aws.annotations(release, &values).await?
     {
         values["external"]["annotations"] = annotations.into();
     }
-    let hosts = expose::balanced(release, &values).await?;
+    let hosts = expose::create_load_balancers(release, &values).await?;
     values["servers"] = expose::servers(expose, &hosts, count)["servers"].take();
     Ok(values)
 }
@@ -168,8 +169,8 @@ fn exposure(values: &Value) -> Expose {
 }
 
 /// Rejects flags that would change installed servers, which recorded their addresses when they joined.
-fn agree(known: &Value, args: &InstallArgs) -> Result<()> {
-    let count = known["servers"]["replicas"].as_u64().unwrap_or(SERVERS.into());
+fn ensure_unchanged(known: &Value, args: &InstallArgs) -> Result<()> {
+    let count = known["servers"]["replicas"].as_u64().unwrap_or(DEFAULT_SERVER_COUNT.into());
     let expose = exposure(known);
     ensure!(
         args.servers.is_none_or(|servers| u64::from(servers) == count)
@@ -182,11 +183,11 @@ fn agree(known: &Value, args: &InstallArgs) -> Result<()> {
 
 /// Queries the servers, with retries: the request goes to their advertised addresses, and a new load balancer may not
 /// forward yet.
-async fn ask_with_retries(context: &str, timeout: Duration) -> Result<Installed> {
+async fn ask_with_retries(context: &str, timeout: Duration) -> Result<FederationInstallOutput> {
     let deadline = Instant::now() + timeout;
     loop {
-        match ask(context).await {
-            Err(error) if Instant::now() < deadline => say(&format!("  retrying: {error:#}")),
+        match query_status(context).await {
+            Err(error) if Instant::now() < deadline => print_progress(&format!("  retrying: {error:#}")),
             result => return result,
         }
         sleep(STATUS_RETRY_DELAY).await;
@@ -194,20 +195,21 @@ async fn ask_with_retries(context: &str, timeout: Duration) -> Result<Installed>
 }
 
 /// Queries the servers' status.
-async fn ask(context: &str) -> Result<Installed> {
-    let said = Hub::new(context).sealane(&["--output=json".to_owned(), "status".to_owned()], b"").await?;
-    let said: Value = serde_json::from_str(&said).context("cannot parse the servers' response")?;
-    let federation = said["status"]["federation"]
+async fn query_status(context: &str) -> Result<FederationInstallOutput> {
+    let status =
+        HubCluster::new(context).sealane(&["--output=json".to_owned(), "status".to_owned()], b"").await?;
+    let status: Value = serde_json::from_str(&status).context("cannot parse the servers' response")?;
+    let federation = status["status"]["federation"]
         .as_str()
         .context("the servers' response has no federation id")?
         .to_owned();
-    let servers = said["servers"].as_array().into_iter().flatten();
+    let servers = status["servers"].as_array().into_iter().flatten();
     let servers = servers.map(|s| json!({"id": s["id"], "address": s["address"]})).collect();
-    Ok(Installed { federation, servers, context: context.to_owned(), member_of: None })
+    Ok(FederationInstallOutput { federation, servers, context: context.to_owned(), member_of: None })
 }
 
-fn text(installed: &Installed) -> String {
-    let Installed { federation, servers, context, member_of } = installed;
+fn text(installed: &FederationInstallOutput) -> String {
+    let FederationInstallOutput { federation, servers, context, member_of } = installed;
     let addresses: Vec<&str> = servers.iter().filter_map(|s| s["address"].as_str()).collect();
     let member = member_of.as_ref().map(|other| {
         format!(
@@ -240,36 +242,39 @@ mod tests {
     }
 
     #[test]
-    fn people_are_told_that_the_hub_is_a_member_elsewhere() {
-        let said = |member_of: Option<&str>| {
+    fn output_mentions_hub_membership_in_another_federation() {
+        let status = |member_of: Option<&str>| {
             let [federation, context] = ["07", "hub"].map(str::to_owned);
             let member_of = member_of.map(str::to_owned);
-            text(&Installed { federation, servers: Vec::new(), context, member_of })
+            text(&FederationInstallOutput { federation, servers: Vec::new(), context, member_of })
         };
-        assert!(said(Some("08")).contains("context hub itself is a member of another federation, 08,"));
-        assert!(!said(None).contains("another federation"));
+        assert!(status(Some("08")).contains("context hub itself is a member of another federation, 08,"));
+        assert!(!status(None).contains("another federation"));
     }
 
     #[test]
-    fn servers_that_are_there_keep_their_number_and_addresses() {
+    fn installed_servers_keep_their_number_and_addresses() {
         let known = expose::servers(Expose::NodePort, &["10.0.0.1".to_owned()], 1);
         let nothing: &[&str] = &[];
         for same in [nothing, &["--servers", "1"], &["--expose", "node-port"]] {
-            assert!(agree(&known, &parse(same).unwrap()).is_ok(), "{same:?}");
+            assert!(ensure_unchanged(&known, &parse(same).unwrap()).is_ok(), "{same:?}");
         }
         for other in [&["--servers", "3"][..], &["--expose", "load-balancer"]] {
-            let refused = agree(&known, &parse(other).unwrap()).unwrap_err().to_string();
+            let refused = ensure_unchanged(&known, &parse(other).unwrap()).unwrap_err().to_string();
             assert!(refused.starts_with("the servers are installed already (replicas: 1)"), "{refused}");
         }
         // Servers that were installed by Helm, with default values.
-        assert!(agree(&json!({}), &parse(&["--servers", "3", "--expose", "none"]).unwrap()).is_ok());
+        assert!(
+            ensure_unchanged(&json!({}), &parse(&["--servers", "3", "--expose", "none"]).unwrap()).is_ok()
+        );
         assert!(parse(&["--servers", "2"]).unwrap_err().to_string().contains("1, 3 or 5 servers"));
     }
 
     #[test]
-    fn who_states_the_number_of_servers_only_in_a_file_is_told_of_the_option() {
-        let told =
-            |said: &'static str| explained(anyhow::Error::msg(said).context("cannot install")).to_string();
+    fn replicas_only_in_values_file_advises_servers_flag() {
+        let told = |status: &'static str| {
+            explain_address_count(anyhow::Error::msg(status).context("cannot install")).to_string()
+        };
         let chart = "servers.addresses has 3 entries for 1 servers: give one for each, or none";
         assert!(told(chart).contains("give the number with --servers"));
         assert_eq!(told("Unauthorized"), "cannot install");

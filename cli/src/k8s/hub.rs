@@ -1,12 +1,12 @@
 //! Access to federation servers on Kubernetes from outside. The command runs in a server's pod, which has an administrator's
 //! context. So no key leaves that cluster, and anyone who may `kubectl exec` there is an administrator.
 
-use crate::k8s::tools::{Cluster, NAMESPACE, PATIENCE, Refused, selector};
+use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure, ROLLOUT_TIMEOUT, selector};
 use anyhow::{Context, Result, anyhow};
 use sealane_api::{Cluster as Member, Clusters, Problem, Status};
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::exit::Failure;
-use sealane_client::output::say;
+use sealane_client::exit::CommandFailure;
+use sealane_client::output::print_progress;
 use sealane_client::rest::StatusClient;
 use serde::Deserialize;
 use std::time::Duration;
@@ -14,39 +14,40 @@ use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
 /// Selects any server's pod; kubectl prefers a ready one.
-pub(crate) const EXEC: [&str; 3] = ["exec", "statefulset/sealane-federation", "--container=server"];
-pub(crate) const PROGRAM: [&str; 2] = ["--", "/sealane"];
+pub(crate) const KUBECTL_EXEC_ARGS: [&str; 3] =
+    ["exec", "statefulset/sealane-federation", "--container=server"];
+pub(crate) const SEALANE_COMMAND_ARGS: [&str; 2] = ["--", "/sealane"];
 /// The delay between attempts while the servers start.
-const PAUSE: Duration = Duration::from_secs(2);
+const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The error for unparsable output of a server's pod.
-pub(crate) const OTHER_VERSION: &str =
+pub(crate) const OTHER_VERSION_MESSAGE: &str =
     "cannot parse the output of the server's pod, which may run a different version than this command";
 
 /// How the servers of a federation are reached.
 #[derive(Debug, Clone, Copy)]
-pub enum Servers<'a> {
+pub enum ServerAccess<'a> {
     /// Directly, with a local administrator's context.
-    Dialled(&'a AdminContext),
+    Direct(&'a AdminContext),
     /// By `kubectl exec` in their pods.
-    Kubernetes(&'a Hub),
+    Kubernetes(&'a HubCluster),
 }
 
-impl Servers<'_> {
+impl ServerAccess<'_> {
     /// The id of the servers' federation.
     pub(crate) async fn federation(self) -> Result<String> {
         match self {
-            Servers::Dialled(context) => Ok(context.federation().to_owned()),
-            Servers::Kubernetes(hub) => Ok(hub.status().await?.federation),
+            ServerAccess::Direct(context) => Ok(context.federation().to_owned()),
+            ServerAccess::Kubernetes(hub) => Ok(hub.status().await?.federation),
         }
     }
 
     /// Lists all clusters.
     pub(crate) async fn clusters(self) -> Result<Clusters> {
         match self {
-            Servers::Dialled(context) => StatusClient::new(context.clone()).clusters().await,
-            Servers::Kubernetes(hub) => {
-                let said = hub.sealane(&["--output=json", "clusters"].map(str::to_owned), b"").await?;
-                serde_json::from_str(&said).context(OTHER_VERSION)
+            ServerAccess::Direct(context) => StatusClient::new(context.clone()).clusters().await,
+            ServerAccess::Kubernetes(hub) => {
+                let output = hub.sealane(&["--output=json", "clusters"].map(str::to_owned), b"").await?;
+                serde_json::from_str(&output).context(OTHER_VERSION_MESSAGE)
             }
         }
     }
@@ -54,18 +55,18 @@ impl Servers<'_> {
     /// Lists the problems; empty for servers too old to report them.
     pub(crate) async fn problems(self) -> Result<Vec<Problem>> {
         match self {
-            Servers::Dialled(context) => {
+            ServerAccess::Direct(context) => {
                 let found = StatusClient::new(context.clone()).problems().await?;
                 Ok(found.map(|found| found.problems).unwrap_or_default())
             }
-            Servers::Kubernetes(hub) => Ok(hub.glance().await?.problems),
+            ServerAccess::Kubernetes(hub) => Ok(hub.status_json().await?.problems),
         }
     }
 }
 
 /// The relevant fields of the JSON output of `sealane status`.
 #[derive(Debug, Deserialize)]
-struct Glance {
+struct StatusJson {
     status: Status,
     #[serde(default)]
     problems: Vec<Problem>,
@@ -73,46 +74,47 @@ struct Glance {
 
 /// The cluster where a federation's servers run.
 #[derive(Debug, Clone)]
-pub struct Hub(Cluster);
+pub struct HubCluster(KubectlCluster);
 
-impl Hub {
+impl HubCluster {
     /// Selects the cluster by its kubeconfig context.
     #[must_use]
     pub fn new(context: &str) -> Self {
-        Hub(Cluster::new(context))
+        HubCluster(KubectlCluster::new(context))
     }
 
     /// The Kubernetes cluster that hosts the servers.
-    pub(crate) fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &KubectlCluster {
         &self.0
     }
 
     /// Runs `sealane` in a server's pod with this input, and returns its output. Waits for servers that are still starting.
     pub(crate) async fn sealane(&self, words: &[String], input: &[u8]) -> Result<String> {
-        let mut all = EXEC.to_vec();
+        let mut all = KUBECTL_EXEC_ARGS.to_vec();
         all.push("--stdin");
-        all.extend(PROGRAM);
+        all.extend(SEALANE_COMMAND_ARGS);
         all.extend(words.iter().map(String::as_str));
-        let begun = Instant::now();
-        let mut is_told = false;
+        let started = Instant::now();
+        let mut is_announced = false;
         loop {
             let error = match self.0.kubectl(&all, input).await {
-                Ok(said) => return Ok(said),
+                Ok(output) => return Ok(output),
                 Err(error) => error,
             };
             // Without a container the command did not run, so a retry is safe.
-            let starts = error.downcast_ref::<Refused>().is_some_and(|refused| is_starting(&refused.said));
-            if !starts || begun.elapsed() > PATIENCE {
+            let starts =
+                error.downcast_ref::<ProgramFailure>().is_some_and(|refused| is_starting(&refused.stderr));
+            if !starts || started.elapsed() > ROLLOUT_TIMEOUT {
                 return Err(failure(error, self.0.name()));
             }
-            if !is_told {
-                say(&format!(
+            if !is_announced {
+                print_progress(&format!(
                     "  the federation servers in context {} are still starting: waiting for them",
                     self.0.name()
                 ));
-                is_told = true;
+                is_announced = true;
             }
-            sleep(PAUSE).await;
+            sleep(STARTUP_RETRY_DELAY).await;
         }
     }
 
@@ -123,17 +125,17 @@ impl Hub {
 
     /// The federation's status.
     pub(crate) async fn status(&self) -> Result<Status> {
-        Ok(self.glance().await?.status)
+        Ok(self.status_json().await?.status)
     }
 
-    async fn glance(&self) -> Result<Glance> {
-        let said = self.sealane(&["--output=json", "status"].map(str::to_owned), b"").await?;
-        serde_json::from_str(&said).context(OTHER_VERSION)
+    async fn status_json(&self) -> Result<StatusJson> {
+        let output = self.sealane(&["--output=json", "status"].map(str::to_owned), b"").await?;
+        serde_json::from_str(&output).context(OTHER_VERSION_MESSAGE)
     }
 
     /// The context's name, unless the servers' cluster is one of these members. Also returns it if the user may not read the
     /// cluster's UID.
-    pub(crate) async fn unless_among(&self, clusters: &[Member]) -> Option<String> {
+    pub(crate) async fn name_unless_member(&self, clusters: &[Member]) -> Option<String> {
         let uid = self.0.uid().await.ok();
         let is_member = uid.is_some() && clusters.iter().any(|cluster| cluster.uid == uid);
         (!is_member).then(|| self.0.name().to_owned())
@@ -146,8 +148,8 @@ impl Hub {
         let mut versions = Vec::new();
         for name in pods.filter_map(|pod| pod["metadata"]["name"].as_str()) {
             let words = ["exec", name, "--container=server", "--", "/sealane", "--version"];
-            let said = self.0.kubectl(&words, b"").await.ok();
-            let version = said.and_then(|said| said.trim().strip_prefix("sealane ").map(str::to_owned));
+            let output = self.0.kubectl(&words, b"").await.ok();
+            let version = output.and_then(|output| output.trim().strip_prefix("sealane ").map(str::to_owned));
             versions.push((name.to_owned(), version));
         }
         Ok(versions)
@@ -155,50 +157,52 @@ impl Hub {
 
     /// Rewrites a line of kubectl's standard error. `None` drops kubectl's exit code line, since the command in the pod has
     /// given the reason.
-    pub(crate) fn instead(&self, said: &str) -> Option<String> {
-        let is_ending = said.starts_with("command terminated with exit code");
-        let absent = self.0.unknown(said).or_else(|| unserved(said, self.0.name()));
+    pub(crate) fn rewrite_stderr(&self, output: &str) -> Option<String> {
+        let is_ending = output.starts_with("command terminated with exit code");
+        let absent =
+            self.0.unknown_context_message(output).or_else(|| no_servers_message(output, self.0.name()));
         let absent = absent.map(|absent| format!("sealane: {absent}"));
-        absent.or_else(|| (!is_ending).then(|| said.to_owned()))
+        absent.or_else(|| (!is_ending).then(|| output.to_owned()))
     }
 }
 
 /// Converts the exit code and error of the command in the pod, as if it had run locally.
 fn failure(error: anyhow::Error, context: &str) -> anyhow::Error {
-    let Some((code, said)) = error.downcast_ref::<Refused>().map(|r| (r.code, r.said.clone())) else {
+    let Some((code, output)) = error.downcast_ref::<ProgramFailure>().map(|r| (r.code, r.stderr.clone()))
+    else {
         return error;
     };
-    if let Some(absent) = unserved(&said, context) {
+    if let Some(absent) = no_servers_message(&output, context) {
         return anyhow!(absent);
     }
-    let said = said.strip_prefix("sealane: ").unwrap_or(&said);
-    let bare = |start: &str| said.strip_prefix(start).unwrap_or(said).to_owned();
+    let output = output.strip_prefix("sealane: ").unwrap_or(&output);
+    let bare = |start: &str| output.strip_prefix(start).unwrap_or(output).to_owned();
     match code {
-        Some(3) => Failure::NotFound(said.to_owned()).into(),
-        Some(4) => Failure::Refused(bare("refused: ")).into(),
-        Some(5) => Failure::Unreachable(said.to_owned()).into(),
-        Some(6) => Failure::Busy(bare("the servers are busy, so try again later: ")).into(),
-        Some(7) => Failure::Unwell(said.to_owned()).into(),
+        Some(3) => CommandFailure::NotFound(output.to_owned()).into(),
+        Some(4) => CommandFailure::Refused(bare("refused: ")).into(),
+        Some(5) => CommandFailure::Unreachable(output.to_owned()).into(),
+        Some(6) => CommandFailure::Busy(bare("the servers are busy, so try again later: ")).into(),
+        Some(7) => CommandFailure::Unhealthy(output.to_owned()).into(),
         _ => error,
     }
 }
 
 /// Whether kubectl's error means that the pod's server container has not started yet.
-fn is_starting(said: &str) -> bool {
-    said.contains("container not found (\"server\")")
+fn is_starting(output: &str) -> bool {
+    output.contains("container not found (\"server\")")
 }
 
 /// The message for a kubectl error that means that the cluster has no servers, or none yet.
-fn unserved(said: &str, context: &str) -> Option<String> {
-    if is_starting(said) {
+fn no_servers_message(output: &str, context: &str) -> Option<String> {
+    if is_starting(output) {
         return Some(format!(
             "the federation servers in context {context} are still starting: try again in a minute"
         ));
     }
     let absent =
         [format!("namespaces \"{NAMESPACE}\" not found"), "\"sealane-federation\" not found".to_owned()];
-    let is_so =
-        said.starts_with("Error from server (NotFound)") && absent.iter().any(|a| said.contains(a.as_str()));
+    let is_so = output.starts_with("Error from server (NotFound)")
+        && absent.iter().any(|a| output.contains(a.as_str()));
     is_so.then(|| {
         format!(
             "no federation servers in context {context}; install them with `sealane federation install \
@@ -212,22 +216,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_without_servers_is_called_that() {
+    fn context_without_servers_is_explained() {
         let absent = "no federation servers in context west; install them with `sealane federation install --kube-context west`";
         for what in ["namespaces \"sealane-system\"", "statefulsets.apps \"sealane-federation\""] {
-            let said = format!("Error from server (NotFound): {what} not found");
-            assert_eq!(unserved(&said, "west").as_deref(), Some(absent));
+            let output = format!("Error from server (NotFound): {what} not found");
+            assert_eq!(no_servers_message(&output, "west").as_deref(), Some(absent));
         }
-        assert_eq!(unserved("Error from server (NotFound): pods \"a\" not found", "west"), None);
+        assert_eq!(no_servers_message("Error from server (NotFound): pods \"a\" not found", "west"), None);
         let starting =
             "error: Internal error occurred: unable to upgrade connection: container not found (\"server\")";
-        assert!(unserved(starting, "west").is_some_and(|said| said.contains("west still start")));
-        assert_eq!(unserved("no cluster \"sealane-federation\" not found", "west"), None);
+        assert!(
+            no_servers_message(starting, "west").is_some_and(|output| output.contains("west still start"))
+        );
+        assert_eq!(no_servers_message("no cluster \"sealane-federation\" not found", "west"), None);
     }
 
     #[test]
     fn a_relayed_command_explains_a_context_that_the_kubeconfig_does_not_have() {
-        let told = |said: &str| Hub::new("nowhere").instead(said);
+        let told = |output: &str| HubCluster::new("nowhere").rewrite_stderr(output);
         let unknown = told("error: context \"nowhere\" does not exist").unwrap();
         assert!(unknown.starts_with("sealane: the kubeconfig has no context nowhere: "), "{unknown}");
         assert_eq!(told("error: context canceled").as_deref(), Some("error: context canceled"));

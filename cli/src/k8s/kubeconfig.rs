@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 /// The options that select a cluster's API server.
 #[derive(Debug, Clone, Default, Args)]
-pub struct Access {
+pub struct KubeconfigArgs {
     /// The kubeconfig file for access to the cluster [default: the file that KUBECONFIG names, or ~/.kube/config].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
@@ -19,7 +19,7 @@ pub struct Access {
     pub kube_context: Option<String>,
 }
 
-impl Access {
+impl KubeconfigArgs {
     /// Creates a client of the API server, without connecting yet.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn the_kubeconfig_is_the_one_that_kubectl_would_read() {
         let file = |given: Option<&str>, variable: &str| {
-            let access = Access { kubeconfig: given.map(PathBuf::from), kube_context: None };
+            let access = KubeconfigArgs { kubeconfig: given.map(PathBuf::from), kube_context: None };
             access.file(Some(OsStr::new(variable))).map(|file| file.display().to_string())
         };
         assert_eq!(file(Some("given"), "named").unwrap(), "given");

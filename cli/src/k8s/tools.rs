@@ -19,40 +19,41 @@ use tokio::time::timeout;
 /// The namespace in which the charts install everything.
 pub(crate) const NAMESPACE: &str = "sealane-system";
 /// How long a workload may take to become ready.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+pub(crate) const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout for one invocation.
-const LIMIT: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// How much of a failed program's standard error is kept.
-const SAID: usize = 2_000;
+const MAX_STDERR_CHARS: usize = 2_000;
 
-const KUBECTL: Program = Program { name: "kubectl", source: "https://kubernetes.io/docs/tasks/tools" };
-const HELM: Program = Program { name: "helm", source: "https://helm.sh/docs/intro/install" };
+const KUBECTL: ExternalProgram =
+    ExternalProgram { name: "kubectl", source: "https://kubernetes.io/docs/tasks/tools" };
+const HELM: ExternalProgram = ExternalProgram { name: "helm", source: "https://helm.sh/docs/intro/install" };
 
 /// An external program, and where to get it.
 #[derive(Debug, Clone, Copy)]
-struct Program {
+struct ExternalProgram {
     name: &'static str,
     source: &'static str,
 }
 
 /// An external program exited with an error.
 #[derive(Debug, thiserror::Error)]
-#[error("{program}: {said}")]
-pub(crate) struct Refused {
+#[error("{program}: {stderr}")]
+pub(crate) struct ProgramFailure {
     pub(crate) program: &'static str,
     /// Its exit code; `None` if a signal ended it.
     pub(crate) code: Option<i32>,
     /// Its standard error, on one line.
-    pub(crate) said: String,
+    pub(crate) stderr: String,
 }
 
 /// A Kubernetes cluster, by its context in the kubeconfig.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cluster(String);
+pub(crate) struct KubectlCluster(String);
 
-impl Cluster {
+impl KubectlCluster {
     pub(crate) fn new(context: &str) -> Self {
-        Cluster(context.to_owned())
+        KubectlCluster(context.to_owned())
     }
 
     /// The name of the kubeconfig context.
@@ -64,13 +65,13 @@ impl Cluster {
     pub(crate) async fn kubectl(&self, words: &[&str], input: &[u8]) -> Result<String> {
         let mut command = self.command();
         command.args(words);
-        run(KUBECTL, command, input).await.map_err(|error| self.explained(error))
+        run(KUBECTL, command, input).await.map_err(|error| self.explain_error(error))
     }
 
     /// Runs `kubectl get`, and parses the JSON.
     pub(crate) async fn get(&self, words: &[&str]) -> Result<Value> {
-        let said = self.kubectl(&[&["get", "--output=json"], words].concat(), b"").await?;
-        serde_json::from_str(&said).context("kubectl did not print JSON")
+        let text = self.kubectl(&[&["get", "--output=json"], words].concat(), b"").await?;
+        serde_json::from_str(&text).context("kubectl did not print JSON")
     }
 
     /// The UID of its namespace kube-system, by which the servers identify it.
@@ -91,7 +92,7 @@ impl Cluster {
     pub(crate) async fn helm(&self, words: &[&str]) -> Result<String> {
         let mut command = command_with_kubeconfig(HELM.name);
         command.arg(format!("--kube-context={}", self.0)).arg(format!("--namespace={NAMESPACE}")).args(words);
-        run(HELM, command, b"").await.map_err(|error| self.explained(error))
+        run(HELM, command, b"").await.map_err(|error| self.explain_error(error))
     }
 
     /// Starts `kubectl port-forward` to a pod, until the child is dropped. Its first line names the local port.
@@ -101,15 +102,15 @@ impl Cluster {
         command.args(["port-forward", "--address=127.0.0.1", pod, ports.as_str()]);
         let mut command = tokio::process::Command::from(command);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-        command.spawn().map_err(|error| KUBECTL.unstarted(error))
+        command.spawn().map_err(|error| KUBECTL.spawn_error(error))
     }
 
     /// Runs kubectl with this process's standard streams, and returns its exit status. `rewrite` replaces kubectl's own
     /// lines on standard error. If `through` is given, standard output goes there.
-    pub(crate) fn hand_over(
+    pub(crate) fn run_attached(
         &self,
         words: impl IntoIterator<Item = OsString>,
-        instead: impl Fn(&str) -> Option<String> + Send,
+        rewrite: impl Fn(&str) -> Option<String> + Send,
         through: Option<&mut dyn Write>,
     ) -> Result<ExitStatus> {
         let mut command = self.command();
@@ -117,11 +118,11 @@ impl Cluster {
         if through.is_some() {
             command.stdout(Stdio::piped());
         }
-        let mut child = command.spawn().map_err(|error| KUBECTL.unstarted(error))?;
-        let (said, printed) = (child.stderr.take(), child.stdout.take());
+        let mut child = command.spawn().map_err(|error| KUBECTL.spawn_error(error))?;
+        let (text, printed) = (child.stderr.take(), child.stdout.take());
         let passed = thread::scope(|scope| {
-            if let Some(said) = said {
-                scope.spawn(move || stderr_filter::retell(said, io::stderr(), instead));
+            if let Some(text) = text {
+                scope.spawn(move || stderr_filter::filter_stderr(text, io::stderr(), rewrite));
             }
             match (printed, through) {
                 (Some(mut printed), Some(through)) => io::copy(&mut printed, through).map(drop),
@@ -134,17 +135,18 @@ impl Cluster {
     }
 
     /// Replaces the error with a clear message if the kubeconfig does not have the context.
-    fn explained(&self, error: anyhow::Error) -> anyhow::Error {
-        let said = error.downcast_ref::<Refused>().map(|refused| refused.said.as_str()).unwrap_or_default();
-        self.unknown(said).map_or(error, |unknown| anyhow!(unknown))
+    fn explain_error(&self, error: anyhow::Error) -> anyhow::Error {
+        let text =
+            error.downcast_ref::<ProgramFailure>().map(|refused| refused.stderr.as_str()).unwrap_or_default();
+        self.unknown_context_message(text).map_or(error, |unknown| anyhow!(unknown))
     }
 
     /// The message for an error of kubectl or helm that means that the kubeconfig does not have this context.
-    pub(crate) fn unknown(&self, said: &str) -> Option<String> {
+    pub(crate) fn unknown_context_message(&self, text: &str) -> Option<String> {
         let context = self.name();
         let unknown =
             [format!("context {context:?} does not exist"), format!("specified context: {context}")];
-        unknown.iter().any(|words| said.contains(words.as_str())).then(|| {
+        unknown.iter().any(|words| text.contains(words.as_str())).then(|| {
             format!(
                 "the kubeconfig has no context {context}: `kubectl config get-contexts` lists the available ones"
             )
@@ -158,9 +160,9 @@ impl Cluster {
     }
 }
 
-impl Program {
-    fn unstarted(self, error: io::Error) -> anyhow::Error {
-        let Program { name, source } = self;
+impl ExternalProgram {
+    fn spawn_error(self, error: io::Error) -> anyhow::Error {
+        let ExternalProgram { name, source } = self;
         match error.kind() {
             io::ErrorKind::NotFound => {
                 anyhow!("{name} is missing: install it ({source}), and add its directory to PATH")
@@ -170,34 +172,35 @@ impl Program {
     }
 }
 
-async fn run(program: Program, command: Command, input: &[u8]) -> Result<String> {
+async fn run(program: ExternalProgram, command: Command, input: &[u8]) -> Result<String> {
     let name = program.name;
     let mut command = tokio::process::Command::from(command);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|error| program.unstarted(error))?;
+    let mut child = command.spawn().map_err(|error| program.spawn_error(error))?;
     let mut stdin = child.stdin.take().context("it has no standard input")?;
     let write = async move {
         // Ignore the error: a program that stops reading either reports why, or needs no more.
         let _ = stdin.write_all(input).await;
         drop(stdin);
     };
-    let ended = timeout(LIMIT, async move { tokio::join!(write, child.wait_with_output()) }).await;
-    let ((), output) = ended.with_context(|| format!("{name} did not exit within {} s", LIMIT.as_secs()))?;
+    let ended = timeout(COMMAND_TIMEOUT, async move { tokio::join!(write, child.wait_with_output()) }).await;
+    let ((), output) =
+        ended.with_context(|| format!("{name} did not exit within {} s", COMMAND_TIMEOUT.as_secs()))?;
     let output = output.with_context(|| format!("cannot read the output of {name}"))?;
     if !output.status.success() {
-        let said = last_words(&output.stderr);
-        return Err(Refused { program: name, code: output.status.code(), said }.into());
+        let text = stderr_summary(&output.stderr);
+        return Err(ProgramFailure { program: name, code: output.status.code(), stderr: text }.into());
     }
     String::from_utf8(output.stdout).with_context(|| format!("the output of {name} is not UTF-8"))
 }
 
 /// The tail of a program's standard error on one line, without kubectl's exit code line.
-fn last_words(stderr: &[u8]) -> String {
+fn stderr_summary(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
     let lines = text.lines().map(str::trim);
     let own = lines.filter(|l| !l.is_empty() && !l.starts_with("command terminated with exit code"));
     let said = own.collect::<Vec<_>>().join("; ");
-    let passed = said.chars().count().saturating_sub(SAID);
+    let passed = said.chars().count().saturating_sub(MAX_STDERR_CHARS);
     said.chars().skip(passed).collect()
 }
 
@@ -210,7 +213,7 @@ pub(crate) fn selector(component: &str) -> String {
 mod tests {
     use super::*;
 
-    const SHELL: Program = Program { name: "sh", source: "https://example.org" };
+    const SHELL: ExternalProgram = ExternalProgram { name: "sh", source: "https://example.org" };
 
     fn script(text: &str) -> Command {
         let mut command = Command::new(SHELL.name);
@@ -219,32 +222,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_reads_its_input_and_says_why_it_failed() {
+    async fn program_reads_its_input_and_reports_its_stderr() {
         assert_eq!(run(SHELL, script("cat"), b"a secret").await.unwrap(), "a secret");
-        let said = "echo 'refused: no' >&2; echo >&2; echo 'command terminated with exit code 4' >&2; exit 4";
-        let error = run(SHELL, script(said), b"").await.unwrap_err();
+        let text = "echo 'refused: no' >&2; echo >&2; echo 'command terminated with exit code 4' >&2; exit 4";
+        let error = run(SHELL, script(text), b"").await.unwrap_err();
         assert_eq!(error.to_string(), "sh: refused: no");
-        assert_eq!(error.downcast_ref::<Refused>().unwrap().code, Some(4));
+        assert_eq!(error.downcast_ref::<ProgramFailure>().unwrap().code, Some(4));
     }
 
     #[test]
     fn a_context_that_the_kubeconfig_does_not_have_is_named_once() {
-        let told = |said: &str| {
-            let refused = Refused { program: "kubectl", code: Some(1), said: said.to_owned() };
-            Cluster::new("nowhere").explained(refused.into()).to_string()
+        let told = |text: &str| {
+            let refused = ProgramFailure { program: "kubectl", code: Some(1), stderr: text.to_owned() };
+            KubectlCluster::new("nowhere").explain_error(refused.into()).to_string()
         };
         let unknown = "context was not found for specified context: nowhere";
-        for said in ["error: context \"nowhere\" does not exist", &format!("{unknown}; error: {unknown}")] {
-            assert!(told(said).starts_with("the kubeconfig has no context nowhere: "), "{}", told(said));
+        for text in ["error: context \"nowhere\" does not exist", &format!("{unknown}; error: {unknown}")] {
+            assert!(told(text).starts_with("the kubeconfig has no context nowhere: "), "{}", told(text));
         }
         assert_eq!(told("Unauthorized"), "kubectl: Unauthorized");
     }
 
     #[tokio::test]
     async fn a_program_that_is_missing_is_named_with_where_to_get_it() {
-        let program = Program { name: "sealane-no-such-program", source: "https://example.org" };
+        let program = ExternalProgram { name: "sealane-no-such-program", source: "https://example.org" };
         let error = run(program, Command::new(program.name), b"").await.unwrap_err();
-        let said = "sealane-no-such-program is missing: install it (https://example.org)";
-        assert!(error.to_string().starts_with(said), "{error}");
+        let text = "sealane-no-such-program is missing: install it (https://example.org)";
+        assert!(error.to_string().starts_with(text), "{error}");
     }
 }

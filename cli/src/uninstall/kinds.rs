@@ -1,7 +1,7 @@
 //! The kinds that agents write, and the label or name by which their objects are found.
 
-use super::ownership::Proof;
-use crate::k8s::in_time;
+use super::ownership::OwnershipCheck;
+use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result};
 use kube::Client;
 use kube::api::{ApiResource, GroupVersionKind};
@@ -9,7 +9,7 @@ use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER};
 
 /// One Kubernetes kind.
 #[derive(Debug)]
-pub(super) struct Kind {
+pub(super) struct UninstallKind {
     pub(super) group: &'static str,
     /// The API versions, most preferred first.
     pub(super) versions: &'static [&'static str],
@@ -19,31 +19,31 @@ pub(super) struct Kind {
     pub(super) name: Option<&'static str>,
 }
 
-const fn mcs(kind: &'static str, plural: &'static str) -> Kind {
+const fn mcs(kind: &'static str, plural: &'static str) -> UninstallKind {
     let versions = &["v1beta1", "v1alpha1"];
-    Kind { group: "multicluster.x-k8s.io", versions, kind, plural, name: None }
+    UninstallKind { group: "multicluster.x-k8s.io", versions, kind, plural, name: None }
 }
 
-const fn v1(group: &'static str, kind: &'static str, plural: &'static str) -> Kind {
-    Kind { group, versions: &["v1"], kind, plural, name: None }
+const fn v1(group: &'static str, kind: &'static str, plural: &'static str) -> UninstallKind {
+    UninstallKind { group, versions: &["v1"], kind, plural, name: None }
 }
 
-const EXPORT: Kind = mcs("ServiceExport", "serviceexports");
-const POLICY: Kind = Kind {
+const SERVICE_EXPORT: UninstallKind = mcs("ServiceExport", "serviceexports");
+const ACCESS_POLICY: UninstallKind = UninstallKind {
     group: "sealane.dev",
     versions: &["v1alpha1"],
     kind: "AccessPolicy",
     plural: "accesspolicies",
     name: None,
 };
-const IMPORT: Kind = mcs("ServiceImport", "serviceimports");
-const SERVICE: Kind = v1("", "Service", "services");
-const SLICE: Kind = v1("discovery.k8s.io", "EndpointSlice", "endpointslices");
-pub(super) const POD: Kind = v1("", "Pod", "pods");
-pub(super) const STATEFUL_SET: Kind = v1("apps", "StatefulSet", "statefulsets");
-const LEASE: Kind = v1("coordination.k8s.io", "Lease", "leases");
-const SECRET: Kind = v1("", "Secret", "secrets");
-pub(super) const CLUSTER_PROPERTY: Kind = Kind {
+const SERVICE_IMPORT: UninstallKind = mcs("ServiceImport", "serviceimports");
+const SERVICE: UninstallKind = v1("", "Service", "services");
+const ENDPOINT_SLICE: UninstallKind = v1("discovery.k8s.io", "EndpointSlice", "endpointslices");
+pub(super) const POD: UninstallKind = v1("", "Pod", "pods");
+pub(super) const STATEFUL_SET: UninstallKind = v1("apps", "StatefulSet", "statefulsets");
+const LEASE: UninstallKind = v1("coordination.k8s.io", "Lease", "leases");
+const SECRET: UninstallKind = v1("", "Secret", "secrets");
+pub(super) const CLUSTER_PROPERTY: UninstallKind = UninstallKind {
     group: "about.k8s.io",
     versions: &["v1beta1", "v1alpha1"],
     kind: "ClusterProperty",
@@ -51,7 +51,7 @@ pub(super) const CLUSTER_PROPERTY: Kind = Kind {
     name: None,
 };
 /// The ConfigMap with the cluster's roots, in each namespace with proxies.
-const ROOTS: Kind = Kind {
+const ROOTS: UninstallKind = UninstallKind {
     group: "",
     versions: &["v1"],
     kind: "ConfigMap",
@@ -60,22 +60,26 @@ const ROOTS: Kind = Kind {
 };
 
 /// The kinds that are found by a label. Owners come before the objects that they own.
-pub(super) const LABELLED: [(Kind, &str); 4] =
-    [(IMPORT, MANAGED_BY), (SERVICE, MANAGED_BY), (SLICE, SLICE_MANAGER), (ROOTS, MANAGED_BY)];
-
-/// The users' kinds on which agents write conditions.
-pub(super) const JUDGED: [Kind; 2] = [EXPORT, POLICY];
-
-/// The objects that are found by name, each with its ownership check.
-pub(super) const OWN: [(Kind, &str, Proof); 5] = [
-    (CLUSTER_PROPERTY, "clusterset.k8s.io", Proof::Written),
-    (CLUSTER_PROPERTY, "cluster.clusterset.k8s.io", Proof::Written),
-    (LEASE, "sealane-agent", Proof::Labelled),
-    (SECRET, "sealane-agent-identity", Proof::Labelled),
-    (SECRET, "sealane-agent-ca", Proof::Labelled),
+pub(super) const LABELLED_KINDS: [(UninstallKind, &str); 4] = [
+    (SERVICE_IMPORT, MANAGED_BY),
+    (SERVICE, MANAGED_BY),
+    (ENDPOINT_SLICE, SLICE_MANAGER),
+    (ROOTS, MANAGED_BY),
 ];
 
-impl Kind {
+/// The users' kinds on which agents write conditions.
+pub(super) const WITH_OUR_CONDITIONS: [UninstallKind; 2] = [SERVICE_EXPORT, ACCESS_POLICY];
+
+/// The objects that are found by name, each with its ownership check.
+pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 5] = [
+    (CLUSTER_PROPERTY, "clusterset.k8s.io", OwnershipCheck::Written),
+    (CLUSTER_PROPERTY, "cluster.clusterset.k8s.io", OwnershipCheck::Written),
+    (LEASE, "sealane-agent", OwnershipCheck::Labelled),
+    (SECRET, "sealane-agent-identity", OwnershipCheck::Labelled),
+    (SECRET, "sealane-agent-ca", OwnershipCheck::Labelled),
+];
+
+impl UninstallKind {
     /// The API resource in one version.
     pub(super) fn resource(&self, version: &str) -> ApiResource {
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(self.group, version, self.kind), self.plural)
@@ -89,7 +93,7 @@ impl Kind {
         }
         for version in self.versions {
             let group = format!("{}/{version}", self.group);
-            match in_time(client.list_api_group_resources(&group)).await? {
+            match with_api_timeout(client.list_api_group_resources(&group)).await? {
                 Ok(list) if list.resources.iter().any(|r| r.name == self.plural) => {
                     return Ok(Some(self.resource(version)));
                 }

@@ -1,15 +1,15 @@
 //! Ownership checks for our objects with fixed names.
 
 use kube::core::ObjectMeta;
-use sealane_agent_k8s::ownership::{bears, is_ours};
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_agent_k8s::ownership::{has_label, is_managed};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 
 /// The labels that the chart gives the agents and their pods.
-pub(super) const AGENTS: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=agent";
+pub(super) const AGENT_SELECTOR: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=agent";
 
 /// What an object must have to count as ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Proof {
+pub(super) enum OwnershipCheck {
     /// Our label, and our entry in `managedFields`.
     Written,
     /// The object has Sealane's label.
@@ -18,26 +18,26 @@ pub(super) enum Proof {
     Chart,
 }
 
-impl Proof {
+impl OwnershipCheck {
     pub(super) fn holds(self, meta: &ObjectMeta) -> bool {
         match self {
-            Proof::Written => is_ours(meta, MANAGED_BY),
-            Proof::Labelled => bears(meta, MANAGED_BY, MANAGER),
-            Proof::Chart => AGENTS
+            OwnershipCheck::Written => is_managed(meta, MANAGED_BY),
+            OwnershipCheck::Labelled => has_label(meta, MANAGED_BY, MANAGER_NAME),
+            OwnershipCheck::Chart => AGENT_SELECTOR
                 .split(',')
                 .filter_map(|label| label.split_once('='))
-                .all(|(label, value)| bears(meta, label, value)),
+                .all(|(label, value)| has_label(meta, label, value)),
         }
     }
 
-    pub(super) fn missing(self) -> &'static str {
+    pub(super) fn failure_message(self) -> &'static str {
         match self {
-            Proof::Written => {
+            OwnershipCheck::Written => {
                 "it has the name of a Sealane object, but lacks Sealane's label or was not written by \
                  Sealane's agents"
             }
-            Proof::Labelled => "it has the name of a Sealane object, but lacks Sealane's label",
-            Proof::Chart => "it has the name of a Sealane object, but lacks the chart's labels",
+            OwnershipCheck::Labelled => "it has the name of a Sealane object, but lacks Sealane's label",
+            OwnershipCheck::Chart => "it has the name of a Sealane object, but lacks the chart's labels",
         }
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 
     #[test]
-    fn each_proof_asks_for_what_it_says() {
+    fn each_ownership_check_requires_its_labels() {
         let meta = |label: &str, manager: &str| ObjectMeta {
             labels: Some([(MANAGED_BY.to_owned(), label.to_owned())].into()),
             managed_fields: Some(vec![ManagedFieldsEntry {
@@ -58,16 +58,20 @@ mod tests {
             }]),
             ..ObjectMeta::default()
         };
-        let holds =
-            |meta: &ObjectMeta| [Proof::Written, Proof::Labelled, Proof::Chart].map(|p| p.holds(meta));
-        assert_eq!(holds(&meta(MANAGER, MANAGER)), [true, true, false]);
-        assert_eq!(holds(&meta(MANAGER, "another")), [false, true, false]);
-        assert_eq!(holds(&meta("another", MANAGER)), [false, false, false]);
+        let holds = |meta: &ObjectMeta| {
+            [OwnershipCheck::Written, OwnershipCheck::Labelled, OwnershipCheck::Chart].map(|p| p.holds(meta))
+        };
+        assert_eq!(holds(&meta(MANAGER_NAME, MANAGER_NAME)), [true, true, false]);
+        assert_eq!(holds(&meta(MANAGER_NAME, "another")), [false, true, false]);
+        assert_eq!(holds(&meta("another", MANAGER_NAME)), [false, false, false]);
         let labels = [("app.kubernetes.io/name", "sealane"), ("app.kubernetes.io/component", "agent")];
         let chart = |count: usize| ObjectMeta {
             labels: Some(labels[..count].iter().map(|(l, v)| ((*l).to_owned(), (*v).to_owned())).collect()),
             ..ObjectMeta::default()
         };
-        assert_eq!([chart(2), chart(1), chart(0)].map(|m| Proof::Chart.holds(&m)), [true, false, false]);
+        assert_eq!(
+            [chart(2), chart(1), chart(0)].map(|m| OwnershipCheck::Chart.holds(&m)),
+            [true, false, false]
+        );
     }
 }

@@ -1,57 +1,57 @@
 //! Paginated listing of all objects of a kind.
 
-use super::kinds::Kind;
-use crate::k8s::in_time;
+use super::kinds::UninstallKind;
+use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result};
 use kube::Api;
 use kube::api::ListParams;
 use kube::core::{ObjectList, Request};
-use sealane_agent_k8s::object::Object;
+use sealane_agent_k8s::object::LenientObject;
 
 /// The number of objects per page.
-pub(super) const PAGE: u32 = 500;
+pub(super) const PAGE_SIZE: u32 = 500;
 /// How often a listing restarts after its continue token has expired.
-const ANEW: usize = 10;
+const MAX_RELISTS: usize = 10;
 
 /// The objects of one page.
-pub(super) type Page = Vec<Object>;
+pub(super) type ObjectPage = Vec<LenientObject>;
 
 /// Lists the metadata of all objects of a kind, with only one page in memory.
-pub(super) struct Pages<'a> {
-    api: &'a Api<Object>,
-    kind: &'a Kind,
+pub(super) struct PagedList<'a> {
+    api: &'a Api<LenientObject>,
+    kind: &'a UninstallKind,
     label: Option<String>,
     /// The continue token of the next page; `None` after the last one.
     next: Option<String>,
-    anew: usize,
+    relists: usize,
 }
 
-impl<'a> Pages<'a> {
-    pub(super) fn new(api: &'a Api<Object>, kind: &'a Kind, label: Option<String>) -> Self {
-        Pages { api, kind, label, next: Some(String::new()), anew: 0 }
+impl<'a> PagedList<'a> {
+    pub(super) fn new(api: &'a Api<LenientObject>, kind: &'a UninstallKind, label: Option<String>) -> Self {
+        PagedList { api, kind, label, next: Some(String::new()), relists: 0 }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Page>> {
+    pub(super) async fn next(&mut self) -> Result<Option<ObjectPage>> {
         while let Some(token) = self.next.take() {
             let params = ListParams {
                 label_selector: self.label.clone(),
                 field_selector: self.kind.name.map(|name| format!("metadata.name={name}")),
-                limit: Some(PAGE),
+                limit: Some(PAGE_SIZE),
                 continue_token: Some(token.clone()).filter(|t| !t.is_empty()),
                 ..ListParams::default()
             };
             let request = Request::new(self.api.resource_url()).list_metadata(&params)?;
             let client = self.api.clone().into_client();
-            match in_time(client.request::<ObjectList<Object>>(request)).await {
+            match with_api_timeout(client.request::<ObjectList<LenientObject>>(request)).await {
                 Ok(Ok(page)) => {
                     self.next = page.metadata.continue_.filter(|token| !token.is_empty());
                     return Ok(Some(page.items));
                 }
                 // The continue token has expired, so start over. Objects that were already deleted do not appear again.
                 Ok(Err(kube::Error::Api(status)))
-                    if status.code == 410 && !token.is_empty() && self.anew < ANEW =>
+                    if status.code == 410 && !token.is_empty() && self.relists < MAX_RELISTS =>
                 {
-                    self.anew += 1;
+                    self.relists += 1;
                     self.next = Some(String::new());
                 }
                 answer => {

@@ -5,14 +5,14 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 /// The requests to a mock API server, as `VERB name` or `LIST token`.
-type Asked = Arc<Mutex<Vec<String>>>;
+type RequestLog = Arc<Mutex<Vec<String>>>;
 
 /// The handler of a mock API server.
-type Answer = fn(&http::Request<Body>, &Asked) -> (u16, Value);
+type MockHandler = fn(&http::Request<Body>, &RequestLog) -> (u16, Value);
 
-fn api_server(asked: Asked, answer: Answer) -> Client {
+fn api_server(requests: RequestLog, answer: MockHandler) -> Client {
     let service = tower::service_fn(move |request: http::Request<Body>| {
-        let (status, answer) = answer(&request, &asked);
+        let (status, answer) = answer(&request, &requests);
         let response =
             http::Response::builder().status(status).body(Body::from(answer.to_string().into_bytes()));
         async move { Ok::<_, Infallible>(response.unwrap()) }
@@ -21,18 +21,18 @@ fn api_server(asked: Asked, answer: Answer) -> Client {
 }
 
 fn import(name: &str) -> Value {
-    let entry = json!({"manager": MANAGER, "operation": "Apply"});
-    let labels = json!({"app.kubernetes.io/managed-by": MANAGER});
+    let entry = json!({"manager": MANAGER_NAME, "operation": "Apply"});
+    let labels = json!({"app.kubernetes.io/managed-by": MANAGER_NAME});
     json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata",
         "metadata": {"name": name, "namespace": "shop", "uid": name, "labels": labels, "managedFields": [entry]}})
 }
 
 /// Four ServiceImports in two pages. The second page's continue token expires once.
-fn imports(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
+fn imports(request: &http::Request<Body>, requests: &RequestLog) -> (u16, Value) {
     let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
-    let mut asked = asked.lock().unwrap();
+    let mut requests = requests.lock().unwrap();
     if request.method() == http::Method::DELETE {
-        asked.push(format!("DELETE {}", path.rsplit('/').next().unwrap()));
+        requests.push(format!("DELETE {}", path.rsplit('/').next().unwrap()));
         return (200, json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Success"}));
     }
     if !path.ends_with("/serviceimports") {
@@ -42,8 +42,8 @@ fn imports(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
     }
     assert!(query.contains("limit=500"), "{query}");
     let token = query.split('&').find_map(|pair| pair.strip_prefix("continue=")).unwrap_or_default();
-    asked.push(format!("LIST {token}"));
-    let (names, next) = match (token, asked.iter().filter(|a| *a == "LIST more").count()) {
+    requests.push(format!("LIST {token}"));
+    let (names, next) = match (token, requests.iter().filter(|a| *a == "LIST more").count()) {
         ("", 0) => (["a", "b"], "more"),
         ("", _) => (["c", "d"], "end"),
         ("end", _) => (["e", "f"], ""),
@@ -59,11 +59,13 @@ fn imports(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn a_page_is_deleted_before_the_next_one_is_asked_for() {
-    let asked = Asked::default();
-    let cleaner =
-        Cleaner { client: api_server(asked.clone(), imports), namespace: "sealane-system".parse().unwrap() };
-    let (kind, label) = &LABELLED[0];
+async fn page_is_deleted_before_next_is_listed() {
+    let requests = RequestLog::default();
+    let cleaner = Uninstaller {
+        client: api_server(requests.clone(), imports),
+        namespace: "sealane-system".parse().unwrap(),
+    };
+    let (kind, label) = &LABELLED_KINDS[0];
     cleaner.delete_labelled(kind, label).await.unwrap();
     let expected = [
         "LIST ",
@@ -77,13 +79,13 @@ async fn a_page_is_deleted_before_the_next_one_is_asked_for() {
         "DELETE e",
         "DELETE f",
     ];
-    assert_eq!(*asked.lock().unwrap(), expected);
+    assert_eq!(*requests.lock().unwrap(), expected);
 }
 
 /// A mock API server without ServiceExports. Agents wrote the conditions of one of its two AccessPolicies.
-fn policies(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
+fn policies(request: &http::Request<Body>, requests: &RequestLog) -> (u16, Value) {
     let path = request.uri().path();
-    asked.lock().unwrap().push(format!("{} {path}", request.method()));
+    requests.lock().unwrap().push(format!("{} {path}", request.method()));
     if request.method() == http::Method::PATCH {
         return (200, import("judged"));
     }
@@ -106,10 +108,10 @@ fn policies(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
 
 #[tokio::test]
 async fn policies_lose_the_conditions_that_agents_gave_them() {
-    let asked = Asked::default();
-    let client = api_server(asked.clone(), policies);
-    let cleaner = Cleaner { client, namespace: "sealane-system".parse().unwrap() };
-    cleaner.take_back_conditions().await.unwrap();
+    let requests = RequestLog::default();
+    let client = api_server(requests.clone(), policies);
+    let cleaner = Uninstaller { client, namespace: "sealane-system".parse().unwrap() };
+    cleaner.remove_conditions().await.unwrap();
     let expected = [
         "GET /apis/multicluster.x-k8s.io/v1beta1",
         "GET /apis/multicluster.x-k8s.io/v1alpha1",
@@ -117,7 +119,7 @@ async fn policies_lose_the_conditions_that_agents_gave_them() {
         "GET /apis/sealane.dev/v1alpha1/accesspolicies",
         "PATCH /apis/sealane.dev/v1alpha1/namespaces/shop/accesspolicies/judged/status",
     ];
-    assert_eq!(*asked.lock().unwrap(), expected);
+    assert_eq!(*requests.lock().unwrap(), expected);
 }
 
 #[test]
@@ -127,5 +129,5 @@ fn agents_that_linger_for_as_long_as_the_chart_allows_are_waited_for() {
     let linger = schema.pointer("/properties/agent/properties/lingerSeconds/maximum").unwrap();
     // After the linger time the chart gives them 10 s to stop.
     let longest = Duration::from_secs(linger.as_u64().unwrap() + 10);
-    assert!(longest < ENDING, "{longest:?}");
+    assert!(longest < AGENT_STOP_TIMEOUT, "{longest:?}");
 }

@@ -6,9 +6,9 @@ mod roots;
 pub mod rotation_plan;
 pub(crate) mod token_mac;
 
-pub use client_auth::Gate;
-pub use external::{Given, GivenError};
-pub use roots::{Done, Request, Roots};
+pub use client_auth::ProxyAuthenticator;
+pub use external::{ExternalCaDir, ExternalCaError};
+pub use roots::{CaRoots, CompletedRotation, RotationRequest};
 
 use crate::state_dir::{StateDir, StateError};
 use arc_swap::ArcSwap;
@@ -19,19 +19,19 @@ use sealane_runtime::file::{self, FileError};
 use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::clock;
-use sealane_trust::issue::{Authority, IssueError, Issued, Leaf, Validity};
+use sealane_trust::issue::{CertificateAuthority, IssueError, IssuedCertificate, LeafParams, Validity};
 use sealane_trust::key::{KeyError, PrivateKey, PublicKey};
-use sealane_trust::tls::{Identity, IdentityError};
+use sealane_trust::tls::{IdentityError, TlsIdentity};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use token_mac::Seal;
+use token_mac::TokenSealKey;
 use zeroize::Zeroizing;
 
 /// The bundle's refresh hint, in seconds. The servers push updates; the hint is for other consumers.
 const REFRESH_HINT_S: u32 = 300;
 /// Size limit of a root certificate file or the stored root state.
-const MAX_FILE: u64 = 256 * 1024;
+const MAX_FILE_BYTES: u64 = 256 * 1024;
 
 /// The CA could not be created, loaded or used.
 #[derive(Debug, thiserror::Error)]
@@ -69,19 +69,19 @@ pub enum CaError {
          proxy of this cluster needs a new token",
         path = .0.display()
     )]
-    Lost(PathBuf),
+    KeyLost(PathBuf),
     /// The agent's state could not be read.
     #[error(transparent)]
     State(#[from] StateError),
     /// The external CA is unusable.
     #[error("--root-dir: {0}")]
-    Given(Box<GivenError>),
+    ExternalCa(Box<ExternalCaError>),
     /// The stored root state is corrupt.
     #[error("the stored root certificates of this cluster are damaged ({0}): restore them from a backup")]
-    Kept(String),
+    CorruptState(String),
     /// The stored root belongs to another cluster.
     #[error("the stored root certificate belongs to {found}, but this cluster is {expected}")]
-    Foreign {
+    WrongTrustDomain {
         /// The trust domain of the stored root.
         found: TrustDomain,
         /// The trust domain of this cluster.
@@ -91,51 +91,55 @@ pub enum CaError {
 
 /// The cluster's CA. Its roots can be rotated while it is in use.
 #[derive(Debug)]
-pub struct Ca {
+pub struct ClusterCa {
     domain: TrustDomain,
-    present: ArcSwap<Present>,
+    current: ArcSwap<CaSnapshot>,
 }
 
 #[derive(Debug)]
-struct Present {
-    roots: Roots,
+struct CaSnapshot {
+    roots: CaRoots,
     members: Bundle,
 }
 
-impl Present {
-    fn new(domain: &TrustDomain, roots: Roots) -> Result<Self, CaError> {
+impl CaSnapshot {
+    fn new(domain: &TrustDomain, roots: CaRoots) -> Result<Self, CaError> {
         if roots.authority.trust_domain() != domain {
             let found = roots.authority.trust_domain().clone();
-            return Err(CaError::Foreign { found, expected: domain.clone() });
+            return Err(CaError::WrongTrustDomain { found, expected: domain.clone() });
         }
         let members = Bundle::new(domain.clone(), roots.members())?;
-        Ok(Present { roots, members })
+        Ok(CaSnapshot { roots, members })
     }
 }
 
-impl Ca {
+impl ClusterCa {
     /// Loads the roots. On the first start, generates one or adopts the external CA. An agent that has served proxies never
     /// generates another root: it restores a lost certificate from `serving.json`.
     ///
     /// # Errors
     /// Fails if the files cannot be read or written, the root belongs to another trust domain, or the key is lost.
-    pub fn open(state: &StateDir, domain: &TrustDomain, given: Option<&Given>) -> Result<Self, CaError> {
+    pub fn open(
+        state: &StateDir,
+        domain: &TrustDomain,
+        external_ca: Option<&ExternalCaDir>,
+    ) -> Result<Self, CaError> {
         if let Some(text) = state.roots()? {
-            let ca = Ca::new(Roots::from_json(&text)?, domain)?;
+            let ca = ClusterCa::new(CaRoots::from_json(&text)?, domain)?;
             // Older versions read only these files, and the last change may not have reached them.
             state.mirror_root(&ca.root_pem(), &ca.key_pem())?;
             return Ok(ca);
         }
         let (key, certificate) = (state.ca_key(), state.ca_certificate());
-        let load = |chain: &[u8]| -> Result<Authority, CaError> {
-            let loaded = Authority::load(chain, key_file::read(&key)?.to_pem().as_bytes());
+        let load = |chain: &[u8]| -> Result<CertificateAuthority, CaError> {
+            let loaded = CertificateAuthority::load(chain, key_file::read(&key)?.to_pem().as_bytes());
             loaded.map_err(|source| CaError::Damaged { path: certificate.clone(), source })
         };
-        let roots = if file::is_there(&certificate)? {
-            Roots::of(load(&file::read(&certificate, MAX_FILE)?)?)
+        let roots = if file::exists(&certificate)? {
+            CaRoots::from_authority(load(&file::read(&certificate, MAX_FILE_BYTES)?)?)
         } else if let Some(serving) = state.serving()? {
-            if !file::is_there(&key)? {
-                return Err(CaError::Lost(key));
+            if !file::exists(&key)? {
+                return Err(CaError::KeyLost(key));
             }
             let found = load(serving.root.as_bytes())?;
             state.mirror_root(&found.chain_pem(), &found.key().to_pem())?;
@@ -143,24 +147,24 @@ impl Ca {
                 path = %certificate.display(),
                 "the root certificate file was missing: rewrote it"
             );
-            Roots::of(found)
+            CaRoots::from_authority(found)
         } else {
-            let made = first(domain, given)?;
-            if !made.says_all() {
+            let made = initial_roots(domain, external_ca)?;
+            if !made.certificate_is_sufficient() {
                 state.set_roots(&made.to_json())?;
             }
             state.mirror_root(&made.authority.chain_pem(), &made.authority.key().to_pem())?;
             made
         };
-        Ca::new(roots, domain)
+        ClusterCa::new(roots, domain)
     }
 
     /// Generates a root or adopts the external CA, without storing it.
     ///
     /// # Errors
     /// Fails if randomness is unavailable or the external CA is unusable.
-    pub fn make(domain: &TrustDomain, given: Option<&Given>) -> Result<Self, CaError> {
-        Ca::new(first(domain, given)?, domain)
+    pub fn generate(domain: &TrustDomain, external_ca: Option<&ExternalCaDir>) -> Result<Self, CaError> {
+        ClusterCa::new(initial_roots(domain, external_ca)?, domain)
     }
 
     /// Loads a stored root from PEM.
@@ -168,101 +172,104 @@ impl Ca {
     /// # Errors
     /// Fails if the root is corrupt or belongs to another trust domain.
     pub fn load(certificate: &[u8], key: &[u8], domain: &TrustDomain) -> Result<Self, CaError> {
-        Ca::new(Roots::of(Authority::load(certificate, key)?), domain)
+        ClusterCa::new(CaRoots::from_authority(CertificateAuthority::load(certificate, key)?), domain)
     }
 
     /// Creates the CA from stored roots.
     ///
     /// # Errors
     /// Fails if the roots belong to another trust domain.
-    pub fn new(roots: Roots, domain: &TrustDomain) -> Result<Self, CaError> {
-        let present = ArcSwap::from_pointee(Present::new(domain, roots)?);
-        Ok(Ca { domain: domain.clone(), present })
+    pub fn new(roots: CaRoots, domain: &TrustDomain) -> Result<Self, CaError> {
+        let current = ArcSwap::from_pointee(CaSnapshot::new(domain, roots)?);
+        Ok(ClusterCa { domain: domain.clone(), current })
     }
 
     /// Replaces the roots.
     ///
     /// # Errors
     /// Fails, keeping the current roots, if the new ones belong to another trust domain.
-    pub fn replace(&self, roots: Roots) -> Result<(), CaError> {
-        self.present.store(Arc::new(Present::new(&self.domain, roots)?));
+    pub fn replace(&self, roots: CaRoots) -> Result<(), CaError> {
+        self.current.store(Arc::new(CaSnapshot::new(&self.domain, roots)?));
         Ok(())
     }
 
     /// The current roots.
     #[must_use]
-    pub fn roots(&self) -> Roots {
-        self.present.load().roots.clone()
+    pub fn roots(&self) -> CaRoots {
+        self.current.load().roots.clone()
     }
 
     /// The root's certificate, in PEM.
     #[must_use]
     pub fn root_pem(&self) -> String {
-        self.present.load().roots.authority.chain_pem()
+        self.current.load().roots.authority.chain_pem()
     }
 
     /// The root's key, in PEM.
     #[must_use]
     pub fn key_pem(&self) -> Zeroizing<String> {
-        self.present.load().roots.authority.key().to_pem()
+        self.current.load().roots.authority.key().to_pem()
     }
 
     /// The bundle that verifies members of this cluster.
     #[must_use]
     pub fn bundle(&self) -> Bundle {
-        self.present.load().members.clone()
+        self.current.load().members.clone()
     }
 
     /// The bundle that is published to other clusters.
     #[must_use]
     pub fn record(&self) -> BundleRecord {
-        let present = self.present.load();
+        let current = self.current.load();
         BundleRecord {
             trust_domain: self.domain.clone(),
-            sequence: present.roots.sequence(),
+            sequence: current.roots.sequence(),
             refresh_hint_s: REFRESH_HINT_S,
-            roots: present.roots.published().iter().map(|root| root.to_vec()).collect(),
+            roots: current.roots.published().iter().map(|root| root.to_vec()).collect(),
         }
     }
 
     /// The seal for new workload tokens. It proves that an agent of this cluster created them.
-    pub(crate) fn seal(&self) -> Seal {
-        self.present.load().roots.seal()
+    pub(crate) fn seal(&self) -> TokenSealKey {
+        self.current.load().roots.seal()
     }
 
     /// Whether a token's secret carries a seal of this cluster.
-    pub(crate) fn has_sealed(&self, secret: &[u8]) -> bool {
-        self.present.load().roots.seals().any(|seal| seal.is_on(secret))
+    pub(crate) fn verify_seal(&self, secret: &[u8]) -> bool {
+        self.current.load().roots.seals().any(|seal| seal.verify(secret))
     }
 
     /// Issues a certificate. The chain includes the cross-signed root for peers that trust only the previous root.
     ///
     /// # Errors
     /// Fails if the ID belongs to another trust domain or the root has expired.
-    pub fn issue(&self, key: &PublicKey, id: SpiffeId, ttl: Duration) -> Result<Issued, CaError> {
-        self.signed(|authority| authority.issue(key, &leaf(id, ttl)))
+    pub fn issue(&self, key: &PublicKey, id: SpiffeId, ttl: Duration) -> Result<IssuedCertificate, CaError> {
+        self.sign_with(|authority| authority.issue(key, &leaf(id, ttl)))
     }
 
     /// Issues a certificate that is bound to a pod UID.
     ///
     /// # Errors
-    /// Like [`Ca::issue`], but binds the certificate to one pod.
+    /// Like [`ClusterCa::issue`], but binds the certificate to one pod.
     pub fn issue_to_pod(
         &self,
         key: &PublicKey,
         id: SpiffeId,
         pod: &PodUid,
         ttl: Duration,
-    ) -> Result<Issued, CaError> {
-        self.signed(|authority| authority.issue_to_pod(key, &leaf(id, ttl), pod))
+    ) -> Result<IssuedCertificate, CaError> {
+        self.sign_with(|authority| authority.issue_to_pod(key, &leaf(id, ttl), pod))
     }
 
-    fn signed(&self, sign: impl FnOnce(&Authority) -> Result<Issued, IssueError>) -> Result<Issued, CaError> {
-        let present = self.present.load();
-        let roots = &present.roots;
+    fn sign_with(
+        &self,
+        sign: impl FnOnce(&CertificateAuthority) -> Result<IssuedCertificate, IssueError>,
+    ) -> Result<IssuedCertificate, CaError> {
+        let current = self.current.load();
+        let roots = &current.roots;
         let mut issued = sign(&roots.authority)?;
-        if let Some(word) = roots.former.as_ref().and_then(|former| former.word.clone()) {
-            issued.chain.insert(1, word);
+        if let Some(cross_cert) = roots.previous.as_ref().and_then(|previous| previous.cross_cert.clone()) {
+            issued.chain.insert(1, cross_cert);
         }
         Ok(issued)
     }
@@ -271,7 +278,7 @@ impl Ca {
     ///
     /// # Errors
     /// Fails if key generation or signing fails.
-    pub fn own(&self, ttl: Duration) -> Result<(Issued, PrivateKey), CaError> {
+    pub fn issue_own(&self, ttl: Duration) -> Result<(IssuedCertificate, PrivateKey), CaError> {
         let key = PrivateKey::generate()?;
         let id = SpiffeId::cluster_agent(&self.domain);
         Ok((self.issue(key.public(), id, ttl)?, key))
@@ -282,24 +289,29 @@ impl Ca {
     ///
     /// # Errors
     /// Fails if key generation or signing fails.
-    pub fn named(&self, name: &DnsName, ttl: Duration) -> Result<(Issued, PrivateKey), CaError> {
+    pub fn issue_for_dns_name(
+        &self,
+        name: &DnsName,
+        ttl: Duration,
+    ) -> Result<(IssuedCertificate, PrivateKey), CaError> {
         let key = PrivateKey::generate()?;
-        let leaf = Leaf { dns_sans: vec![name.clone()], ..leaf(SpiffeId::cluster_agent(&self.domain), ttl) };
-        Ok((self.signed(|authority| authority.issue(key.public(), &leaf))?, key))
+        let leaf =
+            LeafParams { dns_sans: vec![name.clone()], ..leaf(SpiffeId::cluster_agent(&self.domain), ttl) };
+        Ok((self.sign_with(|authority| authority.issue(key.public(), &leaf))?, key))
     }
 
     /// Issues the serving identity that the agent presents to its proxies.
     ///
     /// # Errors
     /// Fails if key generation or signing fails.
-    pub fn own_identity(&self, ttl: Duration) -> Result<Identity, CaError> {
-        let (issued, key) = self.own(ttl)?;
-        Ok(Identity::new(issued.chain, &key)?)
+    pub fn own_identity(&self, ttl: Duration) -> Result<TlsIdentity, CaError> {
+        let (issued, key) = self.issue_own(ttl)?;
+        Ok(TlsIdentity::new(issued.chain, &key)?)
     }
 }
 
-fn leaf(spiffe_id: SpiffeId, ttl: Duration) -> Leaf {
-    Leaf {
+fn leaf(spiffe_id: SpiffeId, ttl: Duration) -> LeafParams {
+    LeafParams {
         spiffe_id,
         cluster_id: None,
         validity: Validity::starting(clock::now(), ttl),
@@ -308,12 +320,12 @@ fn leaf(spiffe_id: SpiffeId, ttl: Duration) -> Leaf {
 }
 
 /// Creates the initial root of a cluster, or loads it from the external CA.
-fn first(domain: &TrustDomain, given: Option<&Given>) -> Result<Roots, CaError> {
-    let given = given.map(|given| given.read(domain, None)).transpose()?.flatten();
-    let is_given = given.is_some();
-    let roots = match given {
-        Some(authority) => Roots::given(authority),
-        None => Roots::make(domain)?,
+fn initial_roots(domain: &TrustDomain, external_ca: Option<&ExternalCaDir>) -> Result<CaRoots, CaError> {
+    let external_ca = external_ca.map(|external_ca| external_ca.read(domain, None)).transpose()?.flatten();
+    let is_given = external_ca.is_some();
+    let roots = match external_ca {
+        Some(authority) => CaRoots::from_external(authority),
+        None => CaRoots::generate(domain)?,
     };
     tracing::info!(trust_domain = %domain, is_given, "initialized this cluster's root certificate");
     Ok(roots)
@@ -323,67 +335,74 @@ fn first(domain: &TrustDomain, given: Option<&Given>) -> Result<Roots, CaError> 
 mod tests {
     use super::*;
     use sealane_trust::CertificateDer;
-    use sealane_trust::verify::{Expiry, Usage, verify_chain};
+    use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, verify_chain};
 
     #[test]
-    fn a_root_that_proxies_know_is_never_made_anew() {
+    fn root_known_to_proxies_is_never_regenerated() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
         let east = TrustDomain::parse("east.fed").unwrap();
-        let made = Ca::open(&state, &east, None).unwrap();
+        let made = ClusterCa::open(&state, &east, None).unwrap();
         let (trust_domain, root) = (east.to_string(), made.root_pem());
-        let serving = crate::state_dir::Serving { agent: Vec::new(), trust_domain, root, api_server: None };
+        let serving =
+            crate::state_dir::ServingInfo { agent: Vec::new(), trust_domain, root, api_server: None };
         state.set_serving(&serving).unwrap();
         std::fs::remove_file(state.ca_certificate()).unwrap();
-        assert_eq!(Ca::open(&state, &east, None).unwrap().record(), made.record());
+        assert_eq!(ClusterCa::open(&state, &east, None).unwrap().record(), made.record());
         assert!(state.ca_certificate().exists());
         std::fs::remove_file(state.ca_certificate()).unwrap();
         std::fs::remove_file(state.ca_key()).unwrap();
-        let lost = Ca::open(&state, &east, None).unwrap_err();
-        assert!(matches!(lost, CaError::Lost(_)), "{lost}");
+        let lost = ClusterCa::open(&state, &east, None).unwrap_err();
+        assert!(matches!(lost, CaError::KeyLost(_)), "{lost}");
     }
 
     #[test]
-    fn a_new_root_has_a_higher_number_than_those_before_it_and_keeps_it() {
+    fn new_root_has_higher_and_stable_sequence() {
         let east = TrustDomain::parse("east.fed").unwrap();
         let validity = Validity::starting(clock::now(), Duration::from_secs(3600));
-        let released = Authority::root(&east, "Sealane root of east.fed", validity).unwrap();
-        let released = Ca::new(Roots::of(released), &east).unwrap();
+        let released = CertificateAuthority::root(&east, "Sealane root of east.fed", validity).unwrap();
+        let released = ClusterCa::new(CaRoots::from_authority(released), &east).unwrap();
         assert_eq!(released.record().sequence, 1);
-        let second = Ca::make(&east, None).unwrap();
+        let second = ClusterCa::generate(&east, None).unwrap();
         std::thread::sleep(Duration::from_millis(2));
-        let third = Ca::make(&east, None).unwrap();
+        let third = ClusterCa::generate(&east, None).unwrap();
         assert!(1 < second.record().sequence && second.record().sequence < third.record().sequence);
-        let again = Ca::load(third.root_pem().as_bytes(), third.key_pem().as_bytes(), &east).unwrap();
+        let again = ClusterCa::load(third.root_pem().as_bytes(), third.key_pem().as_bytes(), &east).unwrap();
         assert_eq!(again.record(), third.record());
         // Issued certificates verify against the root regardless of the rest of its subject.
         let identity = again.own_identity(Duration::from_secs(60)).unwrap();
         let chain = identity.chain();
-        let verified = verify_chain(&again.bundle(), &chain, clock::now(), Usage::Server, Expiry::Strict);
+        let verified = verify_chain(
+            &again.bundle(),
+            &chain,
+            clock::now(),
+            CertificateUsage::Server,
+            ExpiryPolicy::Strict,
+        );
         assert_eq!(verified.unwrap().spiffe_id, SpiffeId::cluster_agent(&east));
     }
 
     /// Whether a peer that trusts `published` accepts the agent's current certificate.
-    fn verifies(published: &BundleRecord, now: &Ca) -> bool {
+    fn verifies(published: &BundleRecord, now: &ClusterCa) -> bool {
         let roots = published.roots.iter().cloned().map(CertificateDer::from).collect();
         let bundle = Bundle::new(published.trust_domain.clone(), roots).unwrap();
         let chain = now.own_identity(Duration::from_secs(60)).unwrap().chain();
-        verify_chain(&bundle, &chain, clock::now(), Usage::Server, Expiry::Strict).is_ok()
+        verify_chain(&bundle, &chain, clock::now(), CertificateUsage::Server, ExpiryPolicy::Strict).is_ok()
     }
 
     #[test]
-    fn whoever_trusts_a_root_that_was_published_goes_on_while_it_is_exchanged() {
+    fn published_roots_keep_verifying_during_rotation() {
         let (east, now) = (TrustDomain::parse("east.fed").unwrap(), clock::now());
         let (life, lag) = (Duration::from_secs(60), Duration::ZERO);
-        let first = Roots::make(&east).unwrap();
+        let first = CaRoots::generate(&east).unwrap();
         let second = first.replaced(None, now, life, lag).unwrap();
         let withdrawn = second.withdrawn(now);
         let steps = [first.clone(), second, withdrawn.clone(), withdrawn.forgotten()];
         let steps = steps.map(|roots| {
             // Reload the roots as a restarted agent would.
-            let found = Roots::from_json(&roots.to_json()).unwrap();
-            assert_eq!((found.edition(), found.rest()), (roots.edition(), roots.rest()));
-            Ca::new(found, &east).unwrap()
+            let found = CaRoots::from_json(&roots.to_json()).unwrap();
+            assert_eq!((found.edition(), found.previous_state()), (roots.edition(), roots.previous_state()));
+            ClusterCa::new(found, &east).unwrap()
         });
         let counts = steps.each_ref().map(|ca| (ca.record().roots.len(), ca.bundle().roots().len()));
         assert_eq!(counts, [(1, 1), (2, 2), (1, 2), (1, 1)]);
@@ -402,19 +421,19 @@ mod tests {
         ] {
             assert_eq!(verifies(&steps[known].record(), &steps[step]), expected, "{known} at {step}");
         }
-        let dropped = Ca::new(first.dropped(None, now, life).unwrap(), &east).unwrap();
+        let dropped = ClusterCa::new(first.dropped(None, now, life).unwrap(), &east).unwrap();
         assert!(!verifies(&steps[0].record(), &dropped) && dropped.bundle().roots().len() == 1);
     }
 
     #[test]
-    fn the_root_is_made_once_and_is_one_clusters() {
+    fn root_is_generated_once_per_trust_domain() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
         let east = TrustDomain::parse("east.fed").unwrap();
-        let made = Ca::open(&state, &east, None).unwrap();
-        assert_eq!(Ca::open(&state, &east, None).unwrap().record(), made.record());
-        let other = Ca::open(&state, &TrustDomain::parse("west.fed").unwrap(), None).unwrap_err();
-        assert!(matches!(other, CaError::Foreign { .. }), "{other}");
+        let made = ClusterCa::open(&state, &east, None).unwrap();
+        assert_eq!(ClusterCa::open(&state, &east, None).unwrap().record(), made.record());
+        let other = ClusterCa::open(&state, &TrustDomain::parse("west.fed").unwrap(), None).unwrap_err();
+        assert!(matches!(other, CaError::WrongTrustDomain { .. }), "{other}");
         let identity = made.own_identity(Duration::from_secs(60)).unwrap();
         assert_eq!(identity.current().spiffe_id, SpiffeId::cluster_agent(&east));
     }

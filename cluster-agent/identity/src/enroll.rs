@@ -6,13 +6,13 @@ mod join_token;
 mod readmission;
 mod renewal;
 
-pub use join_credential::{Projected, Ticket};
-pub use join_token::{GivenToken, START_WITH_IT, is_input};
-pub use renewal::{Renewal, keep_renewed};
+pub use join_credential::{JoinCredential, ProjectedTokenConfig};
+pub use join_token::{JoinTokenSource, RESTART_WITH_TOKEN_ADVICE, is_stdin};
+pub use renewal::{CredentialRenewer, run_renewer};
 
-use crate::federation_client::{Store, dialling};
-use crate::key_store::{Credentials, Vault, VaultError};
-use crate::state_dir::Membership;
+use crate::federation_client::{FederationClient, dial_options};
+use crate::key_store::{AgentCredentials, AgentKeyStore, AgentKeyStoreError};
+use crate::state_dir::ClusterMembership;
 use sealane_core::identity::{ClusterId, FederationId, Principal};
 use sealane_core::name::NameError;
 use sealane_proto::federation::v1 as wire;
@@ -22,9 +22,9 @@ use sealane_runtime::file::FileError;
 use sealane_runtime::grpc::{ChannelError, channel};
 use sealane_trust::bundle::{Bundle, BundleError, RootHash};
 use sealane_trust::csr::{Csr, CsrError};
-use sealane_trust::join_token::{PinnedRoot, TokenError};
+use sealane_trust::join_token::{JoinTokenError, PinnedRoot};
 use sealane_trust::key::{KeyError, PrivateKey};
-use sealane_trust::tls::{self, Identity, IdentityError};
+use sealane_trust::tls::{self, IdentityError, TlsIdentity};
 use sealane_trust::{CertificateDer, pem};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,14 +32,14 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use zeroize::Zeroizing;
 
-const CALL: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error joining the federation or renewing the agent's certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
     /// The join token is rejected, or is not for a cluster.
     #[error(transparent)]
-    Token(#[from] TokenError),
+    Token(#[from] JoinTokenError),
     /// The join token is for a federation server, not for a cluster.
     #[error(
         "the join token is for a federation server: create a cluster token with `sealane token create --cluster NAME`"
@@ -53,10 +53,10 @@ pub enum EnrollError {
     NoToken,
     /// A ServiceAccount token was given instead of a join token.
     #[error("this is a ServiceAccount token, not a join token: pass it with --join-token-projected")]
-    Projected,
+    ServiceAccountToken,
     /// The token in a file is invalid.
     #[error("{path}: {error}", path = .path.display())]
-    GivenToken {
+    TokenFile {
         /// The path of the token file.
         path: PathBuf,
         /// The cause.
@@ -80,7 +80,7 @@ pub enum EnrollError {
     )]
     OldServers,
     /// The server rejected the call.
-    #[error("{}", sealane_runtime::error_text::causes(&**.0))]
+    #[error("{}", sealane_runtime::error_text::error_chain(&**.0))]
     Call(Box<tonic::Status>),
     /// No federation server could be reached.
     #[error(transparent)]
@@ -99,7 +99,7 @@ pub enum EnrollError {
     File(#[from] FileError),
     /// The key store could not be read or written.
     #[error(transparent)]
-    Vault(#[from] VaultError),
+    KeyStore(#[from] AgentKeyStoreError),
     /// The agent's certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -127,7 +127,7 @@ impl EnrollError {
                     // The join token is already used or expired.
                     | Code::FailedPrecondition
             ),
-            EnrollError::Vault(error) => error.is_transient(),
+            EnrollError::KeyStore(error) => error.is_transient(),
             _ => false,
         }
     }
@@ -150,49 +150,57 @@ impl From<NameError> for EnrollError {
 ///
 /// # Errors
 /// Fails if no server admits the cluster; [`JoinCredential::is_retryable`] says whether to retry.
-pub async fn join(vault: &Vault, ticket: &Ticket) -> Result<Credentials, EnrollError> {
-    let key = vault.joining_key().await?;
-    let brought = admit(ticket, &key).await?;
-    Ok(vault.keep(None, brought).await?)
+pub async fn join(
+    key_store: &AgentKeyStore,
+    ticket: &JoinCredential,
+) -> Result<AgentCredentials, EnrollError> {
+    let key = key_store.joining_key().await?;
+    let credentials = request_join(ticket, &key).await?;
+    Ok(key_store.save_credentials(None, credentials).await?)
 }
 
 /// Sends a join request for `key`.
-async fn admit(ticket: &Ticket, key: &PrivateKey) -> Result<Credentials, EnrollError> {
+async fn request_join(ticket: &JoinCredential, key: &PrivateKey) -> Result<AgentCredentials, EnrollError> {
     let request = ticket.request(&Csr::create(key)?)?;
-    let (mut client, pinned) = stranger(ticket.root(), ticket.servers())?;
-    let reply = bounded(client.join(request)).await?;
-    admitted(reply, ticket.federation(), &pinned, key)
+    let (mut client, pinned) = unauthenticated_client(ticket.root(), ticket.servers())?;
+    let reply = with_timeout(client.join(request)).await?;
+    credentials_from_reply(reply, ticket.federation(), &pinned, key)
 }
 
 /// A client without a certificate that verifies the servers against a pinned root.
-fn stranger(
+fn unauthenticated_client(
     root: RootHash,
     servers: &[String],
 ) -> Result<(EnrollClient<Channel>, Arc<PinnedRoot>), EnrollError> {
     let pinned = Arc::new(PinnedRoot::new(root));
     let tls = tls::client_config(None, pinned.clone(), &[tls::ALPN_H2]);
-    Ok((EnrollClient::new(channel(servers, tls, &dialling())?), pinned))
+    Ok((EnrollClient::new(channel(servers, tls, &dial_options())?), pinned))
 }
 
 /// Validates a join reply and builds the credentials.
-fn admitted(
+fn credentials_from_reply(
     reply: wire::JoinReply,
     federation: FederationId,
     pinned: &PinnedRoot,
     key: &PrivateKey,
-) -> Result<Credentials, EnrollError> {
+) -> Result<AgentCredentials, EnrollError> {
     let bundle = pinned.bundle().ok_or_else(|| EnrollError::Reply("no server was verified".to_owned()))?;
     let membership = membership(&reply, federation, &bundle)?;
     let roots = roots(reply.roots, &bundle, &membership)?;
     let chain: Vec<CertificateDer<'static>> = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let identity = Identity::new(chain, key)?;
+    let identity = TlsIdentity::new(chain, key)?;
     check_identity(&identity, &membership)?;
     Ok(credentials(membership, &identity, key, &roots))
 }
 
-fn credentials(membership: Membership, identity: &Identity, key: &PrivateKey, roots: &Bundle) -> Credentials {
+fn credentials(
+    membership: ClusterMembership,
+    identity: &TlsIdentity,
+    key: &PrivateKey,
+    roots: &Bundle,
+) -> AgentCredentials {
     let text = format!("{}{}", key.to_pem().as_str(), pem::encode_certificates(&identity.chain()));
-    Credentials {
+    AgentCredentials {
         membership,
         identity: Zeroizing::new(text.into_bytes()),
         roots: pem::encode_certificates(roots.roots()),
@@ -203,7 +211,7 @@ fn membership(
     reply: &wire::JoinReply,
     federation: FederationId,
     pinned: &Bundle,
-) -> Result<Membership, EnrollError> {
+) -> Result<ClusterMembership, EnrollError> {
     let refuse = |reason: &str| EnrollError::Reply(reason.to_owned());
     let Some(Joined::Cluster(cluster)) = &reply.joined else {
         return Err(refuse("it does not admit a cluster"));
@@ -211,7 +219,7 @@ fn membership(
     if reply.federation != federation.0 {
         return Err(refuse("it comes from another federation than the token's"));
     }
-    let membership = Membership {
+    let membership = ClusterMembership {
         federation,
         federation_domain: reply.trust_domain.parse()?,
         cluster_id: ClusterId(cluster.id),
@@ -229,8 +237,12 @@ fn membership(
 }
 
 /// The federation's roots from the reply. They must include the root that verified the server.
-fn roots(given: Vec<Vec<u8>>, verified: &Bundle, membership: &Membership) -> Result<Bundle, EnrollError> {
-    let roots: Vec<CertificateDer<'static>> = given.into_iter().map(CertificateDer::from).collect();
+fn roots(
+    received: Vec<Vec<u8>>,
+    verified: &Bundle,
+    membership: &ClusterMembership,
+) -> Result<Bundle, EnrollError> {
+    let roots: Vec<CertificateDer<'static>> = received.into_iter().map(CertificateDer::from).collect();
     if !verified.roots().iter().any(|root| roots.contains(root)) {
         return Err(EnrollError::Reply(
             "its root certificates do not include the one that verified this server".to_owned(),
@@ -239,33 +251,38 @@ fn roots(given: Vec<Vec<u8>>, verified: &Bundle, membership: &Membership) -> Res
     Ok(Bundle::new(membership.federation_domain.clone(), roots)?)
 }
 
-fn check_identity(identity: &Identity, membership: &Membership) -> Result<(), EnrollError> {
+fn check_identity(identity: &TlsIdentity, membership: &ClusterMembership) -> Result<(), EnrollError> {
     let svid = identity.current();
     let principal = svid.spiffe_id.principal(&membership.federation_domain);
-    let ours = principal == Some(Principal::Agent(membership.cluster.clone()))
+    let matches_membership = principal == Some(Principal::Agent(membership.cluster.clone()))
         && svid.cluster_id == Some(membership.cluster_id);
-    if ours { Ok(()) } else { Err(EnrollError::Reply(format!("its certificate is for {}", svid.spiffe_id))) }
+    if matches_membership {
+        Ok(())
+    } else {
+        Err(EnrollError::Reply(format!("its certificate is for {}", svid.spiffe_id)))
+    }
 }
 
 /// Parses stored credentials into the identity and the federation's roots.
 ///
 /// # Errors
 /// Fails if the credentials are corrupt.
-pub fn load(kept: &Credentials) -> Result<(Identity, Bundle), EnrollError> {
-    let identity = Identity::new(pem::certificates(&kept.identity)?, &PrivateKey::from_pem(&kept.identity)?)?;
-    check_identity(&identity, &kept.membership)?;
-    let roots = pem::certificates(kept.roots.as_bytes())?;
-    Ok((identity, Bundle::new(kept.membership.federation_domain.clone(), roots)?))
+pub fn load(stored: &AgentCredentials) -> Result<(TlsIdentity, Bundle), EnrollError> {
+    let identity =
+        TlsIdentity::new(pem::certificates(&stored.identity)?, &PrivateKey::from_pem(&stored.identity)?)?;
+    check_identity(&identity, &stored.membership)?;
+    let roots = pem::certificates(stored.roots.as_bytes())?;
+    Ok((identity, Bundle::new(stored.membership.federation_domain.clone(), roots)?))
 }
 
-async fn ask(store: &Store) -> Result<Credentials, EnrollError> {
+async fn request_renewal(store: &FederationClient) -> Result<AgentCredentials, EnrollError> {
     let key = PrivateKey::generate()?;
     let request = wire::RenewRequest { csr: Csr::create(&key)?.der().to_vec() };
-    let reply = bounded(EnrollClient::new(store.channel()?).renew(request)).await?;
+    let reply = with_timeout(EnrollClient::new(store.channel()?).renew(request)).await?;
     let mut membership = store.membership();
     let roots = roots(reply.roots, &store.roots(), &membership)?;
     let chain: Vec<CertificateDer<'static>> = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let renewed = Identity::new(chain, &key)?;
+    let renewed = TlsIdentity::new(chain, &key)?;
     check_identity(&renewed, &membership)?;
     if !reply.servers.is_empty() {
         membership.servers = reply.servers;
@@ -273,10 +290,10 @@ async fn ask(store: &Store) -> Result<Credentials, EnrollError> {
     Ok(credentials(membership, &renewed, &key, &roots))
 }
 
-async fn bounded<T>(
+async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, EnrollError> {
-    match tokio::time::timeout(CALL, call).await {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => Err(Box::new(status).into()),
         Err(_) => Err(Box::new(tonic::Status::deadline_exceeded("no server responded within 10 s")).into()),
@@ -288,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_that_is_used_or_expired_is_refused_for_good_and_by_its_reason_alone() {
+    fn used_or_expired_token_is_a_permanent_error() {
         let said = "the join token was consumed by another key: make another";
         let used = EnrollError::from(Box::new(tonic::Status::failed_precondition(said)));
         assert!(!used.is_transient());

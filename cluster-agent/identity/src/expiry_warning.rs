@@ -1,16 +1,16 @@
 //! Warns about certificates that expire soon and should have been renewed: in the log, and as Events on Kubernetes. It
 //! includes the federation's certificates, because this cluster's operators may have no access to the servers.
 
-use crate::ca::Ca;
-use crate::federation_client::Store;
-use sealane_agent_k8s::Bell;
+use crate::ca::ClusterCa;
+use crate::federation_client::FederationClient;
+use sealane_agent_k8s::AgentEventRecorder;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use sealane_trust::issue::Validity;
 use sealane_trust::svid::Svid;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -18,58 +18,58 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 /// Certificates that are renewed at startup are fresh by the first check.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often an unchanged warning is repeated. An API server keeps Events for an hour.
-const AGAIN: Duration = Duration::from_secs(3600);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The monitored certificates and the Event recorder.
-pub struct Watched {
+pub struct ExpiryMonitor {
     /// Holds the agent's identity towards the servers.
-    pub store: Arc<Store>,
+    pub store: Arc<FederationClient>,
     /// The agent's identity towards its proxies.
-    pub serving: Identity,
+    pub serving: TlsIdentity,
     /// The cluster's certificate authority.
-    pub ca: Arc<Ca>,
+    pub ca: Arc<ClusterCa>,
     /// Whether the root comes from an external CA.
-    pub is_given: bool,
+    pub has_external_ca: bool,
     /// The server's warnings about expiring federation certificates.
     pub federation: watch::Receiver<Vec<String>>,
     /// Only the leader records Events and has the session.
     pub leadership: Leadership,
     /// The Event recorder; `None` outside Kubernetes.
-    pub bell: Option<Bell>,
+    pub recorder: Option<AgentEventRecorder>,
 }
 
 /// Checks the certificates until stopped.
-pub async fn keep_warning(watched: Watched, stop: CancellationToken) {
-    let mut looks = interval_at(Instant::now() + LOOK, LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut before, mut told) = (Vec::new(), Instant::now());
+pub async fn run_expiry_monitor(monitor: ExpiryMonitor, stop: CancellationToken) {
+    let mut ticks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut before, mut last_warned) = (Vec::new(), Instant::now());
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = looks.tick() => {}
+            _ = ticks.tick() => {}
         }
-        let now = watched.ending(clock::now());
-        if now == before && told.elapsed() < AGAIN {
+        let now = monitor.warnings(clock::now());
+        if now == before && last_warned.elapsed() < REPEAT_INTERVAL {
             continue;
         }
         for sentence in &now {
             tracing::warn!("{sentence}");
-            if let Some(bell) = watched.bell.as_ref().filter(|_| watched.leadership.may_write()) {
-                bell.warn("CertificateExpires", sentence).await;
+            if let Some(recorder) = monitor.recorder.as_ref().filter(|_| monitor.leadership.may_write()) {
+                recorder.warn("CertificateExpires", sentence).await;
             }
         }
-        (before, told) = (now, Instant::now());
+        (before, last_warned) = (now, Instant::now());
     }
 }
 
-impl Watched {
-    fn ending(&self, now: Millis) -> Vec<String> {
+impl ExpiryMonitor {
+    fn warnings(&self, now: Millis) -> Vec<String> {
         let of = |svid: Svid| Validity { not_before: svid.not_before, not_after: svid.not_after };
         let root = Validity::of(self.ca.roots().certificate());
         let (agent, serving) = (of(self.store.identity().current()), of(self.serving.current()));
-        let mut all = ending(agent, serving, root, self.is_given, now);
+        let mut all = expiry_warnings(agent, serving, root, self.has_external_ca, now);
         if self.leadership.may_write() {
             all.extend(self.federation.borrow().iter().cloned());
         }
@@ -78,15 +78,15 @@ impl Watched {
 }
 
 /// The warnings for certificates that expire soon. Pure.
-fn ending(
+fn expiry_warnings(
     agent: Validity,
     serving: Validity,
     root: Option<Validity>,
-    is_given: bool,
+    has_external_ca: bool,
     now: Millis,
 ) -> Vec<String> {
     let late = "and was not renewed: see the agent's log for the cause";
-    let way_out = match is_given {
+    let way_out = match has_external_ca {
         true => "renew the authority that the agent has from --root-dir",
         false => "rotate it with `sealane agent rotate-root`",
     };
@@ -96,8 +96,8 @@ fn ending(
         ("the certificate that this cluster's agent presents to its proxies", serving),
     ];
     let renewed = renewed.map(|(what, validity)| (what, validity, format!(" {late}")));
-    let ending = renewed.into_iter().chain(root).filter(|(_, validity, _)| validity.is_ending(now));
-    ending
+    let expiring = renewed.into_iter().chain(root).filter(|(_, validity, _)| validity.expires_soon(now));
+    expiring
         .map(|(what, validity, rest)| format!("{what} expires on {}{rest}", rfc3339(validity.not_after)))
         .collect()
 }
@@ -109,11 +109,13 @@ mod tests {
     const DAY: u64 = 86_400_000;
 
     #[test]
-    fn what_should_have_been_renewed_is_named_well_before_it_ends_with_the_way_out() {
+    fn overdue_renewal_is_reported_early_with_advice() {
         let days =
             |from: u64, to: u64| Validity { not_before: Millis(from * DAY), not_after: Millis(to * DAY) };
         let (agent, serving, root) = (days(3_646, 3_653), days(3_650, 3_651), days(0, 3_650));
-        let at = |day: u64, is_given| ending(agent, serving, Some(root), is_given, Millis(day * DAY));
+        let at = |day: u64, has_external_ca| {
+            expiry_warnings(agent, serving, Some(root), has_external_ca, Millis(day * DAY))
+        };
         assert_eq!(at(3_559, false), Vec::<String>::new());
         let [said] = &at(3_561, false)[..] else { panic!("not the root alone") };
         let expected = "this cluster's root certificate expires on 1979-12-30T00:00:00Z: rotate it with `sealane agent rotate-root`";

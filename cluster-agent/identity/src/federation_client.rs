@@ -1,44 +1,44 @@
 //! The agent's client for the federation servers: its identity, the federation's roots and the server list, all of which may
 //! change.
 
-use crate::state_dir::Membership;
+use crate::state_dir::ClusterMembership;
 use sealane_core::time::{Millis, Revision};
 use sealane_runtime::egress::Egress;
 use sealane_runtime::grpc::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::clock;
-use sealane_trust::tls::{self, FederationPeers, Identity};
+use sealane_trust::tls::{self, TlsIdentity, TrustDomainPolicy};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::transport::Channel;
 
 /// The options for dialing a server. They use a forward proxy if the environment names one.
 #[must_use]
-pub fn dialling() -> DialOptions {
-    DialOptions { egress: Egress::of_environment(), ..DialOptions::default() }
+pub fn dial_options() -> DialOptions {
+    DialOptions { egress: Egress::from_env(), ..DialOptions::default() }
 }
 
 /// The client for the federation servers.
 #[derive(Debug)]
-pub struct Store {
-    identity: Identity,
-    peers: Arc<FederationPeers>,
+pub struct FederationClient {
+    identity: TlsIdentity,
+    peers: Arc<TrustDomainPolicy>,
     current: Mutex<CurrentMembership>,
 }
 
 #[derive(Debug)]
 struct CurrentMembership {
-    membership: Membership,
+    membership: ClusterMembership,
     /// The revision of the last server list from the view stream.
     servers_revision: Revision,
 }
 
-impl Store {
+impl FederationClient {
     /// Creates a client from the stored credentials.
     #[must_use]
-    pub fn new(membership: Membership, identity: Identity, roots: Bundle) -> Self {
-        let peers = Arc::new(FederationPeers::servers(roots));
+    pub fn new(membership: ClusterMembership, identity: TlsIdentity, roots: Bundle) -> Self {
+        let peers = Arc::new(TrustDomainPolicy::servers(roots));
         let current = Mutex::new(CurrentMembership { membership, servers_revision: Revision::default() });
-        Store { identity, peers, current }
+        FederationClient { identity, peers, current }
     }
 
     fn lock(&self) -> MutexGuard<'_, CurrentMembership> {
@@ -57,12 +57,12 @@ impl Store {
         }
         servers.truncate(MAX_ADDRESSES);
         let tls = tls::client_config(Some(&self.identity), self.peers.clone(), &[tls::ALPN_H2]);
-        channel(&servers, tls, &dialling())
+        channel(&servers, tls, &dial_options())
     }
 
     /// The agent's certificate for the servers.
     #[must_use]
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &TlsIdentity {
         &self.identity
     }
 
@@ -75,7 +75,7 @@ impl Store {
 
     /// The membership, with the current server list.
     #[must_use]
-    pub fn membership(&self) -> Membership {
+    pub fn membership(&self) -> ClusterMembership {
         self.lock().membership.clone()
     }
 
@@ -101,7 +101,7 @@ impl Store {
 
     /// Applies the result of a renewal. If its servers are still the `stored` ones, the current list stays, since it may be
     /// newer.
-    pub fn replace(&self, mut membership: Membership, stored: &[String], roots: Bundle) {
+    pub fn replace(&self, mut membership: ClusterMembership, stored: &[String], roots: Bundle) {
         let mut current = self.lock();
         if membership.servers == stored {
             membership.servers = std::mem::take(&mut current.membership.servers);

@@ -5,12 +5,12 @@
 
 mod secrets;
 
-pub use secrets::{CA, IDENTITY, SecretError, Secrets};
+pub use secrets::{CA_SECRET, IDENTITY_SECRET, SecretError, SecretKeyStore};
 
-use crate::ca::{Ca, CaError, Given, Request, Roots};
-use crate::state_dir::{Membership, StateDir, StateError, read_json, write_json};
+use crate::ca::{CaError, CaRoots, ClusterCa, ExternalCaDir, RotationRequest};
+use crate::state_dir::{ClusterMembership, StateDir, StateError, read_json, write_json};
 use sealane_core::name::TrustDomain;
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::pem;
@@ -18,13 +18,13 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 /// Replicas poll every few seconds, but the API server may be down for a while.
-const LAG: Duration = Duration::from_secs(600);
+const MAX_REPLICA_PROPAGATION_DELAY: Duration = Duration::from_secs(600);
 
 /// The credentials from joining or renewing.
 #[derive(Clone)]
-pub struct Credentials {
+pub struct AgentCredentials {
     /// This cluster's membership.
-    pub membership: Membership,
+    pub membership: ClusterMembership,
     /// The agent's federation key and certificate in one PEM, so that they change atomically.
     pub identity: Zeroizing<Vec<u8>>,
     /// The federation's roots, in PEM.
@@ -33,16 +33,16 @@ pub struct Credentials {
 
 /// The result of polling the stored roots.
 #[derive(Debug, Default)]
-pub struct Looked {
+pub struct RootUpdates {
     /// The roots, if another replica changed them.
-    pub roots: Option<Roots>,
+    pub roots: Option<CaRoots>,
     /// The pending rotation request.
-    pub request: Option<Request>,
+    pub request: Option<RotationRequest>,
 }
 
 /// The key store could not be read or written.
 #[derive(Debug, thiserror::Error)]
-pub enum VaultError {
+pub enum AgentKeyStoreError {
     /// The state directory can not be used.
     #[error(transparent)]
     State(#[from] StateError),
@@ -63,41 +63,41 @@ pub enum VaultError {
     Secret(#[from] SecretError),
 }
 
-impl VaultError {
+impl AgentKeyStoreError {
     /// Whether a retry can succeed: the API server may come back, or a role may be granted later.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, VaultError::Secret(error) if error.is_transient())
+        matches!(self, AgentKeyStoreError::Secret(error) if error.is_transient())
     }
 }
 
 /// Where keys and certificates are stored.
 #[derive(Debug, Clone)]
-pub enum Vault {
+pub enum AgentKeyStore {
     /// Keys are stored in the state directory.
     Directory(StateDir),
     /// Keys are stored in Kubernetes Secrets.
-    Secrets(Secrets),
+    Secrets(SecretKeyStore),
 }
 
-impl Vault {
+impl AgentKeyStore {
     /// The key of a pending join. It is generated and stored on the first call, so an agent that crashes midway retries with
     /// the same key.
     ///
     /// # Errors
     /// Fails if the key cannot be read or stored.
-    pub async fn joining_key(&self) -> Result<PrivateKey, VaultError> {
+    pub async fn joining_key(&self) -> Result<PrivateKey, AgentKeyStoreError> {
         match self {
-            Vault::Directory(state) => {
+            AgentKeyStore::Directory(state) => {
                 let path = state.joining_key();
-                if file::is_there(&path)? {
+                if file::exists(&path)? {
                     return Ok(key_file::read(&path)?);
                 }
                 let key = PrivateKey::generate()?;
                 key_file::write(&path, &key)?;
                 Ok(key)
             }
-            Vault::Secrets(secrets) => secrets.joining_key().await,
+            AgentKeyStore::Secrets(secrets) => secrets.joining_key().await,
         }
     }
 
@@ -105,10 +105,10 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if the key cannot be read or stored.
-    pub async fn returning_key(&self) -> Result<PrivateKey, VaultError> {
+    pub async fn readmission_key(&self) -> Result<PrivateKey, AgentKeyStoreError> {
         match self {
-            Vault::Directory(_) => self.joining_key().await,
-            Vault::Secrets(secrets) => secrets.returning_key().await,
+            AgentKeyStore::Directory(_) => self.joining_key().await,
+            AgentKeyStore::Secrets(secrets) => secrets.readmission_key().await,
         }
     }
 
@@ -116,16 +116,16 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if the credentials exist but cannot be read.
-    pub async fn credentials(&self) -> Result<Option<Credentials>, VaultError> {
+    pub async fn credentials(&self) -> Result<Option<AgentCredentials>, AgentKeyStoreError> {
         match self {
-            Vault::Directory(state) => {
+            AgentKeyStore::Directory(state) => {
                 let Some(membership) = state.membership()? else { return Ok(None) };
                 let identity = file::read_private(&state.identity(), pem::MAX_PEM as u64)?;
                 let roots = file::read(&state.federation_roots(), pem::MAX_PEM as u64)?;
                 let roots = String::from_utf8_lossy(&roots).into_owned();
-                Ok(Some(Credentials { membership, identity, roots }))
+                Ok(Some(AgentCredentials { membership, identity, roots }))
             }
-            Vault::Secrets(secrets) => secrets.credentials().await,
+            AgentKeyStore::Secrets(secrets) => secrets.credentials().await,
         }
     }
 
@@ -134,17 +134,17 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if the credentials cannot be written.
-    pub async fn keep(
+    pub async fn save_credentials(
         &self,
-        before: Option<&Credentials>,
-        brought: Credentials,
-    ) -> Result<Credentials, VaultError> {
+        before: Option<&AgentCredentials>,
+        credentials: AgentCredentials,
+    ) -> Result<AgentCredentials, AgentKeyStoreError> {
         match self {
-            Vault::Directory(state) => {
-                keep_files(state, &brought)?;
-                Ok(brought)
+            AgentKeyStore::Directory(state) => {
+                save_credential_files(state, &credentials)?;
+                Ok(credentials)
             }
-            Vault::Secrets(secrets) => secrets.keep(before, brought).await,
+            AgentKeyStore::Secrets(secrets) => secrets.save_credentials(before, credentials).await,
         }
     }
 
@@ -156,13 +156,13 @@ impl Vault {
     pub async fn ca(
         &self,
         domain: &TrustDomain,
-        given: Option<&Given>,
-        life: Duration,
-    ) -> Result<Ca, VaultError> {
+        external_ca: Option<&ExternalCaDir>,
+        svid_ttl: Duration,
+    ) -> Result<ClusterCa, AgentKeyStoreError> {
         match self {
             // The only agent records the certificate lifetime later, in the rotation loop.
-            Vault::Directory(state) => Ok(Ca::open(state, domain, given)?),
-            Vault::Secrets(secrets) => secrets.ca(domain, given, life).await,
+            AgentKeyStore::Directory(state) => Ok(ClusterCa::open(state, domain, external_ca)?),
+            AgentKeyStore::Secrets(secrets) => secrets.ca(domain, external_ca, svid_ttl).await,
         }
     }
 
@@ -170,14 +170,14 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if the root is missing, unreadable, or belongs to another cluster.
-    pub async fn kept_ca(&self, domain: &TrustDomain) -> Result<Ca, VaultError> {
+    pub async fn stored_ca(&self, domain: &TrustDomain) -> Result<ClusterCa, AgentKeyStoreError> {
         match self {
             // The agent may be writing concurrently, so only read.
-            Vault::Directory(state) => match state.roots()? {
-                Some(text) => Ok(Ca::new(Roots::from_json(&text)?, domain)?),
-                None => Ok(Ca::open(state, domain, None)?),
+            AgentKeyStore::Directory(state) => match state.roots()? {
+                Some(text) => Ok(ClusterCa::new(CaRoots::from_json(&text)?, domain)?),
+                None => Ok(ClusterCa::open(state, domain, None)?),
             },
-            Vault::Secrets(secrets) => secrets.kept_ca(domain).await,
+            AgentKeyStore::Secrets(secrets) => secrets.stored_ca(domain).await,
         }
     }
 
@@ -185,32 +185,32 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if the key store cannot be read.
-    pub async fn look(&self, known: &Roots) -> Result<Looked, VaultError> {
-        let looked = match self {
+    pub async fn poll_roots(&self, known: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
+        let updates = match self {
             // No other process writes the roots in the directory.
-            Vault::Directory(state) => {
-                Looked { roots: None, request: read_json(&state.root_request_path())? }
+            AgentKeyStore::Directory(state) => {
+                RootUpdates { roots: None, request: read_json(&state.root_request_path())? }
             }
-            Vault::Secrets(secrets) => secrets.look(known).await?,
+            AgentKeyStore::Secrets(secrets) => secrets.poll_roots(known).await?,
         };
-        let done = looked.roots.as_ref().unwrap_or(known).done();
-        let request = looked.request.filter(|request| done.is_none_or(|done| done.id != request.id));
-        Ok(Looked { roots: looked.roots, request })
+        let done = updates.roots.as_ref().unwrap_or(known).completed();
+        let request = updates.request.filter(|request| done.is_none_or(|done| done.id != request.id));
+        Ok(RootUpdates { roots: updates.roots, request })
     }
 
     /// Stores changed roots. Returns false if another replica wrote first.
     ///
     /// # Errors
     /// Fails if the roots cannot be written.
-    pub async fn keep_roots(&self, next: &Roots) -> Result<bool, VaultError> {
+    pub async fn save_roots(&self, next: &CaRoots) -> Result<bool, AgentKeyStoreError> {
         match self {
-            Vault::Directory(state) => {
+            AgentKeyStore::Directory(state) => {
                 state.set_roots(&next.to_json())?;
                 let (certificate, key) = next.pair();
                 state.mirror_root(&certificate, &key)?;
                 Ok(true)
             }
-            Vault::Secrets(secrets) => secrets.keep_roots(next).await,
+            AgentKeyStore::Secrets(secrets) => secrets.save_roots(next).await,
         }
     }
 
@@ -218,29 +218,29 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if the request cannot be written.
-    pub async fn request_root(&self, request: &Request) -> Result<(), VaultError> {
+    pub async fn request_rotation(&self, request: &RotationRequest) -> Result<(), AgentKeyStoreError> {
         match self {
-            Vault::Directory(state) => Ok(write_json(&state.root_request_path(), request)?),
-            Vault::Secrets(secrets) => secrets.request_root(request).await,
+            AgentKeyStore::Directory(state) => Ok(write_json(&state.root_request_path(), request)?),
+            AgentKeyStore::Secrets(secrets) => secrets.request_rotation(request).await,
         }
     }
 
     /// The maximum delay until every replica sees a change in the key store.
     #[must_use]
-    pub fn lag(&self) -> Duration {
+    pub fn propagation_delay(&self) -> Duration {
         match self {
-            Vault::Directory(_) => Duration::ZERO,
-            Vault::Secrets(_) => LAG,
+            AgentKeyStore::Directory(_) => Duration::ZERO,
+            AgentKeyStore::Secrets(_) => MAX_REPLICA_PROPAGATION_DELAY,
         }
     }
 }
 
-fn keep_files(state: &StateDir, brought: &Credentials) -> Result<(), VaultError> {
-    file::write(&state.identity(), &brought.identity, Access::Private)?;
-    file::write(&state.federation_roots(), brought.roots.as_bytes(), Access::Public)?;
-    if state.membership()?.as_ref() != Some(&brought.membership) {
+fn save_credential_files(state: &StateDir, credentials: &AgentCredentials) -> Result<(), AgentKeyStoreError> {
+    file::write(&state.identity(), &credentials.identity, FileAccess::Private)?;
+    file::write(&state.federation_roots(), credentials.roots.as_bytes(), FileAccess::Public)?;
+    if state.membership()?.as_ref() != Some(&credentials.membership) {
         // Write this file last: it commits the join.
-        state.set_membership(&brought.membership)?;
+        state.set_membership(&credentials.membership)?;
     }
     let joining = state.joining_key();
     if joining.exists() {

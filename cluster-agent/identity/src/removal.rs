@@ -6,13 +6,13 @@ use tokio::sync::watch;
 /// Publishes whether this cluster was removed. The value is advice for the operator, or `None` while the cluster is a
 /// member.
 #[derive(Debug, Clone)]
-pub struct Removal(watch::Sender<Option<String>>);
+pub struct RemovalSignal(watch::Sender<Option<String>>);
 
-impl Removal {
+impl RemovalSignal {
     /// Starts with the value that the previous run stored.
     #[must_use]
-    pub fn new(kept: Option<String>) -> Self {
-        Removal(watch::Sender::new(kept))
+    pub fn new(stored: Option<String>) -> Self {
+        RemovalSignal(watch::Sender::new(stored))
     }
 
     /// Subscribes to the removal state.
@@ -23,22 +23,22 @@ impl Removal {
 
     /// Whether the cluster was removed.
     #[must_use]
-    pub fn is_told(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         self.0.borrow().is_some()
     }
 
     /// Records that the servers report this cluster as removed, and logs it once. The agent keeps reconnecting, because
     /// servers restored from a backup may know the cluster again. It deletes imports only after a signed goodbye.
-    pub fn told(&self, cluster: &ClusterName, said: &str) {
+    pub fn set_removed(&self, cluster: &ClusterName, said: &str) {
         let why = advice(cluster);
-        if sealane_runtime::watch_ext::tell(&self.0, Some(why.clone())) {
+        if sealane_runtime::watch_ext::send_if_changed(&self.0, Some(why.clone())) {
             tracing::error!(said, "{why}");
         }
     }
 
     /// Clears the removal, because a server opened a session.
-    pub fn over(&self) {
-        if sealane_runtime::watch_ext::tell(&self.0, None) {
+    pub fn clear(&self) {
+        if sealane_runtime::watch_ext::send_if_changed(&self.0, None) {
             tracing::info!("this cluster is a member of the federation again");
         }
     }

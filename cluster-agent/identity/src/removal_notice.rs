@@ -1,16 +1,16 @@
 //! Verifies and applies a goodbye: the federation's signed statement that this cluster was removed.
 
-use crate::federation_client::Store;
-use crate::state_dir::Membership;
+use crate::federation_client::FederationClient;
+use crate::state_dir::ClusterMembership;
 use prost::Message;
-use sealane_agent_model::view::Held;
+use sealane_agent_model::view::CachedView;
 use sealane_core::identity::Principal;
 use sealane_core::time::{Millis, Revision};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
-use sealane_proto::{GOODBYE, Invalid};
+use sealane_proto::{GOODBYE_PURPOSE, InvalidMessage};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::signed_statement::{Signed, StatementError};
+use sealane_trust::signed_statement::{SignedStatement, StatementError};
 use sealane_trust::{CertificateDer, clock};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -26,10 +26,10 @@ pub(crate) enum GoodbyeError {
     Statement(#[from] StatementError),
     /// The signer is not a server.
     #[error("{0} signed it, and that is not a federation server")]
-    NoServer(String),
+    NotSignedByServer(String),
     /// It is for another federation or another cluster ID, such as an earlier member with this name.
     #[error("it is for cluster {cluster} with the id {id} of federation {federation}")]
-    Other {
+    WrongRecipient {
         /// The cluster name in the goodbye.
         cluster: String,
         /// The cluster ID in the goodbye.
@@ -39,7 +39,7 @@ pub(crate) enum GoodbyeError {
     },
     /// It is older than the current view.
     #[error("it is from revision {found}, and the agent has a view from {held}")]
-    Old {
+    Stale {
         /// The goodbye's revision.
         found: Revision,
         /// The view's revision.
@@ -47,27 +47,27 @@ pub(crate) enum GoodbyeError {
     },
 }
 
-impl From<Invalid> for GoodbyeError {
-    fn from(invalid: Invalid) -> Self {
+impl From<InvalidMessage> for GoodbyeError {
+    fn from(invalid: InvalidMessage) -> Self {
         GoodbyeError::Malformed(invalid.to_string())
     }
 }
 
 /// Clears the view if the goodbye is valid. The empty view is saved like any other, so that a restart without the servers
 /// does not bring the old one back.
-pub fn heed(said: &[u8], store: &Store, view: &watch::Sender<Arc<Held>>) {
+pub fn apply_goodbye(bytes: &[u8], store: &FederationClient, view: &watch::Sender<Arc<CachedView>>) {
     let held = view.borrow().clone();
-    if said.is_empty() || held.is_over() {
+    if bytes.is_empty() || held.is_removed() {
         return;
     }
     let membership = store.membership();
-    match verify(said, &membership, &store.roots(), held.revision, clock::now()) {
+    match verify(bytes, &membership, &store.roots(), held.revision, clock::now()) {
         Ok(revision) => {
             tracing::warn!(
                 cluster = %membership.cluster, %revision,
                 "the federation removed this cluster: deleting all imports"
             );
-            view.send_replace(Arc::new(Held::over(revision)));
+            view.send_replace(Arc::new(CachedView::after_removal(revision)));
         }
         Err(error) => {
             tracing::error!(
@@ -80,29 +80,29 @@ pub fn heed(said: &[u8], store: &Store, view: &watch::Sender<Arc<Held>>) {
 
 /// Verifies a goodbye for this cluster and returns its revision.
 pub(crate) fn verify(
-    said: &[u8],
-    membership: &Membership,
+    bytes: &[u8],
+    membership: &ClusterMembership,
     roots: &Bundle,
     held: Revision,
     now: Millis,
 ) -> Result<Revision, GoodbyeError> {
     let malformed = |error: prost::DecodeError| GoodbyeError::Malformed(error.to_string());
-    let wire::Goodbye { departure, signature, chain } = wire::Goodbye::decode(said).map_err(malformed)?;
+    let wire::Goodbye { departure, signature, chain } = wire::Goodbye::decode(bytes).map_err(malformed)?;
     let chain = chain.into_iter().map(CertificateDer::from).collect();
-    let signed = Signed { statement: departure, signature, chain };
-    let signer = signed.verify(roots, GOODBYE, now)?;
+    let signed = SignedStatement { statement: departure, signature, chain };
+    let signer = signed.verify(roots, GOODBYE_PURPOSE, now)?;
     if !matches!(signer.spiffe_id.principal(&membership.federation_domain), Some(Principal::Server(_))) {
-        return Err(GoodbyeError::NoServer(signer.spiffe_id.to_string()));
+        return Err(GoodbyeError::NotSignedByServer(signer.spiffe_id.to_string()));
     }
     let wire::Departure { federation, cluster_id, cluster, revision } =
         wire::Departure::decode(&signed.statement[..]).map_err(malformed)?;
-    let ours = (membership.federation.0.as_slice(), membership.cluster_id.0, membership.cluster.as_str());
-    if (federation.as_slice(), cluster_id, cluster.as_str()) != ours {
+    let expected = (membership.federation.0.as_slice(), membership.cluster_id.0, membership.cluster.as_str());
+    if (federation.as_slice(), cluster_id, cluster.as_str()) != expected {
         let federation = data_encoding::HEXLOWER.encode(&federation);
-        return Err(GoodbyeError::Other { cluster, id: cluster_id, federation });
+        return Err(GoodbyeError::WrongRecipient { cluster, id: cluster_id, federation });
     }
-    let found: Revision = field::present(revision, "departure.revision")?;
-    if found < held { Err(GoodbyeError::Old { found, held }) } else { Ok(found) }
+    let found: Revision = field::required(revision, "departure.revision")?;
+    if found < held { Err(GoodbyeError::Stale { found, held }) } else { Ok(found) }
 }
 
 #[cfg(test)]

@@ -3,15 +3,15 @@
 //! Invariant: only the leader writes, and an unmanaged ConfigMap of this name is left alone. The ConfigMaps are listed by
 //! name, which also finds leftovers in namespaces that no longer need one.
 
-use crate::root_rotation::reconciler::Published;
+use crate::root_rotation::reconciler::PublishedRoots;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
-use sealane_agent_k8s::leader_election::{Leadership, ask_in_term};
-use sealane_agent_k8s::ownership::is_ours;
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_agent_k8s::leader_election::{Leadership, leader_request};
+use sealane_agent_k8s::ownership::is_managed;
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::name::Namespace;
-use sealane_runtime::watch_ext::next;
+use sealane_runtime::watch_ext::next_change;
 use sealane_trust::pem;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -21,34 +21,34 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// The ConfigMap's name in every namespace.
-pub const NAME: &str = "sealane-roots";
+pub const ROOTS_CONFIG_MAP: &str = "sealane-roots";
 /// The ConfigMap key that holds the root certificates.
-pub const KEY: &str = "roots.pem";
+pub const ROOTS_KEY: &str = "roots.pem";
 /// How often to check for changed or deleted ConfigMaps. A pod that starts meanwhile waits for its own.
-const LOOK: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Short, because pods may already be waiting.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A resource version that makes an apply create-only: it creates a missing object and conflicts with an existing one. No
 /// object has this version, because its namespace was written earlier.
-const UNMADE: &str = "1";
+const CREATE_ONLY_VERSION: &str = "1";
 
 /// The action for one ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Step {
+enum RootsMapAction {
     /// Write it, conditional on this resource version.
     Write { namespace: String, over: String },
     /// Delete the object with this UID: its namespace no longer needs it.
     Delete { namespace: String, uid: Option<String> },
     /// An unmanaged ConfigMap has the name. Report it and leave it alone.
-    Leave { namespace: String },
+    Conflict { namespace: String },
 }
 
 /// Keeps a ConfigMap with the cluster's roots in exactly these namespaces, until stopped. An empty set means that they are
 /// not known yet, and nothing is done.
-pub async fn keep(
+pub async fn run_roots_map_reconciler(
     client: Client,
     mut namespaces: watch::Receiver<BTreeSet<Namespace>>,
-    mut roots: watch::Receiver<Published>,
+    mut roots: watch::Receiver<PublishedRoots>,
     mut leadership: Leadership,
     stop: CancellationToken,
 ) {
@@ -56,21 +56,21 @@ pub async fn keep(
         () = stop.cancelled() => return,
         known = namespaces.wait_for(|known| !known.is_empty()) => if known.is_err() { return },
     }
-    let mut told = BTreeSet::new();
+    let mut last_problems = BTreeSet::new();
     while stop.run_until_cancelled(leadership.writable()).await.is_some() {
         let wanted = namespaces.borrow_and_update().clone();
         let text = text(&roots.borrow_and_update().bundle.roots);
         let problems = update(&client, &wanted, &text, (&leadership, &stop)).await;
-        for problem in problems.difference(&told) {
+        for problem in problems.difference(&last_problems) {
             tracing::warn!(problem, "proxies in a namespace may be unable to verify their agent");
         }
-        let pause = if problems.is_empty() { LOOK } else { AGAIN };
-        told = problems;
+        let pause = if problems.is_empty() { RESYNC_INTERVAL } else { RETRY_DELAY };
+        last_problems = problems;
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep(pause) => {}
-            () = next(&mut namespaces) => {}
-            () = next(&mut roots) => {}
+            () = next_change(&mut namespaces) => {}
+            () = next_change(&mut roots) => {}
         }
     }
 }
@@ -83,64 +83,72 @@ async fn update(
     (leadership, stop): (&Leadership, &CancellationToken),
 ) -> BTreeSet<String> {
     // A cached list is enough, because a write with a stale version is rejected.
-    let named = ListParams::default().fields(&format!("metadata.name={NAME}")).match_any();
+    let named = ListParams::default().fields(&format!("metadata.name={ROOTS_CONFIG_MAP}")).match_any();
     let all: Api<ConfigMap> = Api::all(client.clone());
-    let found = match ask_in_term(&format!("list the ConfigMaps {NAME}"), all.list(&named)).await {
-        Ok(found) => found.map(|list| list.items).unwrap_or_default(),
-        Err(problem) => return BTreeSet::from([problem]),
-    };
+    let found =
+        match leader_request(&format!("list the ConfigMaps {ROOTS_CONFIG_MAP}"), all.list(&named)).await {
+            Ok(found) => found.map(|list| list.items).unwrap_or_default(),
+            Err(problem) => return BTreeSet::from([problem]),
+        };
     let mut problems = BTreeSet::new();
     for step in plan(&found, wanted, text) {
         // Stop promptly: the Lease is released only after all writers have ended.
         if stop.is_cancelled() || !leadership.may_write() {
             break;
         }
-        problems.extend(take(client, step, text).await.err());
+        problems.extend(execute(client, step, text).await.err());
     }
     problems
 }
 
-async fn take(client: &Client, step: Step, text: &str) -> Result<(), String> {
+async fn execute(client: &Client, step: RootsMapAction, text: &str) -> Result<(), String> {
     let maps = |namespace: &str| Api::<ConfigMap>::namespaced(client.clone(), namespace);
     match step {
-        Step::Write { namespace, over } => {
-            let params = PatchParams::apply(MANAGER).force();
+        RootsMapAction::Write { namespace, over } => {
+            let params = PatchParams::apply(MANAGER_NAME).force();
             let (maps, patch) = (maps(&namespace), Patch::Apply(body(text, &over)));
-            let written = maps.patch(NAME, &params, &patch);
-            ask_in_term(&format!("write the ConfigMap {namespace}/{NAME}"), written).await.map(drop)
+            let written = maps.patch(ROOTS_CONFIG_MAP, &params, &patch);
+            leader_request(&format!("write the ConfigMap {namespace}/{ROOTS_CONFIG_MAP}"), written)
+                .await
+                .map(drop)
         }
-        Step::Delete { namespace, uid } => {
+        RootsMapAction::Delete { namespace, uid } => {
             let this = Preconditions { uid, resource_version: None };
             let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
             let maps = maps(&namespace);
-            let deleted = maps.delete(NAME, &params);
-            ask_in_term(&format!("delete the ConfigMap {namespace}/{NAME}"), deleted).await.map(drop)
+            let deleted = maps.delete(ROOTS_CONFIG_MAP, &params);
+            leader_request(&format!("delete the ConfigMap {namespace}/{ROOTS_CONFIG_MAP}"), deleted)
+                .await
+                .map(drop)
         }
-        Step::Leave { namespace } => Err(format!(
-            "the ConfigMap {namespace}/{NAME} was not created by Sealane: delete it so that Sealane can \
+        RootsMapAction::Conflict { namespace } => Err(format!(
+            "the ConfigMap {namespace}/{ROOTS_CONFIG_MAP} was not created by Sealane: delete it so that Sealane can \
              create its own"
         )),
     }
 }
 
 /// Plans the actions, given all existing ConfigMaps of this name. Pure.
-fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<Step> {
+fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<RootsMapAction> {
     let mut missing: BTreeSet<&str> = wanted.iter().map(Namespace::as_str).collect();
     let mut steps = Vec::new();
     for map in found {
         let namespace = map.metadata.namespace.clone().unwrap_or_default();
         let is_wanted = missing.remove(namespace.as_str());
-        let held = map.data.as_ref().and_then(|data| data.get(KEY));
+        let current = map.data.as_ref().and_then(|data| data.get(ROOTS_KEY));
         let over = map.metadata.resource_version.clone().unwrap_or_default();
-        steps.extend(match (is_wanted, is_ours(&map.metadata, MANAGED_BY)) {
-            (true, true) if held.is_some_and(|held| held == text) => None,
-            (true, true) => Some(Step::Write { namespace, over }),
-            (true, false) => Some(Step::Leave { namespace }),
-            (false, true) => Some(Step::Delete { namespace, uid: map.metadata.uid.clone() }),
+        steps.extend(match (is_wanted, is_managed(&map.metadata, MANAGED_BY)) {
+            (true, true) if current.is_some_and(|current| current == text) => None,
+            (true, true) => Some(RootsMapAction::Write { namespace, over }),
+            (true, false) => Some(RootsMapAction::Conflict { namespace }),
+            (false, true) => Some(RootsMapAction::Delete { namespace, uid: map.metadata.uid.clone() }),
             (false, false) => None,
         });
     }
-    let make = |namespace: &str| Step::Write { namespace: namespace.to_owned(), over: UNMADE.to_owned() };
+    let make = |namespace: &str| RootsMapAction::Write {
+        namespace: namespace.to_owned(),
+        over: CREATE_ONLY_VERSION.to_owned(),
+    };
     steps.extend(missing.into_iter().map(make));
     steps
 }
@@ -150,8 +158,8 @@ fn body(text: &str, over: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": NAME, "resourceVersion": over, "labels": {MANAGED_BY: MANAGER}},
-        "data": {KEY: text},
+        "metadata": {"name": ROOTS_CONFIG_MAP, "resourceVersion": over, "labels": {MANAGED_BY: MANAGER_NAME}},
+        "data": {ROOTS_KEY: text},
     })
 }
 
@@ -173,29 +181,29 @@ mod tests {
     }
 
     #[test]
-    fn each_namespace_that_needs_the_roots_has_them_and_what_others_made_stays() {
+    fn roots_reach_each_namespace_and_unmanaged_maps_stay() {
         let there = [
-            found("current", MANAGER, "new"),
-            found("outdated", MANAGER, "old"),
-            found("left", MANAGER, "new"),
+            found("current", MANAGER_NAME, "new"),
+            found("outdated", MANAGER_NAME, "old"),
+            found("left", MANAGER_NAME, "new"),
             found("theirs", "somebody", "old"),
             found("unconcerned", "somebody", "old"),
         ];
         let wanted = ["current", "missing", "outdated", "theirs"].map(|name| name.parse().unwrap());
         let expected = [
-            Step::Write { namespace: "outdated".to_owned(), over: "7".to_owned() },
-            Step::Delete { namespace: "left".to_owned(), uid: Some("u-left".to_owned()) },
-            Step::Leave { namespace: "theirs".to_owned() },
-            Step::Write { namespace: "missing".to_owned(), over: UNMADE.to_owned() },
+            RootsMapAction::Write { namespace: "outdated".to_owned(), over: "7".to_owned() },
+            RootsMapAction::Delete { namespace: "left".to_owned(), uid: Some("u-left".to_owned()) },
+            RootsMapAction::Conflict { namespace: "theirs".to_owned() },
+            RootsMapAction::Write { namespace: "missing".to_owned(), over: CREATE_ONLY_VERSION.to_owned() },
         ];
         assert_eq!(plan(&there, &BTreeSet::from(wanted), "new"), expected);
     }
 
     #[test]
-    fn all_roots_of_an_exchange_are_told() {
-        let told = text(&[vec![1, 2, 3], vec![4, 5, 6]]);
+    fn all_roots_are_published_during_rotation() {
+        let last_problems = text(&[vec![1, 2, 3], vec![4, 5, 6]]);
         let found: Vec<Vec<u8>> =
-            pem::certificates(told.as_bytes()).unwrap().iter().map(|root| root.to_vec()).collect();
+            pem::certificates(last_problems.as_bytes()).unwrap().iter().map(|root| root.to_vec()).collect();
         assert_eq!(found, [[1, 2, 3], [4, 5, 6]]);
     }
 }

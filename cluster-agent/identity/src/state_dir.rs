@@ -4,8 +4,8 @@
 
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::name::{ClusterName, NameError, TrustDomain};
-use sealane_runtime::error_text::system;
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::error_text::describe_io_error;
+use sealane_runtime::file::{self, FileAccess, FileError};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -13,7 +13,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-const MAX_SMALL: u64 = 256 * 1024;
+const MAX_SMALL_FILE_BYTES: u64 = 256 * 1024;
 
 /// An error accessing the state directory.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum StateError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The directory could not be created or locked.
-    #[error("cannot {what} {path}: {}", system(.source), path = .path.display())]
+    #[error("cannot {what} {path}: {}", describe_io_error(.source), path = .path.display())]
     Io {
         /// The operation.
         what: &'static str,
@@ -43,7 +43,7 @@ pub enum StateError {
 
 /// The result of joining: this cluster's identity, its federation, and the servers' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Membership {
+pub struct ClusterMembership {
     /// The id of the federation that this cluster is pinned to.
     pub federation: FederationId,
     /// The federation's trust domain.
@@ -69,7 +69,7 @@ struct MembershipFile {
     servers: Vec<String>,
 }
 
-impl Membership {
+impl ClusterMembership {
     /// Serializes the stored form.
     #[must_use]
     pub fn to_json(&self) -> String {
@@ -83,7 +83,7 @@ impl Membership {
     /// Returns the parse error.
     pub fn from_json(text: &str) -> Result<Self, String> {
         let file: MembershipFile = serde_json::from_str(text).map_err(|e| e.to_string())?;
-        Membership::from_file(file).map_err(|e| e.to_string())
+        ClusterMembership::from_file(file).map_err(|e| e.to_string())
     }
 
     fn to_file(&self) -> MembershipFile {
@@ -99,7 +99,7 @@ impl Membership {
     }
 
     fn from_file(file: MembershipFile) -> Result<Self, NameError> {
-        Ok(Membership {
+        Ok(ClusterMembership {
             federation: file.federation.parse()?,
             federation_domain: file.federation_trust_domain.parse()?,
             cluster_id: ClusterId(file.cluster_id),
@@ -112,7 +112,7 @@ impl Membership {
 
 /// The information about the running agent that `workload-token` needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Serving {
+pub struct ServingInfo {
     /// Where proxies dial the agent, as HOST:PORT.
     pub agent: Vec<String>,
     /// The cluster's trust domain.
@@ -121,12 +121,12 @@ pub struct Serving {
     pub root: String,
     /// How to reach the agent's Secrets, which also hold the tokens; `None` if it uses files in the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub api_server: Option<ApiServer>,
+    pub api_server: Option<ApiServerAccess>,
 }
 
 /// How an agent reaches its API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApiServer {
+pub struct ApiServerAccess {
     /// The kubeconfig file; `None` for in-cluster configuration.
     pub kubeconfig: Option<PathBuf>,
     /// The kubeconfig context.
@@ -216,7 +216,7 @@ impl StateDir {
     /// # Errors
     /// Fails if the file cannot be written.
     pub(crate) fn set_roots(&self, text: &[u8]) -> Result<(), FileError> {
-        file::write(&self.roots_path(), text, Access::Private)
+        file::write(&self.roots_path(), text, FileAccess::Private)
     }
 
     fn roots_path(&self) -> PathBuf {
@@ -231,10 +231,12 @@ impl StateDir {
     pub(crate) fn mirror_root(&self, certificate: &str, key: &str) -> Result<(), FileError> {
         let (key_path, path) = (self.ca_key(), self.ca_certificate());
         if read_private_if_any(&key_path)?.is_none_or(|known| known.as_slice() != key.as_bytes()) {
-            file::write(&key_path, key.as_bytes(), Access::Private)?;
+            file::write(&key_path, key.as_bytes(), FileAccess::Private)?;
         }
-        if file::read_if_any(&path, MAX_SMALL)?.is_none_or(|known| known != certificate.as_bytes()) {
-            file::write(&path, certificate.as_bytes(), Access::Public)?;
+        if file::read_if_exists(&path, MAX_SMALL_FILE_BYTES)?
+            .is_none_or(|known| known != certificate.as_bytes())
+        {
+            file::write(&path, certificate.as_bytes(), FileAccess::Public)?;
         }
         Ok(())
     }
@@ -266,10 +268,10 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails if the file exists but cannot be read.
-    pub fn membership(&self) -> Result<Option<Membership>, StateError> {
+    pub fn membership(&self) -> Result<Option<ClusterMembership>, StateError> {
         let path = self.membership_path();
         let Some(file) = read_json::<MembershipFile>(&path)? else { return Ok(None) };
-        let parsed = Membership::from_file(file);
+        let parsed = ClusterMembership::from_file(file);
         parsed.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
     }
 
@@ -277,7 +279,7 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn set_membership(&self, membership: &Membership) -> Result<(), StateError> {
+    pub fn set_membership(&self, membership: &ClusterMembership) -> Result<(), StateError> {
         write_json(&self.membership_path(), &membership.to_file())
     }
 
@@ -287,7 +289,7 @@ impl StateDir {
     /// Fails if the file exists but cannot be read.
     pub fn removed(&self) -> Result<Option<String>, StateError> {
         let path = self.0.join("removed");
-        let text = file::read_if_any(&path, MAX_SMALL)?;
+        let text = file::read_if_exists(&path, MAX_SMALL_FILE_BYTES)?;
         Ok(text.map(|text| String::from_utf8_lossy(&text).trim().to_owned()))
     }
 
@@ -295,11 +297,11 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails if the file cannot be written or removed.
-    pub fn set_removed(&self, said: Option<&str>) -> Result<(), StateError> {
+    pub fn set_removed(&self, reason: Option<&str>) -> Result<(), StateError> {
         let path = self.0.join("removed");
-        match said {
-            Some(said) => Ok(file::write(&path, format!("{said}\n").as_bytes(), Access::Public)?),
-            None if file::is_there(&path)? => {
+        match reason {
+            Some(reason) => Ok(file::write(&path, format!("{reason}\n").as_bytes(), FileAccess::Public)?),
+            None if file::exists(&path)? => {
                 std::fs::remove_file(&path).map_err(|source| StateError::Io { what: "remove", path, source })
             }
             None => Ok(()),
@@ -308,7 +310,7 @@ impl StateDir {
 
     /// The file with the probe targets that answered.
     #[must_use]
-    pub fn answered_path(&self) -> PathBuf {
+    pub fn probe_history_path(&self) -> PathBuf {
         self.0.join("answered.json")
     }
 
@@ -320,7 +322,7 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails if the file exists but cannot be read.
-    pub fn serving(&self) -> Result<Option<Serving>, StateError> {
+    pub fn serving(&self) -> Result<Option<ServingInfo>, StateError> {
         read_json(&self.0.join("serving.json"))
     }
 
@@ -334,13 +336,13 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn set_serving(&self, serving: &Serving) -> Result<(), StateError> {
+    pub fn set_serving(&self, serving: &ServingInfo) -> Result<(), StateError> {
         write_json(&self.0.join("serving.json"), serving)
     }
 }
 
 fn read_private_if_any(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, FileError> {
-    match file::read_private(path, MAX_SMALL) {
+    match file::read_private(path, MAX_SMALL_FILE_BYTES) {
         Err(error) if error.is_missing() => Ok(None),
         read => read.map(Some),
     }
@@ -361,7 +363,7 @@ fn remedy(path: &Path) -> &'static str {
 /// # Errors
 /// When the file is unreadable or damaged.
 pub fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, StateError> {
-    let Some(bytes) = file::read_if_any(path, MAX_SMALL)? else { return Ok(None) };
+    let Some(bytes) = file::read_if_exists(path, MAX_SMALL_FILE_BYTES)? else { return Ok(None) };
     let parsed = serde_json::from_slice(&bytes);
     parsed.map(Some).map_err(|e| StateError::Damaged { path: path.to_owned(), reason: e.to_string() })
 }
@@ -373,7 +375,7 @@ pub fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>,
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StateError> {
     let text = serde_json::to_vec_pretty(value)
         .map_err(|e| StateError::Damaged { path: path.to_owned(), reason: e.to_string() })?;
-    Ok(file::write(path, &text, Access::Private)?)
+    Ok(file::write(path, &text, FileAccess::Private)?)
 }
 
 #[cfg(test)]
@@ -381,11 +383,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_is_found_again() {
+    fn stored_state_round_trips() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(&directory.path().join("agent")).unwrap();
         assert_eq!(state.membership().unwrap(), None);
-        let membership = Membership {
+        let membership = ClusterMembership {
             federation: FederationId([7; 16]),
             federation_domain: "fed".parse().unwrap(),
             cluster_id: ClusterId(3),
@@ -394,7 +396,7 @@ mod tests {
             servers: vec!["127.0.0.1:7443".to_owned()],
         };
         state.set_membership(&membership).unwrap();
-        assert_eq!(Membership::from_json(&membership.to_json()), Ok(membership.clone()));
+        assert_eq!(ClusterMembership::from_json(&membership.to_json()), Ok(membership.clone()));
         assert_eq!(state.membership().unwrap(), Some(membership));
         assert_eq!(state.removed().unwrap(), None);
         state.set_removed(Some("gone")).unwrap();
@@ -404,14 +406,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_named_with_what_to_do() {
+    fn corrupt_file_error_has_path_and_advice() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
         let path = directory.path().join("member.json");
         std::fs::write(&path, "{").unwrap();
-        let said = state.membership().unwrap_err().to_string();
-        assert!(said.starts_with(&format!("{} is damaged (", path.display())), "{said}");
-        assert!(said.ends_with("let the cluster join again with an empty --dir"), "{said}");
+        let reason = state.membership().unwrap_err().to_string();
+        assert!(reason.starts_with(&format!("{} is damaged (", path.display())), "{reason}");
+        assert!(reason.ends_with("let the cluster join again with an empty --dir"), "{reason}");
     }
 
     #[test]

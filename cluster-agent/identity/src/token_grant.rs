@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The identity that a token grants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Claim {
+pub enum TokenSubject {
     /// The token is for a workload's sidecar.
     Workload {
         /// The workload's namespace.
@@ -25,17 +25,17 @@ pub enum Claim {
     Gateway,
 }
 
-impl Claim {
+impl TokenSubject {
     /// The subject for a workload.
     #[must_use]
     pub fn workload(namespace: &Namespace, account: &ServiceAccount) -> Self {
-        Claim::Workload { namespace: namespace.to_string(), service_account: account.to_string() }
+        TokenSubject::Workload { namespace: namespace.to_string(), service_account: account.to_string() }
     }
 
-    fn check(&self) -> Result<Checked, String> {
+    fn validate(&self) -> Result<ValidatedSubject, String> {
         Ok(match self {
-            Claim::Gateway => Checked::Gateway,
-            Claim::Workload { namespace, service_account } => Checked::Workload(
+            TokenSubject::Gateway => ValidatedSubject::Gateway,
+            TokenSubject::Workload { namespace, service_account } => ValidatedSubject::Workload(
                 Namespace::parse(namespace).map_err(|e| e.to_string())?,
                 ServiceAccount::parse(service_account).map_err(|e| e.to_string())?,
             ),
@@ -45,55 +45,55 @@ impl Claim {
 
 /// A token subject with validated names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Checked {
+pub enum ValidatedSubject {
     /// The token is for the workload with this namespace and ServiceAccount.
     Workload(Namespace, ServiceAccount),
     /// The token is for a gateway.
     Gateway,
 }
 
-impl Checked {
+impl ValidatedSubject {
     /// The subject's SPIFFE ID.
     #[must_use]
     pub fn spiffe_id(&self, domain: &TrustDomain) -> SpiffeId {
         match self {
-            Checked::Workload(namespace, account) => SpiffeId::workload(domain, namespace, account),
-            Checked::Gateway => SpiffeId::gateway(domain),
+            ValidatedSubject::Workload(namespace, account) => SpiffeId::workload(domain, namespace, account),
+            ValidatedSubject::Gateway => SpiffeId::gateway(domain),
         }
     }
 }
 
 /// The outcome of redeeming a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Redeemed {
+pub enum RedeemOutcome {
     /// The token grants this identity.
-    Granted(Checked),
+    Granted(ValidatedSubject),
     /// The token is rejected. The reason goes to the client.
     Refused(&'static str),
     /// An internal error. The reason goes to the log.
     Failed(String),
 }
 
-impl Redeemed {
+impl RedeemOutcome {
     /// The refusal for an unknown workload token.
-    pub(crate) const UNKNOWN: Redeemed = Redeemed::Refused(
+    pub(crate) const UNKNOWN_TOKEN: RedeemOutcome = RedeemOutcome::Refused(
         "the token is unknown: create one with `sealane agent workload-token` on an agent of this cluster",
     );
 }
 
 /// The agent's stored record of a workload token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Grant {
+pub(crate) struct WorkloadTokenRecord {
     v: u32,
-    claim: Claim,
+    claim: TokenSubject,
     expires_ms: u64,
     consumed_by: Option<String>,
 }
 
-impl Grant {
-    pub(crate) fn new(claim: Claim, now: Millis, ttl: Duration) -> Self {
+impl WorkloadTokenRecord {
+    pub(crate) fn new(claim: TokenSubject, now: Millis, ttl: Duration) -> Self {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        Grant { v: 1, claim, expires_ms: now.plus(ttl_ms).0, consumed_by: None }
+        WorkloadTokenRecord { v: 1, claim, expires_ms: now.plus(ttl_ms).0, consumed_by: None }
     }
 
     /// The name under which a token is stored: a hash that does not reveal the secret.
@@ -109,22 +109,26 @@ impl Grant {
         serde_json::to_vec(self)
     }
 
-    pub(crate) fn expired(&self, now: Millis) -> bool {
+    pub(crate) fn is_expired(&self, now: Millis) -> bool {
         self.expires_ms < now.0
     }
 
     /// Redeems the token for a key. Also returns the updated record, if any, which must be stored before replying.
-    pub(crate) fn take(&self, key: [u8; 32], now: Millis) -> Result<(Redeemed, Option<Grant>), String> {
-        if self.expired(now) {
-            return Ok((Redeemed::Refused("the token expired: create a new one"), None));
+    pub(crate) fn redeem(
+        &self,
+        key: [u8; 32],
+        now: Millis,
+    ) -> Result<(RedeemOutcome, Option<WorkloadTokenRecord>), String> {
+        if self.is_expired(now) {
+            return Ok((RedeemOutcome::Refused("the token expired: create a new one"), None));
         }
-        let (key, granted) = (HEXLOWER.encode(&key), Redeemed::Granted(self.claim.check()?));
+        let (key, granted) = (HEXLOWER.encode(&key), RedeemOutcome::Granted(self.claim.validate()?));
         match &self.consumed_by {
             Some(other) if *other != key => {
-                Ok((Redeemed::Refused("the token was used already: create a new one"), None))
+                Ok((RedeemOutcome::Refused("the token was used already: create a new one"), None))
             }
             Some(_) => Ok((granted, None)),
-            None => Ok((granted, Some(Grant { consumed_by: Some(key), ..self.clone() }))),
+            None => Ok((granted, Some(WorkloadTokenRecord { consumed_by: Some(key), ..self.clone() }))),
         }
     }
 }

@@ -11,23 +11,23 @@ mod grant_store;
 mod pods;
 mod token_file;
 
-pub use grant_store::Grants;
-pub use pods::Pods;
-pub(crate) use pods::Proxied;
+pub use grant_store::WorkloadTokenStore;
+pub use pods::PodAttestor;
+pub(crate) use pods::ProxiedPod;
 pub use pods::audience;
-pub(crate) use token_file::vault_of;
+pub(crate) use token_file::key_store_of;
 pub use token_file::{TokenFileError, await_agent, make_workload_token, write_workload_token};
 
-use super::token_grant::Redeemed;
-use crate::ca::Ca;
+use super::token_grant::RedeemOutcome;
+use crate::ca::ClusterCa;
 use prometheus_client::metrics::counter::Counter;
-use sealane_agent_model::index::Workload;
+use sealane_agent_model::index::WorkloadIdentity;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{NameError, Namespace, PodUid, ServiceAccount, TrustDomain};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_server::Identity;
-use sealane_runtime::acceptor::Peer;
+use sealane_runtime::acceptor::PeerIdentity;
 use sealane_runtime::grpc::RemoteAddr;
 use sealane_trust::csr::Csr;
 use std::sync::Arc;
@@ -38,11 +38,11 @@ use tonic::{Request, Response, Status};
 #[derive(Debug, Clone)]
 pub struct IdentityService {
     /// The cluster's CA.
-    pub ca: Arc<Ca>,
+    pub ca: Arc<ClusterCa>,
     /// The workload tokens.
-    pub grants: Arc<Grants>,
+    pub tokens: Arc<WorkloadTokenStore>,
     /// Attests pods by their ServiceAccount tokens.
-    pub pods: Pods,
+    pub pods: PodAttestor,
     /// The cluster's trust domain.
     pub trust_domain: TrustDomain,
     /// The lifetime of issued certificates.
@@ -59,10 +59,10 @@ impl Identity for IdentityService {
     ) -> Result<Response<wire::IssueReply>, Status> {
         let wire::IssueRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let claim = match self.grants.redeem(&token, csr.public_key_hash()).await {
-            Redeemed::Granted(claim) => claim,
-            Redeemed::Refused(reason) => return Err(Status::permission_denied(reason)),
-            Redeemed::Failed(error) => {
+        let claim = match self.tokens.redeem(&token, csr.public_key_hash()).await {
+            RedeemOutcome::Granted(claim) => claim,
+            RedeemOutcome::Refused(reason) => return Err(Status::permission_denied(reason)),
+            RedeemOutcome::Failed(error) => {
                 tracing::error!(error, "cannot redeem a workload token");
                 return Err(Status::internal(
                     "the agent cannot redeem tokens now; see its log for the cause",
@@ -83,24 +83,24 @@ impl Identity for IdentityService {
         let from = remote.ip().to_canonical();
         let wire::IssueToPodRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let bound = self.pods.attest(&token, from).await.inspect_err(|denial| {
-            tracing::warn!(%from, reason = denial.why(), "no certificate issued for a pod's ServiceAccount token");
-            self.pods.tell(denial);
+        let pod_identity = self.pods.attest(&token, from).await.inspect_err(|denial| {
+            tracing::warn!(%from, reason = denial.reason(), "no certificate issued for a pod's ServiceAccount token");
+            self.pods.report_refusal(denial);
         })?;
-        self.reply(&csr, self.pods.identity(&bound), Some(&bound.uid))
+        self.reply(&csr, self.pods.identity(&pod_identity), Some(&pod_identity.uid))
     }
 
     async fn renew(
         &self,
         request: Request<wire::RenewRequest>,
     ) -> Result<Response<wire::IssueReply>, Status> {
-        let peer = request.extensions().get::<Peer>();
-        let has_expired = matches!(peer, Some(Peer::Expired(_)));
+        let peer = request.extensions().get::<PeerIdentity>();
+        let has_expired = matches!(peer, Some(PeerIdentity::Expired(_)));
         let (id, pod) = match peer {
-            Some(Peer::Verified(proxy) | Peer::Expired(proxy)) => {
+            Some(PeerIdentity::Verified(proxy) | PeerIdentity::Expired(proxy)) => {
                 (proxy.spiffe_id.clone(), proxy.pod.clone())
             }
-            Some(Peer::Anonymous) | None => {
+            Some(PeerIdentity::Anonymous) | None => {
                 return Err(Status::unauthenticated(
                     "to renew its certificate, a proxy must present its current one",
                 ));
@@ -111,16 +111,16 @@ impl Identity for IdentityService {
                 "the agent's own certificate cannot be renewed through this API",
             ));
         }
-        if id.is_on_behalf() {
+        if id.is_delegated() {
             return Err(Status::permission_denied(
                 "a delegated certificate cannot be renewed: the gateway must request a new one with its \
                  own certificate",
             ));
         }
         if let Some(pod) = &pod {
-            self.pods.renews(&id, pod).inspect_err(|denial| {
-                tracing::warn!(spiffe_id = %id, %pod, reason = denial.why(), "refused to renew a pod's certificate");
-                self.pods.tell(denial);
+            self.pods.check_renewal(&id, pod).inspect_err(|denial| {
+                tracing::warn!(spiffe_id = %id, %pod, reason = denial.reason(), "refused to renew a pod's certificate");
+                self.pods.report_refusal(denial);
             })?;
         }
         let wire::RenewRequest { csr, behalf } = request.into_inner();
@@ -132,7 +132,7 @@ impl Identity for IdentityService {
                     "the gateway's certificate expired: renew it before requesting delegated certificates",
                 ));
             }
-            Some(behalf) => self.on_behalf(&id, &behalf)?,
+            Some(behalf) => self.delegated_identity(&id, &behalf)?,
         };
         self.reply(&csr, id, pod.as_ref())
     }
@@ -140,18 +140,18 @@ impl Identity for IdentityService {
 
 impl IdentityService {
     /// The delegated identity with which `requester` calls on behalf of a workload.
-    fn on_behalf(&self, asks: &SpiffeId, behalf: &wire::Workload) -> Result<SpiffeId, Status> {
-        if *asks != SpiffeId::gateway(&self.trust_domain) {
+    fn delegated_identity(&self, requester: &SpiffeId, behalf: &wire::Workload) -> Result<SpiffeId, Status> {
+        if *requester != SpiffeId::gateway(&self.trust_domain) {
             return Err(Status::permission_denied(format!(
-                "only a gateway may request delegated certificates, and {asks} is not one"
+                "only a gateway may request delegated certificates, and {requester} is not one"
             )));
         }
         let invalid = |e: NameError| Status::invalid_argument(e.to_string());
-        let workload = Workload {
+        let workload = WorkloadIdentity {
             namespace: Namespace::parse(&behalf.namespace).map_err(invalid)?,
             account: ServiceAccount::parse(&behalf.service_account).map_err(invalid)?,
         };
-        Ok(self.pods.on_behalf(&workload)?)
+        Ok(self.pods.delegated_identity(&workload)?)
     }
 
     /// Issues a certificate, bound to `pod` if there is one.

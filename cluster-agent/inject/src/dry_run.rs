@@ -3,27 +3,27 @@
 //! Only the API server knows all admission rules of a cluster: Pod Security, quotas, policy engines. So each pod is tested as it
 //! would be created, with its own labels, probes and resources.
 
-use super::options::Marks;
+use super::options::NamespaceMetadata;
 use super::patch;
-use super::plan::{FARGATE, is_fargate};
-use super::sizing::Constraints;
+use super::plan::{FARGATE_REASON, is_fargate};
+use super::sizing::NamespaceConstraints;
 use k8s_openapi::api::core::v1::{Namespace as K8sNamespace, Pod};
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams, PostParams};
-use sealane_agent_k8s::why;
-use sealane_core::labels::{MANAGER, PROXY, RULES};
+use sealane_agent_k8s::describe_api_error;
+use sealane_core::labels::{CAPTURE_CONTAINER, MANAGER_NAME, PROXY_CONTAINER};
 use sealane_core::name::Namespace;
 use serde_json::{Value, json};
 use std::sync::Once;
 
 /// Marks the webhook's own dry runs, which it must admit unchanged. It has no effect on a pod that is really created.
-pub(super) const DRY_RUN: &str = "sealane.dev/dry-run";
+pub(super) const DRY_RUN_ANNOTATION: &str = "sealane.dev/dry-run";
 
 /// An error that prevented a usable response from the API server.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ApiError {
+pub(super) enum DryRunError {
     /// The request to the API server failed.
-    #[error("a request to the API server failed: {}", why(.0))]
+    #[error("a request to the API server failed: {}", describe_api_error(.0))]
     Call(#[from] kube::Error),
     /// The namespace does not exist.
     #[error("namespace {0} does not exist")]
@@ -36,8 +36,8 @@ pub(super) enum ApiError {
 /// A namespace's metadata and resource constraints.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct NamespaceState {
-    pub(super) marks: Marks,
-    pub(super) constraints: Constraints,
+    pub(super) metadata: NamespaceMetadata,
+    pub(super) constraints: NamespaceConstraints,
 }
 
 /// Reads the namespace's current state from the API server. A watch could lag behind a namespace that is applied together
@@ -45,27 +45,33 @@ pub(super) struct NamespaceState {
 pub(super) async fn read_namespace(
     client: &Client,
     namespace: &Namespace,
-) -> Result<NamespaceState, ApiError> {
-    let (marks, limit_ranges, quotas) = tokio::try_join!(
-        read_marks(client, namespace),
+) -> Result<NamespaceState, DryRunError> {
+    let (namespace_metadata, limit_ranges, quotas) = tokio::try_join!(
+        read_namespace_metadata(client, namespace),
         list(client, namespace, "limitranges"),
         list(client, namespace, "resourcequotas"),
     )?;
-    Ok(NamespaceState { marks, constraints: Constraints { limit_ranges, quotas } })
+    Ok(NamespaceState {
+        metadata: namespace_metadata,
+        constraints: NamespaceConstraints { limit_ranges, quotas },
+    })
 }
 
-async fn read_marks(client: &Client, namespace: &Namespace) -> Result<Marks, ApiError> {
+async fn read_namespace_metadata(
+    client: &Client,
+    namespace: &Namespace,
+) -> Result<NamespaceMetadata, DryRunError> {
     // The agent may list namespaces, but not get them.
     let only = ListParams::default().fields(&format!("metadata.name={namespace}")).limit(1);
     let namespaces: Api<K8sNamespace> = Api::all(client.clone());
     let found = namespaces.list_metadata(&only).await?.items.into_iter().next();
-    let metadata = found.ok_or_else(|| ApiError::NoNamespace(namespace.clone()))?.metadata;
+    let metadata = found.ok_or_else(|| DryRunError::NoNamespace(namespace.clone()))?.metadata;
     let (labels, annotations) = (metadata.labels, metadata.annotations);
-    Ok(Marks { labels: labels.unwrap_or_default(), annotations: annotations.unwrap_or_default() })
+    Ok(NamespaceMetadata { labels: labels.unwrap_or_default(), annotations: annotations.unwrap_or_default() })
 }
 
 /// Lists core objects without their metadata. A role from an earlier chart forbids this; the dry run still protects the pod.
-async fn list(client: &Client, namespace: &Namespace, plural: &str) -> Result<Vec<Value>, ApiError> {
+async fn list(client: &Client, namespace: &Namespace, plural: &str) -> Result<Vec<Value>, DryRunError> {
     static WARNING: Once = Once::new();
     let resource = ApiResource { plural: plural.to_owned(), ..ApiResource::erase::<Pod>(&()) };
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace.as_str(), &resource);
@@ -87,9 +93,9 @@ pub(super) async fn refusal(
     namespace: &Namespace,
     pod: &Value,
     changes: &[Value],
-) -> Result<Option<String>, ApiError> {
-    let pod = patch::apply(pod, changes).map_err(ApiError::Malformed)?;
-    let request = request_body(&pod).map_err(|error| ApiError::Malformed(error.to_string()))?;
+) -> Result<Option<String>, DryRunError> {
+    let pod = patch::apply(pod, changes).map_err(DryRunError::Malformed)?;
+    let request = request_body(&pod).map_err(|error| DryRunError::Malformed(error.to_string()))?;
     match create(client, namespace.as_str(), &request).await {
         Ok(admitted) => Ok(unsupported(&pod, &json!(admitted))),
         Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(None),
@@ -108,7 +114,7 @@ pub(super) async fn create(
 ) -> kube::Result<DynamicObject> {
     let resource = ApiResource::erase::<Pod>(&());
     let pods: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &resource);
-    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER_NAME.to_owned()) };
     pods.create(&params, pod).await
 }
 
@@ -119,11 +125,11 @@ fn request_body(pod: &Value) -> serde_json::Result<DynamicObject> {
     let metadata = &mut body.metadata;
     (metadata.uid, metadata.resource_version, metadata.managed_fields) = (None, None, None);
     if metadata.name.is_none() {
-        metadata.generate_name.get_or_insert_with(|| format!("{MANAGER}-"));
+        metadata.generate_name.get_or_insert_with(|| format!("{MANAGER_NAME}-"));
     }
     // With OwnerReferencesPermissionEnforcement, this field needs permission to update the owner's finalizers.
     metadata.owner_references.iter_mut().flatten().for_each(|owner| owner.block_owner_deletion = None);
-    metadata.annotations.get_or_insert_default().insert(DRY_RUN.to_owned(), "true".to_owned());
+    metadata.annotations.get_or_insert_default().insert(DRY_RUN_ANNOTATION.to_owned(), "true".to_owned());
     Ok(body)
 }
 
@@ -142,15 +148,16 @@ fn without_pod_name(message: &str) -> &str {
 /// Returns the reason why an admitted pod would never start, if any.
 fn unsupported(sent: &Value, admitted: &Value) -> Option<String> {
     // An API server without sidecar containers drops `restartPolicy`, and the pod waits for the proxy to exit.
-    let is_sidecar =
-        patch::init_container(admitted, PROXY).is_some_and(|proxy| proxy["restartPolicy"] == "Always");
-    if patch::is_done(sent) && !is_sidecar {
+    let is_sidecar = patch::init_container(admitted, PROXY_CONTAINER)
+        .is_some_and(|proxy| proxy["restartPolicy"] == "Always");
+    if patch::has_sidecar(sent) && !is_sidecar {
         return Some(
             "this cluster's Kubernetes does not support sidecar containers (it is older than 1.29)"
                 .to_owned(),
         );
     }
-    (patch::init_container(sent, RULES).is_some() && is_fargate(admitted)).then(|| FARGATE.to_owned())
+    (patch::init_container(sent, CAPTURE_CONTAINER).is_some() && is_fargate(admitted))
+        .then(|| FARGATE_REASON.to_owned())
 }
 
 #[cfg(test)]
@@ -159,13 +166,13 @@ mod tests {
 
     #[test]
     fn an_admitted_pod_that_cannot_start_counts_as_refused() {
-        let sent = json!({"spec": {"initContainers": [{"name": RULES}, {"name": PROXY, "restartPolicy": "Always"}]}});
+        let sent = json!({"spec": {"initContainers": [{"name": CAPTURE_CONTAINER}, {"name": PROXY_CONTAINER, "restartPolicy": "Always"}]}});
         assert_eq!(unsupported(&sent, &sent), None);
-        let dropped = json!({"spec": {"initContainers": [{"name": PROXY}]}});
+        let dropped = json!({"spec": {"initContainers": [{"name": PROXY_CONTAINER}]}});
         assert!(unsupported(&sent, &dropped).unwrap().contains("older than 1.29"));
         let mut scheduled = sent.clone();
         scheduled["spec"]["schedulerName"] = json!("fargate-scheduler");
-        assert_eq!(unsupported(&sent, &scheduled).as_deref(), Some(FARGATE));
+        assert_eq!(unsupported(&sent, &scheduled).as_deref(), Some(FARGATE_REASON));
         assert_eq!(unsupported(&json!({}), &json!({})), None);
     }
 
@@ -177,7 +184,7 @@ mod tests {
         let pod = json!({"spec": {"containers": []}, "status": {}, "metadata": {"generateName": "web-", "uid": "2",
             "resourceVersion": "3", "labels": {"team": "a"}, "ownerReferences": [blocking]}});
         let expected = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": []}, "metadata": {
-            "generateName": "web-", "labels": {"team": "a"}, "ownerReferences": [owner], "annotations": {DRY_RUN: "true"}}});
+            "generateName": "web-", "labels": {"team": "a"}, "ownerReferences": [owner], "annotations": {DRY_RUN_ANNOTATION: "true"}}});
         assert_eq!(json!(request_body(&pod).unwrap()), expected);
     }
 

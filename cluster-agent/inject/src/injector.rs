@@ -3,12 +3,12 @@
 //! The checks against the API server run in a task that outlives the review and fills a cache. If they fail or are late, the cache
 //! answers. Without a cached answer the pod gets a status with the reason, or is refused if the `failurePolicy` is `Fail`.
 
-use super::dry_run::{self, ApiError, DRY_RUN, NamespaceState};
-use super::options::Wish;
-use super::plan::{self, Outcome, PodReview, Verdict};
-use super::{Settings, patch, reinvocation};
-use sealane_agent_model::index::policy::Mtls;
-use sealane_agent_model::index::{Index, PolicyKey};
+use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
+use super::options::InjectOptions;
+use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
+use super::{SidecarSettings, patch, reinvocation};
+use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_core::name::{NameError, Namespace};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -37,7 +37,7 @@ pub(super) enum ReviewError {
     Namespace(#[from] NameError),
     /// A request to the API server failed.
     #[error(transparent)]
-    Api(#[from] ApiError),
+    Api(#[from] DryRunError),
     /// The Service ranges, which traffic capture needs, are not known yet.
     #[error("the cluster's Service address ranges are not known yet")]
     Ranges,
@@ -75,14 +75,14 @@ impl<K: Ord + Clone, V: Clone> TtlCache<K, V> {
 struct CheckCache {
     namespaces: TtlCache<Namespace, NamespaceState>,
     /// Cached verdicts, each with the namespace's labels at that time, because the labels select admission rules.
-    verdicts: TtlCache<VerdictKey, (BTreeMap<String, String>, Verdict)>,
+    verdicts: TtlCache<VerdictKey, (BTreeMap<String, String>, InjectionVerdict)>,
 }
 
 /// Decides admission reviews: whether and how a pod gets a sidecar.
-pub(super) struct Injector {
+pub(super) struct SidecarInjector {
     client: kube::Client,
-    settings: Arc<Settings>,
-    index: Arc<RwLock<Index>>,
+    settings: Arc<SidecarSettings>,
+    index: Arc<RwLock<ClusterIndex>>,
     ranges: watch::Receiver<Vec<Cidr>>,
     /// Whether the webhook's `failurePolicy` is `Ignore`.
     fails_open: watch::Receiver<bool>,
@@ -90,17 +90,17 @@ pub(super) struct Injector {
     cache: Mutex<CheckCache>,
 }
 
-impl Injector {
+impl SidecarInjector {
     pub(super) fn new(
         client: kube::Client,
-        settings: Arc<Settings>,
-        index: Arc<RwLock<Index>>,
+        settings: Arc<SidecarSettings>,
+        index: Arc<RwLock<ClusterIndex>>,
         ranges: watch::Receiver<Vec<Cidr>>,
         fails_open: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let cache = CheckCache { namespaces: TtlCache(BTreeMap::new()), verdicts: TtlCache(BTreeMap::new()) };
         let (checks, cache) = (Arc::new(Semaphore::new(MAX_CHECKS)), Mutex::new(cache));
-        Arc::new(Injector { client, settings, index, ranges, fails_open, checks, cache })
+        Arc::new(SidecarInjector { client, settings, index, ranges, fails_open, checks, cache })
     }
 
     /// Computes the patch for a new pod.
@@ -109,19 +109,19 @@ impl Injector {
         namespace: &str,
         pod: Value,
         is_dry_run: bool,
-    ) -> Result<Outcome, ReviewError> {
-        if is_dry_run && pod["metadata"]["annotations"][DRY_RUN].is_string() {
-            return Ok(Outcome::default());
+    ) -> Result<AdmissionOutcome, ReviewError> {
+        if is_dry_run && pod["metadata"]["annotations"][DRY_RUN_ANNOTATION].is_string() {
+            return Ok(AdmissionOutcome::default());
         }
         let (namespace, ranges) = (Namespace::parse(namespace)?, self.ranges.borrow().clone());
         let fingerprint = plan::fingerprint(&self.settings, &namespace, &ranges);
-        if patch::is_done(&pod) && !plan::has_foreign_sidecar(&pod, &fingerprint) {
-            let (changes, warning) = reinvocation::complete(&pod);
-            return Ok(Outcome { changes, warning });
+        if patch::has_sidecar(&pod) && !plan::has_foreign_sidecar(&pod, &fingerprint) {
+            let (changes, warning) = reinvocation::reinvocation_patch(&pod);
+            return Ok(AdmissionOutcome { changes, warning });
         }
         let (policy, settings) = (self.mtls_policy(&namespace, &pod), self.settings.clone());
         let review = PodReview { namespace, pod, removal: Vec::new(), ranges, policy, settings };
-        let review = Arc::new(review.without_sidecar().map_err(ApiError::Malformed)?);
+        let review = Arc::new(review.without_sidecar().map_err(DryRunError::Malformed)?);
         let error = match self.check_in_background(review.clone()).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => error,
@@ -137,7 +137,10 @@ impl Injector {
         Ok(review.refused(&format!("{error}; replace the pod")))
     }
 
-    async fn check_in_background(self: &Arc<Self>, review: Arc<PodReview>) -> Result<Outcome, ReviewError> {
+    async fn check_in_background(
+        self: &Arc<Self>,
+        review: Arc<PodReview>,
+    ) -> Result<AdmissionOutcome, ReviewError> {
         let finished = timeout(REVIEW_TIMEOUT, async {
             let (permit, injector) = (self.checks.clone().acquire_owned().await.ok()?, self.clone());
             let task = tokio::spawn(async move {
@@ -149,49 +152,51 @@ impl Injector {
         finished.await.ok().flatten().unwrap_or(Err(ReviewError::Timeout))
     }
 
-    async fn check(&self, review: &PodReview) -> Result<Outcome, ReviewError> {
+    async fn check(&self, review: &PodReview) -> Result<AdmissionOutcome, ReviewError> {
         let state = dry_run::read_namespace(&self.client, &review.namespace).await?;
         self.cache().namespaces.insert(review.namespace.clone(), state.clone());
-        let wish = match review.wish(&state) {
-            Ok(wish) => wish,
+        let options = match review.inject_options(&state) {
+            Ok(options) => options,
             Err(outcome) => return Ok(outcome),
         };
-        let refusal = |verdict: Verdict| {
-            let changes = review.patch(&wish, &verdict).changes;
+        let refusal = |verdict: InjectionVerdict| {
+            let changes = review.patch(&options, &verdict).changes;
             async move { dry_run::refusal(&self.client, &review.namespace, &review.pod, &changes).await }
         };
-        let (verdict, is_admitted) = match refusal(Verdict::Requested).await? {
-            None => (Verdict::Requested, true),
+        let (verdict, is_admitted) = match refusal(InjectionVerdict::Requested).await? {
+            None => (InjectionVerdict::Requested, true),
             Some(reason) => {
                 let (explicit, pod_uid, bare) = tokio::try_join!(
-                    refusal(Verdict::Explicit(String::new())),
-                    refusal(Verdict::PodUid(String::new())),
-                    refusal(Verdict::NoSidecar(String::new())),
+                    refusal(InjectionVerdict::Explicit(String::new())),
+                    refusal(InjectionVerdict::PodUid(String::new())),
+                    refusal(InjectionVerdict::NoSidecar(String::new())),
                 )?;
                 let is_admitted = explicit.is_none() || pod_uid.is_none();
-                (Verdict::fallback(reason, [explicit, pod_uid, bare]), is_admitted)
+                (InjectionVerdict::fallback(reason, [explicit, pod_uid, bare]), is_admitted)
             }
         };
-        if let Verdict::PodRefused(reason) = &verdict
+        if let InjectionVerdict::PodRefused(reason) = &verdict
             && !*self.fails_open.borrow()
         {
             return Err(ReviewError::PodRefused(reason.clone()));
         }
         if is_admitted {
-            self.cache().verdicts.insert(verdict_key(review, &wish), (state.marks.labels, verdict.clone()));
+            self.cache()
+                .verdicts
+                .insert(verdict_key(review, &options), (state.metadata.labels, verdict.clone()));
         }
-        outcome(review, &wish, &verdict).ok_or(ReviewError::Ranges)
+        outcome(review, &options, &verdict).ok_or(ReviewError::Ranges)
     }
 
-    fn cached_outcome(&self, review: &PodReview) -> Option<Outcome> {
+    fn cached_outcome(&self, review: &PodReview) -> Option<AdmissionOutcome> {
         let state = self.cache().namespaces.get(&review.namespace)?;
-        let wish = match review.wish(&state) {
-            Ok(wish) => wish,
+        let options = match review.inject_options(&state) {
+            Ok(options) => options,
             // The API server sends only pods that ask for a sidecar. If this one does not seem to, the cached labels are stale.
             Err(outcome) => return (!outcome.changes.is_empty()).then_some(outcome),
         };
-        let (labels, verdict) = self.cache().verdicts.get(&verdict_key(review, &wish))?;
-        outcome(review, &wish, &verdict).filter(|_| labels == state.marks.labels)
+        let (labels, verdict) = self.cache().verdicts.get(&verdict_key(review, &options))?;
+        outcome(review, &options, &verdict).filter(|_| labels == state.metadata.labels)
     }
 
     fn cache(&self) -> MutexGuard<'_, CheckCache> {
@@ -202,20 +207,24 @@ impl Injector {
     fn mtls_policy(&self, namespace: &Namespace, pod: &Value) -> Option<PolicyKey> {
         let labels = serde_json::from_value::<BTreeMap<String, String>>(pod["metadata"]["labels"].clone());
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let (policy, mtls) = index.mtls_by(namespace, &labels.unwrap_or_default().into())?;
-        (mtls != Mtls::Permissive).then(|| policy.clone())
+        let (policy, mtls) = index.mtls_for_labels(namespace, &labels.unwrap_or_default().into())?;
+        (mtls != PodMtlsMode::Permissive).then(|| policy.clone())
     }
 }
 
-fn verdict_key(review: &PodReview, wish: &Wish) -> VerdictKey {
+fn verdict_key(review: &PodReview, options: &InjectOptions) -> VerdictKey {
     let account = review.pod["spec"]["serviceAccountName"].as_str().unwrap_or("default");
-    (review.namespace.clone(), account.to_owned(), review.captures(wish))
+    (review.namespace.clone(), account.to_owned(), review.captures(options))
 }
 
 /// Builds the admission outcome; `None` if the sidecar needs the Service ranges and they are not known yet.
-fn outcome(review: &PodReview, wish: &Wish, verdict: &Verdict) -> Option<Outcome> {
-    let needs_ranges = *verdict == Verdict::Requested && review.captures(wish);
-    (!needs_ranges || !review.ranges.is_empty()).then(|| review.outcome(wish, verdict))
+fn outcome(
+    review: &PodReview,
+    options: &InjectOptions,
+    verdict: &InjectionVerdict,
+) -> Option<AdmissionOutcome> {
+    let needs_ranges = *verdict == InjectionVerdict::Requested && review.captures(options);
+    (!needs_ranges || !review.ranges.is_empty()).then(|| review.outcome(options, verdict))
 }
 
 #[cfg(test)]
@@ -224,12 +233,12 @@ mod tests {
     use crate::plan::tests::settings;
     use http::{Method, Request, Response};
     use kube::client::Body;
-    use sealane_core::labels::{LABEL, STATUS};
+    use sealane_core::labels::{INJECT_LABEL, STATUS_ANNOTATION};
     use serde_json::json;
     use std::convert::Infallible;
 
     /// An injector whose API server admits every pod, and takes five seconds for each request.
-    fn injector(fails_open: bool) -> Arc<Injector> {
+    fn injector(fails_open: bool) -> Arc<SidecarInjector> {
         let service = tower::service_fn(async |request: Request<Body>| {
             tokio::time::sleep(Duration::from_secs(5)).await;
             let body = if request.method() == Method::POST {
@@ -241,17 +250,21 @@ mod tests {
         });
         let ranges = watch::channel(vec!["10.96.0.0/12".parse().unwrap()]).1;
         let client = kube::Client::new(service, "default");
-        Injector::new(client, settings("east"), Arc::default(), ranges, watch::channel(fails_open).1)
+        SidecarInjector::new(client, settings("east"), Arc::default(), ranges, watch::channel(fails_open).1)
     }
 
-    async fn status(injector: &Arc<Injector>, annotations: Value, is_dry_run: bool) -> Result<Value, String> {
-        let pod = json!({"metadata": {"labels": {LABEL: "enabled"}, "annotations": annotations},
+    async fn status(
+        injector: &Arc<SidecarInjector>,
+        annotations: Value,
+        is_dry_run: bool,
+    ) -> Result<Value, String> {
+        let pod = json!({"metadata": {"labels": {INJECT_LABEL: "enabled"}, "annotations": annotations},
             "spec": {"containers": [{"name": "app"}]}});
         let start = Instant::now();
         let outcome =
             injector.decide("shop", pod.clone(), is_dry_run).await.map_err(|error| error.to_string())?;
         assert!(start.elapsed() < Duration::from_secs(3));
-        Ok(patch::apply(&pod, &outcome.changes)?["metadata"]["annotations"][STATUS].clone())
+        Ok(patch::apply(&pod, &outcome.changes)?["metadata"]["annotations"][STATUS_ANNOTATION].clone())
     }
 
     #[tokio::test(start_paused = true)]
@@ -270,7 +283,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_dry_run_annotation_exempts_only_dry_runs() {
-        let (injector, marked) = (injector(false), json!({DRY_RUN: "true"}));
+        let (injector, marked) = (injector(false), json!({DRY_RUN_ANNOTATION: "true"}));
         assert_eq!(status(&injector, marked.clone(), true).await, Ok(Value::Null));
         assert!(status(&injector, marked, false).await.is_err());
     }

@@ -24,18 +24,18 @@ mod uid;
 mod webhook_config;
 
 pub use namespaces::follow as follow_namespaces;
-pub use resources::{Amounts, Resources};
+pub use resources::{ResourceAmounts, SidecarResources};
 
 use clap::Args as ClapArgs;
-use sealane_agent_identity::ca::{Ca, CaError};
-use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::ca::{CaError, ClusterCa};
+use sealane_agent_identity::root_rotation::reconciler::PublishedRoots;
 use sealane_agent_identity::workload::audience;
-use sealane_agent_k8s::Bell;
+use sealane_agent_k8s::AgentEventRecorder;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_model::index::Index;
+use sealane_agent_model::index::ClusterIndex;
 use sealane_core::name::{DnsName, NameError, Namespace, TrustDomain};
 use sealane_core::net::cidr::Cidr;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -46,15 +46,15 @@ use tokio_util::sync::CancellationToken;
 /// The annotation with the fingerprint of the configuration that a sidecar was injected for.
 const INJECTED_BY: &str = "sealane.dev/injected-by";
 /// The sidecar's ports: for other proxies, for redirected outbound traffic, and for probes and metrics.
-const INBOUND: u16 = 15_008;
-const CAPTURE: u16 = 15_001;
-const ADMIN: u16 = 15_020;
+const SIDECAR_INBOUND_PORT: u16 = 15_008;
+const OUTBOUND_CAPTURE_PORT: u16 = 15_001;
+const SIDECAR_ADMIN_PORT: u16 = 15_020;
 /// The source port from which a sidecar tests that its pod's connections are captured.
-const TEST: u16 = 15_003;
+const CAPTURE_TEST_PORT: u16 = 15_003;
 /// The additional ports if a policy restricts plaintext: for redirected inbound traffic, and for the kubelet's probes of the
 /// application.
-const CAPTURE_INBOUND: u16 = 15_006;
-const PROBES: u16 = 15_021;
+const INBOUND_CAPTURE_PORT: u16 = 15_006;
+const APP_PROBE_PORT: u16 = 15_021;
 
 /// Sidecar injection options.
 #[derive(Debug, Clone, PartialEq, Eq, ClapArgs)]
@@ -65,7 +65,7 @@ pub struct InjectArgs {
         long,
         value_name = "ADDR",
         requires = "sidecar_image",
-        value_parser = sealane_runtime::acceptor::address
+        value_parser = sealane_runtime::acceptor::parse_listen_address
     )]
     pub inject_listen: Option<SocketAddr>,
     /// The sidecar image. Use the image of this program.
@@ -76,10 +76,10 @@ pub struct InjectArgs {
     pub sidecar_pull_policy: Option<String>,
     /// The sidecar's resource requests, unless its pod overrides them.
     #[arg(long, value_name = "AMOUNTS", default_value = "cpu=10m,memory=24Mi")]
-    pub sidecar_requests: Amounts,
+    pub sidecar_requests: ResourceAmounts,
     /// The sidecar's resource limits, unless its pod overrides them.
     #[arg(long, value_name = "AMOUNTS", default_value = "memory=256Mi")]
-    pub sidecar_limits: Amounts,
+    pub sidecar_limits: ResourceAmounts,
     /// An address range (CIDR) of the cluster's Services; sidecars capture connections to it. Repeat the option for several
     /// ranges [default: discovered from the API server].
     #[arg(long = "service-range", value_name = "CIDR", requires = "inject_listen")]
@@ -88,24 +88,24 @@ pub struct InjectArgs {
 
 /// The settings common to all injected sidecars.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Settings {
+struct SidecarSettings {
     image: String,
     pull_policy: Option<String>,
     /// The agents' address, as HOST:PORT.
     agent: String,
     /// The audience of the pod's ServiceAccount token.
     audience: String,
-    resources: Resources,
+    resources: SidecarResources,
 }
 
 /// The dependencies of the injection webhook.
-pub struct Webhook {
+pub struct InjectionWebhook {
     /// The Kubernetes client.
     pub client: kube::Client,
     /// The Event recorder.
-    pub bell: Option<Bell>,
+    pub recorder: Option<AgentEventRecorder>,
     /// The index, with the policies that apply to new pods.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// The agents' namespace.
     pub namespace: Namespace,
     /// The address at which proxies reach the agents, as HOST:PORT.
@@ -115,15 +115,15 @@ pub struct Webhook {
     /// The cluster's Service CIDRs; empty until they are known.
     pub ranges: watch::Receiver<Vec<Cidr>>,
     /// The CA that signs the webhook's certificate.
-    pub ca: Arc<Ca>,
+    pub ca: Arc<ClusterCa>,
     /// The lifetime of the webhook's certificate.
-    pub life: Duration,
+    pub cert_ttl: Duration,
     /// The roots with which the API server verifies the webhook.
-    pub roots: watch::Receiver<Published>,
+    pub roots: watch::Receiver<PublishedRoots>,
     /// Only the leader writes.
     pub leadership: Leadership,
     /// Publishes why injection does not work yet. The agent is not ready until it does.
-    pub awaited: watch::Sender<Option<String>>,
+    pub not_ready_reason: watch::Sender<Option<String>>,
 }
 
 /// The webhook could not be started.
@@ -137,32 +137,33 @@ pub enum InjectError {
     Name(#[from] NameError),
 }
 
-impl Webhook {
+impl InjectionWebhook {
     /// Issues the certificate, then returns a future that serves until stopped.
     ///
     /// # Errors
     /// Fails if the certificate cannot be issued.
-    pub fn begin(
+    pub fn start(
         self,
         listener: TcpListener,
         args: &InjectArgs,
         stop: CancellationToken,
     ) -> Result<impl Future<Output = ()> + Send + use<>, InjectError> {
-        let name = DnsName::parse(&format!("{}.{}.svc", webhook_config::SERVICE, self.namespace))?;
-        let (issued, key) = self.ca.named(&name, self.life)?;
-        let identity = Identity::new(issued.chain, &key).map_err(CaError::from)?;
-        let settings = Arc::new(Settings {
+        let name =
+            DnsName::parse(&format!("{}.{}.svc", webhook_config::WEBHOOK_SERVICE_NAME, self.namespace))?;
+        let (issued, key) = self.ca.issue_for_dns_name(&name, self.cert_ttl)?;
+        let identity = TlsIdentity::new(issued.chain, &key).map_err(CaError::from)?;
+        let settings = Arc::new(SidecarSettings {
             image: args.sidecar_image.clone().unwrap_or_default(),
             pull_policy: args.sidecar_pull_policy.clone(),
             agent: self.agent,
             audience: audience(&self.trust_domain),
-            resources: Resources {
+            resources: SidecarResources {
                 requests: args.sidecar_requests.clone(),
                 limits: args.sidecar_limits.clone(),
             },
         });
         let fails_open = watch::Sender::new(false);
-        let webhook = injector::Injector::new(
+        let webhook = injector::SidecarInjector::new(
             self.client.clone(),
             settings,
             self.index,
@@ -170,16 +171,16 @@ impl Webhook {
             fails_open.subscribe(),
         );
         // Set this before the first readiness check.
-        self.awaited.send_replace(Some(webhook_config::UNTOLD.to_owned()));
+        self.not_ready_reason.send_replace(Some(webhook_config::CA_BUNDLE_PENDING_MESSAGE.to_owned()));
         Ok(async move {
             tokio::join!(
                 server::serve(listener, identity.clone(), webhook, stop.clone()),
-                server::renew(self.ca, identity, (name, self.life), stop.clone()),
-                webhook_config::keep(
+                server::renew(self.ca, identity, (name, self.cert_ttl), stop.clone()),
+                webhook_config::run_ca_bundle_reconciler(
                     self.client,
-                    self.bell,
+                    self.recorder,
                     self.roots,
-                    (self.leadership, self.awaited),
+                    (self.leadership, self.not_ready_reason),
                     fails_open,
                     stop
                 ),

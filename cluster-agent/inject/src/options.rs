@@ -1,10 +1,10 @@
 //! Reads a pod's injection options from its labels and annotations and those of its namespace. The pod's take precedence.
 
-use super::resources::{Amounts, Resources};
+use super::resources::{ResourceAmounts, SidecarResources};
 use super::uid::ProxyUid;
-use super::{ADMIN, CAPTURE, INBOUND, patch};
+use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, patch};
 use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
-use sealane_core::labels::{LABEL, MIRROR, PROXY_UID};
+use sealane_core::labels::{INJECT_LABEL, MIRROR_ANNOTATION, PROXY_UID};
 use sealane_core::name::{ServiceAccount, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -12,26 +12,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::num::NonZeroU16;
 
-const MODE: &str = "sealane.dev/capture";
-const OUTBOUND: &str = "sealane.dev/outbound";
-const PORTS: &str = "sealane.dev/exclude-ports";
-const RANGES: &str = "sealane.dev/exclude-cidrs";
-const REQUESTS: &str = "sealane.dev/proxy-requests";
-const LIMITS: &str = "sealane.dev/proxy-limits";
+const CAPTURE_MODE_ANNOTATION: &str = "sealane.dev/capture";
+const OUTBOUND_ANNOTATION: &str = "sealane.dev/outbound";
+const EXCLUDE_PORTS_ANNOTATION: &str = "sealane.dev/exclude-ports";
+const EXCLUDE_CIDRS_ANNOTATION: &str = "sealane.dev/exclude-cidrs";
+const PROXY_REQUESTS_ANNOTATION: &str = "sealane.dev/proxy-requests";
+const PROXY_LIMITS_ANNOTATION: &str = "sealane.dev/proxy-limits";
 
 /// Limit on the items of one annotation. Each becomes a sidecar argument or a kernel rule.
-const LONGEST: usize = 64;
+const MAX_LIST_ITEMS: usize = 64;
 
 /// The labels and annotations of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Marks {
+pub(super) struct NamespaceMetadata {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
 }
 
 /// How the pod's connections reach the sidecar.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum SidecarCaptureMode {
     /// The kernel redirects the pod's connections to the sidecar.
     #[default]
     Redirect,
@@ -41,13 +41,13 @@ pub(super) enum Mode {
 
 /// A local sidecar port that forwards to one port of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Outbound {
+pub(super) struct ExplicitOutboundPort {
     service: ServiceKey,
     port: NonZeroU16,
     local: u16,
 }
 
-impl Display for Outbound {
+impl Display for ExplicitOutboundPort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}=127.0.0.1:{}", self.service, self.port, self.local)
     }
@@ -55,57 +55,70 @@ impl Display for Outbound {
 
 /// The sidecar options of one pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Wish {
-    pub(super) mode: Mode,
-    pub(super) outbound: Vec<Outbound>,
+pub(super) struct InjectOptions {
+    pub(super) mode: SidecarCaptureMode,
+    pub(super) outbound: Vec<ExplicitOutboundPort>,
     pub(super) excluded_ports: Vec<NonZeroU16>,
     /// The application ports that bypass the sidecar, regardless of policies.
     pub(super) open_ports: Vec<NonZeroU16>,
     pub(super) excluded_ranges: Vec<Cidr>,
-    pub(super) resources: Resources,
+    pub(super) resources: SidecarResources,
     pub(super) uid: ProxyUid,
 }
 
-impl Wish {
+impl InjectOptions {
     /// Reads the options; `None` if the pod requests no sidecar or already has one.
     ///
     /// # Errors
     /// Fails with the reason if the pod cannot have a sidecar.
-    pub(super) fn of(pod: &Value, namespace: &Marks, usual: &Resources) -> Result<Option<Self>, String> {
-        let own = pod["metadata"]["labels"][LABEL].as_str();
-        let asked = own.or(namespace.labels.get(LABEL).map(String::as_str)) == Some("enabled");
-        let is_mirror = !pod["metadata"]["annotations"][MIRROR].is_null();
-        if !asked || is_mirror || patch::is_done(pod) {
+    pub(super) fn of(
+        pod: &Value,
+        namespace: &NamespaceMetadata,
+        defaults: &SidecarResources,
+    ) -> Result<Option<Self>, String> {
+        let own = pod["metadata"]["labels"][INJECT_LABEL].as_str();
+        let requested = own.or(namespace.labels.get(INJECT_LABEL).map(String::as_str)) == Some("enabled");
+        let is_mirror = !pod["metadata"]["annotations"][MIRROR_ANNOTATION].is_null();
+        if !requested || is_mirror || patch::has_sidecar(pod) {
             return Ok(None);
         }
-        let say = |name: &str| {
+        let annotation = |name: &str| {
             let own = pod["metadata"]["annotations"][name].as_str();
             own.or(namespace.annotations.get(name).map(String::as_str)).unwrap_or_default()
         };
-        fits(pod)?;
-        let mode = match say(MODE) {
-            "" | "redirect" => Mode::Redirect,
-            "explicit" => Mode::Explicit,
-            other => return Err(format!("{MODE}: {other:?} is neither redirect nor explicit")),
+        check_supported(pod)?;
+        let mode = match annotation(CAPTURE_MODE_ANNOTATION) {
+            "" | "redirect" => SidecarCaptureMode::Redirect,
+            "explicit" => SidecarCaptureMode::Explicit,
+            other => {
+                return Err(format!("{CAPTURE_MODE_ANNOTATION}: {other:?} is neither redirect nor explicit"));
+            }
         };
-        let outbound = list(OUTBOUND, say(OUTBOUND), outbound)?;
-        has_room(pod, &outbound)?;
-        let amounts = |name: &str| say(name).parse::<Amounts>().map_err(|error| format!("{name}: {error}"));
+        let outbound = list(OUTBOUND_ANNOTATION, annotation(OUTBOUND_ANNOTATION), outbound)?;
+        check_port_conflicts(pod, &outbound)?;
+        let amounts = |name: &str| {
+            annotation(name).parse::<ResourceAmounts>().map_err(|error| format!("{name}: {error}"))
+        };
         let port = |text: &str| text.parse::<NonZeroU16>().map_err(|_| format!("{text:?} is not a port"));
-        Ok(Some(Wish {
+        Ok(Some(InjectOptions {
             mode,
             outbound,
-            excluded_ports: list(PORTS, say(PORTS), port)?,
-            open_ports: list(OPEN_PORTS, say(OPEN_PORTS), port)?,
-            excluded_ranges: list(RANGES, say(RANGES), str::parse::<Cidr>)?,
-            resources: usual.but(amounts(REQUESTS)?, amounts(LIMITS)?)?,
-            uid: ProxyUid::choose(pod, namespace, say(PROXY_UID))?,
+            excluded_ports: list(EXCLUDE_PORTS_ANNOTATION, annotation(EXCLUDE_PORTS_ANNOTATION), port)?,
+            open_ports: list(OPEN_PORTS, annotation(OPEN_PORTS), port)?,
+            excluded_ranges: list(
+                EXCLUDE_CIDRS_ANNOTATION,
+                annotation(EXCLUDE_CIDRS_ANNOTATION),
+                str::parse::<Cidr>,
+            )?,
+            resources: defaults
+                .with_overrides(amounts(PROXY_REQUESTS_ANNOTATION)?, amounts(PROXY_LIMITS_ANNOTATION)?)?,
+            uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
         }))
     }
 }
 
 /// Rejects pods in which a sidecar cannot work. They would wait for it forever.
-fn fits(pod: &Value) -> Result<(), String> {
+fn check_supported(pod: &Value) -> Result<(), String> {
     let spec = &pod["spec"];
     if spec["hostNetwork"] == true {
         return Err("the pod uses the network of its node (hostNetwork)".to_owned());
@@ -117,7 +130,7 @@ fn fits(pod: &Value) -> Result<(), String> {
     if let Err(error) = ServiceAccount::parse(account.unwrap_or("default")) {
         return Err(format!("the pod can have no identity: {error}"));
     }
-    if !knows_services(spec) {
+    if !uses_cluster_dns(spec) {
         return Err(
             "the sidecar could not resolve the agent, because the pod does not use the cluster's DNS: set \
              dnsPolicy to ClusterFirst, or add the cluster's DNS servers and search domains to dnsConfig"
@@ -133,20 +146,20 @@ fn fits(pod: &Value) -> Result<(), String> {
 }
 
 /// Whether the pod can resolve the cluster's Service names. The agent's name needs a search domain.
-fn knows_services(spec: &Value) -> bool {
+fn uses_cluster_dns(spec: &Value) -> bool {
     let searches = spec["dnsConfig"]["searches"].as_array();
     !matches!(spec["dnsPolicy"].as_str(), Some("Default" | "None"))
         || searches.is_some_and(|all| !all.is_empty())
 }
 
 /// Rejects pods whose containers use a port that the sidecar needs.
-fn has_room(pod: &Value, outbound: &[Outbound]) -> Result<(), String> {
+fn check_port_conflicts(pod: &Value, outbound: &[ExplicitOutboundPort]) -> Result<(), String> {
     let spec = &pod["spec"];
     let containers = [&spec["containers"], &spec["initContainers"]].into_iter().filter_map(Value::as_array);
     let ports = containers.flatten().filter_map(|container| container["ports"].as_array()).flatten();
     let mut taken: BTreeSet<u64> = ports.filter_map(|port| port["containerPort"].as_u64()).collect();
     let locals = outbound.iter().map(|outbound| outbound.local);
-    for port in [INBOUND, CAPTURE, ADMIN].into_iter().chain(locals) {
+    for port in [SIDECAR_INBOUND_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT].into_iter().chain(locals) {
         if !taken.insert(port.into()) {
             return Err(format!("port {port}, which the sidecar needs, is taken"));
         }
@@ -161,20 +174,20 @@ fn list<T, E: Display>(
     read: impl Fn(&str) -> Result<T, E>,
 ) -> Result<Vec<T>, String> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
-    if parts.len() > LONGEST {
-        return Err(format!("{name} lists {} items: at most {LONGEST} are allowed", parts.len()));
+    if parts.len() > MAX_LIST_ITEMS {
+        return Err(format!("{name} lists {} items: at most {MAX_LIST_ITEMS} are allowed", parts.len()));
     }
     parts.into_iter().map(|part| read(part).map_err(|error| format!("{name}: {error}"))).collect()
 }
 
-fn outbound(text: &str) -> Result<Outbound, String> {
+fn outbound(text: &str) -> Result<ExplicitOutboundPort, String> {
     let read = || {
         let (import, local) = text.split_once('=')?;
         let (service, port) = import.split_once(':')?;
         let service = ServiceKey::parse(service).ok()?;
         // The sidecar cannot bind privileged ports.
         let local = local.parse::<u16>().ok().filter(|local| *local >= 1024)?;
-        Some(Outbound { service, port: port.parse().ok()?, local })
+        Some(ExplicitOutboundPort { service, port: port.parse().ok()?, local })
     };
     read().ok_or_else(|| {
         format!("{text:?} is not NAMESPACE/NAME:PORT=LOCALPORT with a local port from 1024, as in shop/cart:80=18080")
@@ -186,22 +199,22 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn marks(labels: &[(&str, &str)], annotations: &[(&str, &str)]) -> Marks {
+    fn namespace_metadata(labels: &[(&str, &str)], annotations: &[(&str, &str)]) -> NamespaceMetadata {
         let map = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
-        Marks { labels: map(labels), annotations: map(annotations) }
+        NamespaceMetadata { labels: map(labels), annotations: map(annotations) }
     }
 
-    fn read(pod: &Value, namespace: &Marks) -> Result<Option<Wish>, String> {
-        Wish::of(pod, namespace, &Resources::default())
+    fn read(pod: &Value, namespace: &NamespaceMetadata) -> Result<Option<InjectOptions>, String> {
+        InjectOptions::of(pod, namespace, &SidecarResources::default())
     }
 
     #[test]
-    fn the_pod_says_whether_it_is_asked_for_and_else_its_namespace() {
-        let pod = |said: &str| json!({"metadata": {"labels": {LABEL: said}}});
-        let (on, off) = (marks(&[(LABEL, "enabled")], &[]), Marks::default());
-        let is_asked = |pod: &Value, namespace: &Marks| read(pod, namespace).unwrap().is_some();
+    fn pod_label_overrides_namespace_label() {
+        let pod = |said: &str| json!({"metadata": {"labels": {INJECT_LABEL: said}}});
+        let (on, off) = (namespace_metadata(&[(INJECT_LABEL, "enabled")], &[]), NamespaceMetadata::default());
+        let is_asked = |pod: &Value, namespace: &NamespaceMetadata| read(pod, namespace).unwrap().is_some();
         assert!(is_asked(&json!({}), &on) && is_asked(&pod("enabled"), &off));
         assert!(!is_asked(&json!({}), &off) && !is_asked(&pod("disabled"), &on));
         let done = json!({"spec": {"initContainers": [{"name": "sealane-proxy"}]}});
@@ -210,31 +223,37 @@ mod tests {
 
     #[test]
     fn annotations_of_the_pod_come_before_those_of_the_namespace() {
-        let namespace =
-            marks(&[(LABEL, "enabled")], &[(MODE, "explicit"), (PORTS, "3306"), (RANGES, "10.96.7.0/24")]);
-        let annotations = json!({PORTS: "5432, 6379", OPEN_PORTS: "9090", OUTBOUND: "shop/cart:80=18080"});
+        let namespace = namespace_metadata(
+            &[(INJECT_LABEL, "enabled")],
+            &[
+                (CAPTURE_MODE_ANNOTATION, "explicit"),
+                (EXCLUDE_PORTS_ANNOTATION, "3306"),
+                (EXCLUDE_CIDRS_ANNOTATION, "10.96.7.0/24"),
+            ],
+        );
+        let annotations = json!({EXCLUDE_PORTS_ANNOTATION: "5432, 6379", OPEN_PORTS: "9090", OUTBOUND_ANNOTATION: "shop/cart:80=18080"});
         let pod = json!({"metadata": {"annotations": annotations}});
-        let outbound = Outbound {
+        let outbound = ExplicitOutboundPort {
             service: ServiceKey::parse("shop/cart").unwrap(),
             port: NonZeroU16::new(80).unwrap(),
             local: 18_080,
         };
         assert_eq!(outbound.to_string(), "shop/cart:80=127.0.0.1:18080");
-        let expected = Wish {
-            mode: Mode::Explicit,
+        let expected = InjectOptions {
+            mode: SidecarCaptureMode::Explicit,
             outbound: vec![outbound],
             excluded_ports: [5432, 6379].map(|port| NonZeroU16::new(port).unwrap()).to_vec(),
             open_ports: vec![NonZeroU16::new(9090).unwrap()],
             excluded_ranges: vec!["10.96.7.0/24".parse().unwrap()],
-            resources: Resources::default(),
+            resources: SidecarResources::default(),
             uid: ProxyUid::default(),
         };
         assert_eq!(read(&pod, &namespace), Ok(Some(expected)));
     }
 
     #[test]
-    fn a_pod_that_can_have_no_sidecar_is_told_why() {
-        let namespace = marks(&[(LABEL, "enabled")], &[]);
+    fn unsupported_pod_gets_the_reason() {
+        let namespace = namespace_metadata(&[(INJECT_LABEL, "enabled")], &[]);
         let annotated = |name: &str, said: &str| json!({"metadata": {"annotations": {name: said}}});
         let table = [
             (json!({"spec": {"hostNetwork": true}}), "hostNetwork"),
@@ -243,13 +262,16 @@ mod tests {
             (json!({"spec": {"dnsPolicy": "Default"}}), "does not use the cluster's DNS"),
             (json!({"spec": {"dnsPolicy": "None", "dnsConfig": {"nameservers": ["10.0.0.1"]}}}), "dnsConfig"),
             (annotated(INBOUND_PORT, "15008"), "a sidecar of its own"),
-            (annotated(MODE, "yes"), "neither redirect nor explicit"),
-            (annotated(OUTBOUND, "shop/cart=1"), "is not NAMESPACE/NAME:PORT=LOCALPORT"),
-            (annotated(OUTBOUND, "shop/cart:80=80"), "from 1024"),
-            (annotated(OUTBOUND, "shop/cart:80=15008"), "port 15008, which the sidecar needs, is taken"),
-            (annotated(PORTS, "http"), "\"http\" is not a port"),
-            (annotated(RANGES, "10.0.0.1"), "is not an address range"),
-            (annotated(REQUESTS, "cpu=x"), "is not an amount"),
+            (annotated(CAPTURE_MODE_ANNOTATION, "yes"), "neither redirect nor explicit"),
+            (annotated(OUTBOUND_ANNOTATION, "shop/cart=1"), "is not NAMESPACE/NAME:PORT=LOCALPORT"),
+            (annotated(OUTBOUND_ANNOTATION, "shop/cart:80=80"), "from 1024"),
+            (
+                annotated(OUTBOUND_ANNOTATION, "shop/cart:80=15008"),
+                "port 15008, which the sidecar needs, is taken",
+            ),
+            (annotated(EXCLUDE_PORTS_ANNOTATION, "http"), "\"http\" is not a port"),
+            (annotated(EXCLUDE_CIDRS_ANNOTATION, "10.0.0.1"), "is not an address range"),
+            (annotated(PROXY_REQUESTS_ANNOTATION, "cpu=x"), "is not an amount"),
             (json!({"spec": {"containers": [{"ports": [{"containerPort": 15001}]}]}}), "port 15001"),
         ];
         for (pod, why) in table {

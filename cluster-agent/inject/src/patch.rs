@@ -3,42 +3,46 @@
 //! The sidecar is a restartable init container: it is ready before the application starts, and stops after it. With capture,
 //! an init container with CAP_NET_ADMIN runs first, writes the redirect rules and exits.
 
-use super::inbound::Inbound;
-use super::options::Wish;
-use super::{ADMIN, CAPTURE, INBOUND, Settings, TEST};
+use super::inbound::InboundCapturePlan;
+use super::options::InjectOptions;
+use super::{
+    CAPTURE_TEST_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, SidecarSettings,
+};
 use sealane_agent_identity::roots_config_map;
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
-use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS, USER};
+use sealane_core::labels::{
+    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
 use serde_json::{Map, Value, json};
 
 /// The volume with the sidecar's token and roots, and its mount path.
-pub(super) const VOLUME: &str = "sealane-identity";
-const MOUNT: &str = "/var/run/sealane";
+pub(super) const IDENTITY_VOLUME: &str = "sealane-identity";
+const IDENTITY_MOUNT: &str = "/var/run/sealane";
 /// The volume for the sidecar's identity and last configuration, so that it can restart while no agent is reachable.
-pub(super) const STATE: &str = "sealane-state";
+pub(super) const STATE_VOLUME: &str = "sealane-state";
 const STATE_MOUNT: &str = "/var/lib/sealane";
 /// It counts against the sidecar's memory limit. While a configuration is written, the previous one is stored too.
-const STATE_SIZE: &str = "64Mi";
+const STATE_VOLUME_SIZE_LIMIT: &str = "64Mi";
 
 /// How long the startup probe lets the sidecar wait for its agent before the kubelet restarts it.
-const PATIENCE: u32 = 600;
+const SIDECAR_STARTUP_TIMEOUT_S: u32 = 600;
 /// The lifetime of the ServiceAccount token. The kubelet renews it in time.
-const TOKEN: u32 = 3600;
+const TOKEN_TTL_S: u32 = 3600;
 
 /// Which traffic is redirected to the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Capture<'a> {
+pub(super) enum CapturePlan<'a> {
     /// Outbound traffic to these ranges, and inbound traffic if a policy requires it.
-    Redirect(&'a [Cidr], Option<&'a Inbound>),
+    Redirect(&'a [Cidr], Option<&'a InboundCapturePlan>),
     /// No traffic is redirected.
     Explicit,
 }
 
 /// Whether the sidecar is already injected into the pod.
-pub(super) fn is_done(pod: &Value) -> bool {
-    init_container(pod, PROXY).is_some()
+pub(super) fn has_sidecar(pod: &Value) -> bool {
+    init_container(pod, PROXY_CONTAINER).is_some()
 }
 
 /// Finds the pod's init container with this name.
@@ -63,57 +67,57 @@ pub(super) fn annotation_path(name: &str) -> String {
 /// The patch that adds the sidecar. `note` is a warning for the pod's owner.
 pub(super) fn inject(
     pod: &Value,
-    wish: &Wish,
-    (capture, note): (Capture<'_>, Option<&str>),
-    settings: &Settings,
+    options: &InjectOptions,
+    (capture, note): (CapturePlan<'_>, Option<&str>),
+    settings: &SidecarSettings,
 ) -> Vec<Value> {
     let status = note.map_or_else(|| "injected".to_owned(), |note| format!("injected: {note}"));
-    let is_inbound = matches!(capture, Capture::Redirect(_, Some(_)));
-    let mut marks = vec![
-        (INBOUND_PORT, INBOUND.to_string()),
+    let is_inbound = matches!(capture, CapturePlan::Redirect(_, Some(_)));
+    let mut annotations = vec![
+        (INBOUND_PORT, SIDECAR_INBOUND_PORT.to_string()),
         (INBOUND_CAPTURE, is_inbound.to_string()),
-        (STATUS, one_line(status)),
+        (STATUS_ANNOTATION, one_line(status)),
     ];
-    if let (Capture::Redirect(..), Some(uid)) = (capture, wish.uid.0) {
-        marks.push((INJECTED_UID, uid.to_string()));
+    if let (CapturePlan::Redirect(..), Some(uid)) = (capture, options.uid.0) {
+        annotations.push((INJECTED_UID, uid.to_string()));
     }
-    if is_inbound && !wish.open_ports.is_empty() {
+    if is_inbound && !options.open_ports.is_empty() {
         // Copy the ports to the pod: they may come from the namespace, and policy status lists such pods.
-        let ports: Vec<String> = wish.open_ports.iter().map(ToString::to_string).collect();
-        marks.push((OPEN_PORTS, ports.join(",")));
+        let ports: Vec<String> = options.open_ports.iter().map(ToString::to_string).collect();
+        annotations.push((OPEN_PORTS, ports.join(",")));
     }
-    let mut changes = annotate(pod, &marks);
+    let mut changes = annotate(pod, &annotations);
     // The token volume needs an account. The ServiceAccount admission plugin sets this one, unless it is disabled.
     if pod["spec"]["serviceAccountName"].is_null() {
         changes.push(json!({"op": "add", "path": "/spec/serviceAccountName", "value": "default"}));
     }
     // Rewrite the probes first, while the containers still have their original indices.
-    if let Capture::Redirect(_, Some(inbound)) = capture {
+    if let CapturePlan::Redirect(_, Some(inbound)) = capture {
         changes.extend(inbound.changes());
     }
-    changes.extend(put(pod, "initContainers", containers(wish, capture, settings)));
-    changes.extend(put(pod, "volumes", volumes(settings).into()));
+    changes.extend(prepend(pod, "initContainers", containers(options, capture, settings)));
+    changes.extend(prepend(pod, "volumes", volumes(settings).into()));
     changes
 }
 
 /// The patch that records why a pod gets no sidecar.
 pub(super) fn refuse(pod: &Value, reason: &str) -> Vec<Value> {
-    annotate(pod, &[(STATUS, one_line(format!("not injected: {reason}")))])
+    annotate(pod, &[(STATUS_ANNOTATION, one_line(format!("not injected: {reason}")))])
 }
 
 /// The patch that sets annotations.
-pub(super) fn annotate(pod: &Value, marks: &[(&str, String)]) -> Vec<Value> {
+pub(super) fn annotate(pod: &Value, annotations: &[(&str, String)]) -> Vec<Value> {
     let add = |path: String, value: Value| json!({"op": "add", "path": path, "value": value});
     if pod["metadata"]["annotations"].is_object() {
-        return marks.iter().map(|(name, said)| add(annotation_path(name), json!(said))).collect();
+        return annotations.iter().map(|(name, said)| add(annotation_path(name), json!(said))).collect();
     }
     let all: Map<String, Value> =
-        marks.iter().map(|(name, said)| ((*name).to_owned(), json!(said))).collect();
+        annotations.iter().map(|(name, said)| ((*name).to_owned(), json!(said))).collect();
     vec![add("/metadata/annotations".to_owned(), Value::Object(all))]
 }
 
 /// The patch that prepends values to a list in the pod's spec.
-fn put(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
+fn prepend(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
     let path = format!("/spec/{list}");
     if !pod["spec"][list].is_array() {
         return vec![json!({"op": "add", "path": path, "value": values})];
@@ -123,20 +127,24 @@ fn put(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
 }
 
 /// Builds the injected containers, in startup order.
-pub(super) fn containers(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Vec<Value> {
+pub(super) fn containers(
+    options: &InjectOptions,
+    capture: CapturePlan<'_>,
+    settings: &SidecarSettings,
+) -> Vec<Value> {
     let rules = match capture {
-        Capture::Redirect(ranges, inbound) => Some(rules(wish, (ranges, inbound), settings)),
-        Capture::Explicit => None,
+        CapturePlan::Redirect(ranges, inbound) => Some(rules(options, (ranges, inbound), settings)),
+        CapturePlan::Explicit => None,
     };
-    rules.into_iter().chain([proxy(wish, capture, settings)]).collect()
+    rules.into_iter().chain([proxy(options, capture, settings)]).collect()
 }
 
-fn container(name: &str, args: &[String], wish: &Wish, settings: &Settings) -> Value {
+fn container(name: &str, args: &[String], options: &InjectOptions, settings: &SidecarSettings) -> Value {
     let mut container = json!({
         "name": name,
         "image": settings.image,
         "args": args,
-        "resources": wish.resources.json(),
+        "resources": options.resources.json(),
     });
     if let Some(policy) = &settings.pull_policy {
         container["imagePullPolicy"] = json!(policy);
@@ -144,17 +152,21 @@ fn container(name: &str, args: &[String], wish: &Wish, settings: &Settings) -> V
     container
 }
 
-fn rules(wish: &Wish, (ranges, inbound): (&[Cidr], Option<&Inbound>), settings: &Settings) -> Value {
+fn rules(
+    options: &InjectOptions,
+    (ranges, inbound): (&[Cidr], Option<&InboundCapturePlan>),
+    settings: &SidecarSettings,
+) -> Value {
     let mut args = vec!["capture".to_owned()];
-    args.push(format!("--to-port={CAPTURE}"));
-    args.push(format!("--except-user={}", wish.uid.0.unwrap_or(USER)));
-    args.push(format!("--test-port={TEST}"));
-    args.push(format!("--peer-port={INBOUND}"));
+    args.push(format!("--to-port={OUTBOUND_CAPTURE_PORT}"));
+    args.push(format!("--except-user={}", options.uid.0.unwrap_or(DEFAULT_PROXY_UID)));
+    args.push(format!("--test-port={CAPTURE_TEST_PORT}"));
+    args.push(format!("--peer-port={SIDECAR_INBOUND_PORT}"));
     args.extend(ranges.iter().map(|range| format!("--range={range}")));
-    args.extend(wish.excluded_ranges.iter().map(|range| format!("--exclude-range={range}")));
-    args.extend(wish.excluded_ports.iter().map(|port| format!("--exclude-port={port}")));
-    args.extend(inbound.into_iter().flat_map(Inbound::of_rules));
-    let mut container = container(RULES, &args, wish, settings);
+    args.extend(options.excluded_ranges.iter().map(|range| format!("--exclude-range={range}")));
+    args.extend(options.excluded_ports.iter().map(|port| format!("--exclude-port={port}")));
+    args.extend(inbound.into_iter().flat_map(InboundCapturePlan::rules_args));
+    let mut container = container(CAPTURE_CONTAINER, &args, options, settings);
     // Run as root, because container runtimes grant added capabilities only to root. NET_ADMIN applies only to the pod's
     // network namespace.
     container["securityContext"] = json!({
@@ -169,37 +181,39 @@ fn rules(wish: &Wish, (ranges, inbound): (&[Cidr], Option<&Inbound>), settings: 
     container
 }
 
-fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
+fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSettings) -> Value {
     let mut args =
         ["proxy", "--role=sidecar", "--pod=$(POD_NAMESPACE)/$(POD_NAME)"].map(str::to_owned).to_vec();
     args.push(format!("--agent={}", settings.agent));
-    args.push(format!("--service-account-token-file={MOUNT}/token"));
-    args.push(format!("--agent-root-file={MOUNT}/{}", roots_config_map::KEY));
+    args.push(format!("--service-account-token-file={IDENTITY_MOUNT}/token"));
+    args.push(format!("--agent-root-file={IDENTITY_MOUNT}/{}", roots_config_map::ROOTS_KEY));
     // A private subdirectory, which other users must not read.
     args.push(format!("--dir={STATE_MOUNT}/proxy"));
-    args.push(format!("--inbound=[::]:{INBOUND}"));
-    args.push(format!("--admin=[::]:{ADMIN}"));
-    if let Capture::Redirect(_, inbound) = capture {
-        args.push(format!("--capture=[::]:{CAPTURE}"));
+    args.push(format!("--inbound=[::]:{SIDECAR_INBOUND_PORT}"));
+    args.push(format!("--admin=[::]:{SIDECAR_ADMIN_PORT}"));
+    if let CapturePlan::Redirect(_, inbound) = capture {
+        args.push(format!("--capture=[::]:{OUTBOUND_CAPTURE_PORT}"));
         // Every container has these variables, and the kubelet expands them.
-        args.push(format!("--test-capture={TEST}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"));
-        args.extend(inbound.into_iter().flat_map(Inbound::of_proxy));
+        args.push(format!(
+            "--test-capture={CAPTURE_TEST_PORT}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"
+        ));
+        args.extend(inbound.into_iter().flat_map(InboundCapturePlan::proxy_args));
     }
-    args.extend(wish.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
-    let mut container = container(PROXY, &args, wish, settings);
+    args.extend(options.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
+    let mut container = container(PROXY_CONTAINER, &args, options, settings);
     let own =
         |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});
-    let asked = |path: &str| json!({"path": path, "port": ADMIN});
+    let http_get = |path: &str| json!({"path": path, "port": SIDECAR_ADMIN_PORT});
     let more = json!({
         "restartPolicy": "Always",
         "env": [own("POD_NAME", "metadata.name"), own("POD_NAMESPACE", "metadata.namespace")],
         "ports": [
-            {"name": "sealane", "containerPort": INBOUND, "protocol": "TCP"},
-            {"name": "sealane-admin", "containerPort": ADMIN, "protocol": "TCP"},
+            {"name": "sealane", "containerPort": SIDECAR_INBOUND_PORT, "protocol": "TCP"},
+            {"name": "sealane-admin", "containerPort": SIDECAR_ADMIN_PORT, "protocol": "TCP"},
         ],
         // The startup probe delays the application until the sidecar can serve its connections.
-        "startupProbe": {"httpGet": asked("/readyz"), "periodSeconds": 1, "failureThreshold": PATIENCE},
-        "livenessProbe": {"httpGet": asked("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
+        "startupProbe": {"httpGet": http_get("/readyz"), "periodSeconds": 1, "failureThreshold": SIDECAR_STARTUP_TIMEOUT_S},
+        "livenessProbe": {"httpGet": http_get("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
         "securityContext": {
             "runAsNonRoot": true,
             "allowPrivilegeEscalation": false,
@@ -208,14 +222,14 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
             "seccompProfile": {"type": "RuntimeDefault"},
         },
         "volumeMounts": [
-            {"name": VOLUME, "mountPath": MOUNT, "readOnly": true},
-            {"name": STATE, "mountPath": STATE_MOUNT},
+            {"name": IDENTITY_VOLUME, "mountPath": IDENTITY_MOUNT, "readOnly": true},
+            {"name": STATE_VOLUME, "mountPath": STATE_MOUNT},
         ],
     });
     if let (Some(container), Value::Object(more)) = (container.as_object_mut(), more) {
         container.extend(more);
     }
-    if let Some(uid) = wish.uid.0 {
+    if let Some(uid) = options.uid.0 {
         container["securityContext"]["runAsUser"] = json!(uid);
         container["securityContext"]["runAsGroup"] = json!(uid);
     }
@@ -224,13 +238,16 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
 
 /// The volume with the token and the agent's roots, and the state volume. The state is in memory, so no key reaches the
 /// node's disk, and it ends with the pod.
-pub(super) fn volumes(settings: &Settings) -> [Value; 2] {
-    let token = json!({"path": "token", "audience": settings.audience, "expirationSeconds": TOKEN});
-    let file = json!({"key": roots_config_map::KEY, "path": roots_config_map::KEY});
-    let roots = json!({"name": roots_config_map::NAME, "items": [file]});
-    let given = json!({"sources": [{"serviceAccountToken": token}, {"configMap": roots}]});
-    let kept = json!({"medium": "Memory", "sizeLimit": STATE_SIZE});
-    [json!({"name": VOLUME, "projected": given}), json!({"name": STATE, "emptyDir": kept})]
+pub(super) fn volumes(settings: &SidecarSettings) -> [Value; 2] {
+    let token = json!({"path": "token", "audience": settings.audience, "expirationSeconds": TOKEN_TTL_S});
+    let file = json!({"key": roots_config_map::ROOTS_KEY, "path": roots_config_map::ROOTS_KEY});
+    let roots = json!({"name": roots_config_map::ROOTS_CONFIG_MAP, "items": [file]});
+    let projected = json!({"sources": [{"serviceAccountToken": token}, {"configMap": roots}]});
+    let empty_dir = json!({"medium": "Memory", "sizeLimit": STATE_VOLUME_SIZE_LIMIT});
+    [
+        json!({"name": IDENTITY_VOLUME, "projected": projected}),
+        json!({"name": STATE_VOLUME, "emptyDir": empty_dir}),
+    ]
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Decides which sidecar a pod gets, from the pod, its namespace and the results of dry runs. Pure.
 
 use super::dry_run::NamespaceState;
-use super::inbound::Inbound;
-use super::options::{Mode, Wish};
-use super::patch::{self, Capture};
+use super::inbound::InboundCapturePlan;
+use super::options::{InjectOptions, SidecarCaptureMode};
+use super::patch::{self, CapturePlan};
 use super::uid::ProxyUid;
-use super::{INJECTED_BY, Settings, sizing, strip};
+use super::{INJECTED_BY, SidecarSettings, sizing, strip};
 use data_encoding::HEXLOWER;
 use sealane_agent_model::index::PolicyKey;
-use sealane_core::labels::STATUS;
+use sealane_core::labels::STATUS_ANNOTATION;
 use sealane_core::name::Namespace;
 use sealane_core::net::cidr::Cidr;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
 /// Fargate refuses `NET_ADMIN` in its scheduler, after admission. No dry run reports that.
-pub(super) const FARGATE: &str = "the pod runs on Fargate, which allows no container with NET_ADMIN";
+pub(super) const FARGATE_REASON: &str = "the pod runs on Fargate, which allows no container with NET_ADMIN";
 
 /// Whether EKS has assigned the pod to Fargate. Its webhook sets both the scheduler and the label.
 pub(super) fn is_fargate(pod: &Value) -> bool {
@@ -26,7 +26,7 @@ pub(super) fn is_fargate(pod: &Value) -> bool {
 
 /// The sidecar variant that the cluster admits. Each text is the API server's reason for rejecting a better variant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum InjectionVerdict {
     /// Inject the sidecar that the pod requests.
     Requested,
     /// Inject a sidecar without traffic capture.
@@ -39,19 +39,19 @@ pub(super) enum Verdict {
     PodRefused(String),
 }
 
-impl Verdict {
+impl InjectionVerdict {
     /// Chooses the fallback after the requested sidecar was refused, based on the dry-run results of the other variants.
     pub(super) fn fallback(requested: String, [explicit, pod_uid, bare]: [Option<String>; 3]) -> Self {
         match (explicit, pod_uid, bare) {
-            (None, _, _) => Verdict::Explicit(requested),
-            (_, None, _) => Verdict::PodUid(requested),
-            (Some(reason), _, None) => Verdict::NoSidecar(reason),
+            (None, _, _) => InjectionVerdict::Explicit(requested),
+            (_, None, _) => InjectionVerdict::PodUid(requested),
+            (Some(reason), _, None) => InjectionVerdict::NoSidecar(reason),
             // The sidecar is not the cause. Keep it: the rule may apply only to the agent, or a quota may free up.
-            (_, _, Some(bare)) if is_same_cause(&requested, &bare) => Verdict::Requested,
+            (_, _, Some(bare)) if is_same_cause(&requested, &bare) => InjectionVerdict::Requested,
             (Some(explicit), _, Some(bare)) if is_same_cause(&explicit, &bare) => {
-                Verdict::Explicit(requested)
+                InjectionVerdict::Explicit(requested)
             }
-            (_, _, Some(bare)) => Verdict::PodRefused(bare),
+            (_, _, Some(bare)) => InjectionVerdict::PodRefused(bare),
         }
     }
 }
@@ -67,7 +67,7 @@ fn is_same_cause(one: &str, other: &str) -> bool {
 
 /// The patch and warning of an admission response.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct AdmissionOutcome {
     pub(super) changes: Vec<Value>,
     /// A warning shown to the pod's creator.
     pub(super) warning: Option<String>,
@@ -85,11 +85,11 @@ pub(super) struct PodReview {
     pub(super) ranges: Vec<Cidr>,
     /// The policy that refuses or reports plaintext callers of the pod.
     pub(super) policy: Option<PolicyKey>,
-    pub(super) settings: Arc<Settings>,
+    pub(super) settings: Arc<SidecarSettings>,
 }
 
 /// The fingerprint of the configuration that a sidecar was injected for.
-pub(super) fn fingerprint(settings: &Settings, namespace: &Namespace, ranges: &[Cidr]) -> String {
+pub(super) fn fingerprint(settings: &SidecarSettings, namespace: &Namespace, ranges: &[Cidr]) -> String {
     let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
     let inputs = json!([settings.image, settings.agent, settings.audience, namespace.as_str(), ranges]);
     HEXLOWER.encode(&Sha256::digest(inputs.to_string().as_bytes())[..8])
@@ -98,8 +98,9 @@ pub(super) fn fingerprint(settings: &Settings, namespace: &Namespace, ranges: &[
 /// Whether the pod has a sidecar that was injected for another cluster, namespace or version.
 pub(super) fn has_foreign_sidecar(pod: &Value, fingerprint: &str) -> bool {
     let annotations = &pod["metadata"]["annotations"];
-    let is_injected = annotations[STATUS].as_str().is_some_and(|status| status.starts_with("injected"));
-    patch::is_done(pod) && is_injected && annotations[INJECTED_BY] != fingerprint
+    let is_injected =
+        annotations[STATUS_ANNOTATION].as_str().is_some_and(|status| status.starts_with("injected"));
+    patch::has_sidecar(pod) && is_injected && annotations[INJECTED_BY] != fingerprint
 }
 
 impl PodReview {
@@ -110,44 +111,49 @@ impl PodReview {
     }
 
     /// The injection options for the pod and its namespace, or the final outcome if the pod gets no sidecar.
-    pub(super) fn wish(&self, namespace: &NamespaceState) -> Result<Wish, Outcome> {
-        let wish = Wish::of(&self.pod, &namespace.marks, &self.settings.resources);
-        let wish = wish.map_err(|reason| self.refused(&reason))?.ok_or_else(Outcome::default)?;
-        let resources = sizing::fit(&wish.resources, &self.pod, &namespace.constraints);
-        Ok(Wish { resources: resources.map_err(|reason| self.refused(&reason))?, ..wish })
+    pub(super) fn inject_options(
+        &self,
+        namespace: &NamespaceState,
+    ) -> Result<InjectOptions, AdmissionOutcome> {
+        let options = InjectOptions::of(&self.pod, &namespace.metadata, &self.settings.resources);
+        let options =
+            options.map_err(|reason| self.refused(&reason))?.ok_or_else(AdmissionOutcome::default)?;
+        let resources = sizing::fit(&options.resources, &self.pod, &namespace.constraints);
+        Ok(InjectOptions { resources: resources.map_err(|reason| self.refused(&reason))?, ..options })
     }
 
     /// Whether the requested sidecar captures connections.
-    pub(super) fn captures(&self, wish: &Wish) -> bool {
-        wish.mode == Mode::Redirect && !is_fargate(&self.pod)
+    pub(super) fn captures(&self, options: &InjectOptions) -> bool {
+        options.mode == SidecarCaptureMode::Redirect && !is_fargate(&self.pod)
     }
 
     /// Builds the admission outcome for a verdict.
-    pub(super) fn outcome(&self, wish: &Wish, verdict: &Verdict) -> Outcome {
-        let Outcome { changes, warning } = self.patch(wish, verdict);
-        Outcome { changes: [self.removal.clone(), changes].concat(), warning }
+    pub(super) fn outcome(&self, options: &InjectOptions, verdict: &InjectionVerdict) -> AdmissionOutcome {
+        let AdmissionOutcome { changes, warning } = self.patch(options, verdict);
+        AdmissionOutcome { changes: [self.removal.clone(), changes].concat(), warning }
     }
 
     /// Admits the pod without a sidecar, and records why.
-    pub(super) fn refused(&self, reason: &str) -> Outcome {
-        self.outcome(&Wish::default(), &Verdict::NoSidecar(reason.to_owned()))
+    pub(super) fn refused(&self, reason: &str) -> AdmissionOutcome {
+        self.outcome(&InjectOptions::default(), &InjectionVerdict::NoSidecar(reason.to_owned()))
     }
 
     /// The changes to [`PodReview::pod`] for a verdict.
-    pub(super) fn patch(&self, wish: &Wish, verdict: &Verdict) -> Outcome {
+    pub(super) fn patch(&self, options: &InjectOptions, verdict: &InjectionVerdict) -> AdmissionOutcome {
         match verdict {
-            Verdict::Requested => self.inject(wish, is_fargate(&self.pod).then_some(FARGATE)),
-            Verdict::Explicit(reason) => self.inject(wish, Some(reason)),
-            Verdict::PodUid(reason) => {
-                self.inject(&Wish { uid: ProxyUid::of_pod(&self.pod), ..wish.clone() }, Some(reason))
+            InjectionVerdict::Requested => {
+                self.inject(options, is_fargate(&self.pod).then_some(FARGATE_REASON))
             }
-            Verdict::NoSidecar(reason) => Outcome {
+            InjectionVerdict::Explicit(reason) => self.inject(options, Some(reason)),
+            InjectionVerdict::PodUid(reason) => self
+                .inject(&InjectOptions { uid: ProxyUid::of_pod(&self.pod), ..options.clone() }, Some(reason)),
+            InjectionVerdict::NoSidecar(reason) => AdmissionOutcome {
                 changes: patch::refuse(&self.pod, reason),
                 warning: Some(format!("the pod gets no sidecar: {reason}")),
             },
             // The API server reports the refusal to the creator itself. The status annotation matters only if the pod is
             // admitted after all.
-            Verdict::PodRefused(reason) => Outcome {
+            InjectionVerdict::PodRefused(reason) => AdmissionOutcome {
                 changes: patch::refuse(
                     &self.pod,
                     &format!("a dry run refused the pod even without a sidecar: {reason}"),
@@ -158,17 +164,17 @@ impl PodReview {
     }
 
     /// Adds the sidecar. `no_capture` is the reason why capture is forbidden.
-    fn inject(&self, wish: &Wish, no_capture: Option<&str>) -> Outcome {
-        let is_captured = wish.mode == Mode::Redirect && no_capture.is_none();
+    fn inject(&self, options: &InjectOptions, no_capture: Option<&str>) -> AdmissionOutcome {
+        let is_captured = options.mode == SidecarCaptureMode::Redirect && no_capture.is_none();
         let mut notes = Vec::new();
-        if let Some(reason) = no_capture.filter(|_| wish.mode == Mode::Redirect) {
+        if let Some(reason) = no_capture.filter(|_| options.mode == SidecarCaptureMode::Redirect) {
             notes.push(format!(
                 "its connections are not captured, only those to ports of sealane.dev/outbound: {reason}"
             ));
         }
         let inbound = self.policy.as_ref().and_then(|policy| {
             let inbound = match is_captured {
-                true => Inbound::of(&self.pod, &wish.open_ports),
+                true => InboundCapturePlan::of(&self.pod, &options.open_ports),
                 false => Err("no connection of the pod is captured".to_owned()),
             };
             let note = |reason: String| {
@@ -179,14 +185,14 @@ impl PodReview {
             inbound.map_err(note).ok()
         });
         let capture = match is_captured {
-            true => Capture::Redirect(&self.ranges, inbound.as_ref()),
-            false => Capture::Explicit,
+            true => CapturePlan::Redirect(&self.ranges, inbound.as_ref()),
+            false => CapturePlan::Explicit,
         };
         let note = (!notes.is_empty()).then(|| notes.join("; "));
-        let mut changes = patch::inject(&self.pod, wish, (capture, note.as_deref()), &self.settings);
+        let mut changes = patch::inject(&self.pod, options, (capture, note.as_deref()), &self.settings);
         let fingerprint = fingerprint(&self.settings, &self.namespace, &self.ranges);
         changes.push(json!({"op": "add", "path": patch::annotation_path(INJECTED_BY), "value": fingerprint}));
-        Outcome { changes, warning: note }
+        AdmissionOutcome { changes, warning: note }
     }
 }
 

@@ -6,63 +6,73 @@
 //! A container inserted before the sidecar would wait forever for its startup probe, so the sidecar is moved to the front
 //! again.
 
-use super::inbound::{self, Inbound};
+use super::inbound::{self, InboundCapturePlan};
 use super::patch::annotate;
 use sealane_agent_model::index::INBOUND_CAPTURE;
-use sealane_core::labels::{PROXY, RULES, STATUS};
+use sealane_core::labels::{CAPTURE_CONTAINER, PROXY_CONTAINER, STATUS_ANNOTATION};
 use sealane_core::text::one_line;
 use serde_json::{Value, json};
 
 /// An injected init container.
-struct Ours {
+struct InjectedContainer {
     /// Its index among the init containers.
-    at: usize,
+    index: usize,
     args: Vec<String>,
 }
 
-impl Ours {
+impl InjectedContainer {
     fn of(pod: &Value, name: &str) -> Option<Self> {
         let mut containers = pod["spec"]["initContainers"].as_array()?.iter().enumerate();
-        let (at, container) = containers.find(|(_, container)| container["name"] == name)?;
+        let (index, container) = containers.find(|(_, container)| container["name"] == name)?;
         let args = container["args"].as_array()?.iter().map(|arg| arg.as_str().map(str::to_owned));
-        Some(Ours { at, args: args.collect::<Option<_>>()? })
+        Some(InjectedContainer { index, args: args.collect::<Option<_>>()? })
     }
 
     /// The patch operation that replaces its arguments.
-    fn told(&self, args: &[String]) -> Value {
-        json!({"op": "add", "path": format!("/spec/initContainers/{}/args", self.at), "value": args})
+    fn set_args_patch(&self, args: &[String]) -> Value {
+        json!({"op": "add", "path": format!("/spec/initContainers/{}/args", self.index), "value": args})
     }
 }
 
 /// The patch operation that moves this init container to the front.
-fn first(at: usize) -> Value {
+fn move_to_front(at: usize) -> Value {
     json!({"op": "move", "from": format!("/spec/initContainers/{at}"), "path": "/spec/initContainers/0"})
 }
 
 /// The remaining patch operations, and a warning for the pod's owner.
-pub(super) fn complete(pod: &Value) -> (Vec<Value>, Option<String>) {
-    let ours = Ours::of(pod, RULES).zip(Ours::of(pod, PROXY));
-    let captured = ours.and_then(|(rules, proxy)| Some((inbound::left_out(&rules.args)?, rules, proxy)));
+pub(super) fn reinvocation_patch(pod: &Value) -> (Vec<Value>, Option<String>) {
+    let injected =
+        InjectedContainer::of(pod, CAPTURE_CONTAINER).zip(InjectedContainer::of(pod, PROXY_CONTAINER));
+    let captured =
+        injected.and_then(|(rules, proxy)| Some((inbound::excluded_ports(&rules.args)?, rules, proxy)));
     let Some((open, rules, proxy)) = captured else { return (Vec::new(), None) };
     // Probes that were already rewritten target an excluded port.
-    match Inbound::of(pod, &open) {
+    match InboundCapturePlan::of(pod, &open) {
         Ok(inbound) => {
             let mut changes: Vec<Value> = inbound.changes().collect();
             if !changes.is_empty() {
-                changes.push(proxy.told(&inbound.added_to(&proxy.args)));
+                changes.push(proxy.set_args_patch(&inbound.merge_args(&proxy.args)));
             }
-            if inbound.has_before(proxy.at) {
+            if inbound.has_probe_before(proxy.index) {
                 // The rules container must run before the sidecar. Moving the sidecar may have shifted its index.
-                changes.extend([first(proxy.at), first(rules.at + usize::from(rules.at < proxy.at))]);
+                changes.extend([
+                    move_to_front(proxy.index),
+                    move_to_front(rules.index + usize::from(rules.index < proxy.index)),
+                ]);
             }
             (changes, None)
         }
         Err(reason) => {
             let note = format!("plaintext callers reach it whatever its AccessPolicy says: {reason}");
-            let marks =
-                [(INBOUND_CAPTURE, "false".to_owned()), (STATUS, one_line(format!("injected: {note}")))];
+            let marks = [
+                (INBOUND_CAPTURE, "false".to_owned()),
+                (STATUS_ANNOTATION, one_line(format!("injected: {note}"))),
+            ];
             let mut changes = annotate(pod, &marks);
-            changes.extend([&rules, &proxy].map(|ours| ours.told(&inbound::opened(&ours.args))));
+            changes.extend(
+                [&rules, &proxy]
+                    .map(|injected| injected.set_args_patch(&inbound::without_capture_args(&injected.args))),
+            );
             (changes, Some(note))
         }
     }

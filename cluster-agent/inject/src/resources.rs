@@ -7,29 +7,31 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 /// The resource names that can be set for the sidecar.
-const KINDS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+const RESOURCE_NAMES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
 /// Resource quantities by resource name, such as `cpu=10m,memory=24Mi`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Amounts(BTreeMap<String, String>);
+pub struct ResourceAmounts(BTreeMap<String, String>);
 
-impl FromStr for Amounts {
+impl FromStr for ResourceAmounts {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut amounts = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let stated = part.split_once('=').map(|(kind, amount)| (kind.trim(), amount.trim()));
-            match stated.filter(|(kind, amount)| KINDS.contains(kind) && thousandths(amount).is_some()) {
+            match stated
+                .filter(|(kind, amount)| RESOURCE_NAMES.contains(kind) && thousandths(amount).is_some())
+            {
                 Some((kind, amount)) => amounts.insert(kind.to_owned(), amount.to_owned()),
                 None => return Err(format!("{part:?} is not an amount such as cpu=10m or memory=24Mi")),
             };
         }
-        Ok(Amounts(amounts))
+        Ok(ResourceAmounts(amounts))
     }
 }
 
-impl Amounts {
+impl ResourceAmounts {
     /// The amount of a resource, in thousandths of its unit.
     pub(super) fn get(&self, kind: &str) -> Option<u128> {
         quantity(self.0.get(kind)?)
@@ -77,19 +79,19 @@ fn thousandths(amount: &str) -> Option<u128> {
 
 /// A container's resource requests and limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Resources {
+pub struct SidecarResources {
     /// The requests.
-    pub requests: Amounts,
+    pub requests: ResourceAmounts,
     /// The limits.
-    pub limits: Amounts,
+    pub limits: ResourceAmounts,
 }
 
-impl Resources {
+impl SidecarResources {
     /// Applies a pod's overrides. Naming a resource replaces both its default request and its default limit.
     ///
     /// # Errors
     /// Fails if a request exceeds its limit.
-    pub fn but(&self, requests: Amounts, limits: Amounts) -> Result<Self, String> {
+    pub fn with_overrides(&self, requests: ResourceAmounts, limits: ResourceAmounts) -> Result<Self, String> {
         let mut changed = self.clone();
         for kind in requests.0.keys().chain(limits.0.keys()) {
             changed.requests.0.remove(kind);
@@ -116,24 +118,24 @@ impl Resources {
 mod tests {
     use super::*;
 
-    fn amounts(text: &str) -> Amounts {
+    fn amounts(text: &str) -> ResourceAmounts {
         text.parse().unwrap()
     }
 
     #[test]
     fn amounts_are_read_or_refused() {
-        assert_eq!(Amounts::default(), amounts(""));
+        assert_eq!(ResourceAmounts::default(), amounts(""));
         let read = amounts(" cpu=1.5, memory=24Mi").0.into_iter().collect::<Vec<_>>();
         let expected = [("cpu", "1.5"), ("memory", "24Mi")].map(|(k, v)| (k.to_owned(), v.to_owned()));
         assert_eq!(read, expected);
         for bad in ["cpu", "cpu=", "cpu=1x", "cpu=-1", "disk=1", "memory=1.2.3Mi", "memory=.Mi", "cpu=1.2345"]
         {
-            assert!(bad.parse::<Amounts>().is_err(), "{bad}");
+            assert!(bad.parse::<ResourceAmounts>().is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn amounts_are_compared_by_what_they_are() {
+    fn amounts_are_compared_by_value() {
         assert_eq!(thousandths("1.5"), Some(1_500));
         assert_eq!(thousandths("1500m"), Some(1_500));
         assert_eq!(thousandths("1Ki"), thousandths("1024"));
@@ -143,13 +145,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_names_replaces_both_amounts_and_must_make_sense() {
-        let usual = Resources { requests: amounts("cpu=10m,memory=24Mi"), limits: amounts("memory=256Mi") };
-        let more = usual.but(amounts("memory=1Gi"), Amounts::default());
-        assert_eq!(more, Ok(Resources { requests: amounts("cpu=10m,memory=1Gi"), limits: amounts("") }));
-        let less = usual.but(Amounts::default(), amounts("memory=16Mi"));
-        assert_eq!(less, Ok(Resources { requests: amounts("cpu=10m"), limits: amounts("memory=16Mi") }));
-        let refused = usual.but(amounts("memory=1Gi"), amounts("memory=1000M"));
+    fn override_replaces_request_and_limit_and_is_validated() {
+        let usual =
+            SidecarResources { requests: amounts("cpu=10m,memory=24Mi"), limits: amounts("memory=256Mi") };
+        let more = usual.with_overrides(amounts("memory=1Gi"), ResourceAmounts::default());
+        assert_eq!(
+            more,
+            Ok(SidecarResources { requests: amounts("cpu=10m,memory=1Gi"), limits: amounts("") })
+        );
+        let less = usual.with_overrides(ResourceAmounts::default(), amounts("memory=16Mi"));
+        assert_eq!(
+            less,
+            Ok(SidecarResources { requests: amounts("cpu=10m"), limits: amounts("memory=16Mi") })
+        );
+        let refused = usual.with_overrides(amounts("memory=1Gi"), amounts("memory=1000M"));
         assert_eq!(refused, Err("the sidecar would request more memory than its limit".to_owned()));
     }
 }

@@ -4,19 +4,19 @@
 //! Clients are not authenticated: a response reveals only the patch for a pod and why a dry run refused it. So requests are
 //! bounded in size, time and number.
 
-use super::injector::Injector;
-use super::plan::Outcome;
+use super::injector::SidecarInjector;
+use super::plan::AdmissionOutcome;
 use data_encoding::BASE64;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use sealane_agent_identity::ca::{Ca, CaError};
+use sealane_agent_identity::ca::{CaError, ClusterCa};
 use sealane_core::name::DnsName;
 use sealane_runtime::acceptor::revocation::Revocations;
-use sealane_runtime::acceptor::{Acceptor, Limits};
+use sealane_runtime::acceptor::{AcceptorLimits, BoundedAcceptor};
 use sealane_runtime::grpc::serve_http;
 use sealane_trust::clock;
-use sealane_trust::tls::{self, ClientAuth, Identity};
+use sealane_trust::tls::{self, ClientAuth, TlsIdentity};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -27,24 +27,24 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// An API server accepts objects of at most 3 MiB.
-const LARGEST: usize = 4 << 20;
+const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// The timeout for reading a webhook request, and for draining. The API server waits for 3 s.
-const ANSWER: Duration = Duration::from_millis(2_700);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_700);
 /// There are few API servers, each with a few connections.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// How often to check whether the certificate needs renewal.
-const LOOK: Duration = Duration::from_secs(5);
+const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum length, in characters, of a warning that the API server passes on.
-const WARNING: usize = 250;
+const MAX_WARNING_CHARS: usize = 250;
 
 /// The API server's request.
 #[derive(Debug, Deserialize)]
-struct Review {
-    request: Asked,
+struct AdmissionReviewBody {
+    request: AdmissionRequestBody,
 }
 
 #[derive(Debug, Deserialize)]
-struct Asked {
+struct AdmissionRequestBody {
     uid: String,
     #[serde(default)]
     namespace: String,
@@ -54,7 +54,7 @@ struct Asked {
     dry_run: Option<bool>,
 }
 
-async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn handle_review(injector: &Arc<SidecarInjector>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::POST {
         return text(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -62,10 +62,13 @@ async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Respons
         );
     }
     let read = async {
-        let body = Limited::new(request.into_body(), LARGEST).collect().await.map_err(|e| e.to_string())?;
-        serde_json::from_slice::<Review>(&body.to_bytes()).map_err(|e| e.to_string())
+        let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES)
+            .collect()
+            .await
+            .map_err(|e| e.to_string())?;
+        serde_json::from_slice::<AdmissionReviewBody>(&body.to_bytes()).map_err(|e| e.to_string())
     };
-    let asked = match timeout(ANSWER, read).await {
+    let admission = match timeout(REQUEST_TIMEOUT, read).await {
         Ok(Ok(review)) => review.request,
         Ok(Err(why)) => {
             return text(StatusCode::BAD_REQUEST, format!("invalid AdmissionReview: {why}\n"));
@@ -74,29 +77,29 @@ async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Respons
             return text(StatusCode::REQUEST_TIMEOUT, "the request did not end in time\n".to_owned());
         }
     };
-    match injector.decide(&asked.namespace, asked.object, asked.dry_run == Some(true)).await {
+    match injector.decide(&admission.namespace, admission.object, admission.dry_run == Some(true)).await {
         Ok(outcome) => {
-            let mut response = text(StatusCode::OK, review(&asked.uid, &outcome).to_string());
+            let mut response = text(StatusCode::OK, review(&admission.uid, &outcome).to_string());
             let kind = http::HeaderValue::from_static("application/json");
             response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
             response
         }
         Err(error) => {
-            tracing::warn!(namespace = asked.namespace, %error, "cannot decide whether a pod gets a sidecar");
+            tracing::warn!(namespace = admission.namespace, %error, "cannot decide whether a pod gets a sidecar");
             text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
         }
     }
 }
 
 /// The `AdmissionReview` response. Every pod is admitted.
-fn review(uid: &str, outcome: &Outcome) -> Value {
+fn review(uid: &str, outcome: &AdmissionOutcome) -> Value {
     let mut response = json!({"uid": uid, "allowed": true});
     if !outcome.changes.is_empty() {
         response["patchType"] = json!("JSONPatch");
         response["patch"] = json!(BASE64.encode(json!(outcome.changes).to_string().as_bytes()));
     }
     if let Some(warning) = &outcome.warning {
-        let warning: String = format!("sealane: {warning}").chars().take(WARNING).collect();
+        let warning: String = format!("sealane: {warning}").chars().take(MAX_WARNING_CHARS).collect();
         response["warnings"] = json!([warning]);
     }
     json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response})
@@ -111,18 +114,18 @@ fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
 /// Serves the injection webhook until stopped.
 pub(super) async fn serve(
     listener: TcpListener,
-    identity: Identity,
-    injector: Arc<Injector>,
+    identity: TlsIdentity,
+    injector: Arc<SidecarInjector>,
     stop: CancellationToken,
 ) {
-    let limits = Limits {
-        connections: CONNECTIONS,
-        anonymous: CONNECTIONS,
-        handshakes: CONNECTIONS,
-        drain: ANSWER,
-        ..Limits::default()
+    let limits = AcceptorLimits {
+        connections: MAX_CONNECTIONS,
+        anonymous: MAX_CONNECTIONS,
+        handshakes: MAX_CONNECTIONS,
+        drain: REQUEST_TIMEOUT,
+        ..AcceptorLimits::default()
     };
-    let acceptor = Acceptor {
+    let acceptor = BoundedAcceptor {
         listener,
         // By default an API server presents no client certificate.
         tls: tls::server_config(&identity, ClientAuth::None, &[tls::ALPN_HTTP1]),
@@ -132,30 +135,30 @@ pub(super) async fn serve(
     };
     let service = tower::service_fn(move |request: Request<Incoming>| {
         let injector = Arc::clone(&injector);
-        async move { Ok::<_, Infallible>(answer(&injector, request).await) }
+        async move { Ok::<_, Infallible>(handle_review(&injector, request).await) }
     });
     serve_http(acceptor, service).await;
 }
 
 /// Renews the certificate at half of its lifetime, and after a root rotation.
 pub(super) async fn renew(
-    ca: Arc<Ca>,
-    identity: Identity,
-    (name, life): (DnsName, Duration),
+    ca: Arc<ClusterCa>,
+    identity: TlsIdentity,
+    (name, ttl): (DnsName, Duration),
     stop: CancellationToken,
 ) {
-    let mut looks = interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(CERT_CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = looks.tick() => {}
+            _ = ticks.tick() => {}
         }
         let is_of_root = identity.chain().last() == Some(ca.roots().certificate());
         if is_of_root && clock::now() < identity.current().half_life() {
             continue;
         }
-        let renewed = ca.named(&name, life);
+        let renewed = ca.issue_for_dns_name(&name, ttl);
         let renewed =
             renewed.and_then(|(issued, key)| identity.replace(issued.chain, &key).map_err(CaError::from));
         if let Err(error) = renewed {
@@ -169,8 +172,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_pod_is_admitted_and_the_answer_bears_its_changes() {
-        let outcome = Outcome {
+    fn every_pod_is_admitted_and_response_carries_the_patch() {
+        let outcome = AdmissionOutcome {
             changes: vec![json!({"op": "remove", "path": "/a"})],
             warning: Some("the pod gets no sidecar: so".to_owned()),
         };
@@ -179,7 +182,7 @@ mod tests {
             "patch": BASE64.encode(json!(outcome.changes).to_string().as_bytes()),
             "warnings": ["sealane: the pod gets no sidecar: so"]});
         assert_eq!(answer["response"], expected);
-        let untouched = review("8", &Outcome { changes: Vec::new(), warning: None });
+        let untouched = review("8", &AdmissionOutcome { changes: Vec::new(), warning: None });
         assert_eq!(untouched["response"], json!({"uid": "8", "allowed": true}));
     }
 }

@@ -6,13 +6,13 @@
 //!
 //! All amounts are in thousandths of their unit.
 
-use super::resources::{Resources, quantity};
+use super::resources::{SidecarResources, quantity};
 use serde_json::Value;
 
 const MIB: u128 = 1_000 << 20;
 
 /// A kind of resource that a sidecar can request or limit.
-struct Kind {
+struct SidecarResourceKind {
     name: &'static str,
     /// Whether the resource counts for the QoS class, can be set at pod level, and must be specified under a quota.
     is_compute: bool,
@@ -24,10 +24,16 @@ struct Kind {
     step: u128,
 }
 
-const KINDS: [Kind; 3] = [
-    Kind { name: "cpu", is_compute: true, default_limit: 250, min_limit: 10, step: 1 },
-    Kind { name: "memory", is_compute: true, default_limit: 256 * MIB, min_limit: 24 * MIB, step: 1_000 },
-    Kind {
+const RESOURCE_KINDS: [SidecarResourceKind; 3] = [
+    SidecarResourceKind { name: "cpu", is_compute: true, default_limit: 250, min_limit: 10, step: 1 },
+    SidecarResourceKind {
+        name: "memory",
+        is_compute: true,
+        default_limit: 256 * MIB,
+        min_limit: 24 * MIB,
+        step: 1_000,
+    },
+    SidecarResourceKind {
         name: "ephemeral-storage",
         is_compute: false,
         default_limit: 64 * MIB,
@@ -38,21 +44,21 @@ const KINDS: [Kind; 3] = [
 
 /// The LimitRanges and ResourceQuotas of a namespace.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Constraints {
+pub(super) struct NamespaceConstraints {
     pub(super) limit_ranges: Vec<Value>,
     pub(super) quotas: Vec<Value>,
 }
 
 /// A request and a limit of one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Pair {
+struct RequestLimitPair {
     request: Option<u128>,
     limit: Option<u128>,
 }
 
-impl Pair {
-    fn of(resources: &Value, kind: &Kind) -> Self {
-        Pair {
+impl RequestLimitPair {
+    fn of(resources: &Value, kind: &SidecarResourceKind) -> Self {
+        RequestLimitPair {
             request: amount(&resources["requests"][kind.name]),
             limit: amount(&resources["limits"][kind.name]),
         }
@@ -61,14 +67,14 @@ impl Pair {
 
 /// The constraints on the sidecar's request and limit for one resource.
 #[derive(Debug, Default)]
-struct Bounds {
+struct ResourceBounds {
     min: u128,
     max_request: Option<u128>,
     max_limit: Option<u128>,
     /// Each entry means: limit <= request * ratio / 1000 + slack.
     ratios: Vec<(u128, u128)>,
     /// The defaults that a LimitRange would fill in. Setting them explicitly keeps the request below the limit.
-    defaults: Pair,
+    defaults: RequestLimitPair,
     needs_request: bool,
     needs_limit: bool,
 }
@@ -77,11 +83,16 @@ struct Bounds {
 ///
 /// # Errors
 /// Fails if the pod or its namespace leaves too few resources for a working sidecar.
-pub(super) fn fit(wanted: &Resources, pod: &Value, constraints: &Constraints) -> Result<Resources, String> {
+pub(super) fn fit(
+    wanted: &SidecarResources,
+    pod: &Value,
+    constraints: &NamespaceConstraints,
+) -> Result<SidecarResources, String> {
     let spec = &pod["spec"];
-    let mut fitted = Resources::default();
-    for kind in &KINDS {
-        let pair = Pair { request: wanted.requests.get(kind.name), limit: wanted.limits.get(kind.name) };
+    let mut fitted = SidecarResources::default();
+    for kind in &RESOURCE_KINDS {
+        let pair =
+            RequestLimitPair { request: wanted.requests.get(kind.name), limit: wanted.limits.get(kind.name) };
         let pair = fit_kind(kind, pair, spec, constraints)?;
         fitted.requests.set(kind.name, pair.request);
         fitted.limits.set(kind.name, pair.limit);
@@ -89,8 +100,13 @@ pub(super) fn fit(wanted: &Resources, pod: &Value, constraints: &Constraints) ->
     Ok(fitted)
 }
 
-fn fit_kind(kind: &Kind, wanted: Pair, spec: &Value, constraints: &Constraints) -> Result<Pair, String> {
-    let (pod_level, total) = (Pair::of(&spec["resources"], kind), container_total(spec, kind));
+fn fit_kind(
+    kind: &SidecarResourceKind,
+    wanted: RequestLimitPair,
+    spec: &Value,
+    constraints: &NamespaceConstraints,
+) -> Result<RequestLimitPair, String> {
+    let (pod_level, total) = (RequestLimitPair::of(&spec["resources"], kind), container_total(spec, kind));
     let no_room = || {
         format!(
             "the pod's spec.resources, a LimitRange or a ResourceQuota leaves too little {} for the sidecar",
@@ -99,26 +115,33 @@ fn fit_kind(kind: &Kind, wanted: Pair, spec: &Value, constraints: &Constraints) 
     };
     // A request would move the pod out of, or into, the scope of a quota.
     if kind.is_compute && is_best_effort(spec) && constraints.quotas.iter().any(has_qos_scope) {
-        return Ok(Pair::default());
+        return Ok(RequestLimitPair::default());
     }
     // The pod-level request then defaults to the pod-level limit. Any container request would replace that default.
     if let (None, Some(limit), None) = (pod_level.request, pod_level.limit, total.request) {
-        return if limit < kind.min_limit { Err(no_room()) } else { Ok(Pair::default()) };
+        return if limit < kind.min_limit { Err(no_room()) } else { Ok(RequestLimitPair::default()) };
     }
-    let mut bounds = Bounds { max_limit: pod_level.limit, ..Bounds::default() };
-    lower(&mut bounds.max_request, room(pod_level.request.or(pod_level.limit), total.request));
+    let mut bounds = ResourceBounds { max_limit: pod_level.limit, ..ResourceBounds::default() };
+    lower(&mut bounds.max_request, remaining(pod_level.request.or(pod_level.limit), total.request));
     for item in constraints.limit_ranges.iter().flat_map(|range| items(&range["spec"]["limits"])) {
         bounds.add_limit_range(kind, item, pod_level, total);
     }
     for quota in constraints.quotas.iter().filter(|quota| applies(quota, spec)) {
         bounds.add_quota(kind, quota, spec);
     }
-    let is_guaranteed = kind.is_compute && pod_level == Pair::default() && has_guaranteed_containers(spec);
+    let is_guaranteed =
+        kind.is_compute && pod_level == RequestLimitPair::default() && has_guaranteed_containers(spec);
     bounds.solve(kind, wanted, is_guaranteed).ok_or_else(no_room)
 }
 
-impl Bounds {
-    fn add_limit_range(&mut self, kind: &Kind, item: &Value, pod_level: Pair, total: Pair) {
+impl ResourceBounds {
+    fn add_limit_range(
+        &mut self,
+        kind: &SidecarResourceKind,
+        item: &Value,
+        pod_level: RequestLimitPair,
+        total: RequestLimitPair,
+    ) {
         let field = |name: &str| amount(&item[name][kind.name]);
         let (max, ratio) = (field("max"), field("maxLimitRequestRatio").filter(|ratio| *ratio >= 1_000));
         if item["type"] == "Container" {
@@ -132,23 +155,24 @@ impl Bounds {
         } else if item["type"] == "Pod" {
             // A pod-level amount replaces the containers' total, so the sidecar does not change it.
             if pod_level.request.is_none() {
-                lower(&mut self.max_request, room(max, total.request));
+                lower(&mut self.max_request, remaining(max, total.request));
             }
             if pod_level.limit.is_some() {
                 return;
             }
-            lower(&mut self.max_limit, room(max, total.limit));
+            lower(&mut self.max_limit, remaining(max, total.limit));
             let Some(ratio) = ratio else { return };
             let allowed = pod_level.request.or(total.request).map(|request| scale(request, ratio));
-            match (pod_level.request, room(allowed, total.limit)) {
+            match (pod_level.request, remaining(allowed, total.limit)) {
                 (Some(_), slack) => lower(&mut self.max_limit, slack),
                 (None, slack) => self.ratios.push((ratio, slack.unwrap_or(0))),
             }
         }
     }
 
-    fn add_quota(&mut self, kind: &Kind, quota: &Value, spec: &Value) {
-        let (pod_level, total) = (Pair::of(&spec["resources"], kind), container_total(spec, kind));
+    fn add_quota(&mut self, kind: &SidecarResourceKind, quota: &Value, spec: &Value) {
+        let (pod_level, total) =
+            (RequestLimitPair::of(&spec["resources"], kind), container_total(spec, kind));
         let overhead = amount(&spec["overhead"][kind.name]).unwrap_or(0);
         let must_state = kind.is_compute && !has_pod_level_resources(spec);
         for prefix in ["", "requests.", "limits."] {
@@ -158,19 +182,27 @@ impl Bounds {
             let free = hard.checked_sub(used.saturating_add(overhead));
             if prefix == "limits." {
                 self.needs_limit |= must_state;
-                lower(&mut self.max_limit, room(free, total.limit).filter(|_| pod_level.limit.is_none()));
+                lower(
+                    &mut self.max_limit,
+                    remaining(free, total.limit).filter(|_| pod_level.limit.is_none()),
+                );
             } else {
                 self.needs_request |= must_state;
                 lower(
                     &mut self.max_request,
-                    room(free, total.request).filter(|_| pod_level.request.is_none()),
+                    remaining(free, total.request).filter(|_| pod_level.request.is_none()),
                 );
             }
         }
     }
 
     /// Prefers a higher request to a lower limit: a low limit throttles or kills the sidecar.
-    fn solve(&self, kind: &Kind, wanted: Pair, is_guaranteed: bool) -> Option<Pair> {
+    fn solve(
+        &self,
+        kind: &SidecarResourceKind,
+        wanted: RequestLimitPair,
+        is_guaranteed: bool,
+    ) -> Option<RequestLimitPair> {
         let floor = |amount: u128| amount - amount % kind.step;
         let max_request = floor(self.max_request.unwrap_or(u128::MAX));
         let max_limit = floor(self.max_limit.unwrap_or(u128::MAX));
@@ -179,12 +211,12 @@ impl Bounds {
         let required = (self.needs_limit || is_guaranteed).then_some(kind.default_limit);
         let limit = wanted.limit.or(self.defaults.limit).or(required);
         if request.is_none() && limit.is_none() && !self.needs_request {
-            return Some(Pair::default());
+            return Some(RequestLimitPair::default());
         }
         let mut request = request.unwrap_or(0).max(self.min);
         let Some(limit) = limit else {
             request = request.min(max_request);
-            return (request >= self.min).then_some(Pair { request: Some(request), limit: None });
+            return (request >= self.min).then_some(RequestLimitPair { request: Some(request), limit: None });
         };
         let mut limit = limit.max(request).min(max_limit);
         for (ratio, slack) in self.ratios.iter().copied().chain(is_guaranteed.then_some((1_000, 0))) {
@@ -197,7 +229,7 @@ impl Bounds {
         request = request.min(max_request).min(limit);
         let min_limit = kind.min_limit.min(wanted.limit.unwrap_or(u128::MAX));
         (request >= self.min && limit >= min_limit)
-            .then_some(Pair { request: Some(request), limit: Some(limit) })
+            .then_some(RequestLimitPair { request: Some(request), limit: Some(limit) })
     }
 }
 
@@ -211,7 +243,7 @@ fn lower(bound: &mut Option<u128>, to: Option<u128>) {
 
 /// The remainder of a resource budget. A pod that exceeds the budget by itself sets no bound: the API server refuses that
 /// pod anyway.
-fn room(budget: Option<u128>, used: Option<u128>) -> Option<u128> {
+fn remaining(budget: Option<u128>, used: Option<u128>) -> Option<u128> {
     budget?.checked_sub(used.unwrap_or(0))
 }
 
@@ -225,7 +257,7 @@ fn items(list: &Value) -> &[Value] {
 
 /// The peak resource use of the pod's containers. Init containers run one by one, beside the sidecars that started before
 /// them.
-fn container_total(spec: &Value, kind: &Kind) -> Pair {
+fn container_total(spec: &Value, kind: &SidecarResourceKind) -> RequestLimitPair {
     let total = |field: &str| {
         let of = |container: &Value| amount(&container["resources"][field][kind.name]);
         let add =
@@ -240,19 +272,24 @@ fn container_total(spec: &Value, kind: &Kind) -> Pair {
         }
         items(&spec["containers"]).iter().map(of).fold(running, add).max(peak)
     };
-    Pair { request: total("requests"), limit: total("limits") }
+    RequestLimitPair { request: total("requests"), limit: total("limits") }
 }
 
 /// The CPU and memory amounts of all containers.
-fn compute_pairs(spec: &Value) -> impl Iterator<Item = Pair> {
+fn compute_pairs(spec: &Value) -> impl Iterator<Item = RequestLimitPair> {
     let containers = items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
     containers.flat_map(|container| {
-        KINDS.iter().filter(|kind| kind.is_compute).map(move |kind| Pair::of(&container["resources"], kind))
+        RESOURCE_KINDS
+            .iter()
+            .filter(|kind| kind.is_compute)
+            .map(move |kind| RequestLimitPair::of(&container["resources"], kind))
     })
 }
 
 fn has_pod_level_resources(spec: &Value) -> bool {
-    KINDS.iter().any(|kind| Pair::of(&spec["resources"], kind) != Pair::default())
+    RESOURCE_KINDS
+        .iter()
+        .any(|kind| RequestLimitPair::of(&spec["resources"], kind) != RequestLimitPair::default())
 }
 
 fn has_guaranteed_containers(spec: &Value) -> bool {

@@ -1,24 +1,28 @@
 //! Removes an injected sidecar from a saved pod, so that the pod can get this cluster's. Pure.
 
 use super::patch;
-use super::patch::{STATE, VOLUME};
+use super::patch::{IDENTITY_VOLUME, STATE_VOLUME};
 use super::{INJECTED_BY, inbound};
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT};
-use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS};
+use sealane_core::labels::{CAPTURE_CONTAINER, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION};
 use serde_json::{Value, json};
 
 /// The JSON patch that undoes an injection; empty for a pod without a sidecar.
 pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
-    let Some(proxy) = patch::init_container(pod, PROXY) else { return Vec::new() };
+    let Some(proxy) = patch::init_container(pod, PROXY_CONTAINER) else { return Vec::new() };
     // Restore the probes first: their JSON paths contain container indexes.
     let mut changes = inbound::restore_probes(pod, proxy);
     let remove = |path: String| json!({"op": "remove", "path": path});
-    for (list, names) in [("initContainers", [RULES, PROXY]), ("volumes", [VOLUME, STATE])] {
+    for (list, names) in [
+        ("initContainers", [CAPTURE_CONTAINER, PROXY_CONTAINER]),
+        ("volumes", [IDENTITY_VOLUME, STATE_VOLUME]),
+    ] {
         let entries = pod["spec"][list].as_array().map(Vec::as_slice).unwrap_or_default().iter().enumerate();
         let injected = entries.rev().filter(|(_, entry)| names.iter().any(|name| entry["name"] == *name));
         changes.extend(injected.map(|(index, _)| remove(format!("/spec/{list}/{index}"))));
     }
-    let annotations = [STATUS, INJECTED_BY, INJECTED_UID, INBOUND_PORT, INBOUND_CAPTURE].into_iter();
+    let annotations =
+        [STATUS_ANNOTATION, INJECTED_BY, INJECTED_UID, INBOUND_PORT, INBOUND_CAPTURE].into_iter();
     let present = annotations.filter(|name| pod["metadata"]["annotations"][*name].is_string());
     changes.extend(present.map(|name| remove(patch::annotation_path(name))));
     changes

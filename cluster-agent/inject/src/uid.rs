@@ -2,14 +2,14 @@
 //!
 //! The capture rules exempt the sidecar's UID, so no other container of the pod may use it.
 
-use super::options::Marks;
-use sealane_core::labels::{PROXY_UID, USER};
+use super::options::NamespaceMetadata;
+use sealane_core::labels::{DEFAULT_PROXY_UID, PROXY_UID};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// The UIDs that OpenShift allows in a namespace, as `FIRST/COUNT` or `FIRST-LAST`.
-const OPENSHIFT_RANGE: &str = "openshift.io/sa.scc.uid-range";
+const OPENSHIFT_UID_RANGE_ANNOTATION: &str = "openshift.io/sa.scc.uid-range";
 /// The highest UID that Kubernetes accepts.
 const MAX_UID: u32 = i32::MAX.unsigned_abs();
 
@@ -19,13 +19,17 @@ pub(super) struct ProxyUid(pub(super) Option<u32>);
 
 impl Default for ProxyUid {
     fn default() -> Self {
-        ProxyUid(Some(USER))
+        ProxyUid(Some(DEFAULT_PROXY_UID))
     }
 }
 
 impl ProxyUid {
     /// The UID that `annotation` sets, or else a free one that the namespace allows.
-    pub(super) fn choose(pod: &Value, namespace: &Marks, annotation: &str) -> Result<Self, String> {
+    pub(super) fn choose(
+        pod: &Value,
+        namespace: &NamespaceMetadata,
+        annotation: &str,
+    ) -> Result<Self, String> {
         let taken: BTreeSet<u32> = containers(pod).filter_map(|container| uid_of(pod, container)).collect();
         let is_free = |uid: &u32| !taken.contains(uid);
         if !annotation.is_empty() {
@@ -38,10 +42,13 @@ impl ProxyUid {
             };
         }
         // A pod in a user namespace has only the UIDs below 65536.
-        let range = namespace.annotations.get(OPENSHIFT_RANGE).filter(|_| pod["spec"]["hostUsers"] != false);
+        let range = namespace
+            .annotations
+            .get(OPENSHIFT_UID_RANGE_ANNOTATION)
+            .filter(|_| pod["spec"]["hostUsers"] != false);
         // OpenShift gives the first UID of the range to containers that state none.
         let assigned = range.and_then(|range| parse_range(range)?.rev().find(is_free));
-        Ok(ProxyUid(assigned.or_else(|| (USER..=MAX_UID).find(is_free))))
+        Ok(ProxyUid(assigned.or_else(|| (DEFAULT_PROXY_UID..=MAX_UID).find(is_free))))
     }
 
     /// The UID of the pod's first container, for clusters that allow no other. Never root.
@@ -78,8 +85,8 @@ mod tests {
     #[test]
     fn the_uid_is_free_in_the_pod_and_allowed_in_the_namespace() {
         let choose = |spec: &Value, range: &str, annotation: &str| {
-            let annotations = [(OPENSHIFT_RANGE.to_owned(), range.to_owned())].into();
-            let namespace = Marks { annotations, ..Marks::default() };
+            let annotations = [(OPENSHIFT_UID_RANGE_ANNOTATION.to_owned(), range.to_owned())].into();
+            let namespace = NamespaceMetadata { annotations, ..NamespaceMetadata::default() };
             ProxyUid::choose(&json!({"spec": spec}), &namespace, annotation).map(|uid| uid.0.unwrap())
         };
         let user = |uid: u32| json!({"securityContext": {"runAsUser": uid}});

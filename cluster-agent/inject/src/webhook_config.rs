@@ -9,11 +9,11 @@ use data_encoding::BASE64;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kube::Client;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
-use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::root_rotation::reconciler::PublishedRoots;
 use sealane_agent_identity::roots_config_map;
-use sealane_agent_k8s::leader_election::{Leadership, WRITE};
-use sealane_agent_k8s::{Bell, why};
-use sealane_core::labels::{LABEL, MANAGER, STATUS};
+use sealane_agent_k8s::leader_election::{LEADER_WRITE_TIMEOUT, Leadership};
+use sealane_agent_k8s::{AgentEventRecorder, describe_api_error};
+use sealane_core::labels::{INJECT_LABEL, MANAGER_NAME, STATUS_ANNOTATION};
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,84 +21,84 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// The name of the chart's MutatingWebhookConfiguration.
-const CONFIGURATION: &str = "sealane-injection";
+const WEBHOOK_CONFIGURATION_NAME: &str = "sealane-injection";
 /// The name of the Service through which the API server reaches the webhook.
-pub(super) const SERVICE: &str = "sealane-webhook";
+pub(super) const WEBHOOK_SERVICE_NAME: &str = "sealane-webhook";
 
 /// How often the configuration is checked. A chart upgrade may have recreated it.
-const LOOK: Duration = Duration::from_secs(10);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// The check interval while this blocks readiness.
-const SOON: Duration = Duration::from_secs(1);
+const NOT_READY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long readiness waits for another party's write. It is longer than a dead leader keeps the Lease.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CA_BUNDLE_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to test that the API server reaches the webhook.
-const REACH: Duration = Duration::from_secs(600);
+const REACHABILITY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The not-ready reason of an agent that has just started.
-pub(super) const UNTOLD: &str =
+pub(super) const CA_BUNDLE_PENDING_MESSAGE: &str =
     "the API server does not trust the certificate of the sidecar injection webhook yet";
 
 /// The `caBundle` could not be confirmed or written.
 #[derive(Debug, thiserror::Error)]
-enum HookError {
+enum CaBundleError {
     /// The API server did not answer in time.
-    #[error("the API server did not answer within {WRITE:?}")]
-    Silent,
+    #[error("the API server did not answer within {LEADER_WRITE_TIMEOUT:?}")]
+    Timeout,
     /// The API server rejected the request.
-    #[error("{}", why(.0))]
+    #[error("{}", describe_api_error(.0))]
     Call(kube::Error),
     /// The webhook configuration does not exist.
     #[error(
-        "there is no MutatingWebhookConfiguration {CONFIGURATION}: the chart creates it with injection.enabled=true"
+        "there is no MutatingWebhookConfiguration {WEBHOOK_CONFIGURATION_NAME}: the chart creates it with injection.enabled=true"
     )]
-    Absent,
+    MissingConfiguration,
     /// The `caBundle` is stale, and only the leader may write it.
     #[error("the replica that holds the Lease has not written the certificate yet")]
-    Anothers,
+    NotLeader,
 }
 
 /// Reconciles the `caBundle` until stopped. Every replica publishes in `fails_open` whether the `failurePolicy` is `Ignore`.
-pub(super) async fn keep(
+pub(super) async fn run_ca_bundle_reconciler(
     client: Client,
-    bell: Option<Bell>,
-    mut roots: watch::Receiver<Published>,
-    (mut leadership, awaited): (Leadership, watch::Sender<Option<String>>),
+    recorder: Option<AgentEventRecorder>,
+    mut roots: watch::Receiver<PublishedRoots>,
+    (mut leadership, not_ready): (Leadership, watch::Sender<Option<String>>),
     fails_open: watch::Sender<bool>,
     stop: CancellationToken,
 ) {
-    let begun = Instant::now();
+    let started = Instant::now();
     // Delay the first reachability check: the API server needs a moment to use a new `caBundle`.
-    let (mut told, mut due) = (None, begun + LOOK * 2);
-    let (mut pause, mut leads) = (Duration::ZERO, false);
+    let (mut last_problem, mut due) = (None, started + RESYNC_INTERVAL * 2);
+    let (mut pause, mut is_leader) = (Duration::ZERO, false);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep(pause) => {}
-            () = leadership.writable(), if !leads => {}
+            () = leadership.writable(), if !is_leader => {}
             changed = roots.changed() => if changed.is_err() { return },
         }
-        leads = leadership.may_write();
-        let is_awaited = awaited.borrow().is_some();
-        pause = if is_awaited { SOON } else { LOOK };
+        is_leader = leadership.may_write();
+        let is_not_ready = not_ready.borrow().is_some();
+        pause = if is_not_ready { NOT_READY_RETRY_INTERVAL } else { RESYNC_INTERVAL };
         let bundle = roots_config_map::text(&roots.borrow_and_update().bundle.roots);
-        let result = set(&client, &bundle, &leadership, &fails_open).await;
-        if is_awaited {
-            awaited.send_replace(unready(&result, leads, begun.elapsed()));
+        let result = write_ca_bundle(&client, &bundle, &leadership, &fails_open).await;
+        if is_not_ready {
+            not_ready.send_replace(not_ready_reason(&result, is_leader, started.elapsed()));
         }
-        if matches!(result, Err(HookError::Anothers)) || !leads {
+        if matches!(result, Err(CaBundleError::NotLeader)) || !is_leader {
             continue;
         }
         let problem = result.err().map(|error| error.to_string());
-        if let Some(error) = problem.as_ref().filter(|_| problem != told) {
+        if let Some(error) = problem.as_ref().filter(|_| problem != last_problem) {
             tracing::warn!(%error, "cannot write the caBundle of the sidecar injection webhook");
         }
-        told = problem;
-        if told.is_none() && due <= Instant::now() {
-            due = Instant::now() + REACH;
-            if let Some(problem) = unreached(&client).await {
+        last_problem = problem;
+        if last_problem.is_none() && due <= Instant::now() {
+            due = Instant::now() + REACHABILITY_CHECK_INTERVAL;
+            if let Some(problem) = check_reachability(&client).await {
                 tracing::warn!("{problem}");
-                if let Some(bell) = &bell {
-                    bell.warn("InjectionUnreachable", &problem).await;
+                if let Some(recorder) = &recorder {
+                    recorder.warn("InjectionUnreachable", &problem).await;
                 }
             }
         }
@@ -106,51 +106,59 @@ pub(super) async fn keep(
 }
 
 /// The not-ready reason after `waited`. A write that is not this agent's job does not block readiness forever.
-fn unready(result: &Result<(), HookError>, leads: bool, waited: Duration) -> Option<String> {
+fn not_ready_reason(result: &Result<(), CaBundleError>, is_leader: bool, waited: Duration) -> Option<String> {
     let error = result.as_ref().err()?;
-    let is_anothers = !leads || matches!(error, HookError::Absent);
-    (!is_anothers || waited < PATIENCE).then(|| format!("{UNTOLD}: {error}"))
+    let is_not_ours = !is_leader || matches!(error, CaBundleError::MissingConfiguration);
+    (!is_not_ours || waited < CA_BUNDLE_WAIT_TIMEOUT).then(|| format!("{CA_BUNDLE_PENDING_MESSAGE}: {error}"))
 }
 
 /// Writes the roots into the configuration if they differ and this replica is the leader.
-async fn set(
+async fn write_ca_bundle(
     client: &Client,
     bundle: &str,
     leadership: &Leadership,
     fails_open: &watch::Sender<bool>,
-) -> Result<(), HookError> {
+) -> Result<(), CaBundleError> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
-    let found = timeout(WRITE, api.get_opt(CONFIGURATION)).await.map_err(|_| HookError::Silent)?;
-    let webhooks = found.map_err(HookError::Call)?.ok_or(HookError::Absent)?.webhooks.unwrap_or_default();
+    let found = timeout(LEADER_WRITE_TIMEOUT, api.get_opt(WEBHOOK_CONFIGURATION_NAME))
+        .await
+        .map_err(|_| CaBundleError::Timeout)?;
+    let webhooks = found
+        .map_err(CaBundleError::Call)?
+        .ok_or(CaBundleError::MissingConfiguration)?
+        .webhooks
+        .unwrap_or_default();
     fails_open
         .send_replace(webhooks.iter().all(|webhook| webhook.failure_policy.as_deref() == Some("Ignore")));
-    let is_told =
+    let is_current =
         |given: &Option<k8s_openapi::ByteString>| given.as_ref().is_some_and(|b| b.0 == bundle.as_bytes());
-    if webhooks.iter().all(|webhook| is_told(&webhook.client_config.ca_bundle)) {
+    if webhooks.iter().all(|webhook| is_current(&webhook.client_config.ca_bundle)) {
         return Ok(());
     }
     if !leadership.may_write() {
-        return Err(HookError::Anothers);
+        return Err(CaBundleError::NotLeader);
     }
     let ca = BASE64.encode(bundle.as_bytes());
     let entries = webhooks.iter().map(|w| json!({"name": w.name, "clientConfig": {"caBundle": ca}}));
     let body = json!({
         "apiVersion": "admissionregistration.k8s.io/v1",
         "kind": "MutatingWebhookConfiguration",
-        "metadata": {"name": CONFIGURATION},
+        "metadata": {"name": WEBHOOK_CONFIGURATION_NAME},
         "webhooks": entries.collect::<Vec<_>>(),
     });
-    let params = PatchParams::apply(MANAGER).force();
-    let written = timeout(WRITE, api.patch(CONFIGURATION, &params, &Patch::Apply(&body))).await;
-    written.map_err(|_| HookError::Silent)?.map_err(HookError::Call).map(drop)
+    let params = PatchParams::apply(MANAGER_NAME).force();
+    let written =
+        timeout(LEADER_WRITE_TIMEOUT, api.patch(WEBHOOK_CONFIGURATION_NAME, &params, &Patch::Apply(&body)))
+            .await;
+    written.map_err(|_| CaBundleError::Timeout)?.map_err(CaBundleError::Call).map(drop)
 }
 
 /// Creates a pod as a dry run. Returns a warning if the API server did not call the webhook.
-async fn unreached(client: &Client) -> Option<String> {
+async fn check_reachability(client: &Client) -> Option<String> {
     let pod = json!({
         "apiVersion": "v1",
         "kind": "Pod",
-        "metadata": {"generateName": format!("{MANAGER}-reach-"), "labels": {LABEL: "enabled"}},
+        "metadata": {"generateName": format!("{MANAGER_NAME}-reach-"), "labels": {INJECT_LABEL: "enabled"}},
         "spec": {"containers": [{
             "name": "app",
             "image": "app",
@@ -159,14 +167,16 @@ async fn unreached(client: &Client) -> Option<String> {
     });
     let pod: DynamicObject = serde_json::from_value(pod).ok()?;
     // Use the namespace `default`, which every cluster has.
-    let made = timeout(WRITE, dry_run::create(client, "default", &pod)).await.ok()?;
-    judge(made.map_err(|error| why(&error)))
+    let made = timeout(LEADER_WRITE_TIMEOUT, dry_run::create(client, "default", &pod)).await.ok()?;
+    reachability_problem(made.map_err(|error| describe_api_error(&error)))
 }
 
 /// Only an admitted pod, or a failed webhook call, is conclusive.
-fn judge(made: Result<DynamicObject, String>) -> Option<String> {
+fn reachability_problem(made: Result<DynamicObject, String>) -> Option<String> {
     let why = match made {
-        Ok(pod) if pod.metadata.annotations.iter().flatten().any(|(name, _)| name == STATUS) => return None,
+        Ok(pod) if pod.metadata.annotations.iter().flatten().any(|(name, _)| name == STATUS_ANNOTATION) => {
+            return None;
+        }
         Ok(_) => "it admitted a pod without calling the webhook".to_owned(),
         Err(error) if error.contains("failed calling webhook") => error,
         Err(_) => return None,
@@ -182,7 +192,7 @@ mod tests {
     use super::*;
     use http::{Method, Request, Response};
     use kube::client::Body;
-    use sealane_agent_k8s::leader_election::Standing;
+    use sealane_agent_k8s::leader_election::ReplicaRole;
     use sealane_core::model::trust_bundle::Bundle;
     use serde_json::Value;
     use std::convert::Infallible;
@@ -200,11 +210,12 @@ mod tests {
                     let sent: Value = serde_json::from_slice(&sent).unwrap();
                     *state.lock().unwrap() = Some(sent["webhooks"][0]["clientConfig"]["caBundle"].clone());
                 }
-                let mut config = json!({"service": {"name": SERVICE, "namespace": "sealane-system"}});
+                let mut config =
+                    json!({"service": {"name": WEBHOOK_SERVICE_NAME, "namespace": "sealane-system"}});
                 if let Some(bundle) = &*state.lock().unwrap() {
                     config["caBundle"] = bundle.clone();
                 }
-                let answer = json!({"metadata": {"name": CONFIGURATION}, "webhooks": [{"name": "pods.sealane.dev",
+                let answer = json!({"metadata": {"name": WEBHOOK_CONFIGURATION_NAME}, "webhooks": [{"name": "pods.sealane.dev",
                     "admissionReviewVersions": ["v1"], "sideEffects": "None", "clientConfig": config}]});
                 Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
             }
@@ -213,52 +224,82 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_certificate_is_told_once_the_lease_is_held_and_then_the_agent_is_ready() {
+    async fn leader_writes_ca_bundle_and_then_agent_is_ready() {
         let (client, kept) = api_server();
         let trust_domain = "east.fed".parse().unwrap();
         let bundle = Bundle { trust_domain, sequence: 1, refresh_hint_s: 60, roots: vec![vec![1, 2, 3]] };
         let expected = BASE64.encode(roots_config_map::text(&bundle.roots).as_bytes());
-        let roots = watch::Sender::new(Published { bundle, matters: false });
-        let standing = watch::Sender::new(Standing::Follower);
-        let awaited = watch::Sender::new(Some(UNTOLD.to_owned()));
-        let mut told = awaited.subscribe();
+        let roots = watch::Sender::new(PublishedRoots { bundle, track_holders: false });
+        let standing = watch::Sender::new(ReplicaRole::Follower);
+        let not_ready = watch::Sender::new(Some(CA_BUNDLE_PENDING_MESSAGE.to_owned()));
+        let mut last_problem = not_ready.subscribe();
         let stop = CancellationToken::new();
-        let led = (Leadership::new(standing.subscribe()), awaited);
-        let kept_up =
-            tokio::spawn(keep(client, None, roots.subscribe(), led, watch::Sender::default(), stop.clone()));
+        let led = (Leadership::new(standing.subscribe()), not_ready);
+        let kept_up = tokio::spawn(run_ca_bundle_reconciler(
+            client,
+            None,
+            roots.subscribe(),
+            led,
+            watch::Sender::default(),
+            stop.clone(),
+        ));
 
-        let is_anothers =
-            |told: &Option<String>| told.as_ref().is_some_and(|why| why.contains("holds the Lease"));
-        told.wait_for(is_anothers).await.unwrap();
+        let is_not_ours = |last_problem: &Option<String>| {
+            last_problem.as_ref().is_some_and(|why| why.contains("holds the Lease"))
+        };
+        last_problem.wait_for(is_not_ours).await.unwrap();
         assert_eq!(*kept.lock().unwrap(), None, "who does not hold the Lease writes nothing");
 
-        standing.send_replace(Standing::Leader { term: 0, until: None, agent: None });
-        told.wait_for(Option::is_none).await.unwrap();
+        standing.send_replace(ReplicaRole::Leader { term: 0, until: None, agent: None });
+        last_problem.wait_for(Option::is_none).await.unwrap();
         assert_eq!(*kept.lock().unwrap(), Some(json!(expected)));
         stop.cancel();
         kept_up.await.unwrap();
     }
 
     #[test]
-    fn only_the_replica_that_writes_is_unready_until_the_api_server_knows_the_webhook() {
-        for leads in [true, false] {
-            assert_eq!(unready(&Ok(()), leads, Duration::ZERO), None);
-            assert!(unready(&Err(HookError::Absent), leads, SOON).unwrap().starts_with(UNTOLD));
-            assert_eq!(unready(&Err(HookError::Absent), leads, PATIENCE), None);
+    fn only_leader_stays_unready_until_ca_bundle_is_written() {
+        for is_leader in [true, false] {
+            assert_eq!(not_ready_reason(&Ok(()), is_leader, Duration::ZERO), None);
+            assert!(
+                not_ready_reason(
+                    &Err(CaBundleError::MissingConfiguration),
+                    is_leader,
+                    NOT_READY_RETRY_INTERVAL
+                )
+                .unwrap()
+                .starts_with(CA_BUNDLE_PENDING_MESSAGE)
+            );
+            assert_eq!(
+                not_ready_reason(
+                    &Err(CaBundleError::MissingConfiguration),
+                    is_leader,
+                    CA_BUNDLE_WAIT_TIMEOUT
+                ),
+                None
+            );
         }
-        assert!(unready(&Err(HookError::Silent), true, PATIENCE).unwrap().contains("did not answer"));
-        assert_eq!(unready(&Err(HookError::Anothers), false, PATIENCE), None);
+        assert!(
+            not_ready_reason(&Err(CaBundleError::Timeout), true, CA_BUNDLE_WAIT_TIMEOUT)
+                .unwrap()
+                .contains("did not answer")
+        );
+        assert_eq!(not_ready_reason(&Err(CaBundleError::NotLeader), false, CA_BUNDLE_WAIT_TIMEOUT), None);
     }
 
     #[test]
-    fn only_a_pod_that_was_made_without_us_shows_that_nobody_asks() {
+    fn only_pod_admitted_without_webhook_shows_it_is_unreachable() {
         let pod = |annotations: serde_json::Value| -> DynamicObject {
             serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
         };
-        assert_eq!(judge(Ok(pod(json!({STATUS: "injected"})))), None);
-        assert_eq!(judge(Err("exceeded quota".to_owned())), None);
-        assert!(judge(Ok(pod(json!({})))).unwrap().contains("it admitted a pod without calling the webhook"));
-        let refused = judge(Err("failed calling webhook \"x\": refused".to_owned()));
+        assert_eq!(reachability_problem(Ok(pod(json!({STATUS_ANNOTATION: "injected"})))), None);
+        assert_eq!(reachability_problem(Err("exceeded quota".to_owned())), None);
+        assert!(
+            reachability_problem(Ok(pod(json!({}))))
+                .unwrap()
+                .contains("it admitted a pod without calling the webhook")
+        );
+        let refused = reachability_problem(Err("failed calling webhook \"x\": refused".to_owned()));
         assert!(refused.unwrap().contains("(failed calling webhook"));
     }
 }

@@ -3,9 +3,9 @@
 //! Every request has connect, write and read timeouts, set here for all users of the client. A watch lasts
 //! [`WATCH_TIMEOUT`], so an unresponsive API server is detected.
 
-use super::error_text::{self, why};
+use super::error_text::{self, describe_api_error};
 use super::kubeconfig;
-use super::token_file::TokenFile;
+use super::token_file::BearerTokenFile;
 use http::Request;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy;
@@ -16,21 +16,21 @@ use kube::client::{Body, ConfigExt};
 use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use sealane_core::name::{ClusterUid, NameError, Namespace};
-use sealane_runtime::egress::{Connector, Egress, ProxyError};
+use sealane_runtime::egress::{Egress, EgressConnector, ProxyUrlError};
 use sealane_trust::tls;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::timeout;
 use tower::ServiceBuilder;
 
-const CONNECT: Duration = Duration::from_secs(5);
-const HANDSHAKE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout that callers apply to one request other than a watch.
-pub const REQUEST: Duration = Duration::from_secs(10);
+pub const API_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one watch lasts. The next one resumes where it ended.
-pub const WATCH: Duration = Duration::from_secs(50);
+pub const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long a connection may be silent while a response is due. A watch sends a bookmark by its end at the latest.
-const SILENCE: Duration = WATCH.saturating_add(REQUEST);
+const READ_TIMEOUT: Duration = WATCH_TIMEOUT.saturating_add(API_REQUEST_TIMEOUT);
 
 /// The agent's settings for a Kubernetes cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,9 +47,9 @@ pub struct Kubernetes {
 
 /// No API client could be created.
 #[derive(Debug, thiserror::Error)]
-pub enum ClientError {
+pub enum KubeClientError {
     /// The kubeconfig can not be used.
-    #[error("--kubeconfig {path}: {}", error_text::kubeconfig(.source), path = .path.display())]
+    #[error("--kubeconfig {path}: {}", error_text::describe_kubeconfig_error(.source), path = .path.display())]
     Kubeconfig {
         /// The path of the kubeconfig file.
         path: PathBuf,
@@ -62,18 +62,18 @@ pub enum ClientError {
         /// The path of the kubeconfig file.
         path: PathBuf,
         /// Why the proxy address is invalid.
-        source: ProxyError,
+        source: ProxyUrlError,
     },
     /// No kubeconfig was given, and in-cluster configuration is unavailable.
-    #[error("{}", error_text::in_cluster(.0))]
+    #[error("{}", error_text::describe_in_cluster_error(.0))]
     InCluster(#[from] InClusterError),
     /// The client could not be built from the configuration.
-    #[error("cannot create the Kubernetes API client: {}", why(.0))]
+    #[error("cannot create the Kubernetes API client: {}", describe_api_error(.0))]
     Client(#[from] kube::Error),
 }
 
 /// Whether a write conflicted: the object was changed, created or deleted meanwhile.
-pub fn is_overtaken(error: &kube::Error) -> bool {
+pub fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409 || status.is_not_found())
 }
 
@@ -83,29 +83,29 @@ pub fn is_overtaken(error: &kube::Error) -> bool {
 ///
 /// # Errors
 /// Fails if the kubeconfig, or the pod's token and root certificate, cannot be read.
-pub async fn client(args: &Kubernetes) -> Result<Client, ClientError> {
+pub async fn client(args: &Kubernetes) -> Result<Client, KubeClientError> {
     let (mut config, egress) = match &args.kubeconfig {
         Some(path) => {
-            let refused = |source| ClientError::Kubeconfig { path: path.clone(), source };
+            let refused = |source| KubeClientError::Kubeconfig { path: path.clone(), source };
             let options = KubeConfigOptions { context: args.context.clone(), ..KubeConfigOptions::default() };
             let file = kubeconfig::read(path).map_err(refused)?.config;
             let egress = match proxy_of(&file, args.context.as_deref()) {
                 Some(address) => Egress::always("proxy-url", address)
-                    .map_err(|source| ClientError::Proxy { path: path.clone(), source })?,
-                None => Egress::of_environment_like_kubectl(),
+                    .map_err(|source| KubeClientError::Proxy { path: path.clone(), source })?,
+                None => Egress::from_env_like_kubectl(),
             };
             (Config::from_custom_kubeconfig(file, &options).await.map_err(refused)?, egress)
         }
-        None => (Config::incluster()?, Egress::of_environment_like_kubectl()),
+        None => (Config::incluster()?, Egress::from_env_like_kubectl()),
     };
-    config.connect_timeout = Some(CONNECT);
-    config.write_timeout = Some(REQUEST);
-    config.read_timeout = Some(SILENCE);
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
+    config.write_timeout = Some(API_REQUEST_TIMEOUT);
+    config.read_timeout = Some(READ_TIMEOUT);
     // Do not count a connection's idle time towards the read timeout.
     config.reset_reader_on_write = true;
     // kube uses the process-wide crypto provider. It may be installed already, and there is only one kind.
     let _ = rustls::crypto::CryptoProvider::clone(&tls::provider()).install_default();
-    Ok(by(&config, egress)?)
+    Ok(build_client(&config, egress)?)
 }
 
 /// The proxy URL that a kubeconfig sets for a context's cluster.
@@ -119,15 +119,16 @@ fn proxy_of<'a>(file: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> 
 /// Builds kube's client with Sealane's connector, kubectl-style token files, and errors that name the server and the proxy.
 /// It has no retries: each loop retries on its own schedule, because a write delayed here could start after the Lease
 /// expired.
-pub(super) fn by(config: &Config, egress: Egress) -> kube::Result<Client> {
-    let connector = config.rustls_https_connector_with_connector(Connector::new(egress, CONNECT))?;
+pub(super) fn build_client(config: &Config, egress: Egress) -> kube::Result<Client> {
+    let connector =
+        config.rustls_https_connector_with_connector(EgressConnector::new(egress, CONNECT_TIMEOUT))?;
     let mut connector = TimeoutConnector::new(connector);
-    connector.set_connect_timeout(config.connect_timeout.map(|limit| limit + HANDSHAKE));
+    connector.set_connect_timeout(config.connect_timeout.map(|limit| limit + TLS_HANDSHAKE_TIMEOUT));
     connector.set_read_timeout(config.read_timeout);
     connector.set_write_timeout(config.write_timeout);
     connector.set_reset_reader_on_write(config.reset_reader_on_write);
     let http = legacy::Client::builder(TokioExecutor::new()).build::<_, Body>(connector);
-    let token = TokenFile::of(&config.auth_info)?;
+    let token = BearerTokenFile::of(&config.auth_info)?;
     let auth = if token.is_some() { None } else { config.auth_layer()? };
     let authorize = move |request: Request<Body>| match &token {
         Some(token) => token.authorize(request),
@@ -138,23 +139,25 @@ pub(super) fn by(config: &Config, egress: Egress) -> kube::Result<Client> {
         .option_layer(auth)
         .map_request(authorize)
         .layer(config.extra_headers_layer()?)
-        .map_err(error_text::unanswered(config))
+        .map_err(error_text::with_server_url(config))
         .service(http);
     Ok(Client::new(service, config.default_namespace.clone()))
 }
 
 /// The cluster's UID could not be determined.
 #[derive(Debug, thiserror::Error)]
-pub enum UidError {
+pub enum ClusterUidError {
     /// The API server refused, or could not be reached.
-    #[error("cannot list the namespace kube-system (the agent's role needs list): {}", why(.0))]
+    #[error("cannot list the namespace kube-system (the agent's role needs list): {}", describe_api_error(.0))]
     Call(#[from] kube::Error),
     /// The API server did not answer in time.
-    #[error("the API server did not respond within {REQUEST:?} to a request for the namespace kube-system")]
-    Silent,
+    #[error(
+        "the API server did not respond within {API_REQUEST_TIMEOUT:?} to a request for the namespace kube-system"
+    )]
+    Timeout,
     /// kube-system does not exist yet. The API server creates it at startup.
     #[error("the namespace kube-system does not exist yet")]
-    Absent,
+    MissingNamespace,
     /// The UID is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
@@ -164,13 +167,15 @@ pub enum UidError {
 ///
 /// # Errors
 /// Fails if the API server does not return it.
-pub async fn cluster_uid(client: &Client) -> Result<ClusterUid, UidError> {
+pub async fn cluster_uid(client: &Client) -> Result<ClusterUid, ClusterUidError> {
     // Use a list, which the agent's role already allows.
     let only = ListParams::default().fields("metadata.name=kube-system").limit(1);
     let namespaces: Api<K8sNamespace> = Api::all(client.clone());
-    let found = timeout(REQUEST, namespaces.list_metadata(&only)).await.map_err(|_| UidError::Silent)??;
+    let found = timeout(API_REQUEST_TIMEOUT, namespaces.list_metadata(&only))
+        .await
+        .map_err(|_| ClusterUidError::Timeout)??;
     let uid = found.items.into_iter().next().and_then(|namespace| namespace.metadata.uid);
-    Ok(uid.ok_or(UidError::Absent)?.parse()?)
+    Ok(uid.ok_or(ClusterUidError::MissingNamespace)?.parse()?)
 }
 
 #[cfg(test)]
@@ -198,7 +203,7 @@ mod tests {
             users: [{name: me, user: {token: secret}}]\n";
         std::fs::write(&path, config).unwrap();
         assert_eq!(client(&args(&path, None)).await.unwrap().default_namespace(), "here");
-        assert!(matches!(client(&args(&path, Some("west"))).await, Err(ClientError::Kubeconfig { .. })));
+        assert!(matches!(client(&args(&path, Some("west"))).await, Err(KubeClientError::Kubeconfig { .. })));
     }
 
     /// A proxy that refuses each CONNECT and reports the request.
@@ -235,7 +240,7 @@ mod tests {
         };
         write(&format!("http://me:secret@{proxy}"));
         let refused = cluster_uid(&client(&args(&path, None)).await.unwrap()).await.unwrap_err();
-        let UidError::Call(error) = refused else { panic!("{refused}") };
+        let ClusterUidError::Call(error) = refused else { panic!("{refused}") };
         let said = error.to_string();
         let expected = format!("the HTTP proxy http://{proxy} refused CONNECT to 127.0.0.1:1: 403 Forbidden");
         assert!(said.ends_with(&expected), "{said}");

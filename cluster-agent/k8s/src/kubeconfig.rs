@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 /// A kubeconfig with absolute paths, whose certificates and keys are plain UTF-8.
 #[derive(Debug)]
-pub struct Decoded {
+pub struct DecodedKubeconfig {
     /// The parsed kubeconfig.
     pub config: Kubeconfig,
     /// Whether kubectl and Helm can use the original file.
@@ -22,7 +22,7 @@ pub struct Decoded {
 ///
 /// # Errors
 /// Fails if the file cannot be read or is not a kubeconfig.
-pub fn read(path: &Path) -> Result<Decoded, KubeconfigError> {
+pub fn read(path: &Path) -> Result<DecodedKubeconfig, KubeconfigError> {
     let unreadable = |error| KubeconfigError::ReadConfig(error, path.to_owned());
     let bytes = Zeroizing::new(std::fs::read(path).map_err(unreadable)?);
     let text = encoding::decode_strict(&bytes).map_err(|error| unreadable(io::Error::other(error)))?;
@@ -39,7 +39,7 @@ pub fn read(path: &Path) -> Result<Decoded, KubeconfigError> {
     // The YAML parser of kubectl detects the encoding by a leading byte-order mark. Its PEM parser does not.
     let has_bom = Zeroizing::new(encoding::transcode(&bytes)).starts_with(encoding::BOM);
     let is_readable_by_kubectl = !converted && (has_bom || encoding::is_plain_utf8(&bytes));
-    Ok(Decoded { config, is_readable_by_kubectl })
+    Ok(DecodedKubeconfig { config, is_readable_by_kubectl })
 }
 
 /// Resolves a kubeconfig cluster's paths and converts its certificate to UTF-8. Returns whether a conversion was needed.
@@ -115,7 +115,7 @@ users:\r
         let read = |config: &[u8], ca: &[u8]| {
             std::fs::write(path("config"), config).unwrap();
             std::fs::write(path("ca.crt"), ca).unwrap();
-            let Decoded { config, is_readable_by_kubectl } = read(&path("config")).unwrap();
+            let DecodedKubeconfig { config, is_readable_by_kubectl } = read(&path("config")).unwrap();
             (serde_json::to_value(config).unwrap(), is_readable_by_kubectl)
         };
         let with_key = |key: &str| CONFIG.replace("KEY", &BASE64.encode(key.as_bytes()));
@@ -142,7 +142,7 @@ users:\r
     fn a_truncated_utf16_file_is_an_error() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, b"\xff\xfea\0:").unwrap();
-        let error = super::super::error_text::kubeconfig(&read(file.path()).unwrap_err());
+        let error = super::super::error_text::describe_kubeconfig_error(&read(file.path()).unwrap_err());
         assert!(error.starts_with("line 1 is neither UTF-8 nor UTF-16"), "{error}");
     }
 }

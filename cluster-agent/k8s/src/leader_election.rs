@@ -13,9 +13,9 @@
 
 mod runner;
 
-pub use runner::{Keeper, LeaseStatus, keep};
+pub use runner::{LeaderElector, LeaseStatus, run_leader_election};
 
-use crate::{is_overtaken, why};
+use crate::{describe_api_error, is_conflict};
 use jiff::Timestamp;
 use sealane_core::identity::InstanceId;
 use std::time::Duration;
@@ -23,40 +23,43 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// How long a Lease is valid without renewal.
-pub const DURATION: Duration = Duration::from_secs(10);
+pub const LEASE_TTL: Duration = Duration::from_secs(10);
 /// The timeout of every request made under the Lease.
-pub const WRITE: Duration = Duration::from_secs(4);
+pub const LEADER_WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the Lease is renewed or polled.
-pub const RENEW: Duration = Duration::from_secs(2);
+pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs a request under the Lease with the write timeout. Returns `None` on a conflict, and a message on other errors.
 ///
 /// # Errors
 /// When the request fails or times out.
-pub async fn ask_in_term<T>(
+pub async fn leader_request<T>(
     what: &str,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<Option<T>, String> {
-    match timeout(WRITE, request).await {
+    match timeout(LEADER_WRITE_TIMEOUT, request).await {
         Ok(Ok(answer)) => Ok(Some(answer)),
-        Ok(Err(error)) if is_overtaken(&error) => Ok(None),
-        Ok(Err(error)) => Err(format!("cannot {what}: {}", why(&error))),
-        Err(_) => Err(format!("cannot {what}: the API server did not answer within {} s", WRITE.as_secs())),
+        Ok(Err(error)) if is_conflict(&error) => Ok(None),
+        Ok(Err(error)) => Err(format!("cannot {what}: {}", describe_api_error(&error))),
+        Err(_) => Err(format!(
+            "cannot {what}: the API server did not answer within {} s",
+            LEADER_WRITE_TIMEOUT.as_secs()
+        )),
     }
 }
 
 /// The identity of this process and of its dead predecessors.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Name {
+pub struct HolderIdentity {
     /// This process's name. It is unique, even among processes of the same pod.
     pub own: String,
     /// The names of processes that are known to be dead.
-    pub former: Vec<String>,
+    pub dead_predecessors: Vec<String>,
 }
 
 /// A replica's role in the leader election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ReplicaRole {
     /// Another replica is the leader, or none is.
     Follower,
     /// This replica is the leader.
@@ -72,28 +75,28 @@ pub enum Standing {
 
 /// A handle to the replica's role. Check it before each write.
 #[derive(Debug, Clone)]
-pub struct Leadership(watch::Receiver<Standing>);
+pub struct Leadership(watch::Receiver<ReplicaRole>);
 
 impl Leadership {
     /// Tracks the role in this channel.
     #[must_use]
-    pub fn new(standing: watch::Receiver<Standing>) -> Self {
-        Leadership(standing)
+    pub fn new(role: watch::Receiver<ReplicaRole>) -> Self {
+        Leadership(role)
     }
 
     /// The leadership of an agent without replicas: a single, endless term.
     #[must_use]
-    pub fn alone() -> Self {
+    pub fn single_replica() -> Self {
         // A watch receiver keeps the last value after the sender is dropped.
-        Leadership(watch::Sender::new(Standing::Leader { term: 0, until: None, agent: None }).subscribe())
+        Leadership(watch::Sender::new(ReplicaRole::Leader { term: 0, until: None, agent: None }).subscribe())
     }
 
     /// Whether this replica is the leader and may start a write now.
     #[must_use]
     pub fn may_write(&self) -> bool {
         match *self.0.borrow() {
-            Standing::Follower => false,
-            Standing::Leader { until, .. } => until.is_none_or(|until| Instant::now() < until),
+            ReplicaRole::Follower => false,
+            ReplicaRole::Leader { until, .. } => until.is_none_or(|until| Instant::now() < until),
         }
     }
 
@@ -101,8 +104,8 @@ impl Leadership {
     #[must_use]
     pub fn term(&self) -> Option<u32> {
         match *self.0.borrow() {
-            Standing::Follower => None,
-            Standing::Leader { term, .. } => Some(term),
+            ReplicaRole::Follower => None,
+            ReplicaRole::Leader { term, .. } => Some(term),
         }
     }
 
@@ -110,8 +113,8 @@ impl Leadership {
     #[must_use]
     pub fn agent(&self) -> Option<InstanceId> {
         match *self.0.borrow() {
-            Standing::Follower => None,
-            Standing::Leader { agent, .. } => agent,
+            ReplicaRole::Follower => None,
+            ReplicaRole::Leader { agent, .. } => agent,
         }
     }
 
@@ -125,7 +128,7 @@ impl Leadership {
     }
 
     /// Waits for a term. Never returns if the election has stopped.
-    pub async fn begun(&mut self) -> u32 {
+    pub async fn wait_for_term(&mut self) -> u32 {
         loop {
             self.0.borrow_and_update();
             if let Some(term) = self.term() {
@@ -138,12 +141,12 @@ impl Leadership {
     }
 
     /// Waits until this term ends. Never returns if the election has stopped.
-    pub async fn over(&mut self, term: u32) {
-        self.other_than(Some(term)).await;
+    pub async fn wait_term_ended(&mut self, term: u32) {
+        self.wait_term_changed(Some(term)).await;
     }
 
     /// Waits until the term differs from `term`. Never returns if the election has stopped.
-    pub async fn other_than(&mut self, term: Option<u32>) {
+    pub async fn wait_term_changed(&mut self, term: Option<u32>) {
         loop {
             self.0.borrow_and_update();
             if self.term() != term {
@@ -158,7 +161,7 @@ impl Leadership {
 
 /// The Lease as stored in the API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct KubeLeaseRecord {
     /// The Lease's UID. A recreated Lease has a new one.
     pub uid: String,
     /// The holder; `None` after a release.
@@ -175,9 +178,9 @@ pub struct Record {
 
 /// The election's next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum ElectionStep {
     /// Read the Lease.
-    Look,
+    Read,
     /// Write the Lease as its holder in this term.
     Write {
         /// The term that the write starts or renews.
@@ -190,23 +193,23 @@ pub enum Step {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Seen {
-    Nothing,
+enum LeaseObservation {
+    Unknown,
     Absent,
-    Record { record: Record, since: Instant },
+    KubeLeaseRecord { record: KubeLeaseRecord, since: Instant },
 }
 
 /// The state machine of one replica's leader election. No I/O.
 #[derive(Debug, Clone)]
-pub struct Election {
-    me: Name,
-    seen: Seen,
-    held: Option<Term>,
+pub struct LeaderElection {
+    me: HolderIdentity,
+    observed: LeaseObservation,
+    term: Option<HeldTerm>,
 }
 
 /// A term that this replica holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Term {
+struct HeldTerm {
     number: u32,
     /// The UID of the Lease.
     lease: String,
@@ -214,21 +217,21 @@ struct Term {
     renewed: Instant,
 }
 
-impl Election {
+impl LeaderElection {
     /// Creates the state before the first read.
     #[must_use]
-    pub fn new(me: Name) -> Self {
-        Election { me, seen: Seen::Nothing, held: None }
+    pub fn new(me: HolderIdentity) -> Self {
+        LeaderElection { me, observed: LeaseObservation::Unknown, term: None }
     }
 
     /// This replica's current role.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        match &self.held {
-            None => Standing::Follower,
-            Some(held) => Standing::Leader {
+    pub fn role(&self) -> ReplicaRole {
+        match &self.term {
+            None => ReplicaRole::Follower,
+            Some(held) => ReplicaRole::Leader {
                 term: held.number,
-                until: Some(held.renewed + (DURATION - WRITE)),
+                until: Some(held.renewed + (LEASE_TTL - LEADER_WRITE_TIMEOUT)),
                 agent: Some(agent(&held.lease)),
             },
         }
@@ -237,101 +240,103 @@ impl Election {
     /// The last known holder of the Lease.
     #[must_use]
     pub fn holder(&self) -> Option<&str> {
-        match &self.seen {
-            Seen::Record { record, .. } => record.holder.as_deref(),
-            Seen::Nothing | Seen::Absent => None,
+        match &self.observed {
+            LeaseObservation::KubeLeaseRecord { record, .. } => record.holder.as_deref(),
+            LeaseObservation::Unknown | LeaseObservation::Absent => None,
         }
     }
 
     /// The last known number of leader changes.
     #[must_use]
     pub fn transitions(&self) -> Option<u32> {
-        match &self.seen {
-            Seen::Record { record, .. } => Some(record.transitions),
-            Seen::Nothing | Seen::Absent => None,
+        match &self.observed {
+            LeaseObservation::KubeLeaseRecord { record, .. } => Some(record.transitions),
+            LeaseObservation::Unknown | LeaseObservation::Absent => None,
         }
     }
 
     /// The last known resource version of the Lease.
     #[must_use]
     pub fn version(&self) -> Option<&str> {
-        match &self.seen {
-            Seen::Record { record, .. } => Some(&record.version),
-            Seen::Nothing | Seen::Absent => None,
+        match &self.observed {
+            LeaseObservation::KubeLeaseRecord { record, .. } => Some(&record.version),
+            LeaseObservation::Unknown | LeaseObservation::Absent => None,
         }
     }
 
     /// Whether the Lease's state is unknown, so that it must be read first.
     #[must_use]
-    pub fn is_blind(&self) -> bool {
-        self.seen == Seen::Nothing
+    pub fn needs_read(&self) -> bool {
+        self.observed == LeaseObservation::Unknown
     }
 
     /// The next request.
     #[must_use]
-    pub fn step(&self, now: Instant) -> Step {
-        let (record, since) = match &self.seen {
-            Seen::Nothing => return Step::Look,
-            Seen::Absent => return self.begin(None),
-            Seen::Record { record, since } => (record, *since),
+    pub fn step(&self, now: Instant) -> ElectionStep {
+        let (record, since) = match &self.observed {
+            LeaseObservation::Unknown => return ElectionStep::Read,
+            LeaseObservation::Absent => return self.begin_term(None),
+            LeaseObservation::KubeLeaseRecord { record, since } => (record, *since),
         };
         match &record.holder {
-            Some(_) if self.holds(record) => Step::Write {
+            Some(_) if self.holds(record) => ElectionStep::Write {
                 term: record.transitions,
                 over: Some(record.version.clone()),
                 acquired: record.acquired,
             },
             // This process wrote it, but the response was lost. No other process has this name.
-            Some(holder) if *holder == self.me.own => self.begin(Some(record)),
-            Some(holder) if self.me.former.contains(holder) => self.begin(Some(record)),
-            Some(_) if now.duration_since(since) < record.duration => Step::Look,
-            _ => self.begin(Some(record)),
+            Some(holder) if *holder == self.me.own => self.begin_term(Some(record)),
+            Some(holder) if self.me.dead_predecessors.contains(holder) => self.begin_term(Some(record)),
+            Some(_) if now.duration_since(since) < record.duration => ElectionStep::Read,
+            _ => self.begin_term(Some(record)),
         }
     }
 
     /// Starts a term one higher than any known, so that a deleted Lease cannot repeat a term. The first term is 0, as
     /// `leaseTransitions` is counted.
-    fn begin(&self, over: Option<&Record>) -> Step {
-        let known = over.map(|record| record.transitions).max(self.held.as_ref().map(|held| held.number));
+    fn begin_term(&self, over: Option<&KubeLeaseRecord>) -> ElectionStep {
+        let known = over.map(|record| record.transitions).max(self.term.as_ref().map(|held| held.number));
         let term = known.map_or(0, |known| known.saturating_add(1));
-        Step::Write { term, over: over.map(|record| record.version.clone()), acquired: None }
+        ElectionStep::Write { term, over: over.map(|record| record.version.clone()), acquired: None }
     }
 
     /// Whether `record` confirms this replica's current term.
-    fn holds(&self, record: &Record) -> bool {
+    fn holds(&self, record: &KubeLeaseRecord) -> bool {
         record.holder.as_deref() == Some(self.me.own.as_str())
-            && self.held.as_ref().is_some_and(|h| h.number == record.transitions && h.lease == record.uid)
+            && self.term.as_ref().is_some_and(|h| h.number == record.transitions && h.lease == record.uid)
     }
 
     /// Records a read. `now` is when the response arrived.
-    pub fn saw(&mut self, now: Instant, found: Option<Record>) {
+    pub fn on_read(&mut self, now: Instant, found: Option<KubeLeaseRecord>) {
         let Some(record) = found else {
             // The Lease was deleted. Its holder recreates it immediately; others wait until it would have expired.
-            let anothers = matches!(&self.seen, Seen::Record { record, .. } if record.holder.is_some());
-            if self.held.is_some() || !anothers {
-                self.seen = Seen::Absent;
+            let had_holder = matches!(&self.observed, LeaseObservation::KubeLeaseRecord { record, .. } if record.holder.is_some());
+            if self.term.is_some() || !had_holder {
+                self.observed = LeaseObservation::Absent;
             }
             return;
         };
         if !self.holds(&record) {
-            self.held = None;
+            self.term = None;
         }
-        let since = match &self.seen {
-            Seen::Record { record: known, since } if known.version == record.version => *since,
+        let since = match &self.observed {
+            LeaseObservation::KubeLeaseRecord { record: known, since } if known.version == record.version => {
+                *since
+            }
             _ => now,
         };
-        self.seen = Seen::Record { record, since };
+        self.observed = LeaseObservation::KubeLeaseRecord { record, since };
     }
 
     /// Records a successful write that was sent at `began`.
-    pub fn wrote(&mut self, began: Instant, record: Record) {
-        self.held = Some(Term { number: record.transitions, lease: record.uid.clone(), renewed: began });
-        self.seen = Seen::Record { record, since: began };
+    pub fn on_written(&mut self, began: Instant, record: KubeLeaseRecord) {
+        self.term = Some(HeldTerm { number: record.transitions, lease: record.uid.clone(), renewed: began });
+        self.observed = LeaseObservation::KubeLeaseRecord { record, since: began };
     }
 
     /// Records a write conflict.
-    pub fn refused(&mut self) {
-        self.seen = Seen::Nothing;
+    pub fn on_conflict(&mut self) {
+        self.observed = LeaseObservation::Unknown;
     }
 }
 

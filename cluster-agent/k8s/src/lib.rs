@@ -11,12 +11,14 @@ mod restore_detection;
 mod token_file;
 mod token_review;
 
-pub use error_text::why;
-pub use error_text::why_unwatched;
-pub use event::Bell;
-pub use event::{Said, about_pod, event, tell};
-pub use restore_detection::{Break, History, Restored};
-pub use token_review::Reviews;
+pub use error_text::describe_api_error;
+pub use error_text::describe_watch_error;
+pub use event::AgentEventRecorder;
+pub use event::{EventSpec, event, pod_reference, record_event};
+pub use restore_detection::{RelistReason, RelistSignal, RestoreDetector};
+pub use token_review::TokenReviewClient;
 
-pub use client::is_overtaken;
-pub use client::{ClientError, Kubernetes, REQUEST, UidError, WATCH, client, cluster_uid};
+pub use client::is_conflict;
+pub use client::{
+    API_REQUEST_TIMEOUT, ClusterUidError, KubeClientError, Kubernetes, WATCH_TIMEOUT, client, cluster_uid,
+};

@@ -14,14 +14,14 @@ use std::borrow::Cow;
 
 /// An object whose kind is known only at run time.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Object {
+pub struct LenientObject {
     /// The object's metadata, without the timestamps of its `managedFields`.
     pub metadata: ObjectMeta,
     /// All other fields of the object, except `apiVersion` and `kind`.
     pub data: Value,
 }
 
-impl<'de> Deserialize<'de> for Object {
+impl<'de> Deserialize<'de> for LenientObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut data = Map::deserialize(deserializer)?;
         let mut metadata = data.remove("metadata").ok_or_else(|| D::Error::missing_field("metadata"))?;
@@ -31,11 +31,11 @@ impl<'de> Deserialize<'de> for Object {
         data.remove("apiVersion");
         data.remove("kind");
         let metadata = ObjectMeta::deserialize(metadata).map_err(D::Error::custom)?;
-        Ok(Object { metadata, data: Value::Object(data) })
+        Ok(LenientObject { metadata, data: Value::Object(data) })
     }
 }
 
-impl Resource for Object {
+impl Resource for LenientObject {
     type DynamicType = ApiResource;
     type Scope = DynamicResourceScope;
 
@@ -74,14 +74,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_object_is_read_whatever_times_its_writers_claim() {
+    fn object_parses_despite_invalid_managed_fields_time() {
         let entry = json!({"manager": "kubectl", "operation": "Update", "time": "9999-12-31T23:59:59Z"});
         let object = json!({"apiVersion": "v1", "kind": "Service", "spec": {"ports": []},
             "metadata": {"name": "web", "managedFields": [entry]}});
-        let read: Object = serde_json::from_value(object).unwrap();
+        let read: LenientObject = serde_json::from_value(object).unwrap();
         assert_eq!(read.data, json!({"spec": {"ports": []}}));
         let writers: Vec<_> = read.metadata.managed_fields.unwrap().into_iter().map(|e| e.manager).collect();
         assert_eq!((read.metadata.name, writers), (Some("web".to_owned()), vec![Some("kubectl".to_owned())]));
-        assert!(serde_json::from_value::<Object>(json!({"spec": {}})).is_err());
+        assert!(serde_json::from_value::<LenientObject>(json!({"spec": {}})).is_err());
     }
 }

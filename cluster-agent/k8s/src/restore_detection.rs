@@ -15,33 +15,33 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A restore takes at least this long: the API server and etcd both stop and start again.
-const AWAY: Duration = Duration::from_secs(10);
+const MIN_RESTORE_OUTAGE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Counts the required relists. Each watcher holds a receiver.
-pub type Restored = watch::Sender<u64>;
+pub type RelistSignal = watch::Sender<u64>;
 
 /// Tracks an API server's responses to detect a restore.
 #[derive(Debug, Default)]
-pub struct History {
+pub struct RestoreDetector {
     /// The Lease's last version.
     version: Option<String>,
     /// When the API server last answered.
-    heard: Option<Instant>,
+    observe: Option<Instant>,
 }
 
 /// Why everything must be relisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Break {
+pub enum RelistReason {
     /// The API server reports an earlier revision than before.
-    Earlier,
+    VersionWentBack,
     /// The API server was down long enough to have been restored.
-    Away,
+    Outage,
 }
 
-impl History {
+impl RestoreDetector {
     /// Records a response, with the Lease's version if it had one. Returns the reason if a relist is needed.
-    pub fn heard(&mut self, now: Instant, version: Option<&str>) -> Option<Break> {
-        let before = self.heard.replace(now);
+    pub fn observe(&mut self, now: Instant, version: Option<&str>) -> Option<RelistReason> {
+        let before = self.observe.replace(now);
         let earlier = match (version, &self.version) {
             (Some(now), Some(before)) => is_lower(now, before),
             _ => false,
@@ -49,10 +49,10 @@ impl History {
         if let Some(version) = version {
             self.version = Some(version.to_owned());
         }
-        let away = before.is_some_and(|before| now.duration_since(before) >= AWAY);
-        match (earlier, away) {
-            (true, _) => Some(Break::Earlier),
-            (false, true) => Some(Break::Away),
+        let was_down = before.is_some_and(|before| now.duration_since(before) >= MIN_RESTORE_OUTAGE_PERIOD);
+        match (earlier, was_down) {
+            (true, _) => Some(RelistReason::VersionWentBack),
+            (false, true) => Some(RelistReason::Outage),
             (false, false) => None,
         }
     }
@@ -85,25 +85,25 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_server_is_known_by_its_version_or_by_its_absence() {
+    fn restore_is_detected_by_lower_version_or_outage() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut history = History::default();
+        let mut history = RestoreDetector::default();
         let answers = [
             (0, Some("100"), None),
             (2, Some("104"), None),
             // A write conflict still shows that the server is up.
             (4, None, None),
-            (6, Some("61"), Some(Break::Earlier)),
+            (6, Some("61"), Some(RelistReason::VersionWentBack)),
             (8, Some("63"), None),
             // An outage, after which the version is higher than before.
-            (18, Some("190"), Some(Break::Away)),
+            (18, Some("190"), Some(RelistReason::Outage)),
             (27, None, None),
             (36, Some("191"), None),
-            (60, Some("12"), Some(Break::Earlier)),
+            (60, Some("12"), Some(RelistReason::VersionWentBack)),
         ];
         for (seconds, version, expected) in answers {
-            assert_eq!(history.heard(at(seconds), version), expected, "after {seconds} s");
+            assert_eq!(history.observe(at(seconds), version), expected, "after {seconds} s");
         }
     }
 }

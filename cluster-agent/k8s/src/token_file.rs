@@ -12,26 +12,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a token is cached before its file is reread. Tokens are rotated long before they expire.
-const KEPT: Duration = Duration::from_secs(50);
+const TOKEN_CACHE_TTL: Duration = Duration::from_secs(50);
 /// Real tokens have a few kilobytes.
-const MAX_TOKEN: u64 = 1024 * 1024;
+const MAX_TOKEN_BYTES: u64 = 1024 * 1024;
 
 /// A bearer token read from a file. Clones share the token.
 #[derive(Debug, Clone)]
-pub(super) struct TokenFile {
+pub(super) struct BearerTokenFile {
     path: PathBuf,
     /// The cached header and when it was read.
     last: Arc<Mutex<(HeaderValue, Instant)>>,
 }
 
-impl TokenFile {
+impl BearerTokenFile {
     /// The user's token file, unless another credential takes precedence in kube's order.
     pub(super) fn of(user: &AuthInfo) -> kube::Result<Option<Self>> {
         let has_password = user.username.is_some() && user.password.is_some();
         let is_other = user.auth_provider.is_some() || has_password || user.token.is_some();
         let Some(path) = user.token_file.as_ref().filter(|_| !is_other) else { return Ok(None) };
         let header = read(Path::new(path)).map_err(kube::Error::Auth)?;
-        Ok(Some(TokenFile { path: path.into(), last: Arc::new(Mutex::new((header, Instant::now()))) }))
+        Ok(Some(BearerTokenFile { path: path.into(), last: Arc::new(Mutex::new((header, Instant::now()))) }))
     }
 
     /// Sets the request's `Authorization` header to the bearer token.
@@ -43,7 +43,7 @@ impl TokenFile {
     fn header(&self) -> HeaderValue {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let (header, since) = &mut *last;
-        if since.elapsed() >= KEPT {
+        if since.elapsed() >= TOKEN_CACHE_TTL {
             // Keep the cached token if the file was removed after it was read.
             if let Ok(now) = read(&self.path) {
                 *header = now;
@@ -56,7 +56,7 @@ impl TokenFile {
 
 fn read(path: &Path) -> Result<HeaderValue, AuthError> {
     // Read only regular files: opening a pipe could block forever.
-    let token = file::read_text(path, MAX_TOKEN).map_err(|error| match error {
+    let token = file::read_text(path, MAX_TOKEN_BYTES).map_err(|error| match error {
         FileError::Io { source, .. } => source,
         refused => io::Error::other(refused),
     });
@@ -70,7 +70,7 @@ fn read(path: &Path) -> Result<HeaderValue, AuthError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::by;
+    use crate::client::build_client;
     use kube::Config;
     use sealane_runtime::egress::Egress;
     use tokio::io::AsyncReadExt;
@@ -92,32 +92,32 @@ mod tests {
         let _ = rustls::crypto::CryptoProvider::clone(&sealane_trust::tls::provider()).install_default();
         let mut config = Config::new(server.parse().unwrap());
         config.auth_info.token_file = Some(path.display().to_string());
-        let client = by(&config, Egress::default()).unwrap();
+        let client = build_client(&config, Egress::default()).unwrap();
         assert!(client.apiserver_version().await.is_err(), "the server hangs up");
         let asked = asked.await.unwrap();
         assert!(asked.contains("authorization: bearer secret\r\n"), "{asked}");
     }
 
     #[test]
-    fn a_pipe_in_place_of_a_token_holds_nobody_up() {
+    fn pipe_as_token_file_does_not_block() {
         let directory = tempfile::tempdir().unwrap();
         let pipe = directory.path().join("token");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         let user = AuthInfo { token_file: Some(pipe.display().to_string()), ..AuthInfo::default() };
-        let refused = TokenFile::of(&user).unwrap_err().to_string();
+        let refused = BearerTokenFile::of(&user).unwrap_err().to_string();
         assert!(refused.contains("give a regular file"), "{refused}");
     }
 
     #[test]
-    fn a_file_counts_where_nothing_else_does() {
+    fn token_file_is_used_only_without_other_credentials() {
         let absent = AuthInfo { token_file: Some("/absent/token".to_owned()), ..AuthInfo::default() };
-        assert!(TokenFile::of(&absent).is_err());
+        assert!(BearerTokenFile::of(&absent).is_err());
         let other = AuthInfo {
             username: Some("me".to_owned()),
             password: Some("secret".to_owned().into()),
             ..absent
         };
-        assert!(TokenFile::of(&other).unwrap().is_none());
-        assert!(TokenFile::of(&AuthInfo::default()).unwrap().is_none());
+        assert!(BearerTokenFile::of(&other).unwrap().is_none());
+        assert!(BearerTokenFile::of(&AuthInfo::default()).unwrap().is_none());
     }
 }

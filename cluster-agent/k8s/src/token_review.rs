@@ -1,6 +1,6 @@
 //! Authenticates ServiceAccount tokens with the API server's TokenReview.
 
-use super::why;
+use super::describe_api_error;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::Client;
 use kube::api::{Api, PostParams};
@@ -10,40 +10,40 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Includes the wait for a slot. The proxy that sent the token waits 10 s.
-const ANSWER: Duration = Duration::from_secs(5);
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Protects the API server when all pods of a cluster start at once.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_REVIEWS: usize = 16;
 
 /// A TokenReview client with a concurrency limit.
 #[derive(Debug, Clone)]
-pub struct Reviews {
+pub struct TokenReviewClient {
     api: Api<TokenReview>,
     slots: Arc<Semaphore>,
 }
 
-impl Reviews {
+impl TokenReviewClient {
     /// Creates the client.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Reviews { api: Api::all(client), slots: Arc::new(Semaphore::new(AT_ONCE)) }
+        TokenReviewClient { api: Api::all(client), slots: Arc::new(Semaphore::new(MAX_CONCURRENT_REVIEWS)) }
     }
 
     /// Reviews a token for an audience. Returns the status, or why the request failed.
     ///
     /// # Errors
     /// When the API server does not review the token.
-    pub async fn ask(&self, token: &str, audience: &str) -> Result<TokenReviewStatus, String> {
+    pub async fn review(&self, token: &str, audience: &str) -> Result<TokenReviewStatus, String> {
         let spec = TokenReviewSpec { audiences: Some(vec![audience.to_owned()]), token: token.to_owned() };
         let review = TokenReview { spec, ..TokenReview::default() };
-        let asked = async {
+        let request = async {
             // The semaphore is never closed.
             let _slot = self.slots.acquire().await;
             self.api.create(&PostParams::default(), &review).await
         };
-        match timeout(ANSWER, asked).await {
+        match timeout(REVIEW_TIMEOUT, request).await {
             Ok(Ok(review)) => Ok(review.status.unwrap_or_default()),
-            Ok(Err(error)) => Err(why(&error)),
-            Err(_) => Err(format!("the API server did not respond within {ANSWER:?}")),
+            Ok(Err(error)) => Err(describe_api_error(&error)),
+            Err(_) => Err(format!("the API server did not respond within {REVIEW_TIMEOUT:?}")),
         }
     }
 }

@@ -6,22 +6,24 @@
 mod endpoints;
 mod labels;
 
-pub use endpoints::{Backend, endpoint_id, locality_of};
-pub use labels::crosses;
+pub use endpoints::{ExportBackend, endpoint_id, locality_of};
+pub use labels::is_exportable;
 pub(crate) use labels::is_protocol;
-pub use labels::{flaw_of_annotation, flaw_of_label};
+pub use labels::{annotation_error, label_error};
 
-use crate::gateway_state::{GatewayState, Living};
-use crate::index::{Index, Policy, PolicyKey, Selector, ServiceExport, Touched};
-use crate::shared_map::{self, Shared};
-use labels::Field;
+use crate::gateway_state::{GatewayLiveness, GatewayState};
+use crate::index::{AffectedKeys, ClusterIndex, IndexedPolicy, NamespaceSelector, PolicyKey, ServiceExport};
+use crate::shared_map::{self, SharedMap};
+use labels::MetadataField;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
-use sealane_core::model::service::{Export, Invalid, IpFamily, TRAFFIC, Traffic, export_of};
+use sealane_core::model::service::{
+    Export, InvalidExportReason, IpFamily, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy, export_of,
+};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, Namespace, NetworkName, ServiceKey, TrustDomain};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::reply::Refusal;
-use sealane_core::state::Limits;
+use sealane_core::state::CatalogLimits;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,7 +31,7 @@ use std::sync::Arc;
 
 /// This cluster's identity and the settings that apply to all its exports.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Own {
+pub struct LocalCluster {
     /// The cluster's name.
     pub cluster: ClusterName,
     /// The cluster's trust domain.
@@ -45,14 +47,14 @@ pub struct Own {
     /// Whether it is a Kubernetes cluster, where nodes are shared between workloads.
     pub on_kubernetes: bool,
     /// The default traffic policy, for services that set none.
-    pub traffic: Traffic,
+    pub traffic: TrafficPolicy,
     /// Selects the namespaces that this cluster imports into.
-    pub selector: Selector,
+    pub selector: NamespaceSelector,
     /// The cluster's root certificates.
     pub bundle: Bundle,
 }
 
-impl Own {
+impl LocalCluster {
     /// Whether gateways may connect to an address that belongs to no pod. Loopback is never allowed, because it is the
     /// gateway's own host.
     #[must_use]
@@ -66,7 +68,7 @@ impl Own {
         if self.bundle == *bundle {
             return self.clone();
         }
-        Arc::new(Own { bundle: bundle.clone(), ..Own::clone(self) })
+        Arc::new(LocalCluster { bundle: bundle.clone(), ..LocalCluster::clone(self) })
     }
 
     /// A copy with these gateway addresses.
@@ -75,14 +77,14 @@ impl Own {
         if self.gateways == gateways {
             return self.clone();
         }
-        Arc::new(Own { gateways: gateways.to_vec(), ..Own::clone(self) })
+        Arc::new(LocalCluster { gateways: gateways.to_vec(), ..LocalCluster::clone(self) })
     }
 
     /// The gateway records to publish. A gateway has no locality or weight of its own yet.
     #[must_use]
-    pub fn gateway_records(&self, living: &Living) -> Vec<Gateway> {
+    pub fn gateway_records(&self, liveness: &GatewayLiveness) -> Vec<Gateway> {
         let gateway = |address: &GatewayAddress| {
-            let state = living.state_at(address, &self.gateways);
+            let state = liveness.state_at(address, &self.gateways);
             Gateway {
                 address: address.clone(),
                 network: self.network.clone(),
@@ -98,11 +100,11 @@ impl Own {
 
 /// One exported service: the export and its backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shard {
+pub struct ExportShard {
     /// The exported service's definition.
     pub export: Export,
     /// The service's endpoints; empty while the export is invalid.
-    pub backends: BTreeMap<EndpointId, Backend>,
+    pub backends: BTreeMap<EndpointId, ExportBackend>,
     /// Notes for the export's author about what was omitted or assumed.
     pub notes: Vec<String>,
     /// The generation of the ServiceExport, if it has one.
@@ -111,7 +113,7 @@ pub struct Shard {
     pub without_sessions: bool,
 }
 
-impl Shard {
+impl ExportShard {
     /// The endpoints to publish.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.backends.values().map(|b| &b.endpoint)
@@ -138,32 +140,32 @@ pub struct ExportReport {
 
 /// The exports of this cluster. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Catalog {
+pub struct LocalCatalog {
     /// The exported services.
-    pub shards: Shared<ServiceKey, Shard>,
+    pub shards: SharedMap<ServiceKey, ExportShard>,
     /// Configuration errors per service, reported to the servers for diagnostics.
-    pub mistakes: Arc<BTreeMap<ServiceKey, String>>,
+    pub errors: Arc<BTreeMap<ServiceKey, String>>,
     /// The namespaces of this cluster that match the interest selector.
     pub interest: Arc<BTreeSet<Namespace>>,
     /// The zones of the cluster's nodes, each with its region.
     pub zones: Arc<BTreeSet<Locality>>,
     /// The cluster's AccessPolicies. Each backend lists those that apply to it.
-    pub policies: Arc<BTreeMap<PolicyKey, Policy>>,
+    pub policies: Arc<BTreeMap<PolicyKey, IndexedPolicy>>,
 }
 
-impl Catalog {
+impl LocalCatalog {
     /// Applies a change of the index. Returns whether the catalog changed.
-    pub fn update(&mut self, index: &Index, own: &Own, touched: &Touched) -> bool {
+    pub fn update(&mut self, index: &ClusterIndex, own: &LocalCluster, touched: &AffectedKeys) -> bool {
         let mut changed = false;
         for key in &touched.services {
-            let made = index.exports.get(key).map(|export| shard(index, own, key, export));
-            let (made, mistakes) = made.unzip();
+            let made = index.exports.get(key).map(|export| build_shard(index, own, key, export));
+            let (made, errors) = made.unzip();
             changed |= shared_map::set(&mut self.shards, key, made);
-            let mistakes = mistakes.filter(|told| !told.is_empty());
-            if self.mistakes.get(key) != mistakes.as_ref() {
-                let all = Arc::make_mut(&mut self.mistakes);
-                match mistakes {
-                    Some(told) => all.insert(key.clone(), told),
+            let errors = errors.filter(|diagnostics| !diagnostics.is_empty());
+            if self.errors.get(key) != errors.as_ref() {
+                let all = Arc::make_mut(&mut self.errors);
+                match errors {
+                    Some(diagnostics) => all.insert(key.clone(), diagnostics),
                     None => all.remove(key),
                 };
                 changed = true;
@@ -194,21 +196,33 @@ impl Catalog {
 
 /// Messages about an export for its author.
 #[derive(Debug, Default)]
-struct Told {
+struct ExportDiagnostics {
     /// Errors. They are also reported to the servers for diagnostics.
-    mistakes: Vec<String>,
+    errors: Vec<String>,
     /// Conditions that may be intended or transient.
     notes: Vec<String>,
 }
 
 /// Builds a service's shard. Also returns the errors in its objects.
-fn shard(index: &Index, own: &Own, key: &ServiceKey, export: &ServiceExport) -> (Shard, String) {
-    let mut told = Told { mistakes: export.notes.clone(), notes: Vec::new() };
-    told.mistakes.extend(index.mistakes.get(key).cloned());
-    let mut room = labels::ROOM - labels::OURS;
-    let labels = labels::keep(Field::Labels, &export.labels, &mut room, &mut told);
-    let mut annotations = labels::keep(Field::Annotations, &export.annotations, &mut room, &mut told);
-    annotations.extend(export.traffic.map(|traffic| (TRAFFIC.to_owned(), traffic.to_string())));
+fn build_shard(
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    key: &ServiceKey,
+    export: &ServiceExport,
+) -> (ExportShard, String) {
+    let mut diagnostics = ExportDiagnostics { errors: export.notes.clone(), notes: Vec::new() };
+    diagnostics.errors.extend(index.service_errors.get(key).cloned());
+    let mut bytes_left = labels::MAX_METADATA_BYTES - labels::RESERVED_METADATA_BYTES;
+    let labels =
+        labels::filter_exported(MetadataField::Labels, &export.labels, &mut bytes_left, &mut diagnostics);
+    let mut annotations = labels::filter_exported(
+        MetadataField::Annotations,
+        &export.annotations,
+        &mut bytes_left,
+        &mut diagnostics,
+    );
+    annotations
+        .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
     let mut spec = export_of(index.services.get(key), labels, annotations);
     let mut backends = BTreeMap::new();
     if let Ok(spec) = &mut spec {
@@ -218,41 +232,42 @@ fn shard(index: &Index, own: &Own, key: &ServiceKey, export: &ServiceExport) -> 
         for port in &mut spec.ports {
             let number = port.port;
             let left_out = port.app_protocol.take_if(|protocol| !is_protocol(protocol));
-            told.mistakes.extend(left_out.map(|protocol| {
+            diagnostics.errors.extend(left_out.map(|protocol| {
                 format!("spec.ports: the appProtocol {protocol:?} of port {number} is not valid, so it is left out")
             }));
         }
-        let most = Limits::default();
-        surplus("ports", spec.ports.len(), most.ports, &mut told);
-        spec.ports.truncate(most.ports as usize);
-        backends = endpoints::join(index, own, key, spec, &mut told);
-        surplus("endpoints", backends.len(), most.endpoints, &mut told);
-        endpoints::shorten(&mut backends, most.endpoints as usize);
+        let limit = CatalogLimits::default();
+        report_over_limit("ports", spec.ports.len(), limit.ports, &mut diagnostics);
+        spec.ports.truncate(limit.ports as usize);
+        backends = endpoints::join(index, own, key, spec, &mut diagnostics);
+        report_over_limit("endpoints", backends.len(), limit.endpoints, &mut diagnostics);
+        endpoints::truncate_backends(&mut backends, limit.endpoints as usize);
     }
-    let Told { mistakes, notes } = told;
-    let said = mistakes.join("; ");
-    let notes = [mistakes, notes].concat();
+    let ExportDiagnostics { errors, notes } = diagnostics;
+    let error_text = errors.join("; ");
+    let notes = [errors, notes].concat();
     let made = Export { spec, importers: export.importers.clone(), created: export.created };
     let ServiceExport { generation, without_sessions, .. } = *export;
-    (Shard { export: made, backends, notes, generation, without_sessions }, said)
+    (ExportShard { export: made, backends, notes, generation, without_sessions }, error_text)
 }
 
 /// Reports a count above the servers' limit, for which they would reject the whole export.
-fn surplus(what: &str, count: usize, most: u32, told: &mut Told) {
-    if count > most as usize {
-        told.mistakes
-            .push(format!("only {most} of its {count} {what} are exported: no service may have more"));
+fn report_over_limit(what: &str, count: usize, limit: u32, diagnostics: &mut ExportDiagnostics) {
+    if count > limit as usize {
+        diagnostics
+            .errors
+            .push(format!("only {limit} of its {count} {what} are exported: no service may have more"));
     }
 }
 
 /// The IP families of a service's slices, for a service that states none.
-fn families(index: &Index, key: &ServiceKey) -> Vec<IpFamily> {
+fn families(index: &ClusterIndex, key: &ServiceKey) -> Vec<IpFamily> {
     let found: BTreeSet<IpFamily> = index.slices_of(key).map(|(_, slice)| slice.family).collect();
     found.into_iter().collect()
 }
 
 /// The condition `Valid` of an export.
-pub fn validity(shard: &Shard) -> Result<(), Invalid> {
+pub fn validity(shard: &ExportShard) -> Result<(), InvalidExportReason> {
     shard.export.spec.as_ref().map(|_| ()).map_err(|reason| *reason)
 }
 

@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The range of gateway ports. It ends below Linux's ephemeral ports.
-pub const DOORS: RangeInclusive<u16> = 20_000..=32_767;
+pub const GATEWAY_PORT_RANGE: RangeInclusive<u16> = 20_000..=32_767;
 /// How long a released port is not reassigned. It exceeds the lag of a watch, of kube-proxy's rule sync, and of a client
 /// that resolved a headless name.
-pub const REST: Duration = Duration::from_secs(120);
+pub const PORT_QUARANTINE_PERIOD: Duration = Duration::from_secs(120);
 
 /// The destination of a gateway port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DoorKey {
+pub struct GatewayPortKey {
     /// The imported service that the gateway port forwards to.
     pub service: ServiceKey,
     /// For a headless import, the target endpoint; `None` for any endpoint.
@@ -31,115 +31,120 @@ pub struct DoorKey {
 }
 
 /// The gateway ports, as the cluster's EndpointSlices record them.
-pub type Doors = BTreeMap<DoorKey, u16>;
+pub type GatewayPortMap = BTreeMap<GatewayPortKey, u16>;
 
 /// The ready gateways of this cluster, each with the gateway ports that were probed open.
-pub type Listening = BTreeMap<IpAddr, BTreeSet<u16>>;
+pub type OpenGatewayPorts = BTreeMap<IpAddr, BTreeSet<u16>>;
 
-impl DoorKey {
+impl GatewayPortKey {
     /// Where the search for a free port starts. It is a hash, so most ports come back unchanged if all slices are lost.
-    fn start(&self) -> u16 {
+    fn search_offset(&self) -> u16 {
         let endpoint = self.endpoint.as_ref().map_or("", EndpointId::as_str);
         let hash = sealane_trust::sha256(format!("{}/{endpoint}/{}", self.service, self.port).as_bytes());
-        u16::from_be_bytes([hash[0], hash[1]]) % count()
+        u16::from_be_bytes([hash[0], hash[1]]) % port_count()
     }
 }
 
-fn count() -> u16 {
-    DOORS.end() - DOORS.start() + 1
+fn port_count() -> u16 {
+    GATEWAY_PORT_RANGE.end() - GATEWAY_PORT_RANGE.start() + 1
 }
 
 /// The first free port from the key's search offset; `None` if all are taken.
 #[must_use]
-pub fn allot(key: &DoorKey, is_free: impl Fn(u16) -> bool) -> Option<u16> {
-    let start = key.start();
-    (0..count()).map(|step| DOORS.start() + (start + step) % count()).find(|door| is_free(*door))
+pub fn allocate_port(key: &GatewayPortKey, is_free: impl Fn(u16) -> bool) -> Option<u16> {
+    let start = key.search_offset();
+    (0..port_count())
+        .map(|step| GATEWAY_PORT_RANGE.start() + (start + step) % port_count())
+        .find(|gateway_port| is_free(*gateway_port))
 }
 
 /// A released port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Rest {
-    key: DoorKey,
+struct QuarantinedPort {
+    key: GatewayPortKey,
     /// The end of the quarantine; set by the next `expire_quarantine`.
     until: Option<Instant>,
 }
 
 /// Tracks and allocates gateway ports.
 #[derive(Debug, Clone, Default)]
-pub struct Register {
+pub struct GatewayPortAllocator {
     /// The assignments that slices record.
-    recorded: Doors,
+    recorded: GatewayPortMap,
     /// The keys that claim each port. There are several if a slice was tampered with or written by a stale replica.
-    claims: BTreeMap<u16, BTreeSet<DoorKey>>,
+    claims: BTreeMap<u16, BTreeSet<GatewayPortKey>>,
     /// The recorded assignments, without the losing claims.
-    settled: Arc<Doors>,
+    resolved: Arc<GatewayPortMap>,
     /// Allocations that no slice records yet, for services that are being reconciled or await a retry.
-    given: Doors,
-    resting: BTreeMap<u16, Rest>,
+    granted: GatewayPortMap,
+    quarantined: BTreeMap<u16, QuarantinedPort>,
 }
 
-impl Register {
+impl GatewayPortAllocator {
     /// The recorded gateway ports, each with exactly one key.
     #[must_use]
-    pub fn doors(&self) -> &Arc<Doors> {
-        &self.settled
+    pub fn gateway_ports(&self) -> &Arc<GatewayPortMap> {
+        &self.resolved
     }
 
     /// Whether an endpoint of a headless import has a gateway port.
     #[must_use]
-    pub fn knows(&self, service: &ServiceKey, endpoint: &EndpointId) -> bool {
-        let first = DoorKey { service: service.clone(), endpoint: Some(endpoint.clone()), port: 0 };
-        let is_it = |key: &DoorKey| key.service == *service && key.endpoint.as_ref() == Some(endpoint);
-        let next = |doors: &Doors| doors.range(first.clone()..).next().is_some_and(|(key, _)| is_it(key));
-        next(&self.recorded) || next(&self.given)
+    pub fn has_endpoint(&self, service: &ServiceKey, endpoint: &EndpointId) -> bool {
+        let first = GatewayPortKey { service: service.clone(), endpoint: Some(endpoint.clone()), port: 0 };
+        let is_it = |key: &GatewayPortKey| key.service == *service && key.endpoint.as_ref() == Some(endpoint);
+        let next = |gateway_ports: &GatewayPortMap| {
+            gateway_ports.range(first.clone()..).next().is_some_and(|(key, _)| is_it(key))
+        };
+        next(&self.recorded) || next(&self.granted)
     }
 
     /// The keys that claim a port in the slices.
-    pub fn owners(&self, door: u16) -> impl Iterator<Item = &DoorKey> {
-        self.claims.get(&door).into_iter().flatten()
+    pub fn owners(&self, gateway_port: u16) -> impl Iterator<Item = &GatewayPortKey> {
+        self.claims.get(&gateway_port).into_iter().flatten()
     }
 
     /// Records the gateway ports that a service's slices now hold.
-    pub fn record(&mut self, service: &ServiceKey, doors: &Doors) {
-        let first = DoorKey { service: service.clone(), endpoint: None, port: 0 };
+    pub fn record(&mut self, service: &ServiceKey, gateway_ports: &GatewayPortMap) {
+        let first = GatewayPortKey { service: service.clone(), endpoint: None, port: 0 };
         let known = self.recorded.range(first..).take_while(|(key, _)| key.service == *service);
-        let known: Doors = known.map(|(key, door)| (key.clone(), *door)).collect();
-        if known == *doors {
+        let known: GatewayPortMap = known.map(|(key, gateway_port)| (key.clone(), *gateway_port)).collect();
+        if known == *gateway_ports {
             return;
         }
-        let gone = known.iter().filter(|(key, door)| doors.get(*key) != Some(*door));
-        let come = doors.iter().filter(|(key, door)| known.get(*key) != Some(*door));
+        let removed =
+            known.iter().filter(|(key, gateway_port)| gateway_ports.get(*key) != Some(*gateway_port));
+        let added = gateway_ports.iter().filter(|(key, gateway_port)| known.get(*key) != Some(*gateway_port));
         let mut touched = BTreeSet::new();
-        for (key, door) in gone {
+        for (key, gateway_port) in removed {
             self.recorded.remove(key);
-            if let Some(claims) = self.claims.get_mut(door) {
+            if let Some(claims) = self.claims.get_mut(gateway_port) {
                 claims.remove(key);
                 if claims.is_empty() {
-                    self.claims.remove(door);
-                    self.resting.insert(*door, Rest { key: key.clone(), until: None });
+                    self.claims.remove(gateway_port);
+                    self.quarantined.insert(*gateway_port, QuarantinedPort { key: key.clone(), until: None });
                 }
             }
-            Arc::make_mut(&mut self.settled).remove(key);
-            touched.insert(*door);
+            Arc::make_mut(&mut self.resolved).remove(key);
+            touched.insert(*gateway_port);
         }
-        for (key, door) in come {
-            self.recorded.insert(key.clone(), *door);
-            self.claims.entry(*door).or_default().insert(key.clone());
-            self.resting.remove(door);
-            if self.given.get(key) == Some(door) {
-                self.given.remove(key);
+        for (key, gateway_port) in added {
+            self.recorded.insert(key.clone(), *gateway_port);
+            self.claims.entry(*gateway_port).or_default().insert(key.clone());
+            self.quarantined.remove(gateway_port);
+            if self.granted.get(key) == Some(gateway_port) {
+                self.granted.remove(key);
             }
-            touched.insert(*door);
+            touched.insert(*gateway_port);
         }
-        touched.into_iter().for_each(|door| self.settle(door));
+        touched.into_iter().for_each(|gateway_port| self.resolve_conflict(gateway_port));
     }
 
     /// Resolves conflicting claims to a port. The smallest key wins, so all replicas agree.
-    fn settle(&mut self, door: u16) {
-        let settled = Arc::make_mut(&mut self.settled);
-        for (number, key) in self.claims.get(&door).into_iter().flatten().enumerate() {
+    fn resolve_conflict(&mut self, gateway_port: u16) {
+        let settled = Arc::make_mut(&mut self.resolved);
+        for (number, key) in self.claims.get(&gateway_port).into_iter().flatten().enumerate() {
             if number == 0 {
-                settled.insert(key.clone(), door);
+                settled.insert(key.clone(), gateway_port);
             } else {
                 settled.remove(key);
             }
@@ -147,8 +152,8 @@ impl Register {
     }
 
     /// The number of endpoints with their own gateway ports.
-    fn addressed(&self) -> usize {
-        let keys = self.recorded.keys().chain(self.given.keys());
+    fn endpoint_count(&self) -> usize {
+        let keys = self.recorded.keys().chain(self.granted.keys());
         let endpoints = keys.filter_map(|key| Some((&key.service, key.endpoint.as_ref()?)));
         endpoints.collect::<BTreeSet<_>>().len()
     }
@@ -156,49 +161,60 @@ impl Register {
     /// Allocates the wanted ports of a service, keeping existing ones. A key is missing from the result if the range is
     /// exhausted, or if `max_endpoints` headless endpoints already have ports. Each such endpoint also uses a Service
     /// address.
-    pub fn grant(&mut self, service: &ServiceKey, wanted: &BTreeSet<DoorKey>, most: usize) -> Doors {
-        self.given.retain(|key, _| key.service != *service || wanted.contains(key));
+    pub fn grant(
+        &mut self,
+        service: &ServiceKey,
+        wanted: &BTreeSet<GatewayPortKey>,
+        max_endpoints: usize,
+    ) -> GatewayPortMap {
+        self.granted.retain(|key, _| key.service != *service || wanted.contains(key));
         let mut addressed =
-            if wanted.iter().any(|key| key.endpoint.is_some()) { self.addressed() } else { 0 };
-        let mut granted = Doors::new();
+            if wanted.iter().any(|key| key.endpoint.is_some()) { self.endpoint_count() } else { 0 };
+        let mut granted = GatewayPortMap::new();
         for key in wanted {
-            let is_more = key.endpoint.as_ref().is_some_and(|endpoint| !self.knows(service, endpoint));
-            if is_more && addressed >= most {
+            let is_more = key.endpoint.as_ref().is_some_and(|endpoint| !self.has_endpoint(service, endpoint));
+            if is_more && addressed >= max_endpoints {
                 continue;
             }
-            let mut known = self.recorded.get(key).into_iter().chain(self.given.get(key)).copied();
-            let known = known.find(|door| self.is_free(*door, key)).or_else(|| self.former(key));
-            let Some(door) = known.or_else(|| allot(key, |door| self.is_free(door, key))) else {
-                self.given.remove(key);
+            let mut known = self.recorded.get(key).into_iter().chain(self.granted.get(key)).copied();
+            let known = known
+                .find(|gateway_port| self.is_free(*gateway_port, key))
+                .or_else(|| self.previous_port(key));
+            let Some(gateway_port) =
+                known.or_else(|| allocate_port(key, |gateway_port| self.is_free(gateway_port, key)))
+            else {
+                self.granted.remove(key);
                 continue;
             };
-            if self.recorded.get(key) != Some(&door) {
-                self.given.insert(key.clone(), door);
+            if self.recorded.get(key) != Some(&gateway_port) {
+                self.granted.insert(key.clone(), gateway_port);
             }
-            granted.insert(key.clone(), door);
+            granted.insert(key.clone(), gateway_port);
             addressed += usize::from(is_more);
         }
         granted
     }
 
     /// The quarantined port that the key released recently.
-    fn former(&self, key: &DoorKey) -> Option<u16> {
-        let mut resting = self.resting.iter();
-        resting.find(|(door, rest)| rest.key == *key && self.is_free(**door, key)).map(|(door, _)| *door)
+    fn previous_port(&self, key: &GatewayPortKey) -> Option<u16> {
+        let mut resting = self.quarantined.iter();
+        resting
+            .find(|(gateway_port, rest)| rest.key == *key && self.is_free(**gateway_port, key))
+            .map(|(gateway_port, _)| *gateway_port)
     }
 
     /// Whether `key` may use the port. Recorded assignments take precedence over pending allocations.
-    fn is_free(&self, door: u16, key: &DoorKey) -> bool {
-        if let Some(first) = self.claims.get(&door).and_then(BTreeSet::first) {
+    fn is_free(&self, gateway_port: u16, key: &GatewayPortKey) -> bool {
+        if let Some(first) = self.claims.get(&gateway_port).and_then(BTreeSet::first) {
             return first == key;
         }
-        let is_given = self.given.iter().any(|(other, given)| *given == door && other != key);
-        !is_given && self.resting.get(&door).is_none_or(|rest| rest.key == *key)
+        let is_given = self.granted.iter().any(|(other, given)| *given == gateway_port && other != key);
+        !is_given && self.quarantined.get(&gateway_port).is_none_or(|rest| rest.key == *key)
     }
 
     /// Frees the ports whose quarantine has ended.
-    pub fn pass(&mut self, now: Instant) {
-        self.resting.retain(|_, rest| *rest.until.get_or_insert(now + REST) > now);
+    pub fn expire_quarantine(&mut self, now: Instant) {
+        self.quarantined.retain(|_, rest| *rest.until.get_or_insert(now + PORT_QUARANTINE_PERIOD) > now);
     }
 }
 
@@ -206,107 +222,125 @@ impl Register {
 mod tests {
     use super::*;
 
-    fn key(service: &str, port: u16) -> DoorKey {
-        DoorKey { service: ServiceKey::parse(service).unwrap(), endpoint: None, port }
+    fn key(service: &str, port: u16) -> GatewayPortKey {
+        GatewayPortKey { service: ServiceKey::parse(service).unwrap(), endpoint: None, port }
     }
 
     fn name(service: &str) -> ServiceKey {
         ServiceKey::parse(service).unwrap()
     }
 
-    fn grant(register: &mut Register, key: &DoorKey) -> Option<u16> {
-        register.grant(&key.service, &[key.clone()].into(), 0).get(key).copied()
+    fn grant(allocator: &mut GatewayPortAllocator, key: &GatewayPortKey) -> Option<u16> {
+        allocator.grant(&key.service, &[key.clone()].into(), 0).get(key).copied()
     }
 
     /// Records this port, or none, for the key's service.
-    fn record(register: &mut Register, key: &DoorKey, door: Option<u16>) {
-        let doors = door.map(|door| (key.clone(), door)).into_iter().collect();
-        register.record(&key.service, &doors);
+    fn record(allocator: &mut GatewayPortAllocator, key: &GatewayPortKey, gateway_port: Option<u16>) {
+        let gateway_ports =
+            gateway_port.map(|gateway_port| (key.clone(), gateway_port)).into_iter().collect();
+        allocator.record(&key.service, &gateway_ports);
     }
 
     #[test]
-    fn a_key_finds_the_same_door_again_and_goes_on_to_the_next_where_it_is_taken() {
+    fn key_gets_a_stable_port_or_the_next_free_one() {
         let web = key("shop/web", 80);
-        let first = allot(&web, |_| true).unwrap();
-        assert_eq!(allot(&web, |_| true), Some(first));
-        let second = allot(&web, |door| door != first).unwrap();
-        assert_eq!(second, if first == *DOORS.end() { *DOORS.start() } else { first + 1 });
-        assert_eq!(allot(&web, |door| door == *DOORS.start()), Some(20_000));
-        assert_eq!(allot(&web, |door| door == *DOORS.end()), Some(32_767));
-        assert_eq!(allot(&web, |_| false), None, "every door is taken");
+        let first = allocate_port(&web, |_| true).unwrap();
+        assert_eq!(allocate_port(&web, |_| true), Some(first));
+        let second = allocate_port(&web, |gateway_port| gateway_port != first).unwrap();
+        assert_eq!(
+            second,
+            if first == *GATEWAY_PORT_RANGE.end() { *GATEWAY_PORT_RANGE.start() } else { first + 1 }
+        );
+        assert_eq!(
+            allocate_port(&web, |gateway_port| gateway_port == *GATEWAY_PORT_RANGE.start()),
+            Some(20_000)
+        );
+        assert_eq!(
+            allocate_port(&web, |gateway_port| gateway_port == *GATEWAY_PORT_RANGE.end()),
+            Some(32_767)
+        );
+        assert_eq!(allocate_port(&web, |_| false), None, "every door is taken");
     }
 
     #[test]
-    fn a_door_that_was_given_out_is_taken_before_a_slice_records_it() {
-        let (mut register, web, cart) = (Register::default(), key("shop/web", 80), key("shop/cart", 80));
-        let door = grant(&mut register, &web).unwrap();
-        assert!(!register.is_free(door, &cart) && register.is_free(door, &web));
-        assert_eq!((grant(&mut register, &web), register.doors().len()), (Some(door), 0));
-        record(&mut register, &web, Some(door));
-        assert_eq!(**register.doors(), Doors::from([(web.clone(), door)]));
-        assert_eq!((grant(&mut register, &web), register.given.len()), (Some(door), 0));
-        register.grant(&web.service, &BTreeSet::new(), 0);
-        assert!(!register.is_free(door, &cart), "while a slice has it");
+    fn allocated_port_is_reserved_before_a_slice_records_it() {
+        let (mut allocator, web, cart) =
+            (GatewayPortAllocator::default(), key("shop/web", 80), key("shop/cart", 80));
+        let gateway_port = grant(&mut allocator, &web).unwrap();
+        assert!(!allocator.is_free(gateway_port, &cart) && allocator.is_free(gateway_port, &web));
+        assert_eq!((grant(&mut allocator, &web), allocator.gateway_ports().len()), (Some(gateway_port), 0));
+        record(&mut allocator, &web, Some(gateway_port));
+        assert_eq!(**allocator.gateway_ports(), GatewayPortMap::from([(web.clone(), gateway_port)]));
+        assert_eq!((grant(&mut allocator, &web), allocator.granted.len()), (Some(gateway_port), 0));
+        allocator.grant(&web.service, &BTreeSet::new(), 0);
+        assert!(!allocator.is_free(gateway_port, &cart), "while a slice has it");
     }
 
     #[test]
-    fn what_was_given_up_rests_and_only_its_former_owner_gets_it_at_once() {
-        let (mut register, web, cart) = (Register::default(), key("shop/web", 80), key("shop/cart", 80));
+    fn released_port_is_quarantined_except_for_its_previous_owner() {
+        let (mut allocator, web, cart) =
+            (GatewayPortAllocator::default(), key("shop/web", 80), key("shop/cart", 80));
         let now = Instant::now();
-        record(&mut register, &web, Some(20_007));
-        record(&mut register, &web, None);
-        let free = |register: &Register| [&web, &cart].map(|key| register.is_free(20_007, key));
-        register.pass(now);
-        register.pass(now + REST - Duration::from_secs(1));
-        assert_eq!(free(&register), [true, false]);
-        assert_eq!(grant(&mut register.clone(), &web), Some(20_007));
-        register.pass(now + REST);
-        assert_eq!(free(&register), [true, true]);
+        record(&mut allocator, &web, Some(20_007));
+        record(&mut allocator, &web, None);
+        let free = |allocator: &GatewayPortAllocator| [&web, &cart].map(|key| allocator.is_free(20_007, key));
+        allocator.expire_quarantine(now);
+        allocator.expire_quarantine(now + PORT_QUARANTINE_PERIOD - Duration::from_secs(1));
+        assert_eq!(free(&allocator), [true, false]);
+        assert_eq!(grant(&mut allocator.clone(), &web), Some(20_007));
+        allocator.expire_quarantine(now + PORT_QUARANTINE_PERIOD);
+        assert_eq!(free(&allocator), [true, true]);
     }
 
     #[test]
-    fn of_two_that_have_one_door_the_first_keeps_it_and_the_other_gets_another() {
-        let (mut register, web, cart) = (Register::default(), key("shop/web", 80), key("shop/cart", 80));
-        record(&mut register, &web, Some(20_007));
-        record(&mut register, &cart, Some(20_007));
-        assert_eq!(**register.doors(), Doors::from([(cart.clone(), 20_007)]));
-        assert_eq!(register.owners(20_007).collect::<Vec<_>>(), [&cart, &web]);
-        let other = grant(&mut register, &web).unwrap();
+    fn port_conflict_is_won_by_the_first_key() {
+        let (mut allocator, web, cart) =
+            (GatewayPortAllocator::default(), key("shop/web", 80), key("shop/cart", 80));
+        record(&mut allocator, &web, Some(20_007));
+        record(&mut allocator, &cart, Some(20_007));
+        assert_eq!(**allocator.gateway_ports(), GatewayPortMap::from([(cart.clone(), 20_007)]));
+        assert_eq!(allocator.owners(20_007).collect::<Vec<_>>(), [&cart, &web]);
+        let other = grant(&mut allocator, &web).unwrap();
         assert_ne!(other, 20_007);
-        record(&mut register, &web, Some(other));
-        assert_eq!(**register.doors(), Doors::from([(cart.clone(), 20_007), (web.clone(), other)]));
+        record(&mut allocator, &web, Some(other));
+        assert_eq!(
+            **allocator.gateway_ports(),
+            GatewayPortMap::from([(cart.clone(), 20_007), (web.clone(), other)])
+        );
 
-        record(&mut register, &web, Some(20_007));
-        record(&mut register, &cart, None);
-        assert_eq!(**register.doors(), Doors::from([(web, 20_007)]), "who is left has it");
+        record(&mut allocator, &web, Some(20_007));
+        record(&mut allocator, &cart, None);
+        assert_eq!(**allocator.gateway_ports(), GatewayPortMap::from([(web, 20_007)]), "who is left has it");
     }
 
     #[test]
-    fn endpoints_of_other_networks_do_not_use_up_the_addresses_of_this_cluster() {
-        let mut register = Register::default();
+    fn remote_endpoints_cannot_exhaust_service_addresses() {
+        let mut allocator = GatewayPortAllocator::default();
         let endpoint = |service: &str, number: usize, port: u16| {
             let letter = |shift: usize| char::from(b'a' + u8::try_from((number >> shift) & 15).unwrap());
             let id = EndpointId::parse(&format!("e-aaaaaaaaaa{}{}{}", letter(8), letter(4), letter(0)));
-            DoorKey { endpoint: Some(id.unwrap()), ..key(service, port) }
+            GatewayPortKey { endpoint: Some(id.unwrap()), ..key(service, port) }
         };
         let both = |service: &str, number| [80, 81].map(|port| endpoint(service, number, port));
-        let many: BTreeSet<DoorKey> = (0..9).map(|n| endpoint("shop/db", n, 80)).collect();
-        assert_eq!(register.grant(&name("shop/db"), &many, 10).len(), 9);
+        let many: BTreeSet<GatewayPortKey> = (0..9).map(|n| endpoint("shop/db", n, 80)).collect();
+        assert_eq!(allocator.grant(&name("shop/db"), &many, 10).len(), 9);
         let two = [both("shop/kv", 0), both("shop/kv", 1)].concat().into_iter().collect();
-        let granted: Vec<DoorKey> = register.grant(&name("shop/kv"), &two, 10).into_keys().collect();
+        let granted: Vec<GatewayPortKey> = allocator.grant(&name("shop/kv"), &two, 10).into_keys().collect();
         assert_eq!(granted, both("shop/kv", 0), "the last one, at all of its ports");
-        assert_eq!(register.grant(&name("shop/db"), &many, 1).len(), 9, "who has an address keeps it");
-        assert!(grant(&mut register, &key("shop/web", 80)).is_some(), "others need no address");
+        assert_eq!(allocator.grant(&name("shop/db"), &many, 1).len(), 9, "who has an address keeps it");
+        assert!(grant(&mut allocator, &key("shop/web", 80)).is_some(), "others need no address");
     }
 
     #[test]
-    fn an_endpoint_is_known_by_any_door_of_its_own() {
-        let mut register = Register::default();
+    fn endpoint_is_known_by_any_of_its_ports() {
+        let mut allocator = GatewayPortAllocator::default();
         let id = |text: &str| EndpointId::parse(text).unwrap();
         let (first, other) = (id("e-aaaaaaaaaaaaa"), id("e-bbbbbbbbbbbbb"));
-        let one = DoorKey { endpoint: Some(first.clone()), ..key("shop/db", 5432) };
-        record(&mut register, &one, Some(20_001));
-        assert!(register.knows(&one.service, &first) && !register.knows(&one.service, &other));
-        assert!(!register.knows(&key("shop/web", 80).service, &first));
+        let one = GatewayPortKey { endpoint: Some(first.clone()), ..key("shop/db", 5432) };
+        record(&mut allocator, &one, Some(20_001));
+        assert!(
+            allocator.has_endpoint(&one.service, &first) && !allocator.has_endpoint(&one.service, &other)
+        );
+        assert!(!allocator.has_endpoint(&key("shop/web", 80).service, &first));
     }
 }

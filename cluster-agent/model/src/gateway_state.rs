@@ -20,14 +20,14 @@ pub type GatewayStates = BTreeMap<Option<SocketAddr>, GatewayState>;
 
 /// The gateways that are alive. By default nothing is known, and every address counts as ready.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Living {
+pub struct GatewayLiveness {
     /// The recently seen gateways.
     pub gateways: GatewayStates,
     /// Whether the list is complete, so that an address without a gateway is down.
     pub complete: bool,
 }
 
-impl Living {
+impl GatewayLiveness {
     /// The state of one gateway address. `all` lists all gateway addresses of this cluster.
     #[must_use]
     pub fn state_at(&self, address: &GatewayAddress, all: &[GatewayAddress]) -> GatewayState {
@@ -49,6 +49,6 @@ impl Living {
     #[must_use]
     pub fn with_draining_as_ready(&self) -> Self {
         let gateways = self.gateways.keys().map(|address| (*address, GatewayState::Ready)).collect();
-        Living { gateways, complete: self.complete }
+        GatewayLiveness { gateways, complete: self.complete }
     }
 }

@@ -21,27 +21,29 @@ mod raw;
 mod reverse_index;
 pub mod service;
 
-pub use endpoint_slice::{PodRef, SERVICE_LABEL, Slice, SliceEndpoint, SliceKey, SlicePort};
+pub use endpoint_slice::{PodRef, SERVICE_LABEL, SliceEndpoint, SliceInfo, SliceKey, SlicePort};
 pub use endpoints::EndpointsPart;
-pub use export::{IMPORTERS, Importers, ServiceExport, ServiceExportObject, ServiceExportSpec};
-pub use injection::Injection;
-pub use ip_owners::{Owners, Workload};
-pub use lenient::Sift;
-pub use namespace::{NamespacePart, Selector};
-pub use node::Node;
-pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PastSidecar, Pod};
-pub use policy::{Policy, PolicyKey};
+pub use export::{
+    AllowedImporters, IMPORTERS_ANNOTATION, ServiceExport, ServiceExportObject, ServiceExportSpec,
+};
+pub use injection::PodInjectionState;
+pub use ip_owners::{WorkloadIdentity, WorkloadsByAddress};
+pub use lenient::LenientDeserialize;
+pub use namespace::{NamespacePart, NamespaceSelector};
+pub use node::NodeInfo;
+pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, SidecarBypass};
+pub use policy::{IndexedPolicy, PolicyKey};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
 };
 
-pub use lenient::misfit;
-pub use parse_error::{mistake, other_type, wanted};
+pub use lenient::invalid_field_path;
+pub use parse_error::{describe_expected, describe_parse_error, type_mismatch};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use node_outage::Outage;
-use policy::System;
-use reverse_index::Backing;
+use node_outage::OutageSnapshot;
+use policy::SystemNamespace;
+use reverse_index::ServiceReverseIndex;
 use sealane_core::model::service::ServiceFacts;
 use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
@@ -67,24 +69,24 @@ impl FieldError {
 }
 
 /// The invalid fields that were dropped so that the rest of the object applies.
-pub type Flaws = Vec<FieldError>;
+pub type FieldErrors = Vec<FieldError>;
 
 /// Converts the valid items of a list and records errors for the others. If none is valid, rejects the object, because its
 /// last valid version is better than an empty one.
-pub(crate) fn good_ones<T, R>(
-    given: impl IntoIterator<Item = T>,
-    flaws: &mut Flaws,
-    mut reduce: impl FnMut(usize, T, &mut Flaws) -> Result<R, FieldError>,
+pub(crate) fn collect_valid<T, R>(
+    items: impl IntoIterator<Item = T>,
+    field_errors: &mut FieldErrors,
+    mut reduce: impl FnMut(usize, T, &mut FieldErrors) -> Result<R, FieldError>,
 ) -> Result<Vec<R>, FieldError> {
-    let (mut good, known) = (Vec::new(), flaws.len());
-    for (at, item) in given.into_iter().enumerate() {
-        match reduce(at, item, flaws) {
+    let (mut good, known) = (Vec::new(), field_errors.len());
+    for (at, item) in items.into_iter().enumerate() {
+        match reduce(at, item, field_errors) {
             Ok(item) => good.push(item),
-            Err(flaw) => flaws.push(flaw),
+            Err(flaw) => field_errors.push(flaw),
         }
     }
     if good.is_empty()
-        && let Some(flaw) = flaws.drain(known..).next_back()
+        && let Some(flaw) = field_errors.drain(known..).next_back()
     {
         return Err(flaw);
     }
@@ -93,28 +95,28 @@ pub(crate) fn good_ones<T, R>(
 
 /// One object, reduced to the fields that matter.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Part {
+pub enum IndexedObject {
     /// An indexed Service with its key.
     Service(ServiceKey, ServiceFacts),
     /// An indexed EndpointSlice with its key.
-    Slice(SliceKey, Slice),
+    Slice(SliceKey, SliceInfo),
     /// An Endpoints object, for sources where no API server mirrors it to EndpointSlices.
     Endpoints(ServiceKey, EndpointsPart),
     /// An indexed Pod with its key.
-    Pod(PodKey, Pod),
+    Pod(PodKey, PodInfo),
     /// An indexed ServiceExport with its key.
     Export(ServiceKey, ServiceExport),
     /// An indexed Namespace with its name.
     Namespace(Namespace, NamespacePart),
     /// An indexed Node with its name.
-    Node(String, Node),
+    Node(String, NodeInfo),
     /// An indexed AccessPolicy with its key.
-    Policy(PolicyKey, Policy),
+    Policy(PolicyKey, IndexedPolicy),
 }
 
 /// The kind and key of an indexed object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PartKey {
+pub enum IndexedObjectKey {
     /// The key of a Service.
     Service(ServiceKey),
     /// The key of an EndpointSlice.
@@ -133,49 +135,51 @@ pub enum PartKey {
     Policy(PolicyKey),
 }
 
-impl PartKey {
+impl IndexedObjectKey {
     /// The service key, if the object is a Service, a ServiceExport or an Endpoints object.
     #[must_use]
     pub fn service(&self) -> Option<&ServiceKey> {
         match self {
-            PartKey::Service(key) | PartKey::Export(key) | PartKey::Endpoints(key) => Some(key),
-            PartKey::Slice(_)
-            | PartKey::Pod(_)
-            | PartKey::Namespace(_)
-            | PartKey::Node(_)
-            | PartKey::Policy(_) => None,
+            IndexedObjectKey::Service(key)
+            | IndexedObjectKey::Export(key)
+            | IndexedObjectKey::Endpoints(key) => Some(key),
+            IndexedObjectKey::Slice(_)
+            | IndexedObjectKey::Pod(_)
+            | IndexedObjectKey::Namespace(_)
+            | IndexedObjectKey::Node(_)
+            | IndexedObjectKey::Policy(_) => None,
         }
     }
 }
 
-impl fmt::Display for PartKey {
+impl fmt::Display for IndexedObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            PartKey::Service(key) => write!(f, "Service {key}"),
-            PartKey::Slice(key) => write!(f, "EndpointSlice {}/{}", key.namespace, key.name),
-            PartKey::Endpoints(key) => write!(f, "Endpoints {key}"),
-            PartKey::Pod(key) => write!(f, "Pod {key}"),
-            PartKey::Export(key) => write!(f, "ServiceExport {key}"),
-            PartKey::Namespace(name) => write!(f, "Namespace {name}"),
-            PartKey::Node(name) => write!(f, "Node {name}"),
-            PartKey::Policy(key) => write!(f, "AccessPolicy {key}"),
+            IndexedObjectKey::Service(key) => write!(f, "Service {key}"),
+            IndexedObjectKey::Slice(key) => write!(f, "EndpointSlice {}/{}", key.namespace, key.name),
+            IndexedObjectKey::Endpoints(key) => write!(f, "Endpoints {key}"),
+            IndexedObjectKey::Pod(key) => write!(f, "Pod {key}"),
+            IndexedObjectKey::Export(key) => write!(f, "ServiceExport {key}"),
+            IndexedObjectKey::Namespace(name) => write!(f, "Namespace {name}"),
+            IndexedObjectKey::Node(name) => write!(f, "Node {name}"),
+            IndexedObjectKey::Policy(key) => write!(f, "AccessPolicy {key}"),
         }
     }
 }
 
-impl Part {
+impl IndexedObject {
     /// The object's key.
     #[must_use]
-    pub fn key(&self) -> PartKey {
+    pub fn key(&self) -> IndexedObjectKey {
         match self {
-            Part::Service(key, _) => PartKey::Service(key.clone()),
-            Part::Slice(key, _) => PartKey::Slice(key.clone()),
-            Part::Endpoints(key, _) => PartKey::Endpoints(key.clone()),
-            Part::Pod(key, _) => PartKey::Pod(key.clone()),
-            Part::Export(key, _) => PartKey::Export(key.clone()),
-            Part::Namespace(key, _) => PartKey::Namespace(key.clone()),
-            Part::Node(key, _) => PartKey::Node(key.clone()),
-            Part::Policy(key, _) => PartKey::Policy(key.clone()),
+            IndexedObject::Service(key, _) => IndexedObjectKey::Service(key.clone()),
+            IndexedObject::Slice(key, _) => IndexedObjectKey::Slice(key.clone()),
+            IndexedObject::Endpoints(key, _) => IndexedObjectKey::Endpoints(key.clone()),
+            IndexedObject::Pod(key, _) => IndexedObjectKey::Pod(key.clone()),
+            IndexedObject::Export(key, _) => IndexedObjectKey::Export(key.clone()),
+            IndexedObject::Namespace(key, _) => IndexedObjectKey::Namespace(key.clone()),
+            IndexedObject::Node(key, _) => IndexedObjectKey::Node(key.clone()),
+            IndexedObject::Policy(key, _) => IndexedObjectKey::Policy(key.clone()),
         }
     }
 
@@ -183,7 +187,7 @@ impl Part {
     #[must_use]
     pub fn service(&self) -> Option<ServiceKey> {
         match self {
-            Part::Slice(key, slice) => Some(key.service(slice)),
+            IndexedObject::Slice(key, slice) => Some(key.service(slice)),
             part => part.key().service().cloned(),
         }
     }
@@ -191,16 +195,16 @@ impl Part {
 
 /// One change to the cluster index.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
+pub enum IndexChange {
     /// The object was created or updated.
-    Put(Part),
+    Put(IndexedObject),
     /// The object was deleted.
-    Remove(PartKey),
+    Remove(IndexedObjectKey),
 }
 
 /// The services and object kinds that an index change may affect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Touched {
+pub struct AffectedKeys {
     /// Services whose export, endpoints or backing pods may differ now.
     pub services: BTreeSet<ServiceKey>,
     /// Whether the set of namespaces, or their labels, changed.
@@ -211,7 +215,7 @@ pub struct Touched {
     pub policies: bool,
 }
 
-impl Touched {
+impl AffectedKeys {
     /// Whether the change affects nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -219,7 +223,7 @@ impl Touched {
     }
 
     /// Merges the keys affected by another change into this set.
-    pub fn merge(&mut self, other: Touched) {
+    pub fn merge(&mut self, other: AffectedKeys) {
         self.services.extend(other.services);
         self.namespaces |= other.namespaces;
         self.nodes |= other.nodes;
@@ -229,105 +233,113 @@ impl Touched {
 
 /// The index of all known cluster objects, by kind and key.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Index {
+pub struct ClusterIndex {
     /// The cluster's Services, by key.
     pub services: BTreeMap<ServiceKey, ServiceFacts>,
     /// The cluster's ServiceExports, by key.
     pub exports: BTreeMap<ServiceKey, ServiceExport>,
     /// The cluster's EndpointSlices, by key.
-    pub slices: BTreeMap<SliceKey, Slice>,
+    pub slices: BTreeMap<SliceKey, SliceInfo>,
     /// The cluster's Pods, by key.
-    pub pods: BTreeMap<PodKey, Pod>,
+    pub pods: BTreeMap<PodKey, PodInfo>,
     /// The cluster's Nodes, by name.
-    pub nodes: BTreeMap<String, Node>,
+    pub nodes: BTreeMap<String, NodeInfo>,
     /// The cluster's Namespaces, by name.
     pub namespaces: BTreeMap<Namespace, NamespacePart>,
     /// The cluster's AccessPolicies, by key.
-    pub policies: BTreeMap<PolicyKey, Policy>,
-    system: System,
+    pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
+    system: SystemNamespace,
     slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
     pods_at: BTreeMap<IpAddr, BTreeSet<PodKey>>,
     /// The workload of each pod address.
-    pub owners: Owners,
+    pub owners: WorkloadsByAddress,
     /// Error messages about each service's objects, for its owner.
-    pub mistakes: BTreeMap<ServiceKey, String>,
-    backing: Backing,
-    outage: Outage,
+    pub service_errors: BTreeMap<ServiceKey, String>,
+    backing: ServiceReverseIndex,
+    outage: OutageSnapshot,
 }
 
-impl Index {
+impl ClusterIndex {
     /// Creates the index of an agent in `namespace`. Policies in that namespace apply to the whole cluster.
     #[must_use]
-    pub fn of_agent_in(namespace: Namespace) -> Self {
-        Index { system: System(namespace), ..Index::default() }
+    pub fn with_system_namespace(namespace: Namespace) -> Self {
+        ClusterIndex { system: SystemNamespace(namespace), ..ClusterIndex::default() }
     }
 
     /// Applies a change and returns what it can affect; empty for a no-op.
-    pub fn apply(&mut self, change: Change) -> Touched {
+    pub fn apply(&mut self, change: IndexChange) -> AffectedKeys {
         match change {
-            Change::Put(part) => self.put(part),
-            Change::Remove(key) => self.remove(&key),
+            IndexChange::Put(part) => self.put(part),
+            IndexChange::Remove(key) => self.remove(&key),
         }
     }
 
     /// Replaces all service errors.
-    pub fn set_mistakes(&mut self, mistakes: BTreeMap<ServiceKey, String>) -> Touched {
-        let before = std::mem::replace(&mut self.mistakes, mistakes);
-        let differs = |service: &&ServiceKey| before.get(*service) != self.mistakes.get(*service);
-        let services = before.keys().chain(self.mistakes.keys()).filter(differs).cloned().collect();
-        Touched { services, ..Touched::default() }
+    pub fn set_service_errors(&mut self, errors: BTreeMap<ServiceKey, String>) -> AffectedKeys {
+        let before = std::mem::replace(&mut self.service_errors, errors);
+        let differs = |service: &&ServiceKey| before.get(*service) != self.service_errors.get(*service);
+        let services = before.keys().chain(self.service_errors.keys()).filter(differs).cloned().collect();
+        AffectedKeys { services, ..AffectedKeys::default() }
     }
 
-    fn put(&mut self, part: Part) -> Touched {
+    fn put(&mut self, part: IndexedObject) -> AffectedKeys {
         match part {
-            Part::Service(key, value) => keyed(put(&mut self.services, key.clone(), value), key),
-            Part::Export(key, value) => keyed(put(&mut self.exports, key.clone(), value), key),
-            Part::Namespace(key, value) => {
-                Touched { namespaces: put(&mut self.namespaces, key, value), ..Touched::default() }
+            IndexedObject::Service(key, value) => {
+                affected_service(put(&mut self.services, key.clone(), value), key)
             }
-            Part::Node(name, value) => {
+            IndexedObject::Export(key, value) => {
+                affected_service(put(&mut self.exports, key.clone(), value), key)
+            }
+            IndexedObject::Namespace(key, value) => {
+                AffectedKeys { namespaces: put(&mut self.namespaces, key, value), ..AffectedKeys::default() }
+            }
+            IndexedObject::Node(name, value) => {
                 if put(&mut self.nodes, name.clone(), value) {
-                    self.on_node(&name)
+                    self.affected_by_node(&name)
                 } else {
-                    Touched::default()
+                    AffectedKeys::default()
                 }
             }
-            Part::Slice(key, value) => self.put_slice(key, value),
-            Part::Endpoints(key, value) => self.put_endpoints(&key, value.slices),
-            Part::Pod(key, value) => self.put_pod(key, value),
-            Part::Policy(key, value) => self.put_policy(key, value),
+            IndexedObject::Slice(key, value) => self.put_slice(key, value),
+            IndexedObject::Endpoints(key, value) => self.put_endpoints(&key, value.slices),
+            IndexedObject::Pod(key, value) => self.put_pod(key, value),
+            IndexedObject::Policy(key, value) => self.put_policy(key, value),
         }
     }
 
-    fn remove(&mut self, key: &PartKey) -> Touched {
+    fn remove(&mut self, key: &IndexedObjectKey) -> AffectedKeys {
         match key {
-            PartKey::Service(key) => keyed(self.services.remove(key).is_some(), key.clone()),
-            PartKey::Export(key) => keyed(self.exports.remove(key).is_some(), key.clone()),
-            PartKey::Namespace(key) => {
-                Touched { namespaces: self.namespaces.remove(key).is_some(), ..Touched::default() }
+            IndexedObjectKey::Service(key) => {
+                affected_service(self.services.remove(key).is_some(), key.clone())
             }
-            PartKey::Node(name) => {
+            IndexedObjectKey::Export(key) => {
+                affected_service(self.exports.remove(key).is_some(), key.clone())
+            }
+            IndexedObjectKey::Namespace(key) => {
+                AffectedKeys { namespaces: self.namespaces.remove(key).is_some(), ..AffectedKeys::default() }
+            }
+            IndexedObjectKey::Node(name) => {
                 if self.nodes.remove(name).is_some() {
-                    self.on_node(name)
+                    self.affected_by_node(name)
                 } else {
-                    Touched::default()
+                    AffectedKeys::default()
                 }
             }
-            PartKey::Slice(key) => self.remove_slice(key),
-            PartKey::Endpoints(key) => self.put_endpoints(key, Vec::new()),
-            PartKey::Policy(key) => self.remove_policy(key),
-            PartKey::Pod(key) => {
-                let mut touched = self.on_pod(key);
+            IndexedObjectKey::Slice(key) => self.remove_slice(key),
+            IndexedObjectKey::Endpoints(key) => self.put_endpoints(key, Vec::new()),
+            IndexedObjectKey::Policy(key) => self.remove_policy(key),
+            IndexedObjectKey::Pod(key) => {
+                let mut touched = self.affected_by_pod(key);
                 touched.merge(self.forget_pod(key));
                 touched
             }
         }
     }
 
-    fn put_slice(&mut self, key: SliceKey, slice: Slice) -> Touched {
+    fn put_slice(&mut self, key: SliceKey, slice: SliceInfo) -> AffectedKeys {
         if self.slices.get(&key) == Some(&slice) {
-            return Touched::default();
+            return AffectedKeys::default();
         }
         let mut touched = self.forget_slice(&key);
         let service = key.service(&slice);
@@ -338,15 +350,15 @@ impl Index {
         touched
     }
 
-    fn remove_slice(&mut self, key: &SliceKey) -> Touched {
+    fn remove_slice(&mut self, key: &SliceKey) -> AffectedKeys {
         let touched = self.forget_slice(key);
         self.slices.remove(key);
         touched
     }
 
     /// Removes a slice from the by-service index. Returns its service as affected.
-    fn forget_slice(&mut self, key: &SliceKey) -> Touched {
-        let mut touched = Touched::default();
+    fn forget_slice(&mut self, key: &SliceKey) -> AffectedKeys {
+        let mut touched = AffectedKeys::default();
         if let Some(old) = self.slices.get(key) {
             let service = key.service(old);
             self.backing.remove(&service, old);
@@ -361,26 +373,26 @@ impl Index {
         touched
     }
 
-    fn put_pod(&mut self, key: PodKey, pod: Pod) -> Touched {
+    fn put_pod(&mut self, key: PodKey, pod: PodInfo) -> AffectedKeys {
         if self.pods.get(&key) == Some(&pod) {
-            return Touched::default();
+            return AffectedKeys::default();
         }
-        let mut touched = self.on_pod(&key);
+        let mut touched = self.affected_by_pod(&key);
         let is_relabelled = self.pods.get(&key).is_some_and(|known| known.labels != pod.labels);
         touched.policies = is_relabelled && !self.policies.is_empty();
         touched.merge(self.forget_pod(&key));
-        for ip in pod.ips.iter().filter(|_| !pod.on_host) {
+        for ip in pod.ips.iter().filter(|_| !pod.host_network) {
             self.pods_at.entry(*ip).or_default().insert(key.clone());
         }
         let ips = pod.ips.clone();
         self.pods.insert(key.clone(), pod);
-        self.settle(&ips);
-        touched.merge(self.on_pod(&key));
+        self.update_owners(&ips);
+        touched.merge(self.affected_by_pod(&key));
         touched
     }
 
-    fn forget_pod(&mut self, key: &PodKey) -> Touched {
-        let Some(old) = self.pods.remove(key) else { return Touched::default() };
+    fn forget_pod(&mut self, key: &PodKey) -> AffectedKeys {
+        let Some(old) = self.pods.remove(key) else { return AffectedKeys::default() };
         for ip in &old.ips {
             if let Some(pods) = self.pods_at.get_mut(ip) {
                 pods.remove(key);
@@ -389,19 +401,19 @@ impl Index {
                 }
             }
         }
-        self.settle(&old.ips);
-        Touched::default()
+        self.update_owners(&old.ips);
+        AffectedKeys::default()
     }
 
     /// The services whose slices name this pod or one of its addresses.
-    fn on_pod(&self, key: &PodKey) -> Touched {
+    fn affected_by_pod(&self, key: &PodKey) -> AffectedKeys {
         let ips = self.pods.get(key).map(|p| p.ips.as_slice()).unwrap_or_default();
         let services = self.backing.of_pod(key, ips).cloned().collect();
-        Touched { services, ..Touched::default() }
+        AffectedKeys { services, ..AffectedKeys::default() }
     }
 
     /// Marks the nodes as changed, and the services with an endpoint on this node according to the endpoint or its pod.
-    fn on_node(&self, node: &str) -> Touched {
+    fn affected_by_node(&self, node: &str) -> AffectedKeys {
         let pod_is_here = |namespace: &Namespace, endpoint: &SliceEndpoint| {
             self.pod_of(namespace, endpoint).is_some_and(|(_, pod)| pod.node.as_deref() == Some(node))
         };
@@ -411,20 +423,23 @@ impl Index {
         };
         let by_pod = self.backing.of_no_node().filter(is_here);
         let services = self.backing.of_node(node).chain(by_pod).cloned().collect();
-        Touched { services, nodes: true, ..Touched::default() }
+        AffectedKeys { services, nodes: true, ..AffectedKeys::default() }
     }
 
     /// The slices of a service. Those mirrored from an Endpoints object count only if there are no others.
-    pub fn slices_of<'a>(&'a self, service: &ServiceKey) -> impl Iterator<Item = (&'a SliceKey, &'a Slice)> {
+    pub fn slices_of<'a>(
+        &'a self,
+        service: &ServiceKey,
+    ) -> impl Iterator<Item = (&'a SliceKey, &'a SliceInfo)> {
         let keys = self.slices_of.get(service);
-        let only_endpoints = keys.is_some_and(|keys| keys.iter().all(SliceKey::is_of_endpoints));
-        let keys = keys.into_iter().flatten().filter(move |key| only_endpoints || !key.is_of_endpoints());
+        let only_endpoints = keys.is_some_and(|keys| keys.iter().all(SliceKey::is_mirrored));
+        let keys = keys.into_iter().flatten().filter(move |key| only_endpoints || !key.is_mirrored());
         keys.filter_map(|key| self.slices.get_key_value(key))
     }
 
     /// Finds a pod by namespace and UID.
     #[must_use]
-    pub fn pod_with(&self, namespace: &Namespace, uid: &PodUid) -> Option<(&PodKey, &Pod)> {
+    pub fn pod_by_uid(&self, namespace: &Namespace, uid: &PodUid) -> Option<(&PodKey, &PodInfo)> {
         let first = PodKey { namespace: namespace.clone(), name: String::new() };
         let mut pods = self.pods.range(first..).take_while(|(key, _)| key.namespace == *namespace);
         pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str()))
@@ -433,10 +448,11 @@ impl Index {
     /// The pod behind an endpoint: the one it references, or else the one at its address. Terminated pods are not in the
     /// index.
     #[must_use]
-    pub fn pod_of(&self, namespace: &Namespace, endpoint: &SliceEndpoint) -> Option<(&PodKey, &Pod)> {
+    pub fn pod_of(&self, namespace: &Namespace, endpoint: &SliceEndpoint) -> Option<(&PodKey, &PodInfo)> {
         if let Some(PodRef { key, uid }) = &endpoint.pod {
-            let is_it =
-                |pod: &Pod| uid.as_ref().zip(pod.uid.as_ref()).is_none_or(|(named, found)| named == found);
+            let is_it = |pod: &PodInfo| {
+                uid.as_ref().zip(pod.uid.as_ref()).is_none_or(|(named, found)| named == found)
+            };
             return self.pods.get_key_value(key).filter(|(_, pod)| is_it(pod));
         }
         self.pod_at(namespace, endpoint.address)
@@ -444,7 +460,7 @@ impl Index {
 
     /// Finds the pod with this IP address, for a service in `namespace`.
     #[must_use]
-    pub fn pod_at(&self, namespace: &Namespace, address: IpAddr) -> Option<(&PodKey, &Pod)> {
+    pub fn pod_at(&self, namespace: &Namespace, address: IpAddr) -> Option<(&PodKey, &PodInfo)> {
         let known = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
         // Several pods may share the address until the old ones are seen to end. Prefer a ready one, then one in
         // `namespace`, then the newest.
@@ -460,18 +476,18 @@ fn put<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, V>, key: K, value: V) -> bool
     true
 }
 
-fn keyed(changed: bool, key: ServiceKey) -> Touched {
-    Touched { services: changed.then_some(key).into_iter().collect(), ..Touched::default() }
+fn affected_service(changed: bool, key: ServiceKey) -> AffectedKeys {
+    AffectedKeys { services: changed.then_some(key).into_iter().collect(), ..AffectedKeys::default() }
 }
 
 /// Treats an empty string as unset, as `kubectl apply` does. Templates write empty strings for unset values.
-pub fn filled(text: Option<&str>) -> Option<&str> {
+pub fn non_empty(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
 /// An object's namespace; `default` if unset, as in the API server.
 pub(crate) fn namespace_of(meta: &ObjectMeta) -> Result<Namespace, FieldError> {
-    Namespace::parse(filled(meta.namespace.as_deref()).unwrap_or("default"))
+    Namespace::parse(non_empty(meta.namespace.as_deref()).unwrap_or("default"))
         .map_err(|e| FieldError::new("metadata.namespace", e))
 }
 
@@ -501,7 +517,7 @@ pub(crate) fn protocol(
     name: Option<&str>,
 ) -> Result<sealane_core::model::service::Protocol, FieldError> {
     use sealane_core::model::service::Protocol;
-    match filled(name).unwrap_or("TCP") {
+    match non_empty(name).unwrap_or("TCP") {
         "TCP" => Ok(Protocol::Tcp),
         "UDP" => Ok(Protocol::Udp),
         "SCTP" => Ok(Protocol::Sctp),

@@ -5,9 +5,9 @@
 //! the same address.
 
 use sealane_core::name::ServiceKey;
-use sealane_proto::service_errors::NOT_READY;
-use sealane_runtime::error_text::system;
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_proto::service_errors::IMPORT_NOT_READY_PREFIX;
+use sealane_runtime::error_text::describe_io_error;
+use sealane_runtime::file::{self, FileAccess, FileError};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,16 +16,16 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// Size limit of the address file.
-const MAX_FILE: u64 = 16 * 1024 * 1024;
+const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// An IP address range in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Range {
+pub struct AddressRange {
     base: IpAddr,
     prefix: u8,
 }
 
-impl Range {
+impl AddressRange {
     fn bits(self) -> u8 {
         if self.base.is_ipv4() { 32 } else { 128 }
     }
@@ -60,7 +60,7 @@ impl Range {
     }
 }
 
-impl FromStr for Range {
+impl FromStr for AddressRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -68,7 +68,7 @@ impl FromStr for Range {
         let (base, prefix) = text.split_once('/').ok_or_else(refusal)?;
         let base: IpAddr = base.parse().map_err(|_| refusal())?;
         let prefix: u8 = prefix.parse().map_err(|_| refusal())?;
-        let range = Range { base, prefix };
+        let range = AddressRange { base, prefix };
         if prefix > range.bits() {
             return Err(refusal());
         }
@@ -86,7 +86,7 @@ impl FromStr for Range {
     }
 }
 
-impl fmt::Display for Range {
+impl fmt::Display for AddressRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.base, self.prefix)
     }
@@ -109,48 +109,49 @@ pub enum AddressError {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Kept {
+struct AddressRecord {
     service: String,
     address: IpAddr,
 }
 
 /// The persistent mapping between imports and addresses.
 #[derive(Debug, Clone)]
-pub struct Addresses {
-    range: Range,
+pub struct AddressAllocator {
+    range: AddressRange,
     path: PathBuf,
-    given: BTreeMap<ServiceKey, IpAddr>,
-    taken: BTreeMap<IpAddr, ServiceKey>,
+    by_service: BTreeMap<ServiceKey, IpAddr>,
+    by_address: BTreeMap<IpAddr, ServiceKey>,
     live: BTreeSet<ServiceKey>,
     /// Live imports without an address: the range is exhausted, or saving failed.
     waiting: BTreeSet<ServiceKey>,
     /// Why the last allocation could not be saved.
-    unsaved: Option<String>,
+    save_error: Option<String>,
 }
 
-impl Addresses {
+impl AddressAllocator {
     /// Loads the saved allocations. Drops any that are outside the range, which may have changed.
     ///
     /// # Errors
     /// Fails if the file exists but cannot be read.
-    pub fn open(path: &Path, range: Range) -> Result<Self, AddressError> {
-        let mut addresses = Addresses {
+    pub fn open(path: &Path, range: AddressRange) -> Result<Self, AddressError> {
+        let mut addresses = AddressAllocator {
             range,
             path: path.to_owned(),
-            given: BTreeMap::new(),
-            taken: BTreeMap::new(),
+            by_service: BTreeMap::new(),
+            by_address: BTreeMap::new(),
             live: BTreeSet::new(),
             waiting: BTreeSet::new(),
-            unsaved: None,
+            save_error: None,
         };
-        let Some(bytes) = file::read_if_any(path, MAX_FILE)? else { return Ok(addresses) };
+        let Some(bytes) = file::read_if_exists(path, MAX_FILE_BYTES)? else { return Ok(addresses) };
         let damaged = |reason: String| AddressError::Damaged { path: path.to_owned(), reason };
-        let kept: Vec<Kept> = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
-        for Kept { service, address } in kept {
+        let records: Vec<AddressRecord> =
+            serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
+        for AddressRecord { service, address } in records {
             let service = ServiceKey::parse(&service).map_err(|e| damaged(e.to_string()))?;
             if range.contains(address) {
-                addresses.taken.insert(address, service.clone());
-                addresses.given.insert(service, address);
+                addresses.by_address.insert(address, service.clone());
+                addresses.by_service.insert(service, address);
             }
         }
         Ok(addresses)
@@ -159,9 +160,9 @@ impl Addresses {
     /// Records added (true) and removed (false) imports, and allocates addresses to the added ones. New imports wait while
     /// the range is exhausted or saving fails; existing imports keep their addresses. Returns the imports that got an
     /// address.
-    pub fn follow<'a>(&mut self, changed: impl Iterator<Item = (&'a ServiceKey, bool)>) -> Vec<ServiceKey> {
+    pub fn update<'a>(&mut self, changed: impl Iterator<Item = (&'a ServiceKey, bool)>) -> Vec<ServiceKey> {
         // Retry a failed save even if no import changed.
-        let mut is_due = self.unsaved.is_some();
+        let mut is_due = self.save_error.is_some();
         for (service, lives) in changed {
             if lives == self.live.contains(service) {
                 continue;
@@ -169,7 +170,7 @@ impl Addresses {
             is_due = true;
             if lives {
                 self.live.insert(service.clone());
-                if !self.given.contains_key(service) {
+                if !self.by_service.contains_key(service) {
                     self.waiting.insert(service.clone());
                 }
             } else {
@@ -177,96 +178,101 @@ impl Addresses {
                 self.waiting.remove(service);
             }
         }
-        if is_due { self.serve() } else { Vec::new() }
+        if is_due { self.allocate_waiting() } else { Vec::new() }
     }
 
     /// Allocates addresses to waiting imports while any are free. Allocates none if saving fails.
-    fn serve(&mut self) -> Vec<ServiceKey> {
-        let mut next = Addresses { unsaved: None, ..self.clone() };
-        let mut given = Vec::new();
+    fn allocate_waiting(&mut self) -> Vec<ServiceKey> {
+        let mut next = AddressAllocator { save_error: None, ..self.clone() };
+        let mut assigned = Vec::new();
         for service in std::mem::take(&mut next.waiting) {
-            match next.free(&service) {
+            match next.find_free(&service) {
                 Some(address) => {
-                    next.give(service.clone(), address);
-                    given.push(service);
+                    next.assign(service.clone(), address);
+                    assigned.push(service);
                 }
                 None => drop(next.waiting.insert(service)),
             }
         }
-        if !given.is_empty()
+        if !assigned.is_empty()
             && let Err(error) = next.write()
         {
-            if self.unsaved.as_ref() != Some(&error) {
+            if self.save_error.as_ref() != Some(&error) {
                 tracing::error!(
                     error,
                     "cannot save the addresses of new imports: clients cannot connect to them until saving succeeds"
                 );
             }
-            self.unsaved = Some(error);
+            self.save_error = Some(error);
             return Vec::new();
         }
         for service in &next.waiting {
             tracing::warn!(%service, range = %next.range, "--address-range has no address left for an import");
         }
         *self = next;
-        given
+        assigned
     }
 
     /// Whether saving failed and must be retried.
     #[must_use]
     pub fn is_unsaved(&self) -> bool {
-        self.unsaved.is_some()
+        self.save_error.is_some()
     }
 
     /// The imports without an address, and the reason, to report to the servers.
     #[must_use]
-    pub fn troubles(&self) -> BTreeMap<ServiceKey, String> {
-        let why = match &self.unsaved {
-            Some(error) => format!("{NOT_READY}it has no address yet, because the agent {error}"),
-            None => format!("{NOT_READY}no address is left in this cluster's --address-range {}", self.range),
+    pub fn errors(&self) -> BTreeMap<ServiceKey, String> {
+        let why = match &self.save_error {
+            Some(error) => {
+                format!("{IMPORT_NOT_READY_PREFIX}it has no address yet, because the agent {error}")
+            }
+            None => format!(
+                "{IMPORT_NOT_READY_PREFIX}no address is left in this cluster's --address-range {}",
+                self.range
+            ),
         };
         self.waiting.iter().map(|service| (service.clone(), why.clone())).collect()
     }
 
     /// The address of an import.
     #[must_use]
-    pub fn of(&self, service: &ServiceKey) -> Option<IpAddr> {
-        self.given.get(service).copied().filter(|_| self.live.contains(service))
+    pub fn address_of(&self, service: &ServiceKey) -> Option<IpAddr> {
+        self.by_service.get(service).copied().filter(|_| self.live.contains(service))
     }
 
-    fn give(&mut self, service: ServiceKey, address: IpAddr) {
-        if let Some(former) = self.taken.insert(address, service.clone()) {
-            self.given.remove(&former);
+    fn assign(&mut self, service: ServiceKey, address: IpAddr) {
+        if let Some(previous) = self.by_address.insert(address, service.clone()) {
+            self.by_service.remove(&previous);
         }
-        self.given.insert(service, address);
+        self.by_service.insert(service, address);
     }
 
     /// The first free address from an offset hashed from the name, so that addresses rarely move if the file is lost. Falls
     /// back to the address of a deleted import.
-    fn free(&self, service: &ServiceKey) -> Option<IpAddr> {
+    fn find_free(&self, service: &ServiceKey) -> Option<IpAddr> {
         let size = self.range.size();
-        if (self.taken.len() as u64) < size {
+        if (self.by_address.len() as u64) < size {
             let hash = sealane_trust::sha256(service.to_string().as_bytes());
             let start =
                 u64::from_be_bytes([hash[0], hash[1], hash[2], hash[3], hash[4], hash[5], hash[6], hash[7]]);
             let start = start % size;
             let numbers = (start..size).chain(0..start);
-            return numbers.map(|n| self.range.address(n)).find(|a| !self.taken.contains_key(a));
+            return numbers.map(|n| self.range.address(n)).find(|a| !self.by_address.contains_key(a));
         }
-        self.taken.iter().find(|(_, owner)| !self.live.contains(*owner)).map(|(address, _)| *address)
+        self.by_address.iter().find(|(_, owner)| !self.live.contains(*owner)).map(|(address, _)| *address)
     }
 
     fn write(&self) -> Result<(), String> {
-        let kept = |(service, address): (&ServiceKey, &IpAddr)| Kept {
+        let records = |(service, address): (&ServiceKey, &IpAddr)| AddressRecord {
             service: service.to_string(),
             address: *address,
         };
-        let kept: Vec<Kept> = self.given.iter().map(kept).collect();
+        let records: Vec<AddressRecord> = self.by_service.iter().map(records).collect();
         let failed = |why: String| format!("cannot write {}: {why}", self.path.display());
-        let text = serde_json::to_vec_pretty(&kept).map_err(|error| failed(error.to_string()))?;
-        file::write(&self.path, &text, Access::Public).map_err(|error| match &error {
+        let text = serde_json::to_vec_pretty(&records).map_err(|error| failed(error.to_string()))?;
+        file::write(&self.path, &text, FileAccess::Public).map_err(|error| match &error {
             // Omit the temporary file's name, which differs on each attempt.
-            FileError::Io { source, .. } => failed(system(source)),
+            FileError::Io { source, .. } => failed(describe_io_error(source)),
             _ => failed(error.to_string()),
         })
     }
@@ -281,58 +287,58 @@ mod tests {
     }
 
     /// Sets the live imports to exactly `names`. Returns how many got a new address.
-    fn live(addresses: &mut Addresses, names: &[&str]) -> usize {
+    fn live(addresses: &mut AddressAllocator, names: &[&str]) -> usize {
         let (before, now) = (addresses.live.clone(), keys(names));
         let changed = before.union(&now).map(|key| (key, now.contains(key)));
-        addresses.follow(changed).len()
+        addresses.update(changed).len()
     }
 
-    fn all(addresses: &Addresses, names: &[&str]) -> Vec<Option<IpAddr>> {
-        keys(names).iter().map(|k| addresses.of(k)).collect()
+    fn all(addresses: &AddressAllocator, names: &[&str]) -> Vec<Option<IpAddr>> {
+        keys(names).iter().map(|k| addresses.address_of(k)).collect()
     }
 
     #[test]
     fn addresses_are_stable_over_restarts_and_absence() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("addresses.json");
-        let range: Range = "127.11.200.0/24".parse().unwrap();
-        let mut first = Addresses::open(&path, range).unwrap();
+        let range: AddressRange = "127.11.200.0/24".parse().unwrap();
+        let mut first = AddressAllocator::open(&path, range).unwrap();
         assert_eq!(live(&mut first, &["a/x", "a/y", "b/x"]), 3);
-        let given = all(&first, &["a/x", "a/y", "b/x"]);
-        assert!(given.iter().all(|a| range.contains(a.unwrap())));
-        assert_eq!(given.iter().collect::<BTreeSet<_>>().len(), 3);
+        let assigned = all(&first, &["a/x", "a/y", "b/x"]);
+        assert!(assigned.iter().all(|a| range.contains(a.unwrap())));
+        assert_eq!(assigned.iter().collect::<BTreeSet<_>>().len(), 3);
 
-        let mut again = Addresses::open(&path, range).unwrap();
+        let mut again = AddressAllocator::open(&path, range).unwrap();
         assert_eq!(live(&mut again, &["a/y"]), 0);
-        assert_eq!(all(&again, &["a/x", "a/y", "b/x"]), [None, given[1], None]);
+        assert_eq!(all(&again, &["a/x", "a/y", "b/x"]), [None, assigned[1], None]);
         assert_eq!(live(&mut again, &["a/x", "a/y", "b/x"]), 0);
-        assert_eq!(all(&again, &["a/x", "a/y", "b/x"]), given);
+        assert_eq!(all(&again, &["a/x", "a/y", "b/x"]), assigned);
     }
 
     #[test]
-    fn a_full_range_takes_from_the_dead_only() {
+    fn full_range_reuses_only_addresses_of_deleted_imports() {
         let directory = tempfile::tempdir().unwrap();
         let mut addresses =
-            Addresses::open(&directory.path().join("a"), "10.0.0.0/30".parse().unwrap()).unwrap();
+            AddressAllocator::open(&directory.path().join("a"), "10.0.0.0/30".parse().unwrap()).unwrap();
         assert_eq!(live(&mut addresses, &["n/a", "n/b", "n/c"]), 2);
-        let given = all(&addresses, &["n/a", "n/b", "n/c"]);
-        assert_eq!(given.iter().flatten().count(), 2, "two addresses for three");
-        let troubles = addresses.troubles();
+        let assigned = all(&addresses, &["n/a", "n/b", "n/c"]);
+        assert_eq!(assigned.iter().flatten().count(), 2, "two addresses for three");
+        let troubles = addresses.errors();
         assert_eq!(troubles.len(), 1);
         assert!(troubles.values().all(|why| why.ends_with("--address-range 10.0.0.0/30")), "{troubles:?}");
         assert_eq!(live(&mut addresses, &["n/b", "n/c"]), 1);
         let later = all(&addresses, &["n/b", "n/c"]);
-        assert_eq!(later[0], given[1], "the living one keeps its own");
-        assert_eq!(later[1], given[0]);
+        assert_eq!(later[0], assigned[1], "the living one keeps its own");
+        assert_eq!(later[1], assigned[0]);
     }
 
     #[test]
-    fn while_nothing_can_be_saved_new_imports_wait_and_no_others() {
+    fn save_failure_blocks_only_new_imports() {
         let directory = tempfile::tempdir().unwrap();
         let place = directory.path().join("state");
         let path = place.join("addresses.json");
         std::fs::create_dir(&place).unwrap();
-        let mut addresses = Addresses::open(&path, "127.11.200.0/24".parse().unwrap()).unwrap();
+        let mut addresses = AddressAllocator::open(&path, "127.11.200.0/24".parse().unwrap()).unwrap();
         assert_eq!(live(&mut addresses, &["a/x", "a/y"]), 2);
         let known = all(&addresses, &["a/x", "a/y"]);
 
@@ -342,22 +348,22 @@ mod tests {
         assert_eq!(live(&mut addresses, &["a/x", "a/y", "b/new"]), 0);
         assert_eq!(all(&addresses, &["a/x", "a/y", "b/new"]), [known[0], known[1], None]);
         let said = format!(
-            "{NOT_READY}it has no address yet, because the agent cannot write {}: there is no such file or directory",
+            "{IMPORT_NOT_READY_PREFIX}it has no address yet, because the agent cannot write {}: there is no such file or directory",
             path.display()
         );
-        assert_eq!(addresses.troubles(), [(ServiceKey::parse("b/new").unwrap(), said)].into());
+        assert_eq!(addresses.errors(), [(ServiceKey::parse("b/new").unwrap(), said)].into());
 
         std::fs::create_dir(&place).unwrap();
         assert!(addresses.is_unsaved());
-        assert_eq!(addresses.follow(std::iter::empty()).len(), 1, "it is tried again though nothing changed");
-        assert!(!addresses.is_unsaved() && addresses.troubles().is_empty());
-        let given = all(&addresses, &["a/x", "a/y", "b/new"]);
-        assert!(given[..2] == known && given[2].is_some_and(|address| !known.contains(&Some(address))));
+        assert_eq!(addresses.update(std::iter::empty()).len(), 1, "it is tried again though nothing changed");
+        assert!(!addresses.is_unsaved() && addresses.errors().is_empty());
+        let assigned = all(&addresses, &["a/x", "a/y", "b/new"]);
+        assert!(assigned[..2] == known && assigned[2].is_some_and(|address| !known.contains(&Some(address))));
     }
 
     #[test]
-    fn a_range_that_is_none_is_refused_as_such() {
-        let refused = |text: &str| text.parse::<Range>().unwrap_err();
+    fn malformed_range_is_rejected() {
+        let refused = |text: &str| text.parse::<AddressRange>().unwrap_err();
         for none in ["10.0.0.0", "10.0.0.0/33", "10.0.0.0/x", "fd00::/129"] {
             assert!(refused(none).contains("is not a range"), "{none}");
         }
@@ -366,19 +372,19 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_not_guessed_over() {
+    fn corrupt_address_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a");
         std::fs::write(&path, "[{]").unwrap();
-        let refusal = Addresses::open(&path, "10.0.0.0/24".parse().unwrap()).unwrap_err();
+        let refusal = AddressAllocator::open(&path, "10.0.0.0/24".parse().unwrap()).unwrap_err();
         assert!(matches!(refusal, AddressError::Damaged { .. }), "{refusal}");
     }
 
     #[test]
     fn a_range_is_aligned_and_not_too_small() {
         for bad in ["", "10.0.0.0", "10.0.0.0/31", "10.0.0.1/24", "10.0.0.0/33", "fd00::1/64"] {
-            assert!(bad.parse::<Range>().is_err(), "{bad}");
+            assert!(bad.parse::<AddressRange>().is_err(), "{bad}");
         }
-        assert_eq!("fd00::/112".parse::<Range>().unwrap().size(), 65_534);
+        assert_eq!("fd00::/112".parse::<AddressRange>().unwrap().size(), 65_534);
     }
 }

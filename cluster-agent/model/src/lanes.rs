@@ -16,35 +16,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Consecutive bad rounds that mark a lane down.
-const TO_DOWN: u32 = 3;
+const FAILURE_THRESHOLD: u32 = 3;
 /// Consecutive good rounds that mark a lane up again.
-const TO_UP: u32 = 2;
+const SUCCESS_THRESHOLD: u32 = 2;
 /// How long a lane probe round waits for gateways that have not reported.
-pub const ROUND: Duration = Duration::from_secs(1);
+pub const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a verdict lasts without a report: three rounds at their longest, each a probe's interval plus its timeout.
-pub const FORGET: Duration = ROUND.saturating_mul(3 * 2);
+pub const VERDICT_TTL: Duration = ROUND_TIMEOUT.saturating_mul(3 * 2);
 
 /// A point in time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Moment {
+pub struct ProbeTime {
     /// The monotonic time, used for decisions.
-    pub steady: Duration,
+    pub monotonic: Duration,
     /// The wall-clock time, used for display.
     pub wall: Millis,
 }
 
 /// Identifies a reporting gateway for the life of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reporter(pub u64);
+pub struct ProbeReporterId(pub u64);
 
-impl Reporter {
+impl ProbeReporterId {
     /// The agent itself; gateway IDs start at 1. It reports on clusters that no gateway probes.
-    pub const AGENT: Reporter = Reporter(0);
+    pub const AGENT: ProbeReporterId = ProbeReporterId(0);
 }
 
 /// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Probe {
+pub struct LaneProbeResult {
     /// The cluster that was probed.
     pub cluster: ClusterName,
     /// The round-trip time in microseconds, or the probe's error.
@@ -53,7 +53,7 @@ pub struct Probe {
 
 /// The state of one lane.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Lane {
+pub struct LaneHealth {
     /// Whether the lane is up; `None` until enough is known.
     pub verdict: Option<LaneVerdict>,
     /// The smoothed round-trip time in microseconds.
@@ -64,20 +64,20 @@ pub struct Lane {
     pub error: Option<String>,
     good: u32,
     bad: u32,
-    heard: Duration,
-    round: Round,
+    last_report: Duration,
+    round: LaneProbeRound,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Round {
+struct LaneProbeRound {
     began: Duration,
-    reporters: BTreeSet<Reporter>,
+    reporters: BTreeSet<ProbeReporterId>,
     good: bool,
 }
 
 /// A change of a lane's verdict.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Transition {
+pub struct LaneTransition {
     /// The lane's target cluster.
     pub cluster: ClusterName,
     /// The new verdict; `None` if reports have stopped.
@@ -87,29 +87,34 @@ pub struct Transition {
 }
 
 /// The lane verdicts by target cluster, each with the round-trip time at its last transition.
-pub type Verdicts = BTreeMap<ClusterName, (LaneVerdict, Option<u32>)>;
+pub type LaneVerdicts = BTreeMap<ClusterName, (LaneVerdict, Option<u32>)>;
 
 /// Tracks the health of every lane from this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Lanes {
-    lanes: BTreeMap<ClusterName, Lane>,
-    reporters: BTreeSet<Reporter>,
+pub struct LaneTracker {
+    lanes: BTreeMap<ClusterName, LaneHealth>,
+    reporters: BTreeSet<ProbeReporterId>,
 }
 
-impl Lanes {
+impl LaneTracker {
     /// Registers a connected gateway as a source of probe results.
-    pub fn join(&mut self, reporter: Reporter) {
+    pub fn join(&mut self, reporter: ProbeReporterId) {
         self.reporters.insert(reporter);
     }
 
     /// A gateway disconnected. Its last result counts until others report, or for [`VERDICT_TTL`].
-    pub fn leave(&mut self, reporter: Reporter) {
+    pub fn leave(&mut self, reporter: ProbeReporterId) {
         self.reporters.remove(&reporter);
     }
 
     /// Records a probe result.
-    pub fn report(&mut self, reporter: Reporter, probe: Probe, now: Moment) -> Vec<Transition> {
-        let first = || Lane { since: now.wall, ..Lane::default() };
+    pub fn report(
+        &mut self,
+        reporter: ProbeReporterId,
+        probe: LaneProbeResult,
+        now: ProbeTime,
+    ) -> Vec<LaneTransition> {
+        let first = || LaneHealth { since: now.wall, ..LaneHealth::default() };
         let lane = self.lanes.entry(probe.cluster.clone()).or_insert_with(first);
         let mut out = Vec::new();
         // A second report from the same gateway starts a new round.
@@ -117,10 +122,10 @@ impl Lanes {
             out.extend(lane.close(&probe.cluster, now));
         }
         if lane.round.reporters.is_empty() {
-            lane.round.began = now.steady;
+            lane.round.began = now.monotonic;
         }
         lane.round.reporters.insert(reporter);
-        lane.heard = now.steady;
+        lane.last_report = now.monotonic;
         match probe.result {
             Ok(rtt) => {
                 lane.round.good = true;
@@ -128,22 +133,22 @@ impl Lanes {
             }
             Err(error) => lane.error = Some(error),
         }
-        if reporter == Reporter::AGENT || self.reporters.is_subset(&lane.round.reporters) {
+        if reporter == ProbeReporterId::AGENT || self.reporters.is_subset(&lane.round.reporters) {
             out.extend(lane.close(&probe.cluster, now));
         }
         out
     }
 
     /// Closes timed-out rounds, and forgets lanes without recent reports.
-    pub fn tick(&mut self, now: Moment) -> Vec<Transition> {
-        let beat = |(cluster, lane): (&ClusterName, &mut Lane)| {
-            if !lane.round.reporters.is_empty() && now.steady >= lane.round.began + ROUND {
+    pub fn tick(&mut self, now: ProbeTime) -> Vec<LaneTransition> {
+        let advance = |(cluster, lane): (&ClusterName, &mut LaneHealth)| {
+            if !lane.round.reporters.is_empty() && now.monotonic >= lane.round.began + ROUND_TIMEOUT {
                 return lane.close(cluster, now);
             }
-            let silent = lane.verdict.is_some() && now.steady >= lane.heard + FORGET;
-            silent.then(|| lane.forget(cluster, now))
+            let is_stale = lane.verdict.is_some() && now.monotonic >= lane.last_report + VERDICT_TTL;
+            is_stale.then(|| lane.forget(cluster, now))
         };
-        self.lanes.iter_mut().filter_map(beat).collect()
+        self.lanes.iter_mut().filter_map(advance).collect()
     }
 
     /// Drops clusters that are no longer peers.
@@ -153,27 +158,28 @@ impl Lanes {
 
     /// The health of every lane, for `/status`.
     #[must_use]
-    pub fn all(&self) -> &BTreeMap<ClusterName, Lane> {
+    pub fn all(&self) -> &BTreeMap<ClusterName, LaneHealth> {
         &self.lanes
     }
 
     /// The verdict of every lane that has one.
     #[must_use]
-    pub fn verdicts(&self) -> Verdicts {
-        let decided =
-            |(cluster, lane): (&ClusterName, &Lane)| Some((cluster.clone(), (lane.verdict?, lane.rtt_us)));
+    pub fn verdicts(&self) -> LaneVerdicts {
+        let decided = |(cluster, lane): (&ClusterName, &LaneHealth)| {
+            Some((cluster.clone(), (lane.verdict?, lane.rtt_us)))
+        };
         self.lanes.iter().filter_map(decided).collect()
     }
 }
 
-impl Lane {
-    fn close(&mut self, cluster: &ClusterName, now: Moment) -> Option<Transition> {
+impl LaneHealth {
+    fn close(&mut self, cluster: &ClusterName, now: ProbeTime) -> Option<LaneTransition> {
         let round = std::mem::take(&mut self.round);
         (self.good, self.bad) = if round.good { (self.good + 1, 0) } else { (0, self.bad + 1) };
         let verdict = match self.verdict {
             None if self.good >= 1 => LaneVerdict::Up,
-            Some(LaneVerdict::Down) if self.good >= TO_UP => LaneVerdict::Up,
-            None | Some(LaneVerdict::Up) if self.bad >= TO_DOWN => LaneVerdict::Down,
+            Some(LaneVerdict::Down) if self.good >= SUCCESS_THRESHOLD => LaneVerdict::Up,
+            None | Some(LaneVerdict::Up) if self.bad >= FAILURE_THRESHOLD => LaneVerdict::Down,
             _ => return None,
         };
         self.since = now.wall;
@@ -181,13 +187,13 @@ impl Lane {
         if verdict == LaneVerdict::Up {
             self.error = None;
         }
-        Some(Transition { cluster: cluster.clone(), verdict: Some(verdict), rtt_us: self.rtt_us })
+        Some(LaneTransition { cluster: cluster.clone(), verdict: Some(verdict), rtt_us: self.rtt_us })
     }
 
-    fn forget(&mut self, cluster: &ClusterName, now: Moment) -> Transition {
+    fn forget(&mut self, cluster: &ClusterName, now: ProbeTime) -> LaneTransition {
         let error = Some("no gateway of this cluster reports probe results for this lane".to_owned());
-        *self = Lane { since: now.wall, heard: self.heard, error, ..Lane::default() };
-        Transition { cluster: cluster.clone(), verdict: None, rtt_us: None }
+        *self = LaneHealth { since: now.wall, last_report: self.last_report, error, ..LaneHealth::default() };
+        LaneTransition { cluster: cluster.clone(), verdict: None, rtt_us: None }
     }
 }
 
@@ -200,11 +206,11 @@ fn smooth(old: u32, new: u32) -> u32 {
 #[derive(Debug, Clone, PartialEq)]
 pub enum LaneEvent {
     /// The gateway connected.
-    Join(Reporter),
+    Join(ProbeReporterId),
     /// The gateway disconnected.
-    Leave(Reporter),
+    Leave(ProbeReporterId),
     /// The gateway reported probe results.
-    Report(Reporter, Vec<Probe>),
+    Report(ProbeReporterId, Vec<LaneProbeResult>),
 }
 
 #[cfg(test)]
@@ -215,18 +221,18 @@ mod tests {
         ClusterName::parse("west").unwrap()
     }
 
-    fn moment(ms: u64) -> Moment {
-        Moment { steady: Duration::from_millis(ms), wall: Millis(1_800_000_000_000 + ms) }
+    fn moment(ms: u64) -> ProbeTime {
+        ProbeTime { monotonic: Duration::from_millis(ms), wall: Millis(1_800_000_000_000 + ms) }
     }
 
     fn forgotten() -> u64 {
-        u64::try_from(FORGET.as_millis()).unwrap()
+        u64::try_from(VERDICT_TTL.as_millis()).unwrap()
     }
 
     /// Replays one result per second: `+` good and `-` bad from gateway 1, `P` and `M` the same from gateway 2.
     fn play(gateways: u64, script: &str) -> String {
-        let mut lanes = Lanes::default();
-        (1..=gateways).for_each(|g| lanes.join(Reporter(g)));
+        let mut lanes = LaneTracker::default();
+        (1..=gateways).for_each(|g| lanes.join(ProbeReporterId(g)));
         let mut out = String::new();
         for (at, c) in script.chars().enumerate() {
             let now = at as u64 * 1_000 / gateways;
@@ -237,7 +243,11 @@ mod tests {
                 _ => (2, false),
             };
             let result = if good { Ok(100) } else { Err("no".to_owned()) };
-            let all = lanes.report(Reporter(reporter), Probe { cluster: west(), result }, moment(now));
+            let all = lanes.report(
+                ProbeReporterId(reporter),
+                LaneProbeResult { cluster: west(), result },
+                moment(now),
+            );
             out.push(match all.last().and_then(|t| t.verdict) {
                 None => '.',
                 Some(LaneVerdict::Up) => 'U',
@@ -266,61 +276,65 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_s_word_waits_for_no_gateway() {
-        let mut lanes = Lanes::default();
-        lanes.join(Reporter(1));
-        let silent = || Probe { cluster: west(), result: Err("silent".to_owned()) };
-        let mut say = || lanes.report(Reporter::AGENT, silent(), moment(0));
-        let down = Transition { cluster: west(), verdict: Some(LaneVerdict::Down), rtt_us: None };
+    fn agent_report_does_not_wait_for_gateways() {
+        let mut lanes = LaneTracker::default();
+        lanes.join(ProbeReporterId(1));
+        let is_stale = || LaneProbeResult { cluster: west(), result: Err("silent".to_owned()) };
+        let mut say = || lanes.report(ProbeReporterId::AGENT, is_stale(), moment(0));
+        let down = LaneTransition { cluster: west(), verdict: Some(LaneVerdict::Down), rtt_us: None };
         assert_eq!([say(), say(), say()], [vec![], vec![], vec![down]]);
     }
 
     #[test]
     fn a_silent_gateway_does_not_hold_a_round_open() {
-        let mut lanes = Lanes::default();
-        lanes.join(Reporter(1));
-        lanes.join(Reporter(2));
-        let failed = || Probe { cluster: west(), result: Err("refused".to_owned()) };
-        assert_eq!(lanes.report(Reporter(1), failed(), moment(0)), []);
+        let mut lanes = LaneTracker::default();
+        lanes.join(ProbeReporterId(1));
+        lanes.join(ProbeReporterId(2));
+        let failed = || LaneProbeResult { cluster: west(), result: Err("refused".to_owned()) };
+        assert_eq!(lanes.report(ProbeReporterId(1), failed(), moment(0)), []);
         assert_eq!(lanes.tick(moment(999)), []);
         assert_eq!(lanes.tick(moment(1_000)), []);
-        lanes.report(Reporter(1), failed(), moment(1_100));
+        lanes.report(ProbeReporterId(1), failed(), moment(1_100));
         lanes.tick(moment(2_100));
-        lanes.report(Reporter(1), failed(), moment(2_200));
-        let down = Transition { cluster: west(), verdict: Some(LaneVerdict::Down), rtt_us: None };
+        lanes.report(ProbeReporterId(1), failed(), moment(2_200));
+        let down = LaneTransition { cluster: west(), verdict: Some(LaneVerdict::Down), rtt_us: None };
         assert_eq!(lanes.tick(moment(3_200)), [down]);
         assert_eq!(lanes.all()[&west()].error.as_deref(), Some("refused"));
         assert_eq!(lanes.tick(moment(2_200 + forgotten() - 1)), [], "no round, no verdict");
     }
 
     #[test]
-    fn a_verdict_on_which_nobody_reports_is_taken_back() {
-        let mut lanes = Lanes::default();
-        lanes.join(Reporter(1));
-        let good = |lanes: &mut Lanes, by: u64, ms: u64| {
-            lanes.report(Reporter(by), Probe { cluster: west(), result: Ok(100) }, moment(ms))
+    fn verdict_expires_without_reports() {
+        let mut lanes = LaneTracker::default();
+        lanes.join(ProbeReporterId(1));
+        let good = |lanes: &mut LaneTracker, by: u64, ms: u64| {
+            lanes.report(
+                ProbeReporterId(by),
+                LaneProbeResult { cluster: west(), result: Ok(100) },
+                moment(ms),
+            )
         };
-        let up = Transition { cluster: west(), verdict: Some(LaneVerdict::Up), rtt_us: Some(100) };
+        let up = LaneTransition { cluster: west(), verdict: Some(LaneVerdict::Up), rtt_us: Some(100) };
         assert_eq!(good(&mut lanes, 1, 0), std::slice::from_ref(&up));
-        lanes.leave(Reporter(1));
+        lanes.leave(ProbeReporterId(1));
         assert_eq!(lanes.tick(moment(forgotten() - 1)), [], "a gateway may be restarted meanwhile");
-        assert_eq!(lanes.verdicts(), Verdicts::from([(west(), (LaneVerdict::Up, Some(100)))]));
-        let unknown = Transition { cluster: west(), verdict: None, rtt_us: None };
+        assert_eq!(lanes.verdicts(), LaneVerdicts::from([(west(), (LaneVerdict::Up, Some(100)))]));
+        let unknown = LaneTransition { cluster: west(), verdict: None, rtt_us: None };
         assert_eq!(lanes.tick(moment(forgotten())), [unknown]);
-        assert_eq!(lanes.verdicts(), Verdicts::new());
+        assert_eq!(lanes.verdicts(), LaneVerdicts::new());
         assert_eq!(lanes.tick(moment(forgotten() * 2)), [], "once");
-        lanes.join(Reporter(2));
+        lanes.join(ProbeReporterId(2));
         assert_eq!(good(&mut lanes, 2, forgotten() * 3), [up], "the first success counts again");
     }
 
     #[test]
-    fn a_clock_that_is_set_neither_forgets_a_lane_nor_keeps_one() {
+    fn wall_clock_jump_does_not_affect_lanes() {
         let day = 86_400_000;
-        let set = |ms: u64, wall: u64| Moment { wall: Millis(wall), ..moment(ms) };
-        let mut lanes = Lanes::default();
-        lanes.join(Reporter(1));
-        let good = Probe { cluster: west(), result: Ok(100) };
-        assert_eq!(lanes.report(Reporter(1), good, set(0, 3 * day)).len(), 1);
+        let set = |ms: u64, wall: u64| ProbeTime { wall: Millis(wall), ..moment(ms) };
+        let mut lanes = LaneTracker::default();
+        lanes.join(ProbeReporterId(1));
+        let good = LaneProbeResult { cluster: west(), result: Ok(100) };
+        assert_eq!(lanes.report(ProbeReporterId(1), good, set(0, 3 * day)).len(), 1);
         assert_eq!(lanes.tick(set(1_000, 4 * day)), [], "a day ahead");
         assert_eq!(lanes.all()[&west()].since, Millis(3 * day));
         assert_eq!(lanes.tick(set(forgotten(), 2 * day)).len(), 1, "a day back");
@@ -328,10 +342,10 @@ mod tests {
 
     #[test]
     fn round_trip_times_are_smoothed() {
-        let mut lanes = Lanes::default();
-        lanes.join(Reporter(1));
+        let mut lanes = LaneTracker::default();
+        lanes.join(ProbeReporterId(1));
         for rtt in [800, 1_600] {
-            lanes.report(Reporter(1), Probe { cluster: west(), result: Ok(rtt) }, moment(0));
+            lanes.report(ProbeReporterId(1), LaneProbeResult { cluster: west(), result: Ok(rtt) }, moment(0));
         }
         assert_eq!(lanes.all()[&west()].rtt_us, Some(900));
     }

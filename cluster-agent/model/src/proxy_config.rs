@@ -1,6 +1,6 @@
 //! The proxy configuration: derived from the view, the catalog and the lanes, and sent as deltas.
 //!
-//! Pure. [`Common`] is what all proxies share; a proxy's own part is in [`per_proxy`].
+//! Pure. [`SharedProxyConfig`] is what all proxies share; a proxy's own part is in [`per_proxy`].
 
 pub mod authz;
 mod gateway_ports;
@@ -9,22 +9,22 @@ mod source_workloads;
 mod status;
 pub mod wire;
 
-pub use authz::Judged;
-pub use gateway_ports::{Entrance, Entrances};
-pub use per_proxy::{Item, ItemKey, Role, Told};
-pub use source_workloads::{Origins, Traced};
+pub use authz::DeniedCalls;
+pub use gateway_ports::{GatewayImport, GatewayImports};
+pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
+pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::ProxyStatus;
 
-use crate::catalog::{Backend, Catalog, Own, Shard, is_protocol};
-use crate::gateway_ports::Doors;
-use crate::index::policy::Access;
-use crate::index::service::AFFINITY_S;
-use crate::lanes::Verdicts;
-use crate::shared_map::{self, Shared};
-use crate::view::Held;
+use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster, is_protocol};
+use crate::gateway_ports::GatewayPortMap;
+use crate::index::policy::PolicyRules;
+use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
+use crate::lanes::LaneVerdicts;
+use crate::shared_map::{self, SharedMap};
+use crate::view::CachedView;
 use imbl::OrdMap;
 use sealane_core::model::endpoint::GatewayAddress;
-use sealane_core::model::service::{IpFamily, ServiceType, Tier, Traffic};
+use sealane_core::model::service::{IpFamily, ServiceType, Tier, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
 use sealane_core::state::LaneVerdict;
@@ -36,22 +36,22 @@ use std::sync::Arc;
 
 /// The outbound proxy configuration of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outbound {
+pub struct OutboundService {
     /// The import, with candidates behind locally down lanes marked as avoided.
     pub import: Arc<Import>,
     /// The import's virtual addresses.
     pub addresses: Vec<IpAddr>,
     /// The IP families for which an address is still pending, while it has none.
-    pub awaited: Vec<IpFamily>,
+    pub pending_families: Vec<IpFamily>,
     /// The traffic policy.
-    pub traffic: Traffic,
+    pub traffic: TrafficPolicy,
     /// The local addresses of a headless import's endpoints in other networks.
     pub instances: BTreeMap<EndpointId, IpAddr>,
 }
 
 /// The addresses of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Given {
+pub struct AssignedAddresses {
     /// The current addresses.
     pub addresses: Vec<IpAddr>,
     /// Whether the list is final. If it is empty and final, no address will be assigned.
@@ -60,33 +60,39 @@ pub struct Given {
     pub instances: BTreeMap<EndpointId, IpAddr>,
 }
 
-impl Given {
+impl AssignedAddresses {
     /// Wraps `addresses`; an empty list counts as pending.
     #[must_use]
-    pub fn so_far(addresses: Vec<IpAddr>) -> Self {
+    pub fn provisional(addresses: Vec<IpAddr>) -> Self {
         let settled = !addresses.is_empty();
-        Given { addresses, settled, instances: BTreeMap::new() }
+        AssignedAddresses { addresses, settled, instances: BTreeMap::new() }
     }
 }
 
-impl Outbound {
+impl OutboundService {
     /// Combines an import with its addresses. `traffic` is the default traffic policy.
     #[must_use]
-    pub fn of(import: Arc<Import>, given: Given, traffic: Traffic) -> Self {
-        let awaited = match (given.settled, import.ip_families.as_slice()) {
+    pub fn of(import: Arc<Import>, assigned: AssignedAddresses, traffic: TrafficPolicy) -> Self {
+        let pending_families = match (assigned.settled, import.ip_families.as_slice()) {
             (true, _) => Vec::new(),
             (false, []) => vec![IpFamily::V4, IpFamily::V6],
             (false, families) => families.to_vec(),
         };
-        let traffic = Traffic::chosen(&import.annotations).unwrap_or(traffic);
-        let import = without_flaws(import);
-        Outbound { import, addresses: given.addresses, awaited, traffic, instances: given.instances }
+        let traffic = TrafficPolicy::from_annotations(&import.annotations).unwrap_or(traffic);
+        let import = sanitize_import(import);
+        OutboundService {
+            import,
+            addresses: assigned.addresses,
+            pending_families,
+            traffic,
+            instances: assigned.instances,
+        }
     }
 }
 
 /// A service of this cluster that proxies admit connections for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inbound {
+pub struct InboundService {
     /// The namespace and name of the local service.
     pub service: ServiceKey,
     /// The service's ports and their backends.
@@ -124,7 +130,7 @@ pub struct InboundTarget {
     /// The SPIFFE ID of the endpoint's workload.
     pub spiffe_id: Option<sealane_core::identity::SpiffeId>,
     /// The access policies that apply.
-    pub access: Vec<Arc<Access>>,
+    pub access: Vec<Arc<PolicyRules>>,
 }
 
 /// A cluster that proxies verify or probe.
@@ -148,56 +154,56 @@ pub struct TrustedPeer {
 
 /// The configuration shared by all proxies of the cluster. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Common {
+pub struct SharedProxyConfig {
     /// The revision of the view that this was built from.
     pub revision: Revision,
     /// The revision at which the cluster's view last changed.
     pub changed: Revision,
     /// The outbound configuration of every import.
-    pub outbound: Shared<ServiceKey, Outbound>,
+    pub outbound: SharedMap<ServiceKey, OutboundService>,
     /// Every export with all its endpoints, as gateways need them.
-    pub inbound: Shared<ServiceKey, Inbound>,
+    pub inbound: SharedMap<ServiceKey, InboundService>,
     /// Every cluster to verify or probe, this one included.
-    pub peers: Shared<ClusterName, TrustedPeer>,
+    pub peers: SharedMap<ClusterName, TrustedPeer>,
     /// The imports that pods without a proxy call through gateways.
-    pub entrances: Entrances,
+    pub gateway_imports: GatewayImports,
     /// The catalog that this was built from, kept for incremental updates.
-    pub catalog: Arc<Catalog>,
+    pub catalog: Arc<LocalCatalog>,
     items: OrdMap<ViewKey, ViewItem>,
-    verdicts: Arc<Verdicts>,
+    verdicts: Arc<LaneVerdicts>,
 }
 
 /// The inputs of [`SharedProxyConfig`].
 #[derive(Debug)]
-pub struct Inputs<'a> {
+pub struct ProxyConfigInputs<'a> {
     /// The local cluster's settings.
-    pub own: &'a Own,
+    pub own: &'a LocalCluster,
     /// The cluster's current view.
-    pub held: &'a Held,
+    pub cached_view: &'a CachedView,
     /// The cluster's current catalog.
-    pub catalog: &'a Arc<Catalog>,
+    pub catalog: &'a Arc<LocalCatalog>,
     /// The verdicts on this cluster's lanes.
-    pub verdicts: &'a Arc<Verdicts>,
+    pub verdicts: &'a Arc<LaneVerdicts>,
 }
 
 /// The keys that may differ in the next [`SharedProxyConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Changed {
+pub struct ProxyConfigChanges {
     outbound: BTreeSet<ServiceKey>,
     inbound: BTreeSet<ServiceKey>,
     peers: BTreeSet<ClusterName>,
 }
 
-impl Changed {
+impl ProxyConfigChanges {
     /// Computes the keys that may have changed since `before`.
     #[must_use]
-    pub fn since(before: &Common, inputs: &Inputs<'_>) -> Changed {
-        let Inputs { own, held, catalog, verdicts } = inputs;
+    pub fn since(before: &SharedProxyConfig, inputs: &ProxyConfigInputs<'_>) -> ProxyConfigChanges {
+        let ProxyConfigInputs { own, cached_view, catalog, verdicts } = inputs;
         let inbound: BTreeSet<ServiceKey> =
             shared_map::changed(&before.catalog.shards, &catalog.shards).cloned().collect();
         let peers = BTreeSet::from([own.cluster.clone()]);
-        let mut changed = Changed { outbound: BTreeSet::clone(&inbound), inbound, peers };
-        for key in shared_map::changed(&before.items, &held.items) {
+        let mut changed = ProxyConfigChanges { outbound: BTreeSet::clone(&inbound), inbound, peers };
+        for key in shared_map::changed(&before.items, &cached_view.items) {
             match key {
                 ViewKey::Import(service) => drop(changed.outbound.insert(service.clone())),
                 ViewKey::Export(service) => {
@@ -210,15 +216,20 @@ impl Changed {
         }
         if before.verdicts != **verdicts {
             // Lane verdicts rarely change, and any import may have a candidate on that lane.
-            changed.outbound.extend(held.imports().map(|i| i.service.clone()));
+            changed.outbound.extend(cached_view.imports().map(|i| i.service.clone()));
         }
         changed
     }
 
     /// The changed imports, and whether each needs an address: it exists and is not headless.
-    pub fn addressed<'a>(&'a self, held: &'a Held) -> impl Iterator<Item = (&'a ServiceKey, bool)> {
-        let headed = |i: &Arc<Import>| i.service_type != ServiceType::Headless;
-        self.outbound.iter().map(move |service| (service, held.import(service).is_some_and(headed)))
+    pub fn addressed<'a>(
+        &'a self,
+        cached_view: &'a CachedView,
+    ) -> impl Iterator<Item = (&'a ServiceKey, bool)> {
+        let needs_address = |i: &Arc<Import>| i.service_type != ServiceType::Headless;
+        self.outbound
+            .iter()
+            .map(move |service| (service, cached_view.import(service).is_some_and(needs_address)))
     }
 
     /// Adds imports whose addresses changed.
@@ -227,55 +238,63 @@ impl Changed {
     }
 }
 
-impl Common {
+impl SharedProxyConfig {
     /// Whether a cluster has gateways, which stand in for endpoints without an inbound proxy.
     #[must_use]
-    pub fn stands_in(&self, cluster: &ClusterName) -> bool {
+    pub fn has_gateways(&self, cluster: &ClusterName) -> bool {
         self.peers.get(cluster).is_some_and(|peer| !peer.probes.is_empty())
     }
 
     /// Applies this cluster's gateway ports. Returns whether anything changed.
-    pub fn open(&mut self, own: &Own, doors: &Arc<Doors>) -> bool {
-        self.entrances.follow(&own.cluster, &self.outbound, doors)
+    pub fn update_gateway_ports(&mut self, own: &LocalCluster, gateway_ports: &Arc<GatewayPortMap>) -> bool {
+        self.gateway_imports.update(&own.cluster, &self.outbound, gateway_ports)
     }
 
     /// Builds the next configuration; `None` if nothing changed. Unchanged parts are shared with this one.
     #[must_use]
     pub fn next(
         &self,
-        inputs: &Inputs<'_>,
-        changed: &Changed,
-        given: impl Fn(&ServiceKey) -> Given,
-    ) -> Option<Common> {
-        let Inputs { own, held, catalog, verdicts } = *inputs;
-        let mut next = Common {
-            revision: held.revision,
-            changed: held.changed,
+        inputs: &ProxyConfigInputs<'_>,
+        changed: &ProxyConfigChanges,
+        assigned: impl Fn(&ServiceKey) -> AssignedAddresses,
+    ) -> Option<SharedProxyConfig> {
+        let ProxyConfigInputs { own, cached_view, catalog, verdicts } = *inputs;
+        let mut next = SharedProxyConfig {
+            revision: cached_view.revision,
+            changed: cached_view.changed,
             catalog: catalog.clone(),
-            items: held.items.clone(),
+            items: cached_view.items.clone(),
             verdicts: verdicts.clone(),
             ..self.clone()
         };
-        let mut differs = self.revision != held.revision || !Arc::ptr_eq(&self.catalog, catalog);
+        let mut differs = self.revision != cached_view.revision || !Arc::ptr_eq(&self.catalog, catalog);
         for service in &changed.outbound {
-            let made = held.import(service).map(|import| {
-                let strict = is_strict(&held.items, service);
-                let import = at_home(&avoid(import, verdicts), own, catalog.shards.get(service), strict);
-                Outbound::of(import, given(service), own.traffic)
+            let made = cached_view.import(service).map(|import| {
+                let strict = is_strict(&cached_view.items, service);
+                let import = with_local_endpoints(
+                    &apply_lane_verdicts(import, verdicts),
+                    own,
+                    catalog.shards.get(service),
+                    strict,
+                );
+                OutboundService::of(import, assigned(service), own.traffic)
             });
             differs |= shared_map::set(&mut next.outbound, service, made);
         }
         for service in &changed.inbound {
             let made = catalog.shards.get(service).and_then(|shard| {
-                let strict = is_strict(&held.items, service);
-                let serves = |backend: &Backend| !(strict && backend.endpoint.stray);
-                per_proxy::inbound(service, shard, importers(own, held, service), serves)
+                let strict = is_strict(&cached_view.items, service);
+                let serves = |backend: &ExportBackend| !(strict && backend.endpoint.stray);
+                per_proxy::inbound(service, shard, importers(own, cached_view, service), serves)
             });
             differs |= shared_map::set(&mut next.inbound, service, made);
         }
         for cluster in &changed.peers {
-            let made =
-                if *cluster == own.cluster { Some(own_peer(own)) } else { held.peer(cluster).map(peer) };
+            let made = if *cluster == own.cluster {
+                Some(own_peer(own))
+            } else {
+                cached_view.peer(cluster).map(peer)
+            };
             differs |= shared_map::set(&mut next.peers, cluster, made);
         }
         differs.then_some(next)
@@ -285,7 +304,7 @@ impl Common {
 /// Applies this cluster's probe results: candidates on a down lane become a last resort immediately, even if the servers are
 /// unreachable. The servers compute the same result from the same lanes.
 #[must_use]
-pub fn avoid(import: &Arc<Import>, verdicts: &Verdicts) -> Arc<Import> {
+pub fn apply_lane_verdicts(import: &Arc<Import>, verdicts: &LaneVerdicts) -> Arc<Import> {
     let tier =
         |cluster: &ClusterName, tier: Tier| match (tier, verdicts.get(cluster).map(|(verdict, _)| verdict)) {
             (Tier::Remote, Some(LaneVerdict::Down)) => Tier::Avoided,
@@ -307,7 +326,12 @@ pub fn avoid(import: &Arc<Import>, verdicts: &Verdicts) -> Arc<Import> {
 /// unreachable. If the catalog lacks the service (before the initial sync), the servers' version stays. `strict` is the
 /// servers' flag for the export.
 #[must_use]
-pub fn at_home(import: &Arc<Import>, own: &Own, shard: Option<&Arc<Shard>>, strict: bool) -> Arc<Import> {
+pub fn with_local_endpoints(
+    import: &Arc<Import>,
+    own: &LocalCluster,
+    shard: Option<&Arc<ExportShard>>,
+    strict: bool,
+) -> Arc<Import> {
     let Some((shard, spec)) = shard.and_then(|shard| Some((shard, shard.export.spec.as_ref().ok()?))) else {
         return import.clone();
     };
@@ -315,9 +339,10 @@ pub fn at_home(import: &Arc<Import>, own: &Own, shard: Option<&Arc<Shard>>, stri
         return import.clone();
     }
     let (cluster, locality) = (&own.cluster, &own.locality);
-    let home = sealane_core::compute::at_home(import, cluster, locality, spec, shard.endpoints(), strict);
+    let local =
+        sealane_core::compute::local_candidates(import, cluster, locality, spec, shard.endpoints(), strict);
     let others = import.candidates.iter().filter(|c| c.cluster != own.cluster).cloned();
-    let mut candidates: Vec<Candidate> = home.into_iter().chain(others).collect();
+    let mut candidates: Vec<Candidate> = local.into_iter().chain(others).collect();
     candidates.sort();
     if candidates == import.candidates {
         return import.clone();
@@ -326,14 +351,14 @@ pub fn at_home(import: &Arc<Import>, own: &Own, shard: Option<&Arc<Shard>>, stri
 }
 
 /// Removes values for which an API server would reject the whole Service. First-version agents export them from manifests.
-fn without_flaws(mut import: Arc<Import>) -> Arc<Import> {
+fn sanitize_import(mut import: Arc<Import>) -> Arc<Import> {
     let is_bad = |protocol: &String| !is_protocol(protocol);
     if import.ports.iter().any(|port| port.app_protocol.as_ref().is_some_and(is_bad)) {
         for port in &mut Arc::make_mut(&mut import).ports {
             port.app_protocol = port.app_protocol.take().filter(|protocol| !is_bad(protocol));
         }
     }
-    if import.session_affinity_timeout_s.is_some_and(|seconds| !AFFINITY_S.contains(&seconds)) {
+    if import.session_affinity_timeout_s.is_some_and(|seconds| !AFFINITY_TIMEOUT_RANGE_S.contains(&seconds)) {
         Arc::make_mut(&mut import).session_affinity_timeout_s = None;
     }
     import
@@ -348,8 +373,8 @@ fn is_strict(items: &OrdMap<ViewKey, ViewItem>, service: &ServiceKey) -> bool {
 }
 
 /// The clusters that may call a service: its importers according to the servers, and this cluster.
-fn importers(own: &Own, held: &Held, service: &ServiceKey) -> BTreeSet<ClusterName> {
-    let mut importers = held.export(service).map(|e| e.importers.clone()).unwrap_or_default();
+fn importers(own: &LocalCluster, cached_view: &CachedView, service: &ServiceKey) -> BTreeSet<ClusterName> {
+    let mut importers = cached_view.export(service).map(|e| e.importers.clone()).unwrap_or_default();
     importers.insert(own.cluster.clone());
     importers
 }
@@ -366,7 +391,7 @@ fn peer(peer: &Arc<sealane_core::view::Peer>) -> TrustedPeer {
     }
 }
 
-fn own_peer(own: &Own) -> TrustedPeer {
+fn own_peer(own: &LocalCluster) -> TrustedPeer {
     TrustedPeer {
         name: own.cluster.clone(),
         trust_domain: own.trust_domain.clone(),

@@ -5,10 +5,10 @@ use imbl::ordmap::DiffItem;
 use std::sync::Arc;
 
 /// A map of shared values. Values with the same pointer are equal without a comparison.
-pub type Shared<K, V> = OrdMap<K, Arc<V>>;
+pub type SharedMap<K, V> = OrdMap<K, Arc<V>>;
 
 /// Sets or removes a key. An equal value keeps its existing pointer. Returns whether the map changed.
-pub fn set<K: Ord + Clone, V: PartialEq>(map: &mut Shared<K, V>, key: &K, value: Option<V>) -> bool {
+pub fn set<K: Ord + Clone, V: PartialEq>(map: &mut SharedMap<K, V>, key: &K, value: Option<V>) -> bool {
     match (map.get(key), value) {
         (None, None) => false,
         (Some(old), Some(new)) if **old == new => false,
@@ -39,7 +39,7 @@ mod tests {
 
     type Plain = BTreeMap<u16, u8>;
 
-    fn shared(plain: &Plain) -> Shared<u16, u8> {
+    fn shared(plain: &Plain) -> SharedMap<u16, u8> {
         plain.iter().map(|(k, v)| (*k, Arc::new(*v))).collect()
     }
 

@@ -2,19 +2,19 @@
 
 use std::fmt::{self, Display, Formatter};
 
-const NAMED: usize = 5;
+const MAX_LISTED_NAMES: usize = 5;
 
 /// The first names of a list of any length. It stores only the names it prints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Few {
+pub struct TruncatedList {
     named: Vec<String>,
     more: usize,
 }
 
-impl Few {
+impl TruncatedList {
     /// Adds a name.
     pub fn add(&mut self, name: impl Display) {
-        if self.named.len() < NAMED {
+        if self.named.len() < MAX_LISTED_NAMES {
             self.named.push(name.to_string());
         } else {
             self.more += 1;
@@ -28,15 +28,15 @@ impl Few {
     }
 }
 
-impl<T: Display> FromIterator<T> for Few {
+impl<T: Display> FromIterator<T> for TruncatedList {
     fn from_iter<I: IntoIterator<Item = T>>(names: I) -> Self {
-        let mut few = Few::default();
-        names.into_iter().for_each(|name| few.add(name));
-        few
+        let mut list = TruncatedList::default();
+        names.into_iter().for_each(|name| list.add(name));
+        list
     }
 }
 
-impl Display for Few {
+impl Display for TruncatedList {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(&self.named.join(", "))?;
         match self.more {
@@ -51,8 +51,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_names_the_first_are_said_and_how_many_more_there_are() {
-        let said = |count: u8| (1..=count).collect::<Few>().to_string();
+    fn long_list_shows_first_names_and_count() {
+        let said = |count: u8| (1..=count).collect::<TruncatedList>().to_string();
         assert_eq!(
             [said(0), said(2), said(5), said(7)],
             ["", "1, 2", "1, 2, 3, 4, 5", "1, 2, 3, 4, 5 and 2 more"]

@@ -7,8 +7,8 @@
 mod journal;
 mod snapshot;
 
-pub use journal::Changes;
-pub use snapshot::{HeldFile, ViewFileError, load, prolong, save};
+pub use journal::ViewChangeLog;
+pub use snapshot::{ViewFileError, ViewSnapshotFile, advance_revision, load, save};
 
 use imbl::OrdMap;
 use prost::Message;
@@ -19,7 +19,7 @@ use sealane_core::view::{ExportStatus, Import, Peer, ViewItem, ViewKey};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::watch_reply::Kind;
-use sealane_proto::{Invalid, Wire, hello};
+use sealane_proto::{InvalidMessage, Wire, hello};
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 /// The maximum number of items in one view.
 const MAX_ITEMS: usize = 1_000_000;
 /// Keeps the digests below the servers' 4 MiB message limit. A larger view is resent in full.
-const MAX_HELD: usize = 3 * 1024 * 1024;
+const MAX_DIGEST_BYTES: usize = 3 * 1024 * 1024;
 /// The maximum clock skew of a bundle's sequence number, which is its creation time. A number further in the future came
 /// from a wrong clock, and the servers let a lower one replace it.
 const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
@@ -35,7 +35,7 @@ const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
 /// The origin of the cached view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Origin {
+pub enum ViewOrigin {
     /// There is no view yet.
     Nothing,
     /// From disk: no server has answered since this process started.
@@ -46,9 +46,9 @@ pub enum Origin {
 
 /// A view at one revision. Cheap to clone.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Held {
+pub struct CachedView {
     /// The origin of the view.
-    pub origin: Origin,
+    pub origin: ViewOrigin,
     /// The view's revision.
     pub revision: Revision,
     /// The last known revision at which it changed. It is the same on all replicas with the same view.
@@ -61,13 +61,13 @@ pub struct Held {
     pub checkpoint: Option<Arc<wire::SignedCheckpoint>>,
 }
 
-impl Held {
+impl CachedView {
     /// The placeholder before the first view.
     #[must_use]
-    pub fn nothing() -> Self {
+    pub fn empty() -> Self {
         let (revision, changed) = (Revision::default(), Revision::default());
-        Held {
-            origin: Origin::Nothing,
+        CachedView {
+            origin: ViewOrigin::Nothing,
             revision,
             changed,
             scope: Vec::new(),
@@ -78,14 +78,14 @@ impl Held {
 
     /// The view of a cluster that was removed at this revision. It is empty, and has no scope, so no stream resumes from it.
     #[must_use]
-    pub fn over(revision: Revision) -> Self {
-        Held { origin: Origin::Store, revision, changed: revision, ..Held::nothing() }
+    pub fn after_removal(revision: Revision) -> Self {
+        CachedView { origin: ViewOrigin::Store, revision, changed: revision, ..CachedView::empty() }
     }
 
     /// Whether the federation removed this cluster.
     #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.origin != Origin::Nothing && self.scope.is_empty() && self.items.is_empty()
+    pub fn is_removed(&self) -> bool {
+        self.origin != ViewOrigin::Nothing && self.scope.is_empty() && self.items.is_empty()
     }
 
     /// Iterates over the imports in the view.
@@ -159,19 +159,19 @@ pub enum ViewError {
     Protocol(&'static str),
     /// A message failed validation.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidMessage),
     /// The two sides have no protocol version in common.
     #[error(transparent)]
-    Incompatible(#[from] hello::Incompatible),
+    Incompatible(#[from] hello::IncompatibleProtocol),
 }
 
 /// The action to take after a view stream message.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum ViewReceiverStep {
     /// Wait for more messages.
     Wait,
     /// Publish the new view.
-    Publish(Arc<Held>),
+    Publish(Arc<CachedView>),
     /// Subscribe again, with digests of the cached view.
     Resubscribe(String),
     /// Send this checkpoint report to a server that was restored from a backup.
@@ -180,36 +180,36 @@ pub enum Step {
 
 /// The state machine that receives one view stream. Pure.
 #[derive(Debug)]
-pub struct Receiver {
+pub struct ViewReceiver {
     federation: FederationId,
     cluster: ClusterName,
-    held: Arc<Held>,
+    cached_view: Arc<CachedView>,
     scope: Option<Vec<u8>>,
     /// Pending changes, until the rest of the delta or the resync arrives.
     upserts: BTreeMap<ViewKey, Option<ViewItem>>,
     resync: bool,
     /// Whether the server resends the whole view, because no digests were sent.
-    anew: bool,
+    full_resync: bool,
     /// A received checkpoint, to be stored with the next view.
     checkpoint: Option<Arc<wire::SignedCheckpoint>>,
     /// The start time of the view stream.
     started: Millis,
 }
 
-impl Receiver {
+impl ViewReceiver {
     /// Starts a stream from the cached view.
     #[must_use]
-    pub fn new(federation: FederationId, cluster: ClusterName, held: Arc<Held>) -> Self {
-        let resync = held.origin == Origin::Nothing;
+    pub fn new(federation: FederationId, cluster: ClusterName, cached_view: Arc<CachedView>) -> Self {
+        let resync = cached_view.origin == ViewOrigin::Nothing;
         let (upserts, started) = (BTreeMap::new(), clock::now());
-        Receiver {
+        ViewReceiver {
             federation,
             cluster,
-            held,
+            cached_view,
             scope: None,
             upserts,
             resync,
-            anew: false,
+            full_resync: false,
             checkpoint: None,
             started,
         }
@@ -220,16 +220,16 @@ impl Receiver {
     pub fn subscribe(&self) -> wire::Subscribe {
         let resume = (!self.resync).then(|| wire::ResumeToken {
             federation: self.federation.0.to_vec(),
-            revision: Some(self.held.revision.to_wire()),
-            scope: self.held.scope.clone(),
+            revision: Some(self.cached_view.revision.to_wire()),
+            scope: self.cached_view.scope.clone(),
         });
         wire::Subscribe { hello: Some(self.hello()), resume, held: Vec::new() }
     }
 
     fn hello(&self) -> wire::Hello {
         let mut hello = hello::hello(Some(self.federation));
-        hello.features.push(hello::CHECKPOINTS.to_owned());
-        hello.features.extend([hello::SUMMARIES, hello::SERVER_LIST].map(str::to_owned));
+        hello.features.push(hello::FEATURE_CHECKPOINTS.to_owned());
+        hello.features.extend([hello::FEATURE_SUMMARIES, hello::FEATURE_SERVER_LIST].map(str::to_owned));
         hello
     }
 
@@ -243,10 +243,10 @@ impl Receiver {
             digest: sealane_proto::digest::view_item(item).to_vec(),
         };
         let hello = Some(self.hello());
-        let held = self.held.items.iter().map(digest).collect();
+        let held = self.cached_view.items.iter().map(digest).collect();
         let mut subscribe = wire::Subscribe { hello, resume: None, held };
-        self.anew = subscribe.encoded_len() > MAX_HELD;
-        if self.anew {
+        self.full_resync = subscribe.encoded_len() > MAX_DIGEST_BYTES;
+        if self.full_resync {
             subscribe.held.clear();
         }
         subscribe
@@ -256,22 +256,22 @@ impl Receiver {
     ///
     /// # Errors
     /// Fails if the message is rejected. The stream is then unusable, and the last view stays.
-    pub fn on(&mut self, kind: Kind) -> Result<Step, ViewError> {
+    pub fn on(&mut self, kind: Kind) -> Result<ViewReceiverStep, ViewError> {
         match kind {
             Kind::Subscribed(subscribed) => self.on_subscribed(subscribed),
-            Kind::ResumeRefused(refused) if !self.resync => Ok(Step::Resubscribe(refused.reason)),
+            Kind::ResumeRefused(refused) if !self.resync => Ok(ViewReceiverStep::Resubscribe(refused.reason)),
             Kind::ResumeRefused(_) => Err(ViewError::Protocol("a resync was refused")),
             Kind::Delta(delta) => self.on_delta(delta),
             Kind::Checkpoint(checkpoint) => {
                 self.checkpoint = Some(Arc::new(checkpoint));
-                Ok(Step::Wait)
+                Ok(ViewReceiverStep::Wait)
             }
-            Kind::CheckpointRequest(_) => Ok(Step::Report(self.checkpoint_report())),
+            Kind::CheckpointRequest(_) => Ok(ViewReceiverStep::Report(self.checkpoint_report())),
             // These messages do not affect the view.
-            Kind::Ask(_) | Kind::Servers(_) => Ok(Step::Wait),
+            Kind::Ask(_) | Kind::Servers(_) => Ok(ViewReceiverStep::Wait),
             Kind::Synced(synced) => {
-                let revision: Revision = field::present(synced.revision, "synced.revision")?;
-                self.forward(revision)?;
+                let revision: Revision = field::required(synced.revision, "synced.revision")?;
+                self.check_revision(revision)?;
                 self.resync = false;
                 Ok(self.publish(revision))
             }
@@ -280,12 +280,12 @@ impl Receiver {
 
     /// The stored checkpoint, with as many of the peers' bundles as fit into one message.
     fn checkpoint_report(&self) -> wire::CheckpointReport {
-        let checkpoint = self.held.checkpoint.as_deref().cloned();
+        let checkpoint = self.cached_view.checkpoint.as_deref().cloned();
         let mut bytes = checkpoint.as_ref().map_or(0, Message::encoded_len);
-        let bundles = self.held.peers().filter_map(|peer| Some(peer.bundle.as_deref()?.to_wire()));
+        let bundles = self.cached_view.peers().filter_map(|peer| Some(peer.bundle.as_deref()?.to_wire()));
         let bundles = bundles.take_while(|bundle| {
             bytes += bundle.encoded_len();
-            bytes <= MAX_HELD
+            bytes <= MAX_DIGEST_BYTES
         });
         wire::CheckpointReport { checkpoint, bundles: bundles.collect() }
     }
@@ -293,7 +293,7 @@ impl Receiver {
     /// Keeps a peer's cached bundle if the server sends an older one, which may hold a root that was revoked since.
     fn without_bundle_rollback(&self, item: ViewItem) -> ViewItem {
         let ViewItem::Peer(peer) = &item else { return item };
-        let same = self.held.peer(&peer.name).filter(|held| {
+        let same = self.cached_view.peer(&peer.name).filter(|held| {
             peer.is_partner() && (held.id, &held.trust_domain) == (peer.id, &peer.trust_domain)
         });
         let newer = same.and_then(|held| held.bundle.clone()).filter(|held| {
@@ -307,10 +307,10 @@ impl Receiver {
         ViewItem::Peer(Arc::new(Peer { bundle: newer, ..Peer::clone(peer) }))
     }
 
-    fn on_subscribed(&mut self, subscribed: wire::Subscribed) -> Result<Step, ViewError> {
-        let theirs = subscribed.hello.unwrap_or_default();
-        hello::negotiate(&hello::hello(None), &theirs)?;
-        match hello::federation(&theirs)? {
+    fn on_subscribed(&mut self, subscribed: wire::Subscribed) -> Result<ViewReceiverStep, ViewError> {
+        let server_hello = subscribed.hello.unwrap_or_default();
+        hello::negotiate(&hello::hello(None), &server_hello)?;
+        match hello::federation(&server_hello)? {
             Some(id) if id == self.federation => {}
             other => {
                 let found = other.map_or_else(|| "none".to_owned(), |id| id.to_string());
@@ -321,12 +321,12 @@ impl Receiver {
             return Err(ViewError::WrongCluster(subscribed.cluster));
         }
         self.scope = Some(subscribed.scope);
-        Ok(Step::Wait)
+        Ok(ViewReceiverStep::Wait)
     }
 
-    fn on_delta(&mut self, delta: wire::ViewDelta) -> Result<Step, ViewError> {
-        let revision: Revision = field::present(delta.revision, "delta.revision")?;
-        self.forward(revision)?;
+    fn on_delta(&mut self, delta: wire::ViewDelta) -> Result<ViewReceiverStep, ViewError> {
+        let revision: Revision = field::required(delta.revision, "delta.revision")?;
+        self.check_revision(revision)?;
         for (at, item) in delta.upserts.into_iter().enumerate() {
             let item = ViewItem::decode(&item).map_err(|e| e.within(&format!("upserts[{at}]")))?;
             self.upserts.insert(key_of(&item), Some(item));
@@ -338,27 +338,27 @@ impl Receiver {
             return Err(ViewError::Protocol("the view has too many items"));
         }
         if delta.more || self.resync {
-            return Ok(Step::Wait);
+            return Ok(ViewReceiverStep::Wait);
         }
         Ok(self.publish(revision))
     }
 
-    fn forward(&self, found: Revision) -> Result<(), ViewError> {
+    fn check_revision(&self, found: Revision) -> Result<(), ViewError> {
         if self.scope.is_none() {
             return Err(ViewError::Protocol("the server sent data before its hello"));
         }
-        let held = self.held.revision;
+        let held = self.cached_view.revision;
         if found < held { Err(ViewError::Backwards { found, held }) } else { Ok(()) }
     }
 
-    fn publish(&mut self, revision: Revision) -> Step {
-        let mut next = Held::clone(&self.held);
-        next.origin = Origin::Store;
+    fn publish(&mut self, revision: Revision) -> ViewReceiverStep {
+        let mut next = CachedView::clone(&self.cached_view);
+        next.origin = ViewOrigin::Store;
         next.revision = revision;
         if !self.upserts.is_empty() {
             next.changed = revision;
         }
-        if std::mem::take(&mut self.anew) {
+        if std::mem::take(&mut self.full_resync) {
             next.items.clear();
         }
         next.checkpoint = self.checkpoint.take().or(next.checkpoint);
@@ -369,8 +369,8 @@ impl Receiver {
                 None => next.items.remove(&key),
             };
         }
-        self.held = Arc::new(next);
-        Step::Publish(self.held.clone())
+        self.cached_view = Arc::new(next);
+        ViewReceiverStep::Publish(self.cached_view.clone())
     }
 }
 

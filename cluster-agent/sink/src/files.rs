@@ -7,17 +7,17 @@ mod diff;
 mod transitions;
 mod writer;
 
-pub use diff::{Action, diff};
-pub use transitions::Transitions;
-pub use writer::{WriteError, Writer, replace};
+pub use diff::{FileAction, diff};
+pub use transitions::ConditionHistory;
+pub use writer::{OutputWriteError, OutputWriter, replace};
 
 use sealane_agent_model::desired::{
-    Condition, Draft, ImportSpec, ImportStatus, Sources, Subject, conditions, crossing, family_of, shorten,
-    slices, with_notes,
+    Condition, ConditionDraft, DesiredInputs, ImportSpec, ImportStatus, ReconcileKey, conditions, family_of,
+    importable_metadata, shorten, slices, with_notes,
 };
-use sealane_agent_model::proxy_config::Outbound;
-use sealane_core::compute::reachability::{Front, Ground, OutOfReach, reach};
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_agent_model::proxy_config::OutboundService;
+use sealane_core::compute::reachability::{ImportDataplane, ReachContext, UnreachableImport, reach};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
@@ -25,26 +25,26 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first line of every managed file. The agent does not touch files without it.
-pub const MARK: &str = "# Written by sealane-agent. Changes are lost.\n";
+pub const MANAGED_FILE_HEADER: &str = "# Written by sealane-agent. Changes are lost.\n";
 /// The output directory's subdirectories, one for each object kind.
-pub const FOLDERS: [&str; 3] = ["serviceimports", "endpointslices", "serviceexports"];
+pub const OUTPUT_FOLDERS: [&str; 3] = ["serviceimports", "endpointslices", "serviceexports"];
 /// The `apiVersion` of ServiceImports and ServiceExports.
-const API: &str = "multicluster.x-k8s.io/v1beta1";
+const MCS_API_VERSION: &str = "multicluster.x-k8s.io/v1beta1";
 
 /// File contents by their path in the output directory.
-pub type Output = BTreeMap<String, String>;
+pub type OutputFiles = BTreeMap<String, String>;
 
 /// Sets the transition times of conditions.
 #[derive(Debug, Clone, Copy)]
-struct Stamps<'a> {
+struct ConditionStamper<'a> {
     /// The previously written conditions.
-    transitions: &'a Transitions,
+    transitions: &'a ConditionHistory,
     /// The `lastTransitionTime` for conditions that change now.
     now: Millis,
 }
 
-impl Stamps<'_> {
-    fn stamp(&self, path: &str, drafts: Vec<(Draft, Option<i64>)>) -> Vec<Condition> {
+impl ConditionStamper<'_> {
+    fn stamp(&self, path: &str, drafts: Vec<(ConditionDraft, Option<i64>)>) -> Vec<Condition> {
         let before = self.transitions.of(path);
         drafts.into_iter().map(|(draft, generation)| draft.stamp(before, generation, self.now)).collect()
     }
@@ -52,17 +52,17 @@ impl Stamps<'_> {
 
 /// The desired content of the output directory, updated incrementally.
 #[derive(Debug, Default)]
-pub struct Desired {
-    sources: Sources,
-    output: Output,
+pub struct DesiredFiles {
+    sources: DesiredInputs,
+    output: OutputFiles,
     /// The output file paths of each import or export that has files.
-    paths: BTreeMap<Subject, Vec<String>>,
+    paths: BTreeMap<ReconcileKey, Vec<String>>,
 }
 
-impl Desired {
+impl DesiredFiles {
     /// The desired file contents, by path.
     #[must_use]
-    pub fn output(&self) -> &Output {
+    pub fn output(&self) -> &OutputFiles {
         &self.output
     }
 
@@ -70,18 +70,18 @@ impl Desired {
     ///
     /// # Errors
     /// Fails if an object cannot be serialized as YAML, which is a bug. The next call retries it.
-    pub fn follow(
+    pub fn update(
         &mut self,
-        sources: Sources,
-        transitions: &Transitions,
+        sources: DesiredInputs,
+        transitions: &ConditionHistory,
         now: Millis,
     ) -> Result<BTreeSet<String>, serde_saphyr::ser::Error> {
-        let stamps = Stamps { transitions, now };
+        let stamps = ConditionStamper { transitions, now };
         let mut made = Vec::new();
         for subject in sources.changed_since(&self.sources) {
             let files = match &subject {
-                Subject::Import(service) => import(&sources, service, stamps)?,
-                Subject::Export(service) => export(&sources, service, stamps)?,
+                ReconcileKey::Import(service) => import(&sources, service, stamps)?,
+                ReconcileKey::Export(service) => export(&sources, service, stamps)?,
             };
             made.push((subject, files));
         }
@@ -104,30 +104,30 @@ impl Desired {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ServiceImport {
+struct ServiceImportFile {
     api_version: &'static str,
     kind: &'static str,
-    metadata: Metadata,
+    metadata: FileObjectMeta,
     spec: ImportSpec,
     status: ImportStatus,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ServiceExport {
+struct ServiceExportFile {
     api_version: &'static str,
     kind: &'static str,
-    metadata: Metadata,
-    status: ExportStatus,
+    metadata: FileObjectMeta,
+    status: ExportFileStatus,
 }
 
 #[derive(Debug, Serialize)]
-struct ExportStatus {
+struct ExportFileStatus {
     conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Serialize)]
-struct Metadata {
+struct FileObjectMeta {
     name: String,
     namespace: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -136,19 +136,19 @@ struct Metadata {
     annotations: BTreeMap<String, String>,
 }
 
-impl Metadata {
+impl FileObjectMeta {
     fn of(service: &ServiceKey) -> Self {
         let (name, namespace) = (service.name.to_string(), service.namespace.to_string());
-        Metadata { name, namespace, labels: BTreeMap::new(), annotations: BTreeMap::new() }
+        FileObjectMeta { name, namespace, labels: BTreeMap::new(), annotations: BTreeMap::new() }
     }
 }
 
 fn import(
-    sources: &Sources,
+    sources: &DesiredInputs,
     service: &ServiceKey,
-    stamps: Stamps<'_>,
-) -> Result<Output, serde_saphyr::ser::Error> {
-    let mut files = Output::new();
+    stamps: ConditionStamper<'_>,
+) -> Result<OutputFiles, serde_saphyr::ser::Error> {
+    let mut files = OutputFiles::new();
     let Some(outbound) = sources.import(service) else { return Ok(files) };
     let path = format!("serviceimports/{}.{}.yaml", service.namespace, service.name);
     let text = render(&service_import(sources, outbound, &path, stamps))?;
@@ -160,20 +160,25 @@ fn import(
     Ok(files)
 }
 
-fn service_import(sources: &Sources, outbound: &Outbound, path: &str, stamps: Stamps<'_>) -> ServiceImport {
+fn service_import(
+    sources: &DesiredInputs,
+    outbound: &OutboundService,
+    path: &str,
+    stamps: ConditionStamper<'_>,
+) -> ServiceImportFile {
     let import = &outbound.import;
     // Proxies accept connections on these addresses regardless of the endpoints' IP family.
     let families: Vec<IpFamily> = match import.service_type {
         ServiceType::Headless => import.ip_families.clone(),
         ServiceType::ClusterSetIp => outbound.addresses.iter().map(|a| family_of(*a)).collect(),
     };
-    let mut metadata = Metadata::of(&import.service);
-    metadata.labels = crossing(&import.labels);
-    metadata.labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-    metadata.annotations = crossing(&import.annotations);
+    let mut metadata = FileObjectMeta::of(&import.service);
+    metadata.labels = importable_metadata(&import.labels);
+    metadata.labels.insert(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned());
+    metadata.annotations = importable_metadata(&import.annotations);
     let conditions = stamps.stamp(path, vec![(ready(sources, outbound), None)]);
-    ServiceImport {
-        api_version: API,
+    ServiceImportFile {
+        api_version: MCS_API_VERSION,
         kind: "ServiceImport",
         metadata,
         spec: ImportSpec::of(import, &outbound.addresses, &families),
@@ -181,46 +186,47 @@ fn service_import(sources: &Sources, outbound: &Outbound, path: &str, stamps: St
     }
 }
 
-fn ready(sources: &Sources, outbound: &Outbound) -> Draft {
+fn ready(sources: &DesiredInputs, outbound: &OutboundService) -> ConditionDraft {
     let import = &outbound.import;
     if import.service_type == ServiceType::ClusterSetIp && outbound.addresses.is_empty() {
         let message = "it has no address: none is left in this cluster's --address-range, or the agent cannot save one \
                        in its --dir";
-        return Draft::new("Ready", "False", "Pending", message.to_owned());
+        return ConditionDraft::new("Ready", "False", "Pending", message.to_owned());
     }
-    let ground = Ground::of(import, Front::Sidecars, |cluster| sources.common.stands_in(cluster));
-    let gaps = match reach(import, &ground) {
+    let context =
+        ReachContext::of(import, ImportDataplane::Sidecars, |cluster| sources.common.has_gateways(cluster));
+    let gaps = match reach(import, &context) {
         Ok(gaps) => gaps,
-        Err(OutOfReach { reason, message }) => {
-            return Draft::new("Ready", "False", &reason, shorten(message));
+        Err(UnreachableImport { reason, message }) => {
+            return ConditionDraft::new("Ready", "False", &reason, shorten(message));
         }
     };
     let (candidates, clusters) = (import.in_use().count(), import.clusters.len());
     let message =
         format!("endpoints and gateways that lead to it: {candidates}; clusters that export it: {clusters}");
-    Draft::new("Ready", "True", "Ready", with_notes(message, &gaps.sentences()))
+    ConditionDraft::new("Ready", "True", "Ready", with_notes(message, &gaps.sentences()))
 }
 
 fn export(
-    sources: &Sources,
+    sources: &DesiredInputs,
     service: &ServiceKey,
-    stamps: Stamps<'_>,
-) -> Result<Output, serde_saphyr::ser::Error> {
-    let Some(shard) = sources.common.catalog.shards.get(service) else { return Ok(Output::new()) };
+    stamps: ConditionStamper<'_>,
+) -> Result<OutputFiles, serde_saphyr::ser::Error> {
+    let Some(shard) = sources.common.catalog.shards.get(service) else { return Ok(OutputFiles::new()) };
     let path = format!("serviceexports/{}.{}.yaml", service.namespace, service.name);
     let conditions = conditions(sources, service, shard, stamps.transitions.of(&path));
     let conditions = stamps.stamp(&path, conditions);
-    let text = render(&ServiceExport {
-        api_version: API,
+    let text = render(&ServiceExportFile {
+        api_version: MCS_API_VERSION,
         kind: "ServiceExport",
-        metadata: Metadata::of(service),
-        status: ExportStatus { conditions },
+        metadata: FileObjectMeta::of(service),
+        status: ExportFileStatus { conditions },
     })?;
-    Ok(Output::from([(path, text)]))
+    Ok(OutputFiles::from([(path, text)]))
 }
 
 fn render<T: Serialize>(object: &T) -> Result<String, serde_saphyr::ser::Error> {
-    Ok(format!("{MARK}{}", serde_saphyr::to_string(object)?))
+    Ok(format!("{MANAGED_FILE_HEADER}{}", serde_saphyr::to_string(object)?))
 }
 
 #[cfg(test)]

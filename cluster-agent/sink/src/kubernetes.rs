@@ -27,25 +27,25 @@ mod write_guard;
 mod writer;
 
 pub use metrics::SinkMetrics;
-pub use preflight::{GroundError, unclaimed};
+pub use preflight::{SinkPreflightError, check_unclaimed};
 
-use crate::{Outcome, service_cidrs};
-use api::{Resources, Versions};
-use cache::object::Kind;
-use cache::reflector::{EVENTS, QUIET, WatchEvent};
-use events::Teller;
-use gateways::{Gateways, Trust, turned};
+use crate::{SinkStatus, service_cidrs};
+use api::{McsApiVersions, SinkApiResources};
+use cache::object::SinkKind;
+use cache::reflector::{EVENT_QUEUE_CAPACITY, RECOVERY_CHECK_DELAY, SinkWatchEvent};
+use events::SinkEventRecorder;
+use gateways::{KnownGateways, SliceTrustWindow, changed_ports};
 use kube::Client;
-use objects::derived::Marks;
-use plan::Setting;
-use reconciler::Conductor;
-use schema::Missing;
+use objects::derived::ExtraServiceMetadata;
+use plan::PlanContext;
+use reconciler::SinkReconciler;
+use schema::UnsupportedFields;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_model::desired::{Acknowledged, Confirmed, Edition, Sources};
-use sealane_agent_model::gateway_ports::{Doors, Listening};
-use sealane_agent_model::proxy_config::{Common, Given};
-use sealane_agent_model::shared_map::Shared;
-use sealane_agent_model::view::Held;
+use sealane_agent_model::desired::{AcknowledgedExports, ConfirmedExports, DesiredInputs, ExportVersion};
+use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
+use sealane_agent_model::proxy_config::{AssignedAddresses, SharedProxyConfig};
+use sealane_agent_model::shared_map::SharedMap;
+use sealane_agent_model::view::CachedView;
 use sealane_core::identity::FederationId;
 use sealane_core::model::service::IpFamily;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -62,28 +62,28 @@ use tokio::sync::{mpsc, watch as channel};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use write_guard::{Footing, Stand, Verdict};
-use writer::{Done, Writer};
+use write_guard::{PreflightScope, PreflightVerdict, SinkWriteGuard};
+use writer::{ReconcileResult, SinkEffectExecutor};
 
 /// The initial and maximum backoff for API discovery and preflight checks.
-const GROUND: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
+const PREFLIGHT_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
 /// How often API discovery is repeated. While a kind cannot be read, it is repeated after the maximum preflight backoff.
-const SURVEY: Duration = Duration::from_secs(300);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum interval between status updates.
-const STATUS: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How many watch events are applied before planning.
-const BATCH: usize = 256;
+const MAX_EVENTS_PER_BATCH: usize = 256;
 /// Limit on concurrent writes that belong to no service.
-const ASIDES: usize = 4;
+const MAX_CONCURRENT_CLEANUPS: usize = 4;
 /// How long writes in flight may take to finish.
-const ENDING: Duration = sealane_agent_k8s::leader_election::WRITE;
+const SHUTDOWN_TIMEOUT: Duration = sealane_agent_k8s::leader_election::LEADER_WRITE_TIMEOUT;
 
 /// The clusterset addresses of imports.
-pub type ImportAddresses = Shared<ServiceKey, Given>;
+pub type ImportAddresses = SharedMap<ServiceKey, AssignedAddresses>;
 
 /// The inputs and outputs of the Kubernetes sink.
 #[derive(Debug)]
-pub struct Inputs {
+pub struct KubernetesSinkInputs {
     /// The name of this cluster.
     pub cluster: ClusterName,
     /// The federation's id.
@@ -93,35 +93,35 @@ pub struct Inputs {
     /// The name of this replica in Events.
     pub replica: String,
     /// Extra labels and annotations for derived Services.
-    pub marks: Marks,
+    pub marks: ExtraServiceMetadata,
     /// The cluster's current view.
-    pub held: channel::Receiver<Arc<Held>>,
+    pub cached_view: channel::Receiver<Arc<CachedView>>,
     /// The shared proxy configuration.
-    pub common: channel::Receiver<Option<Arc<Common>>>,
+    pub common: channel::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// Exports that the servers rejected.
     pub refused: channel::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
     /// The export versions that the servers acknowledged.
-    pub acknowledged: channel::Receiver<Acknowledged>,
+    pub acknowledged: channel::Receiver<AcknowledgedExports>,
     /// The export versions that the view reflects.
-    pub confirmed: Confirmed,
+    pub confirmed: ConfirmedExports,
     /// Publishes the addresses that the API server assigned to imports, after the initial sync. Every replica does this.
     pub assigned: channel::Sender<ImportAddresses>,
     /// Publishes the gateway ports that slices record, after the initial sync. Every replica does this.
-    pub doors: channel::Sender<Arc<Doors>>,
+    pub gateway_ports: channel::Sender<Arc<GatewayPortMap>>,
     /// This cluster's gateways, with their open gateway ports.
-    pub listening: channel::Receiver<Arc<Listening>>,
+    pub listening: channel::Receiver<Arc<OpenGatewayPorts>>,
     /// The cluster's Service CIDRs; empty until they are known.
     pub ranges: channel::Receiver<Vec<Cidr>>,
     /// Publishes the result of writing.
-    pub outcome: channel::Sender<Outcome>,
+    pub outcome: channel::Sender<SinkStatus>,
     /// Publishes the service errors found in the cluster's objects. Every replica does this.
-    pub troubles: channel::Sender<Arc<BTreeMap<ServiceKey, String>>>,
+    pub service_errors: channel::Sender<Arc<BTreeMap<ServiceKey, String>>>,
     /// The sink's metrics.
     pub metrics: Arc<SinkMetrics>,
     /// Changes when the API server may have been restored from a backup, which triggers a relist.
     pub restored: channel::Receiver<u64>,
     /// Whether the last view said that the cluster was removed from the federation.
-    pub over: bool,
+    pub removed: bool,
 }
 
 /// The rejection that all exports of a removed cluster show.
@@ -130,46 +130,51 @@ fn removal() -> Refusal {
     Refusal { code: RefusalCode::Forbidden, message }
 }
 
-impl Inputs {
-    fn sources(&mut self) -> Option<(Sources, [Revision; 2])> {
+impl KubernetesSinkInputs {
+    fn sources(&mut self) -> Option<(DesiredInputs, [Revision; 2])> {
         // Rejections are published before the acknowledgement, so read them after it.
         let acknowledged = self.acknowledged.borrow_and_update().clone();
-        let held = self.held.borrow_and_update().clone();
-        let mut confirmed = self.confirmed.follow(&acknowledged, held.revision);
+        let cached_view = self.cached_view.borrow_and_update().clone();
+        let mut confirmed = self.confirmed.update(&acknowledged, cached_view.revision);
         let mut refused = self.refused.borrow_and_update().clone();
         // The desired state is incomplete until the shared configuration exists.
         let common = self.common.borrow_and_update().clone()?;
         let revisions = [common.revision, common.changed];
-        self.over = held.is_over();
-        if self.over {
+        self.removed = cached_view.is_removed();
+        if self.removed {
             let exports = common.catalog.shards.keys().cloned();
             refused = Arc::new(exports.map(|service| (service, removal())).collect());
             // No server will acknowledge the exports any more, so treat them as confirmed.
-            confirmed = Edition::all(&common.catalog.shards);
+            confirmed = ExportVersion::all(&common.catalog.shards);
         }
-        Some((Sources { common, exports: held.items.clone(), refused, confirmed }, revisions))
+        Some((DesiredInputs { common, exports: cached_view.items.clone(), refused, confirmed }, revisions))
     }
 }
 
 /// Reconciles the cluster with the view while this replica is the leader, until `stop`. Restarts when the served APIs
 /// change, such as the CRD version.
-pub async fn run(client: Client, mut inputs: Inputs, leadership: Leadership, stop: CancellationToken) {
+pub async fn run(
+    client: Client,
+    mut inputs: KubernetesSinkInputs,
+    leadership: Leadership,
+    stop: CancellationToken,
+) {
     loop {
-        let ground = stop.run_until_cancelled(stand(&client, &inputs)).await;
-        let Some((resources, standing)) = ground else { return };
-        let (sender, events) = mpsc::channel(EVENTS);
+        let discovered = stop.run_until_cancelled(discover_with_retry(&client, &inputs)).await;
+        let Some((resources, capabilities)) = discovered else { return };
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut watches = JoinSet::new();
-        for kind in [Kind::Import, Kind::Export, Kind::Service, Kind::Slice] {
+        for kind in [SinkKind::Import, SinkKind::Export, SinkKind::Service, SinkKind::Slice] {
             watches.spawn(cache::reflector::watch(
                 resources.clone(),
                 kind,
                 inputs.restored.clone(),
                 sender.clone(),
-                QUIET,
+                RECOVERY_CHECK_DELAY,
             ));
         }
         drop(sender);
-        let sink = Sink::new(client.clone(), resources, standing, inputs, leadership.clone());
+        let sink = KubernetesSink::new(client.clone(), resources, capabilities, inputs, leadership.clone());
         inputs = sink.serve(events, &stop).await;
         if stop.is_cancelled() {
             return;
@@ -179,174 +184,187 @@ pub async fn run(client: Client, mut inputs: Inputs, leadership: Leadership, sto
 
 /// The IP families, API versions and CRD fields that the cluster supports.
 #[derive(Debug)]
-struct Standing {
+struct ClusterCapabilities {
     families: Vec<IpFamily>,
-    versions: Versions,
-    missing: Missing,
+    versions: McsApiVersions,
+    missing: UnsupportedFields,
 }
 
-impl Standing {
-    fn is_of(&self, setting: &Setting) -> bool {
-        let Standing { families, versions, missing } = self;
+impl ClusterCapabilities {
+    fn matches(&self, setting: &PlanContext) -> bool {
+        let ClusterCapabilities { families, versions, missing } = self;
         (families, versions, missing) == (&setting.families, &setting.versions, &setting.missing)
     }
 }
 
 /// Discovers the cluster's capabilities, and retries until that succeeds.
-async fn stand(client: &Client, inputs: &Inputs) -> (Resources, Standing) {
-    let mut backoff = Backoff::new(GROUND.0, GROUND.1);
+async fn discover_with_retry(
+    client: &Client,
+    inputs: &KubernetesSinkInputs,
+) -> (SinkApiResources, ClusterCapabilities) {
+    let mut backoff = Backoff::new(PREFLIGHT_BACKOFF.0, PREFLIGHT_BACKOFF.1);
     loop {
-        match survey(client, &inputs.namespace, &inputs.marks).await {
-            Ok(standing) => {
-                let fields = standing.missing.names();
+        match discover_capabilities(client, &inputs.namespace, &inputs.marks).await {
+            Ok(capabilities) => {
+                let fields = capabilities.missing.names();
                 if !fields.is_empty() {
                     tracing::warn!(
                         ?fields,
                         "the installed ServiceImport CRD lacks these fields: the agent omits them"
                     );
                 }
-                return (Resources::new(client.clone(), standing.versions), standing);
+                return (SinkApiResources::new(client.clone(), capabilities.versions), capabilities);
             }
             Err(error) => {
                 tracing::warn!(error = %error, "cannot write to the cluster yet: retrying");
                 let error = Some(error.to_string());
-                inputs.outcome.send_if_modified(|o| o.written(0, Vec::new(), error));
+                inputs.outcome.send_if_modified(|o| o.record_write(0, Vec::new(), error));
             }
         }
-        sleep(backoff.pause()).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 
-async fn survey(client: &Client, namespace: &str, marks: &Marks) -> Result<Standing, GroundError> {
+async fn discover_capabilities(
+    client: &Client,
+    namespace: &str,
+    marks: &ExtraServiceMetadata,
+) -> Result<ClusterCapabilities, SinkPreflightError> {
     let versions = preflight::versions(client).await?;
-    let missing = preflight::missing(client, &versions.of(Kind::Import)).await?;
+    let missing = preflight::missing_fields(client, &versions.of(SinkKind::Import)).await?;
     let families = preflight::families(client, namespace, marks).await?;
-    Ok(Standing { families, versions, missing })
+    Ok(ClusterCapabilities { families, versions, missing })
 }
 
-struct Sink {
+struct KubernetesSink {
     client: Client,
-    inputs: Inputs,
+    inputs: KubernetesSinkInputs,
     leadership: Leadership,
-    conductor: Conductor,
-    setting: Setting,
-    writer: Writer,
-    footing: Footing,
+    reconciler: SinkReconciler,
+    setting: PlanContext,
+    writer: SinkEffectExecutor,
+    write_guard: SinkWriteGuard,
     /// Whether the gateways recorded in slices are trusted.
-    trust: Trust,
+    update_trust: SliceTrustWindow,
     /// The preflight check in flight.
-    looks: JoinSet<Result<(), GroundError>>,
+    preflights: JoinSet<Result<(), SinkPreflightError>>,
     /// The API discovery in flight.
-    surveys: JoinSet<Result<Standing, GroundError>>,
+    discoveries: JoinSet<Result<ClusterCapabilities, SinkPreflightError>>,
     /// When the last discovery began.
-    surveyed: Instant,
-    workers: JoinSet<Done>,
+    last_discovery: Instant,
+    workers: JoinSet<ReconcileResult>,
     /// The writes in flight that belong to no service.
-    asides: JoinSet<Done>,
+    cleanups: JoinSet<ReconcileResult>,
 }
 
 /// The reason why the sink's loop woke up.
-enum Wake {
+enum SinkWakeup {
     Stop,
-    Observed(Option<WatchEvent>),
-    Done(Result<Done, JoinError>),
-    Looked(Result<Result<(), GroundError>, JoinError>),
-    Surveyed(Result<Standing, GroundError>),
+    Observed(Option<SinkWatchEvent>),
+    Done(Result<ReconcileResult, JoinError>),
+    PreflightDone(Result<Result<(), SinkPreflightError>, JoinError>),
+    DiscoveryDone(Result<ClusterCapabilities, SinkPreflightError>),
     Sources,
     Gateways,
     Leadership,
     Time,
 }
 
-impl Sink {
+impl KubernetesSink {
     fn new(
         client: Client,
-        resources: Resources,
-        standing: Standing,
-        mut inputs: Inputs,
+        resources: SinkApiResources,
+        capabilities: ClusterCapabilities,
+        mut inputs: KubernetesSinkInputs,
         leadership: Leadership,
     ) -> Self {
-        let conductor = Conductor::new(Instant::now(), inputs.metrics.clone());
-        let teller = Teller::new(resources.clone(), &inputs.replica, conductor.limiter());
-        let setting = Setting {
+        let reconciler = SinkReconciler::new(Instant::now(), inputs.metrics.clone());
+        let recorder = SinkEventRecorder::new(resources.clone(), &inputs.replica, reconciler.limiter());
+        let setting = PlanContext {
             cluster: inputs.cluster.clone(),
-            families: standing.families,
-            versions: standing.versions,
-            missing: standing.missing,
+            families: capabilities.families,
+            versions: capabilities.versions,
+            missing: capabilities.missing,
             federation: inputs.federation,
             revision: Revision::default(),
             changed: Revision::default(),
             now: clock::now(),
-            marks: inputs.marks.clone(),
-            gateways: Gateways {
+            extra_metadata: inputs.marks.clone(),
+            gateways: KnownGateways {
                 listening: inputs.listening.borrow_and_update().clone(),
-                ..Gateways::default()
+                ..KnownGateways::default()
             },
-            addressed: service_cidrs::share(&inputs.ranges.borrow()),
+            address_budget: service_cidrs::remote_endpoint_budget(&inputs.ranges.borrow()),
         };
-        Sink {
+        KubernetesSink {
             client,
-            conductor,
+            reconciler,
             setting,
-            writer: Writer { resources, teller, leadership: leadership.clone() },
+            writer: SinkEffectExecutor { resources, recorder, leadership: leadership.clone() },
             leadership,
             inputs,
-            footing: Footing::new(GROUND),
-            trust: Trust::default(),
-            looks: JoinSet::new(),
-            surveys: JoinSet::new(),
-            surveyed: Instant::now(),
+            write_guard: SinkWriteGuard::new(PREFLIGHT_BACKOFF),
+            update_trust: SliceTrustWindow::default(),
+            preflights: JoinSet::new(),
+            discoveries: JoinSet::new(),
+            last_discovery: Instant::now(),
             workers: JoinSet::new(),
-            asides: JoinSet::new(),
+            cleanups: JoinSet::new(),
         }
     }
 
     /// Runs the sink. Returns the inputs when it is stopped or the cluster's capabilities change.
-    async fn serve(mut self, mut events: mpsc::Receiver<WatchEvent>, stop: &CancellationToken) -> Inputs {
-        let mut told = Instant::now();
-        self.follow();
+    async fn serve(
+        mut self,
+        mut events: mpsc::Receiver<SinkWatchEvent>,
+        stop: &CancellationToken,
+    ) -> KubernetesSinkInputs {
+        let mut next_status = Instant::now();
+        self.update_sources();
         loop {
-            let (leads, now) = (self.leadership.may_write(), Instant::now());
-            self.conductor.forgive(now);
-            let term = self.leadership.term().filter(|_| leads);
-            self.footing.stand(term.map(|term| Stand { term, over: self.inputs.over }));
+            let (is_leader, now) = (self.leadership.may_write(), Instant::now());
+            self.reconciler.requeue_due(now);
+            let term = self.leadership.term().filter(|_| is_leader);
+            self.write_guard.scope(term.map(|term| PreflightScope { term, removed: self.inputs.removed }));
             // The trust period starts only once this replica can write, because syncing a large cluster takes a while.
-            self.trust(term.filter(|_| self.conductor.knows()), now);
-            if self.conductor.knows() && self.footing.look(now) {
-                self.look();
+            self.update_trust(term.filter(|_| self.reconciler.is_synced()), now);
+            if self.reconciler.is_synced() && self.write_guard.begin_check(now) {
+                self.start_preflight();
             }
-            if self.footing.is_clear() {
+            if self.write_guard.may_write() {
                 self.dispatch();
             }
-            if told <= now {
-                told = now + STATUS;
-                if self.footing.is_clear() || !leads {
-                    self.tell();
+            if next_status <= now {
+                next_status = now + STATUS_INTERVAL;
+                if self.write_guard.may_write() || !is_leader {
+                    self.publish_status();
                 }
-                self.inputs.metrics.tell(self.conductor.counted(now));
+                self.inputs.metrics.set_gauges(self.reconciler.gauges(now));
             }
-            let due = self.surveyed + if self.conductor.reads_all() { SURVEY } else { GROUND.1 };
-            if due <= now && self.surveys.is_empty() {
-                self.surveyed = now;
+            let due = self.last_discovery
+                + if self.reconciler.all_kinds_readable() { DISCOVERY_INTERVAL } else { PREFLIGHT_BACKOFF.1 };
+            if due <= now && self.discoveries.is_empty() {
+                self.last_discovery = now;
                 let (client, namespace) = (self.client.clone(), self.inputs.namespace.clone());
                 let marks = self.inputs.marks.clone();
-                self.surveys.spawn(async move { survey(&client, &namespace, &marks).await });
+                self.discoveries
+                    .spawn(async move { discover_capabilities(&client, &namespace, &marks).await });
             }
             // The status interval also wakes the loop often enough for discovery.
-            let wakes = [self.footing.wakes(), self.conductor.wakes(), Some(told)];
-            let wakes = wakes.into_iter().flatten().min().unwrap_or(told);
-            match self.wake(&mut events, wakes, leads, stop).await {
-                Wake::Stop => break,
-                Wake::Observed(None) | Wake::Done(Err(_)) | Wake::Looked(Err(_)) => {
+            let wakes = [self.write_guard.next_wakeup(), self.reconciler.next_wakeup(), Some(next_status)];
+            let wakes = wakes.into_iter().flatten().min().unwrap_or(next_status);
+            match self.wake(&mut events, wakes, is_leader, stop).await {
+                SinkWakeup::Stop => break,
+                SinkWakeup::Observed(None) | SinkWakeup::Done(Err(_)) | SinkWakeup::PreflightDone(Err(_)) => {
                     // A sink task panicked, which was logged. Stop, because a replica that cannot write must not hold the
                     // Lease.
                     stop.cancel();
                     break;
                 }
-                Wake::Observed(Some(event)) => self.observe(event, &mut events),
-                Wake::Done(Ok(done)) => self.conductor.done(done, Instant::now()),
-                Wake::Looked(Ok(found)) => self.looked(found),
-                Wake::Surveyed(Ok(found)) if !found.is_of(&self.setting) => {
+                SinkWakeup::Observed(Some(event)) => self.observe(event, &mut events),
+                SinkWakeup::Done(Ok(done)) => self.reconciler.on_done(done, Instant::now()),
+                SinkWakeup::PreflightDone(Ok(found)) => self.finish_preflight(found),
+                SinkWakeup::DiscoveryDone(Ok(found)) if !found.matches(&self.setting) => {
                     let (before, now) = (self.setting.versions, found.versions);
                     tracing::warn!(
                         ?before,
@@ -356,126 +374,126 @@ impl Sink {
                     break;
                 }
                 // Unchanged. Discovery repeats later.
-                Wake::Surveyed(_) => {}
-                Wake::Sources => self.follow(),
-                Wake::Gateways => self.listen(),
-                Wake::Leadership => self.conductor.doubt(),
-                Wake::Time => {}
+                SinkWakeup::DiscoveryDone(_) => {}
+                SinkWakeup::Sources => self.update_sources(),
+                SinkWakeup::Gateways => self.update_open_ports(),
+                SinkWakeup::Leadership => self.reconciler.requeue_all(),
+                SinkWakeup::Time => {}
             }
         }
         // Let requests in flight finish or time out before the Lease is released.
         let ended = async {
             while self.workers.join_next().await.is_some() {}
-            while self.asides.join_next().await.is_some() {}
-            while self.looks.join_next().await.is_some() {}
+            while self.cleanups.join_next().await.is_some() {}
+            while self.preflights.join_next().await.is_some() {}
         };
-        let _ = tokio::time::timeout(ENDING, ended).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await;
         self.inputs
     }
 
     async fn wake(
         &mut self,
-        events: &mut mpsc::Receiver<WatchEvent>,
+        events: &mut mpsc::Receiver<SinkWatchEvent>,
         wakes: Instant,
-        leads: bool,
+        is_leader: bool,
         stop: &CancellationToken,
-    ) -> Wake {
+    ) -> SinkWakeup {
         tokio::select! {
-            () = stop.cancelled() => Wake::Stop,
-            event = events.recv() => Wake::Observed(event),
-            Some(done) = self.workers.join_next() => Wake::Done(done),
-            Some(found) = self.looks.join_next() => Wake::Looked(found),
-            Some(Ok(found)) = self.surveys.join_next() => Wake::Surveyed(found),
-            Ok(()) = self.inputs.common.changed() => Wake::Sources,
-            Ok(()) = self.inputs.held.changed() => Wake::Sources,
-            Ok(()) = self.inputs.refused.changed() => Wake::Sources,
-            Ok(()) = self.inputs.acknowledged.changed() => Wake::Sources,
-            Ok(()) = self.inputs.listening.changed() => Wake::Gateways,
-            () = self.leadership.writable(), if !leads => Wake::Leadership,
-            () = sleep_until(wakes) => Wake::Time,
+            () = stop.cancelled() => SinkWakeup::Stop,
+            event = events.recv() => SinkWakeup::Observed(event),
+            Some(done) = self.workers.join_next() => SinkWakeup::Done(done),
+            Some(found) = self.preflights.join_next() => SinkWakeup::PreflightDone(found),
+            Some(Ok(found)) = self.discoveries.join_next() => SinkWakeup::DiscoveryDone(found),
+            Ok(()) = self.inputs.common.changed() => SinkWakeup::Sources,
+            Ok(()) = self.inputs.cached_view.changed() => SinkWakeup::Sources,
+            Ok(()) = self.inputs.refused.changed() => SinkWakeup::Sources,
+            Ok(()) = self.inputs.acknowledged.changed() => SinkWakeup::Sources,
+            Ok(()) = self.inputs.listening.changed() => SinkWakeup::Gateways,
+            () = self.leadership.writable(), if !is_leader => SinkWakeup::Leadership,
+            () = sleep_until(wakes) => SinkWakeup::Time,
         }
     }
 
-    fn follow(&mut self) {
+    fn update_sources(&mut self) {
         if let Some((sources, revisions)) = self.inputs.sources() {
             [self.setting.revision, self.setting.changed] = revisions;
-            self.conductor.follow(sources);
-            self.conductor.catch_up();
+            self.reconciler.update_sources(sources);
+            self.reconciler.requeue_behind();
         }
     }
 
     /// Trusts the gateways recorded in slices for a while after this replica begins to write.
-    fn trust(&mut self, term: Option<u32>, now: Instant) {
-        let trusting = self.trust.lasts(term, now);
+    fn update_trust(&mut self, term: Option<u32>, now: Instant) {
+        let trusting = self.update_trust.is_active(term, now);
         if std::mem::replace(&mut self.setting.gateways.trusting, trusting) != trusting {
-            self.conductor.reopen_all();
+            self.reconciler.requeue_all_gateway_ports();
         }
     }
 
     /// Applies the gateways' open ports.
-    fn listen(&mut self) {
+    fn update_open_ports(&mut self) {
         let now = self.inputs.listening.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.setting.gateways.listening, now.clone());
         if self.setting.gateways.trusting && before.keys().ne(now.keys()) {
             // During the trust period, gateways in slices count while they are ready.
-            self.conductor.reopen_all();
+            self.reconciler.requeue_all_gateway_ports();
         } else {
-            self.conductor.reopen(&turned(&before, &now));
+            self.reconciler.requeue_gateway_ports(&changed_ports(&before, &now));
         }
     }
 
-    fn observe(&mut self, first: WatchEvent, events: &mut mpsc::Receiver<WatchEvent>) {
-        self.conductor.observe(first);
-        for _ in 1..BATCH {
+    fn observe(&mut self, first: SinkWatchEvent, events: &mut mpsc::Receiver<SinkWatchEvent>) {
+        self.reconciler.observe(first);
+        for _ in 1..MAX_EVENTS_PER_BATCH {
             match events.try_recv() {
-                Ok(event) => self.conductor.observe(event),
+                Ok(event) => self.reconciler.observe(event),
                 Err(_) => break,
             }
         }
-        if let Some(doors) = self.conductor.doors() {
-            watch_ext::tell(&self.inputs.doors, doors.clone());
+        if let Some(gateway_ports) = self.reconciler.gateway_ports() {
+            watch_ext::send_if_changed(&self.inputs.gateway_ports, gateway_ports.clone());
         }
-        let Some(assigned) = self.conductor.assigned() else { return };
-        self.inputs.assigned.send_if_modified(|told| {
-            let differs = told != assigned;
+        let Some(assigned) = self.reconciler.assigned() else { return };
+        self.inputs.assigned.send_if_modified(|next_status| {
+            let differs = next_status != assigned;
             if differs {
-                told.clone_from(assigned);
+                next_status.clone_from(assigned);
             }
             differs
         });
         // Readiness also waits for the gateway ports. Otherwise gateways would consider them removed and close them.
-        if self.conductor.doors().is_some() {
-            self.inputs.outcome.send_if_modified(|outcome| std::mem::take(&mut outcome.addresses_awaited));
+        if self.reconciler.gateway_ports().is_some() {
+            self.inputs.outcome.send_if_modified(|outcome| std::mem::take(&mut outcome.addresses_pending));
         }
     }
 
     /// Starts the check that no other controller federates this cluster.
-    fn look(&mut self) {
-        let other = preflight::other_controller(&self.conductor.observed);
-        let (client, leadership, over) = (self.client.clone(), self.leadership.clone(), self.inputs.over);
+    fn start_preflight(&mut self) {
+        let other = preflight::other_controller(&self.reconciler.observed);
+        let (client, leadership, over) = (self.client.clone(), self.leadership.clone(), self.inputs.removed);
         let names = [self.setting.cluster.to_string(), self.inputs.federation.to_string()];
-        self.looks.spawn(async move {
+        self.preflights.spawn(async move {
             other?;
             if over {
-                return preflight::disown(&client, &leadership).await;
+                return preflight::delete_properties(&client, &leadership).await;
             }
-            preflight::properties(&client, &leadership, names.each_ref().map(String::as_str)).await
+            preflight::ensure_properties(&client, &leadership, names.each_ref().map(String::as_str)).await
         });
     }
 
-    fn looked(&mut self, found: Result<(), GroundError>) {
+    fn finish_preflight(&mut self, found: Result<(), SinkPreflightError>) {
         // Check again: another controller may have appeared meanwhile.
-        let found = found.and_then(|()| preflight::other_controller(&self.conductor.observed));
-        match self.footing.looked(found, Instant::now()) {
-            Verdict::Cleared => {
-                self.conductor.doubt();
-                tracing::info!(objects = self.conductor.observed.len(), "started writing to the cluster");
+        let found = found.and_then(|()| preflight::other_controller(&self.reconciler.observed));
+        match self.write_guard.finish_check(found, Instant::now()) {
+            PreflightVerdict::Cleared => {
+                self.reconciler.requeue_all();
+                tracing::info!(objects = self.reconciler.observed.len(), "started writing to the cluster");
             }
-            Verdict::Same => {}
-            Verdict::Refused(error) => {
+            PreflightVerdict::Unchanged => {}
+            PreflightVerdict::Refused(error) => {
                 tracing::error!(error = %error, "the agent is not writing to the cluster");
-                let (objects, error) = (self.conductor.observed.len(), Some(error.to_string()));
-                self.inputs.outcome.send_if_modified(|o| o.written(objects, Vec::new(), error));
+                let (objects, error) = (self.reconciler.observed.len(), Some(error.to_string()));
+                self.inputs.outcome.send_if_modified(|o| o.record_write(objects, Vec::new(), error));
             }
         }
     }
@@ -483,23 +501,23 @@ impl Sink {
     fn dispatch(&mut self) {
         self.setting.now = clock::now();
         // No requeue is needed: services that wait for an address are retried periodically.
-        self.setting.addressed = service_cidrs::share(&self.inputs.ranges.borrow());
-        while let Some((service, effects)) = self.conductor.next(&self.setting, Instant::now()) {
-            self.workers.spawn(self.writer.clone().work(service, effects));
+        self.setting.address_budget = service_cidrs::remote_endpoint_budget(&self.inputs.ranges.borrow());
+        while let Some((service, effects)) = self.reconciler.next(&self.setting, Instant::now()) {
+            self.workers.spawn(self.writer.clone().execute(service, effects));
         }
         // Ignore the results of cleanups: the watch shows their effect, and failed ones are retried.
-        while self.asides.try_join_next().is_some() {}
-        let room = ASIDES - self.asides.len();
-        for (key, effects) in self.conductor.misnamed.due(&self.setting, Instant::now(), room) {
-            let nobody = ServiceKey::first_of(&key.namespace);
-            self.asides.spawn(self.writer.clone().work(nobody, effects));
+        while self.cleanups.try_join_next().is_some() {}
+        let free_slots = MAX_CONCURRENT_CLEANUPS - self.cleanups.len();
+        for (key, effects) in self.reconciler.misnamed.due(&self.setting, Instant::now(), free_slots) {
+            let placeholder = ServiceKey::first_of(&key.namespace);
+            self.cleanups.spawn(self.writer.clone().execute(placeholder, effects));
         }
     }
 
-    fn tell(&self) {
-        let (objects, foreign, error) = self.conductor.told();
-        self.inputs.outcome.send_if_modified(|outcome| outcome.written(objects, foreign, error));
-        watch_ext::tell(&self.inputs.troubles, self.conductor.troubles().clone());
+    fn publish_status(&self) {
+        let (objects, foreign, error) = self.reconciler.status();
+        self.inputs.outcome.send_if_modified(|outcome| outcome.record_write(objects, foreign, error));
+        watch_ext::send_if_changed(&self.inputs.service_errors, self.reconciler.service_errors().clone());
     }
 }
 
@@ -507,48 +525,50 @@ impl Sink {
 mod tests {
     use super::*;
     use sealane_agent_model::desired::conditions;
-    use sealane_agent_model::proxy_config::testing::{World, catalog, exported, held, import, name, shard};
+    use sealane_agent_model::proxy_config::testing::{
+        ConfigTestState, catalog, exported, held, import, name, shard,
+    };
 
     #[test]
-    fn after_a_goodbye_nothing_is_imported_and_exports_say_so() {
+    fn removed_cluster_imports_nothing_and_exports_say_so() {
         let catalog = catalog(&[("shop/web", shard(&["web-0"]))]);
         let items = vec![
             sealane_core::view::ViewItem::Import(import("shop/web", vec![])),
             exported("shop/web", &["west"]),
         ];
-        let mut world = World::new(held(7, items), catalog);
-        let before = world.make(&Common::default());
+        let mut world = ConfigTestState::new(held(7, items), catalog);
+        let before = world.build(&SharedProxyConfig::default());
         let (telling, common) = channel::channel(Some(Arc::new(before.clone())));
-        let (saying, held) = channel::channel(Arc::new(world.held.clone()));
-        let mut inputs = Inputs {
+        let (saying, cached_view) = channel::channel(Arc::new(world.held.clone()));
+        let mut inputs = KubernetesSinkInputs {
             cluster: name("east"),
             federation: FederationId([7; 16]),
             namespace: "sealane-system".to_owned(),
             replica: "replica".to_owned(),
-            marks: Marks::default(),
-            held,
+            marks: ExtraServiceMetadata::default(),
+            cached_view,
             common,
             refused: channel::channel(Arc::default()).1,
-            acknowledged: channel::channel(Acknowledged::default()).1,
-            confirmed: Confirmed::default(),
+            acknowledged: channel::channel(AcknowledgedExports::default()).1,
+            confirmed: ConfirmedExports::default(),
             assigned: channel::Sender::new(ImportAddresses::new()),
-            doors: channel::Sender::default(),
+            gateway_ports: channel::Sender::default(),
             listening: channel::channel(Arc::default()).1,
             ranges: channel::channel(Vec::new()).1,
             outcome: channel::Sender::default(),
-            troubles: channel::Sender::default(),
+            service_errors: channel::Sender::default(),
             metrics: Arc::default(),
             restored: channel::channel(0).1,
-            over: false,
+            removed: false,
         };
         let (sources, _) = inputs.sources().unwrap();
-        assert_eq!((sources.import(&name("shop/web")).is_some(), inputs.over), (true, false));
+        assert_eq!((sources.import(&name("shop/web")).is_some(), inputs.removed), (true, false));
 
-        world.held = Held::over(Revision { generation: 1, index: 9 });
+        world.held = CachedView::after_removal(Revision { generation: 1, index: 9 });
         saying.send_replace(Arc::new(world.held.clone()));
-        telling.send_replace(Some(Arc::new(world.make(&before))));
+        telling.send_replace(Some(Arc::new(world.build(&before))));
         let (sources, revision) = inputs.sources().unwrap();
-        assert_eq!((sources.import(&name("shop/web")), revision[0].index, inputs.over), (None, 9, true));
+        assert_eq!((sources.import(&name("shop/web")), revision[0].index, inputs.removed), (None, 9, true));
         let web: ServiceKey = name("shop/web");
         let shard = &sources.common.catalog.shards[&web];
         let (ready, _) = &conditions(&sources, &name("shop/web"), shard, &[])[1];

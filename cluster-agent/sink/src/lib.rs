@@ -7,4 +7,4 @@ pub mod kubernetes;
 mod outcome;
 pub mod service_cidrs;
 
-pub use outcome::{Outcome, OutputReport};
+pub use outcome::{OutputReport, SinkStatus};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// The result of the sink's last write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Outcome {
+pub struct SinkStatus {
     /// How many files or objects the agent has written.
     objects: usize,
     /// Unmanaged files or objects that conflict with desired ones.
@@ -14,7 +14,7 @@ pub struct Outcome {
     /// The error that prevents the sink from writing.
     error: Option<String>,
     /// Whether the import addresses or the gateway ports have not been read from the API server yet.
-    pub addresses_awaited: bool,
+    pub addresses_pending: bool,
 }
 
 /// The sink's status as `/status` shows it.
@@ -30,12 +30,12 @@ pub struct OutputReport {
     pub troubles: BTreeMap<String, String>,
 }
 
-impl Outcome {
+impl SinkStatus {
     /// Records the result of the last write. Returns whether it changed.
-    pub fn written(&mut self, objects: usize, foreign: Vec<String>, error: Option<String>) -> bool {
-        let news = (&self.objects, &self.foreign, &self.error) != (&objects, &foreign, &error);
+    pub fn record_write(&mut self, objects: usize, foreign: Vec<String>, error: Option<String>) -> bool {
+        let changed = (&self.objects, &self.foreign, &self.error) != (&objects, &foreign, &error);
         (self.objects, self.foreign, self.error) = (objects, foreign, error);
-        news
+        changed
     }
 
     /// The error that prevents the sink from writing; `None` if it can write.
@@ -46,18 +46,21 @@ impl Outcome {
 
     /// Whether addresses and gateway ports are still being read. If reading fails, the agent goes on without them.
     #[must_use]
-    pub fn is_awaited(&self) -> bool {
-        self.addresses_awaited && self.error.is_none()
+    pub fn is_pending(&self) -> bool {
+        self.addresses_pending && self.error.is_none()
     }
 
     /// The output section of `/status`, including the service errors.
     #[must_use]
-    pub fn report(&self, troubles: &BTreeMap<ServiceKey, String>) -> OutputReport {
+    pub fn report(&self, service_errors: &BTreeMap<ServiceKey, String>) -> OutputReport {
         OutputReport {
             files: self.objects,
             foreign: self.foreign.clone(),
             error: self.error.clone(),
-            troubles: troubles.iter().map(|(service, why)| (service.to_string(), why.clone())).collect(),
+            troubles: service_errors
+                .iter()
+                .map(|(service, why)| (service.to_string(), why.clone()))
+                .collect(),
         }
     }
 }

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
-use sealane_agent_k8s::{REQUEST, why};
-use sealane_agent_model::gateway_ports::DOORS;
-use sealane_core::labels::MANAGER;
+use sealane_agent_k8s::{API_REQUEST_TIMEOUT, describe_api_error};
+use sealane_agent_model::gateway_ports::GATEWAY_PORT_RANGE;
+use sealane_core::labels::MANAGER_NAME;
 use sealane_core::net::cidr::Cidr;
 use sealane_runtime::backoff::Backoff;
 use sealane_runtime::watch_ext;
@@ -21,23 +21,23 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Ranges are added manually, and rarely.
-const AGAIN: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The budget while the ranges are unknown: that of 256 addresses.
-const UNKNOWN: usize = 32;
+const DEFAULT_ADDRESS_BUDGET: usize = 32;
 
 /// Addresses that are reserved for documentation, so that no cluster has them for its Services.
-const OUTSIDE: [(&str, &str); 2] = [("IPv4", "192.0.2.1"), ("IPv6", "2001:db8::1")];
+const DOCUMENTATION_ADDRESSES: [(&str, &str); 2] = [("IPv4", "192.0.2.1"), ("IPv6", "2001:db8::1")];
 
 /// How many endpoints of other networks may each get a Service address here: an eighth of the smaller IP family's addresses,
 /// and at most the number of gateway ports, since each needs one. Other clusters control the endpoint count and must not
 /// exhaust this cluster's addresses.
 #[must_use]
-pub(crate) fn share(ranges: &[Cidr]) -> usize {
+pub(crate) fn remote_endpoint_budget(ranges: &[Cidr]) -> usize {
     // Skip a range that another one contains.
-    let is_counted = |(place, range): &(usize, &Cidr)| {
-        let holds = |(other_place, other): (usize, &Cidr)| {
-            (other.bits(), other_place) < (range.bits(), *place) && other.contains(range.network())
+    let is_counted = |(index, range): &(usize, &Cidr)| {
+        let holds = |(other_index, other): (usize, &Cidr)| {
+            (other.bits(), other_index) < (range.bits(), *index) && other.contains(range.network())
         };
         !ranges.iter().enumerate().any(holds)
     };
@@ -47,37 +47,41 @@ pub(crate) fn share(ranges: &[Cidr]) -> usize {
         let size = 1_u128.checked_shl(width - u32::from(range.bits())).unwrap_or(u128::MAX);
         *sum = Some(sum.unwrap_or_default().saturating_add(size));
     }
-    let Some(addresses) = [v4, v6].into_iter().flatten().min() else { return UNKNOWN };
-    usize::try_from(addresses / 8).unwrap_or(usize::MAX).min(DOORS.len())
+    let Some(addresses) = [v4, v6].into_iter().flatten().min() else { return DEFAULT_ADDRESS_BUDGET };
+    usize::try_from(addresses / 8).unwrap_or(usize::MAX).min(GATEWAY_PORT_RANGE.len())
 }
 
 /// Publishes the ranges until stopped. Does nothing if they are configured.
-pub async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: CancellationToken) {
+pub async fn run_range_discovery(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: CancellationToken) {
     if !ranges.borrow().is_empty() {
         return stop.cancelled().await;
     }
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
-    let mut said = String::new();
+    let mut last_error = String::new();
     loop {
-        let found = find(&client).await;
-        let pause = if matches!(&found, Ok(found) if !found.is_empty()) { AGAIN } else { backoff.pause() };
-        let trouble = match found {
+        let found = discover_ranges(&client).await;
+        let pause = if matches!(&found, Ok(found) if !found.is_empty()) {
+            REFRESH_INTERVAL
+        } else {
+            backoff.next_delay()
+        };
+        let error_text = match found {
             Ok(found) if found.is_empty() => "the API server does not report them".to_owned(),
             Ok(found) => {
-                watch_ext::tell(&ranges, found);
+                watch_ext::send_if_changed(&ranges, found);
                 String::new()
             }
             Err(error) => error,
         };
-        if !trouble.is_empty() && trouble != said {
+        if !error_text.is_empty() && error_text != last_error {
             tracing::warn!(
-                reason = trouble,
+                reason = error_text,
                 "cannot discover the cluster's Service CIDRs. Until then the agent injects no sidecar that \
                  captures connections, and gives few endpoints of other networks an address. If the agent \
                  injects sidecars, you can set them with --service-range"
             );
         }
-        said = trouble;
+        last_error = error_text;
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -85,10 +89,10 @@ pub async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: Canc
     }
 }
 
-async fn find(client: &Client) -> Result<Vec<Cidr>, String> {
-    let silent = |_| format!("the API server did not answer within {REQUEST:?}");
+async fn discover_ranges(client: &Client) -> Result<Vec<Cidr>, String> {
+    let timed_out = |_| format!("the API server did not answer within {API_REQUEST_TIMEOUT:?}");
     let objects: Api<ServiceCIDR> = Api::all(client.clone());
-    match timeout(REQUEST, objects.list(&ListParams::default())).await.map_err(silent)? {
+    match timeout(API_REQUEST_TIMEOUT, objects.list(&ListParams::default())).await.map_err(timed_out)? {
         Ok(list) => {
             let texts = list.items.into_iter().filter_map(|object| object.spec?.cidrs).flatten();
             let found: Vec<Cidr> = texts.filter_map(|text| text.parse().ok()).collect();
@@ -97,24 +101,26 @@ async fn find(client: &Client) -> Result<Vec<Cidr>, String> {
             }
         }
         Err(kube::Error::Api(status)) if status.code == 404 => {}
-        Err(error) => return Err(why(&error)),
+        Err(error) => return Err(describe_api_error(&error)),
     }
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
-    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER_NAME.to_owned()) };
     let mut found = Vec::new();
-    for (family, address) in OUTSIDE {
-        let service = json!({"metadata": {"generateName": format!("{MANAGER}-range-")},
+    for (family, address) in DOCUMENTATION_ADDRESSES {
+        let service = json!({"metadata": {"generateName": format!("{MANAGER_NAME}-range-")},
             "spec": {"clusterIP": address, "ipFamilies": [family], "ports": [{"port": 1}]}});
         let service: Service = serde_json::from_value(service).map_err(|error| error.to_string())?;
-        if let Err(error) = timeout(REQUEST, services.create(&params, &service)).await.map_err(silent)? {
-            found.extend(named(&why(&error)));
+        if let Err(error) =
+            timeout(API_REQUEST_TIMEOUT, services.create(&params, &service)).await.map_err(timed_out)?
+        {
+            found.extend(range_in_error(&describe_api_error(&error)));
         }
     }
     Ok(found)
 }
 
 /// Extracts the range from the API server's error message.
-fn named(refusal: &str) -> Option<Cidr> {
+fn range_in_error(refusal: &str) -> Option<Cidr> {
     let (_, rest) = refusal.split_once("The range of valid IPs is ")?;
     rest.split(|c: char| c.is_whitespace() || c == ',' || c == ')').next()?.trim_end_matches('.').parse().ok()
 }
@@ -127,20 +133,20 @@ mod tests {
     fn the_range_is_read_from_a_refusal() {
         let refusal = "Service \"x\" is invalid: spec.clusterIPs: Invalid value: [\"192.0.2.1\"]: failed to allocate IP \
                        192.0.2.1: the provided IP (192.0.2.1) is not in the valid range. The range of valid IPs is 10.96.0.0/12";
-        assert_eq!(named(refusal), Some("10.96.0.0/12".parse().unwrap()));
-        assert_eq!(named("services is forbidden"), None);
+        assert_eq!(range_in_error(refusal), Some("10.96.0.0/12".parse().unwrap()));
+        assert_eq!(range_in_error("services is forbidden"), None);
     }
 
     #[test]
     fn endpoints_of_other_networks_get_an_eighth_of_the_addresses() {
         let table: [(&[&str], usize); 11] = [
-            (&[], UNKNOWN),
+            (&[], DEFAULT_ADDRESS_BUDGET),
             (&["10.96.0.0/20"], 512),
             (&["10.96.0.0/24"], 32),
             (&["10.96.0.0/30"], 0),
-            (&["10.96.0.0/12"], DOORS.len()),
+            (&["10.96.0.0/12"], GATEWAY_PORT_RANGE.len()),
             (&["fd00::/112"], 8_192),
-            (&["::/0"], DOORS.len()),
+            (&["::/0"], GATEWAY_PORT_RANGE.len()),
             // The smaller family counts, in either order.
             (&["fd00::/108", "10.96.0.0/22"], 128),
             // Several ranges add up, and overlaps count once.
@@ -150,7 +156,7 @@ mod tests {
         ];
         for (ranges, expected) in table {
             let parsed: Vec<Cidr> = ranges.iter().map(|range| range.parse().unwrap()).collect();
-            assert_eq!(share(&parsed), expected, "{ranges:?}");
+            assert_eq!(remote_endpoint_budget(&parsed), expected, "{ranges:?}");
         }
     }
 }

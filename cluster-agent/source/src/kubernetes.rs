@@ -10,36 +10,36 @@ mod kind;
 mod list_watch;
 mod partial_object;
 
-pub use kind::PODS;
+pub use kind::PODS_RESOURCE;
 
 use crate::SourceEvent;
-use cache::Core;
+use cache::KubernetesSourceState;
 use futures::stream::{BoxStream, StreamExt, select_all};
-use kind::Kind;
+use kind::WatchedKind;
 use kube::Client;
-use list_watch::{Told, follow};
+use list_watch::{ListWatchEvent, follow};
 use tokio::sync::{mpsc, watch};
 
 /// Lists have thousands of objects, and each batch locks the index once.
-const BATCH: usize = 512;
+const MAX_EVENTS_PER_BATCH: usize = 512;
 
 /// Watches the cluster until the receiver is dropped.
 ///
 /// Relists everything whenever `restored` changes.
 pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::Sender<SourceEvent>) {
-    let mut told = select_all(streams(&client, &restored)).ready_chunks(BATCH);
-    let mut core = Core::default();
+    let mut watch_events = select_all(streams(&client, &restored)).ready_chunks(MAX_EVENTS_PER_BATCH);
+    let mut core = KubernetesSourceState::default();
     loop {
         let batch = tokio::select! {
-            batch = told.next() => batch,
+            batch = watch_events.next() => batch,
             () = events.closed() => return,
         };
         // The watch streams never end.
         let Some(batch) = batch else { return };
-        for (kind, told) in batch {
-            core.on(kind, told);
+        for (kind, watch_events) in batch {
+            core.on(kind, watch_events);
         }
-        for event in core.take() {
+        for event in core.drain_events() {
             if events.send(event).await.is_err() {
                 return;
             }
@@ -47,14 +47,17 @@ pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::S
     }
 }
 
-fn streams(client: &Client, restored: &watch::Receiver<u64>) -> Vec<BoxStream<'static, (Kind, Told)>> {
+fn streams(
+    client: &Client,
+    restored: &watch::Receiver<u64>,
+) -> Vec<BoxStream<'static, (WatchedKind, ListWatchEvent)>> {
     vec![
-        follow::<partial_object::Namespace>(client.clone(), restored.clone()).boxed(),
-        follow::<partial_object::Node>(client.clone(), restored.clone()).boxed(),
-        follow::<partial_object::Export>(client.clone(), restored.clone()).boxed(),
-        follow::<partial_object::Service>(client.clone(), restored.clone()).boxed(),
-        follow::<partial_object::Slice>(client.clone(), restored.clone()).boxed(),
-        follow::<partial_object::Pod>(client.clone(), restored.clone()).boxed(),
-        follow::<partial_object::Policy>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimNamespace>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimNode>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimServiceExport>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimService>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimEndpointSlice>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimPod>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimAccessPolicy>(client.clone(), restored.clone()).boxed(),
     ]
 }

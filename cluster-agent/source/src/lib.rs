@@ -6,9 +6,9 @@ pub mod kubernetes;
 pub mod manifests;
 mod status;
 
-pub use status::{Findings, Mistakes, Reading, SourceReport};
+pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
-use sealane_agent_model::index::Change;
+use sealane_agent_model::index::IndexChange;
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -17,23 +17,23 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq)]
 pub enum SourceEvent {
     /// A batch of object changes, in order.
-    Changed(Vec<Change>),
+    Changed(Vec<IndexChange>),
     /// The initial sync is complete.
     Ready,
     /// All current problems with the source's objects; empty if there are none.
-    Problems(Vec<Problem>),
+    Problems(Vec<SourceProblem>),
     /// The kinds that cannot be read now, with the reasons; empty if all can. Objects sent earlier stay valid.
-    Unavailable(Failures),
+    Unavailable(UnreadableKinds),
     /// Whether the EndpointSlice watch is failing. Only an API server sends this.
-    Blind(bool),
+    EndpointWatchDown(bool),
 }
 
 /// The kinds that cannot be read, with the reasons.
-pub type Failures = BTreeMap<&'static str, String>;
+pub type UnreadableKinds = BTreeMap<&'static str, String>;
 
 /// A rejected object, or a dropped part of one, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Problem {
+pub struct SourceProblem {
     /// The file, relative to the manifest directory; for an API server, the resource.
     pub file: String,
     /// The document's position in the file, from 1; 0 for the whole file, and for an API object.
@@ -48,13 +48,13 @@ pub struct Problem {
     /// Why it is invalid.
     pub reason: String,
     /// The consequence.
-    pub outcome: Outcome,
+    pub outcome: ProblemOutcome,
 }
 
 /// The consequence of an error in an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum ProblemOutcome {
     /// The object is rejected, and its last valid version stays in effect.
     Refused,
     /// The object is rejected and has no earlier valid version.
@@ -64,85 +64,90 @@ pub enum Outcome {
     LeftOut,
 }
 
-impl Problem {
+impl SourceProblem {
     /// A human-readable message.
     #[must_use]
-    pub fn sentence(&self) -> String {
-        sentence(&[self])
+    pub fn message(&self) -> String {
+        describe_object_problems(&[self])
     }
 
     /// Whether both problems concern the same object and have the same outcome.
-    fn is_beside(&self, other: &Problem) -> bool {
-        let of = |problem: &Problem| (problem.document, problem.outcome);
+    fn is_same_object(&self, other: &SourceProblem) -> bool {
+        let of = |problem: &SourceProblem| (problem.document, problem.outcome);
         self.file == other.file && self.object == other.object && of(self) == of(other)
     }
 
     /// Formats the problem as `field: reason`.
-    fn mistake(&self) -> String {
+    fn field_and_reason(&self) -> String {
         let colon = if self.field.is_empty() { "" } else { ": " };
         format!("{}{colon}{}", self.field, self.reason)
     }
 }
 
-impl Outcome {
+impl ProblemOutcome {
     /// The consequence as text for messages.
-    fn words(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
-            Outcome::Refused => "last valid version applies",
-            Outcome::Unused => "it is not used",
-            Outcome::LeftOut => "this is left out",
+            ProblemOutcome::Refused => "last valid version applies",
+            ProblemOutcome::Unused => "it is not used",
+            ProblemOutcome::LeftOut => "this is left out",
         }
     }
 }
 
 /// Describes the problems of one object. The least important part comes last, because long messages are truncated.
-fn sentence(problems: &[&Problem]) -> String {
-    let Some(Problem { file, object, outcome, .. }) = problems.first().copied() else { return String::new() };
+fn describe_object_problems(problems: &[&SourceProblem]) -> String {
+    let Some(SourceProblem { file, object, outcome, .. }) = problems.first().copied() else {
+        return String::new();
+    };
     let object = object.as_ref().map(|object| format!("{object}: ")).unwrap_or_default();
-    let mistakes: Vec<String> = problems.iter().map(|problem| problem.mistake()).collect();
-    format!("{object}{} ({file}: {})", mistakes.join("; "), outcome.words())
+    let errors: Vec<String> = problems.iter().map(|problem| problem.field_and_reason()).collect();
+    format!("{object}{} ({file}: {})", errors.join("; "), outcome.description())
 }
 
 /// The problems of each service's objects, as one message for its owner.
-fn by_service(problems: &[Problem]) -> BTreeMap<ServiceKey, String> {
-    let mut services: BTreeMap<ServiceKey, Vec<&Problem>> = BTreeMap::new();
+fn by_service(problems: &[SourceProblem]) -> BTreeMap<ServiceKey, String> {
+    let mut services: BTreeMap<ServiceKey, Vec<&SourceProblem>> = BTreeMap::new();
     for problem in problems {
         let Some(service) = &problem.service else { continue };
         services.entry(service.clone()).or_default().push(problem);
     }
-    let told = |problems: Vec<&Problem>| {
-        let objects = problems.chunk_by(|a, b| a.is_beside(b)).map(sentence);
+    let describe = |problems: Vec<&SourceProblem>| {
+        let objects = problems.chunk_by(|a, b| a.is_same_object(b)).map(describe_object_problems);
         objects.collect::<Vec<_>>().join("; ")
     };
-    services.into_iter().map(|(service, problems)| (service, told(problems))).collect()
+    services.into_iter().map(|(service, problems)| (service, describe(problems))).collect()
 }
 
 /// A source that is further ahead of the agent blocks.
-pub const EVENTS: usize = 64;
+pub const EVENT_QUEUE_CAPACITY: usize = 64;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use sealane_proto::service_errors;
 
-    fn problem(service: &str, field: &str, reason: &str) -> Problem {
-        Problem {
+    fn problem(service: &str, field: &str, reason: &str) -> SourceProblem {
+        SourceProblem {
             file: "teams/checkout/production/services.yaml".to_owned(),
             document: 1,
             object: Some(format!("Service {service}")),
             service: ServiceKey::parse(service).ok(),
             field: field.to_owned(),
             reason: reason.to_owned(),
-            outcome: Outcome::Refused,
+            outcome: ProblemOutcome::Refused,
         }
     }
 
     #[test]
-    fn what_is_wrong_with_an_object_comes_before_where_it_stands() {
+    fn message_puts_the_error_before_its_location() {
         let problems = [
             problem("shop/web", "spec.ports[0].port", "0 is not a port"),
             problem("shop/web", "", "is cut off"),
-            Problem { outcome: Outcome::LeftOut, ..problem("shop/web", "spec.ports[1]", "is no port") },
+            SourceProblem {
+                outcome: ProblemOutcome::LeftOut,
+                ..problem("shop/web", "spec.ports[1]", "is no port")
+            },
         ];
         let file = "teams/checkout/production/services.yaml";
         let expected = format!(
@@ -153,11 +158,11 @@ mod tests {
     }
 
     #[test]
-    fn of_many_mistakes_each_is_told_with_its_reason() {
+    fn each_of_several_errors_has_its_reason() {
         let reason = "must be a whole number (line 1234, column 11)";
-        let problems: Vec<Problem> =
+        let problems: Vec<SourceProblem> =
             (0..25).map(|n| problem(&format!("shop/web-{n}"), "spec.ports[0].port", reason)).collect();
-        let said = service_errors::say(&[], &by_service(&problems), &[]);
+        let said = service_errors::format_report(&[], &by_service(&problems), &[]);
         assert_eq!(said.matches(&format!("spec.ports[0].port: {reason}")).count(), 25, "{said}");
     }
 }

@@ -18,17 +18,17 @@ mod split;
 mod watch;
 mod yaml;
 
-pub use files::Files;
+pub use files::ManifestDirectory;
 
-use crate::{Failures, SourceEvent};
+use crate::{SourceEvent, UnreadableKinds};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use watch::{LOST, Noticed, Watch};
+use watch::{DIRECTORY_LOST_REASON, DirectoryChange, DirectoryWatcher};
 
 /// Fits the manifests of a cluster with some thousand pods in one file.
-pub const MAX_FILE: u64 = 16 * 1024 * 1024;
+pub const MAX_MANIFEST_BYTES: u64 = 16 * 1024 * 1024;
 /// Fits everything that one cluster may export, with one object per file.
 pub const MAX_FILES: usize = 100_000;
 /// Fits one folder per service and per namespace.
@@ -37,116 +37,121 @@ pub const MAX_FOLDERS: usize = 20_000;
 pub const MAX_DOCUMENTS: usize = 50_000;
 
 /// The key in [`UnreadableKinds`] for an unreadable directory.
-pub(super) const DIRECTORY: &str = sealane_core::diagnostics::problem::DIRECTORY;
+pub(super) const DIRECTORY: &str = sealane_core::diagnostics::problem::MANIFEST_DIRECTORY_SUBJECT;
 
 /// How often everything is rescanned in case a notification was lost.
-const RESCAN: Duration = Duration::from_secs(60);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// How often to check that the path still leads to the watched directory. No notification reports a replaced parent
 /// directory or symlink. The same applies to the targets of symlinked files.
-const CHECK: Duration = Duration::from_secs(1);
+const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a file must be missing to count as deleted: `git checkout` deletes a file to rewrite it, and editors rename it
 /// away. Evaluated at every path check.
-const GONE: Duration = Duration::from_secs(1);
+const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How often changed files are backed up for the next restart.
-const COPY: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(500);
+const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Watches the directory until the receiver is dropped.
-pub async fn run(mut files: Files, events: mpsc::Sender<SourceEvent>) {
-    files.patience = GONE;
-    let mut copying = tokio::task::spawn_blocking(|| ());
-    keep_following(&mut files, &events, &mut copying).await;
+pub async fn run(mut files: ManifestDirectory, events: mpsc::Sender<SourceEvent>) {
+    files.deletion_grace_period = DELETION_GRACE_PERIOD;
+    let mut backup_task = tokio::task::spawn_blocking(|| ());
+    watch_with_retry(&mut files, &events, &mut backup_task).await;
     // Wait for the running backup, so that it cannot overwrite a newer one.
-    let _ = copying.await;
-    if let Some(copies) = files.copies() {
+    let _ = backup_task.await;
+    if let Some(copies) = files.backup_job() {
         let _ = tokio::task::spawn_blocking(copies).await;
     }
 }
 
-async fn keep_following(files: &mut Files, events: &mpsc::Sender<SourceEvent>, copying: &mut JoinHandle<()>) {
+async fn watch_with_retry(
+    files: &mut ManifestDirectory,
+    events: &mpsc::Sender<SourceEvent>,
+    backup_task: &mut JoinHandle<()>,
+) {
     let directory = files.directory().to_owned();
     let mut ready = false;
-    let mut told = None;
+    let mut last_reason = None;
     loop {
-        let watch = Watch::begin(&directory, files.folders().is_some())
-            .map_err(|e| format!("{}: {}", directory.display(), watch::why(&e)));
+        let watch = DirectoryWatcher::begin(&directory, files.folders().is_some())
+            .map_err(|e| format!("{}: {}", directory.display(), watch::describe_notify_error(&e)));
         let watched = match watch {
             Ok(watch) => {
-                let followed = follow(files, watch, events, (&mut ready, copying)).await;
-                told = None;
+                let followed = watch_directory(files, watch, events, (&mut ready, backup_task)).await;
+                last_reason = None;
                 followed
             }
             Err(reason) => Err(reason),
         };
         let Err(reason) = watched else { return };
         // Log once per distinct reason.
-        if told.as_ref() != Some(&reason) {
+        if last_reason.as_ref() != Some(&reason) {
             tracing::warn!(
                 directory = %directory.display(), reason,
                 "cannot read the manifest directory: the agent keeps using its last known content"
             );
-            told = Some(reason.clone());
+            last_reason = Some(reason.clone());
         }
         if events.send(SourceEvent::Unavailable([(DIRECTORY, reason)].into())).await.is_err() {
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Reads everything, then each change. Returns when the receiver is dropped, and fails when the directory is lost.
-async fn follow(
-    files: &mut Files,
-    mut watch: Watch,
+async fn watch_directory(
+    files: &mut ManifestDirectory,
+    mut watch: DirectoryWatcher,
     events: &mpsc::Sender<SourceEvent>,
-    (ready, copying): (&mut bool, &mut JoinHandle<()>),
+    (ready, backup_task): (&mut bool, &mut JoinHandle<()>),
 ) -> Result<(), String> {
     files.directory_is_back();
     read_everything(files, &mut watch)?;
-    let mut begun = vec![SourceEvent::Unavailable(Failures::new())];
-    begun.extend(files.take_events());
+    let mut initial = vec![SourceEvent::Unavailable(UnreadableKinds::new())];
+    initial.extend(files.take_events());
     if !*ready {
-        begun.push(SourceEvent::Ready);
+        initial.push(SourceEvent::Ready);
         *ready = true;
     }
-    for event in begun {
+    for event in initial {
         if events.send(event).await.is_err() {
             return Ok(());
         }
     }
-    let mut check = tokio::time::interval_at(tokio::time::Instant::now() + CHECK, CHECK);
-    let mut copy = tokio::time::interval(COPY);
-    let mut rescan = tokio::time::interval_at(tokio::time::Instant::now() + RESCAN, RESCAN);
+    let mut check =
+        tokio::time::interval_at(tokio::time::Instant::now() + PATH_CHECK_INTERVAL, PATH_CHECK_INTERVAL);
+    let mut copy = tokio::time::interval(BACKUP_INTERVAL);
+    let mut rescan = tokio::time::interval_at(tokio::time::Instant::now() + RESCAN_INTERVAL, RESCAN_INTERVAL);
     loop {
-        let noticed = tokio::select! {
-            noticed = watch.next() => noticed,
-            _ = check.tick() => match watch.holds() {
+        let change = tokio::select! {
+            change = watch.next() => change,
+            _ = check.tick() => match watch.is_current() {
                 true => {
-                    let mut whole = files.exchanged();
-                    whole.extend(files.deleted());
-                    Noticed::Paths { whole, left: BTreeSet::new() }
+                    let mut written = files.changed_links();
+                    written.extend(files.deleted());
+                    DirectoryChange::Paths { written, removed: BTreeSet::new() }
                 }
-                false => Noticed::Lost(LOST.to_owned()),
+                false => DirectoryChange::Lost(DIRECTORY_LOST_REASON.to_owned()),
             },
-            _ = rescan.tick() => Noticed::Everything,
+            _ = rescan.tick() => DirectoryChange::Everything,
             _ = copy.tick() => {
-                if copying.is_finished() && let Some(copies) = files.copies() {
-                    *copying = tokio::task::spawn_blocking(copies);
+                if backup_task.is_finished() && let Some(copies) = files.backup_job() {
+                    *backup_task = tokio::task::spawn_blocking(copies);
                 }
                 continue;
             }
             () = events.closed() => return Ok(()),
         };
-        match noticed {
-            Noticed::Paths { whole, left } => {
-                left.iter().for_each(|path| files.leave(path));
-                whole.iter().for_each(|path| files.read(path));
-                if files.has_room_again() {
+        match change {
+            DirectoryChange::Paths { written, removed } => {
+                removed.iter().for_each(|path| files.mark_missing(path));
+                written.iter().for_each(|path| files.read(path));
+                if files.has_capacity_again() {
                     read_everything(files, &mut watch)?;
                 }
             }
-            Noticed::Everything => read_everything(files, &mut watch)?,
-            Noticed::Lost(reason) => return Err(reason),
+            DirectoryChange::Everything => read_everything(files, &mut watch)?,
+            DirectoryChange::Lost(reason) => return Err(reason),
         }
         for event in files.take_events() {
             // Back up now: an agent killed before the next backup would revert to an older policy.
@@ -161,10 +166,10 @@ async fn follow(
 }
 
 /// Rescans until all folders are watched. A new folder is read again after its watch starts, so that no change is missed.
-fn read_everything(files: &mut Files, watch: &mut Watch) -> Result<(), String> {
+fn read_everything(files: &mut ManifestDirectory, watch: &mut DirectoryWatcher) -> Result<(), String> {
     loop {
         files.scan()?;
-        if !files.folders().is_some_and(|folders| watch.cover(folders)) {
+        if !files.folders().is_some_and(|folders| watch.watch_folders(folders)) {
             return Ok(());
         }
     }

@@ -1,7 +1,7 @@
 //! The source's status: whether the initial sync is complete, and which objects have errors.
 
-use super::{Failures, Problem, by_service, manifests};
-use sealane_core::diagnostics::summary::{Unread, short};
+use super::{SourceProblem, UnreadableKinds, by_service, manifests};
+use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,18 +11,18 @@ use tokio::sync::watch;
 
 /// The source's sync state and errors.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Reading {
+pub struct SourceSyncState {
     /// Whether the initial sync is complete.
     ready: bool,
     /// The kinds that cannot be read now, with the reasons.
-    unavailable: Failures,
+    unavailable: UnreadableKinds,
     /// The objects with errors.
-    problems: Vec<Problem>,
+    problems: Vec<SourceProblem>,
 }
 
 /// The source's errors, as they are reported to the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Mistakes {
+pub struct SourceErrors {
     /// Services with a rejected or partly dropped object, with the reason.
     pub services: BTreeMap<ServiceKey, String>,
     /// The directory, files and documents that the agent cannot read. They may contain any object.
@@ -42,88 +42,91 @@ pub struct SourceReport {
     #[serde(skip)]
     pub unreadable: BTreeSet<&'static str>,
     /// The objects with errors.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<SourceProblem>,
 }
 
 /// The channels on which the source publishes its status.
 #[derive(Debug, Clone, Default)]
-pub struct Findings {
-    reading: watch::Sender<Reading>,
-    mistakes: watch::Sender<Arc<Mistakes>>,
+pub struct SourceStatusPublisher {
+    sync_state: watch::Sender<SourceSyncState>,
+    errors: watch::Sender<Arc<SourceErrors>>,
     exports: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
 }
 
-impl Findings {
+impl SourceStatusPublisher {
     /// Subscribes to the sync state.
     #[must_use]
-    pub fn reading(&self) -> watch::Receiver<Reading> {
-        self.reading.subscribe()
+    pub fn sync_state(&self) -> watch::Receiver<SourceSyncState> {
+        self.sync_state.subscribe()
     }
 
     /// Subscribes to the errors.
     #[must_use]
-    pub fn mistakes(&self) -> watch::Receiver<Arc<Mistakes>> {
-        self.mistakes.subscribe()
+    pub fn errors(&self) -> watch::Receiver<Arc<SourceErrors>> {
+        self.errors.subscribe()
     }
 
     /// Subscribes to the errors of exported services.
     #[must_use]
-    pub fn exported(&self) -> watch::Receiver<Arc<BTreeMap<ServiceKey, String>>> {
+    pub fn export_errors(&self) -> watch::Receiver<Arc<BTreeMap<ServiceKey, String>>> {
         self.exports.subscribe()
     }
 
     /// Publishes the errors of exported services.
-    pub fn exports(&self, mistakes: &Arc<BTreeMap<ServiceKey, String>>) {
-        sealane_runtime::watch_ext::tell(&self.exports, Arc::clone(mistakes));
+    pub fn exports(&self, errors: &Arc<BTreeMap<ServiceKey, String>>) {
+        sealane_runtime::watch_ext::send_if_changed(&self.exports, Arc::clone(errors));
     }
 
     /// Marks the initial sync as complete.
     pub fn ready(&self) {
-        self.reading.send_modify(|reading| reading.ready = true);
+        self.sync_state.send_modify(|sync_state| sync_state.ready = true);
     }
 
     /// Publishes the kinds that cannot be read now; an empty map clears them.
-    pub fn unavailable(&self, failures: Failures) {
-        self.reading
-            .send_if_modified(|reading| replace(&mut reading.unavailable, failures) != reading.unavailable);
-        self.tell_mistakes();
+    pub fn unavailable(&self, failures: UnreadableKinds) {
+        self.sync_state.send_if_modified(|sync_state| {
+            replace(&mut sync_state.unavailable, failures) != sync_state.unavailable
+        });
+        self.publish_errors();
     }
 
     /// Publishes all current object problems.
-    pub fn problems(&self, problems: Vec<Problem>) {
-        self.reading.send_if_modified(|reading| replace(&mut reading.problems, problems) != reading.problems);
-        self.tell_mistakes();
+    pub fn problems(&self, problems: Vec<SourceProblem>) {
+        self.sync_state.send_if_modified(|sync_state| {
+            replace(&mut sync_state.problems, problems) != sync_state.problems
+        });
+        self.publish_errors();
     }
 
-    fn tell_mistakes(&self) {
-        let mistakes = Arc::new(Mistakes::of(&self.reading.borrow()));
-        sealane_runtime::watch_ext::tell(&self.mistakes, mistakes);
+    fn publish_errors(&self) {
+        let errors = Arc::new(SourceErrors::of(&self.sync_state.borrow()));
+        sealane_runtime::watch_ext::send_if_changed(&self.errors, errors);
     }
 }
 
-impl Mistakes {
-    fn of(reading: &Reading) -> Self {
-        let problems = &reading.problems;
+impl SourceErrors {
+    fn of(sync_state: &SourceSyncState) -> Self {
+        let problems = &sync_state.problems;
         let services = by_service(problems);
-        let directory = reading.unreadable(manifests::DIRECTORY).map(|why| {
+        let directory = sync_state.unreadable(manifests::DIRECTORY).map(|why| {
             format!("the agent ignores every change, because it cannot read the manifest directory: {why}")
         });
         let unread = problems.iter().filter(|p| p.object.is_none());
-        let unread =
-            unread.map(|p| format!("{}: {}", p.file, p.mistake()).trim_start_matches(": ").to_owned());
+        let unread = unread
+            .map(|p| format!("{}: {}", p.file, p.field_and_reason()).trim_start_matches(": ").to_owned());
         let others = problems.iter().filter(|p| p.object.is_some() && p.service.is_none());
-        Mistakes {
+        SourceErrors {
             services,
             unread: directory.into_iter().chain(unread).collect(),
-            others: others.map(Problem::sentence).collect(),
+            others: others.map(SourceProblem::message).collect(),
         }
     }
 }
 
-impl Reading {
+impl SourceSyncState {
     /// Why the initial sync is not complete; `None` once it is.
     #[must_use]
-    pub fn unfinished(&self) -> Option<String> {
+    pub fn not_synced_reason(&self) -> Option<String> {
         let reason = || self.unavailable().map_or_else(String::new, |reason| format!(": {reason}"));
         (!self.ready).then(|| format!("the agent has not read the whole cluster yet{}", reason()))
     }
@@ -147,16 +150,19 @@ impl Reading {
 
     /// All unreadable kinds and unusable objects, for the summary sent to the servers.
     #[must_use]
-    pub fn unread(&self) -> Vec<Unread> {
+    pub fn unread(&self) -> Vec<InvalidObjectReport> {
         let kinds = self.unavailable.iter().map(|(kind, why)| ((*kind).to_owned(), why.clone()));
         let objects = self.problems.iter().map(|problem| {
-            let Problem { file, object, outcome, .. } = problem;
-            let why = format!("{} ({file}: {})", problem.mistake(), outcome.words());
+            let SourceProblem { file, object, outcome, .. } = problem;
+            let why = format!("{} ({file}: {})", problem.field_and_reason(), outcome.description());
             (object.clone().unwrap_or_else(|| file.clone()), why)
         });
         kinds
             .chain(objects)
-            .map(|(subject, why)| Unread { subject: short(&subject), why: short(&why) })
+            .map(|(subject, why)| InvalidObjectReport {
+                subject: truncate_text(&subject),
+                why: truncate_text(&why),
+            })
             .collect()
     }
 
@@ -172,16 +178,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_directory_that_cannot_be_read_is_told_to_the_store_until_it_can() {
-        let findings = Findings::default();
-        let told = findings.mistakes();
+    fn unreadable_manifest_directory_is_reported_until_it_recovers() {
+        let findings = SourceStatusPublisher::default();
+        let told = findings.errors();
         let unread = || told.borrow().unread.clone();
-        let away = |kind| Failures::from([(kind, "no such directory".to_owned())]);
+        let away = |kind| UnreadableKinds::from([(kind, "no such directory".to_owned())]);
         findings.unavailable(away(manifests::DIRECTORY));
         findings.problems(vec![]);
         let why = "the agent ignores every change, because it cannot read the manifest directory: no such directory";
         assert_eq!(unread(), [why]);
-        findings.unavailable(Failures::new());
+        findings.unavailable(UnreadableKinds::new());
         assert_eq!(unread(), Vec::<String>::new());
         findings.unavailable(away("pods"));
         assert_eq!(unread(), Vec::<String>::new(), "an API server has no such directory");

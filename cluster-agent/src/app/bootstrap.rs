@@ -1,12 +1,14 @@
 //! Loads the agent's credentials, or enrolls. Retries while enrollment can still succeed.
 
-use super::platform::Place;
+use super::platform::AgentPlatform;
 use crate::args::RunArgs;
-use crate::status::startup::Waiting;
+use crate::status::startup::StartupStatus;
 use anyhow::{Context, bail};
-use sealane_agent_identity::ca::Ca;
-use sealane_agent_identity::enroll::{self, EnrollError, GivenToken, Projected, Ticket, is_input};
-use sealane_agent_identity::key_store::{Credentials, Vault, VaultError};
+use sealane_agent_identity::ca::ClusterCa;
+use sealane_agent_identity::enroll::{
+    self, EnrollError, JoinCredential, JoinTokenSource, ProjectedTokenConfig, is_stdin,
+};
+use sealane_agent_identity::key_store::{AgentCredentials, AgentKeyStore, AgentKeyStoreError};
 use sealane_agent_identity::state_dir::StateDir;
 use sealane_core::name::ClusterUid;
 use sealane_runtime::backoff::Backoff;
@@ -14,47 +16,48 @@ use sealane_trust::clock;
 use std::time::Duration;
 
 /// The agent's credentials and the cluster's CA.
-pub(super) struct Begun {
+pub(super) struct AgentEnrollment {
     /// The UID that identifies this Kubernetes cluster.
     pub(super) uid: Option<ClusterUid>,
-    pub(super) vault: Vault,
-    pub(super) credentials: Credentials,
-    pub(super) ca: Ca,
+    pub(super) key_store: AgentKeyStore,
+    pub(super) credentials: AgentCredentials,
+    pub(super) ca: ClusterCa,
     /// The source of a join token with which the cluster can rejoin.
-    pub(super) given: Option<GivenToken>,
+    pub(super) join_token: Option<JoinTokenSource>,
 }
 
-impl Begun {
-    pub(super) async fn reach(
+impl AgentEnrollment {
+    pub(super) async fn load_or_join(
         state: &StateDir,
         args: &RunArgs,
-        place: &Place,
-        waiting: &Waiting,
+        platform: &AgentPlatform,
+        waiting: &StartupStatus,
     ) -> anyhow::Result<Self> {
-        let (vault, uid) = (place.vault(state), place.uid(waiting).await);
-        let found = Found { vault: &vault, state, place, waiting };
-        let (credentials, given) = found.credentials(args, args.projected.projected(uid.clone())).await?;
+        let (key_store, uid) = (platform.key_store(state), platform.uid(waiting).await);
+        let found = EnrollmentContext { key_store: &key_store, state, platform, waiting };
+        let (credentials, join_token) =
+            found.credentials(args, args.projected.projected(uid.clone())).await?;
         let domain = &credentials.membership.trust_domain;
-        let given_root = args.given_root();
+        let given_root = args.external_ca();
         let what = "cannot read or create the root certificate of this cluster yet";
-        let open = async || vault.ca(domain, given_root.as_ref(), args.svid_ttl).await;
-        let ca = patiently(what, waiting, open).await?;
-        Ok(Begun { uid, vault, credentials, ca, given })
+        let open = async || key_store.ca(domain, given_root.as_ref(), args.svid_ttl).await;
+        let ca = retry_transient(what, waiting, open).await?;
+        Ok(AgentEnrollment { uid, key_store, credentials, ca, join_token })
     }
 }
 
 /// Retries transient errors with backoff.
-async fn patiently<T>(
+async fn retry_transient<T>(
     what: &str,
-    waiting: &Waiting,
-    mut tried: impl AsyncFnMut() -> Result<T, VaultError>,
-) -> Result<T, VaultError> {
+    waiting: &StartupStatus,
+    mut attempt: impl AsyncFnMut() -> Result<T, AgentKeyStoreError>,
+) -> Result<T, AgentKeyStoreError> {
     let mut backoff = backoff();
     loop {
-        match tried().await {
+        match attempt().await {
             Err(error) if error.is_transient() => {
-                waiting.tell(format!("{what}: {error}"));
-                tokio::time::sleep(backoff.pause()).await;
+                waiting.set_reason(format!("{what}: {error}"));
+                tokio::time::sleep(backoff.next_delay()).await;
             }
             done => return done,
         }
@@ -62,55 +65,62 @@ async fn patiently<T>(
 }
 
 /// The inputs of enrollment.
-struct Found<'a> {
-    vault: &'a Vault,
+struct EnrollmentContext<'a> {
+    key_store: &'a AgentKeyStore,
     state: &'a StateDir,
-    place: &'a Place,
-    waiting: &'a Waiting,
+    platform: &'a AgentPlatform,
+    waiting: &'a StartupStatus,
 }
 
-impl Found<'_> {
+impl EnrollmentContext<'_> {
     /// Returns the stored credentials, or joins if there are none. Retries while joining can still succeed.
     async fn credentials(
         &self,
         args: &RunArgs,
-        projected: Option<Projected>,
-    ) -> anyhow::Result<(Credentials, Option<GivenToken>)> {
-        if let Some(kept) = self.kept().await? {
-            self.check(&kept, args, projected.as_ref())?;
-            let given = self.given_again(args, &kept);
-            return Ok((kept, given));
+        projected: Option<ProjectedTokenConfig>,
+    ) -> anyhow::Result<(AgentCredentials, Option<JoinTokenSource>)> {
+        if let Some(stored) = self.stored_credentials().await? {
+            self.check(&stored, args, projected.as_ref())?;
+            let join_token = self.rejoin_token_source(args, &stored);
+            return Ok((stored, join_token));
         }
-        self.place.check()?;
-        let way = match projected {
-            Some(projected) => Way::Projected(projected),
-            None => Way::Given(self.given(args)?),
+        self.platform.check()?;
+        let method = match projected {
+            Some(projected) => JoinMethod::Projected(projected),
+            None => JoinMethod::Token(self.token_source(args)?),
         };
-        let brought = self.join(&way).await?;
-        let membership = &brought.membership;
+        let credentials = self.join(&method).await?;
+        let membership = &credentials.membership;
         tracing::info!(cluster = %membership.cluster, federation = %membership.federation, "joined");
-        let given = match way {
-            Way::Given(given) if given.may_change() => Some(given),
+        let join_token = match method {
+            JoinMethod::Token(join_token) if join_token.may_change() => Some(join_token),
             _ => None,
         };
-        Ok((brought, given))
+        Ok((credentials, join_token))
     }
 
     /// Checks that the stored credentials match the arguments and are still valid.
-    fn check(&self, kept: &Credentials, args: &RunArgs, projected: Option<&Projected>) -> anyhow::Result<()> {
-        if let Some(other) = projected.filter(|p| p.federation != kept.membership.federation) {
+    fn check(
+        &self,
+        stored: &AgentCredentials,
+        args: &RunArgs,
+        projected: Option<&ProjectedTokenConfig>,
+    ) -> anyhow::Result<()> {
+        if let Some(other) = projected.filter(|p| p.federation != stored.membership.federation) {
             bail!(
                 "this cluster belongs to federation {}, but --join-federation names {}: to move it, remove it from the first \
                  one (`sealane cluster remove {}`), then start the agent without its old identity (with an empty --dir; in \
                  Kubernetes, without the Secret sealane-agent-identity)",
-                kept.membership.federation,
+                stored.membership.federation,
                 other.federation,
-                kept.membership.cluster
+                stored.membership.cluster
             )
         }
         match self.state.removed()? {
             // In Kubernetes the token file is permanent, so its presence does not signal a wish to rejoin.
-            Some(reason) if args.join_token_file.is_some() && matches!(self.place, Place::Files { .. }) => {
+            Some(reason)
+                if args.join_token_file.is_some() && matches!(self.platform, AgentPlatform::Files { .. }) =>
+            {
                 bail!(reason)
             }
             Some(reason) => {
@@ -122,97 +132,109 @@ impl Found<'_> {
     }
 
     /// The source of the join token.
-    fn given(&self, args: &RunArgs) -> Result<GivenToken, EnrollError> {
+    fn token_source(&self, args: &RunArgs) -> Result<JoinTokenSource, EnrollError> {
         let path = args.join_token_file.clone().ok_or(EnrollError::NoToken)?;
-        match self.place {
-            _ if is_input(&path) => GivenToken::from_input(),
-            Place::Files { .. } => Ok(GivenToken::File(path)),
-            Place::Kubernetes { .. } => Ok(GivenToken::Secret(path)),
+        match self.platform {
+            _ if is_stdin(&path) => JoinTokenSource::from_stdin(),
+            AgentPlatform::Files { .. } => Ok(JoinTokenSource::File(path)),
+            AgentPlatform::Kubernetes { .. } => Ok(JoinTokenSource::Secret(path)),
         }
     }
 
     /// The join token source for an agent that has already joined. Reads standard input only if a token is the only way to
     /// recover.
-    fn given_again(&self, args: &RunArgs, kept: &Credentials) -> Option<GivenToken> {
-        let expired = || enroll::load(kept).is_ok_and(|(id, _)| id.current().is_expired(clock::now()));
-        if args.join_token_file.as_deref().is_some_and(is_input) && !(GivenToken::is_piped() && expired()) {
+    fn rejoin_token_source(&self, args: &RunArgs, stored: &AgentCredentials) -> Option<JoinTokenSource> {
+        let expired = || enroll::load(stored).is_ok_and(|(id, _)| id.current().is_expired(clock::now()));
+        if args.join_token_file.as_deref().is_some_and(is_stdin)
+            && !(JoinTokenSource::is_piped() && expired())
+        {
             return None;
         }
-        let given = self.given(args);
-        given.inspect_err(|error| tracing::debug!(%error, "no join token is available")).ok()
+        let join_token = self.token_source(args);
+        join_token.inspect_err(|error| tracing::debug!(%error, "no join token is available")).ok()
     }
 
-    async fn kept(&self) -> Result<Option<Credentials>, VaultError> {
+    async fn stored_credentials(&self) -> Result<Option<AgentCredentials>, AgentKeyStoreError> {
         let what = "cannot read the agent's identity yet";
-        patiently(what, self.waiting, async || self.vault.credentials().await).await
+        retry_transient(what, self.waiting, async || self.key_store.credentials().await).await
     }
 
     /// Backs off, then returns the credentials that another replica stored meanwhile, if any.
-    async fn pause(&self, backoff: &mut Backoff) -> Result<Option<Credentials>, VaultError> {
-        tokio::time::sleep(backoff.pause()).await;
-        let kept = self.kept().await?;
-        if kept.is_some() {
+    async fn wait_and_reload(
+        &self,
+        backoff: &mut Backoff,
+    ) -> Result<Option<AgentCredentials>, AgentKeyStoreError> {
+        tokio::time::sleep(backoff.next_delay()).await;
+        let stored = self.stored_credentials().await?;
+        if stored.is_some() {
             tracing::info!("another replica has joined");
         }
-        Ok(kept)
+        Ok(stored)
     }
 
     /// Joins the federation. Keeps waiting because a missing token may appear, and a rejected one may be replaced.
-    async fn join(&self, way: &Way) -> anyhow::Result<Credentials> {
+    async fn join(&self, method: &JoinMethod) -> anyhow::Result<AgentCredentials> {
         let (mut refused, mut backoff) = (None, backoff());
         loop {
-            if let Some(ticket) = way.ticket(refused, self.waiting) {
-                self.place.unclaimed(&ticket, self.waiting).await;
-                match enroll::join(self.vault, &ticket).await {
-                    Ok(brought) => return Ok(brought),
-                    Err(error) if ticket.may_pass(&error) => {
-                        self.waiting.tell(format!("cannot join yet: {error}"));
+            if let Some(ticket) = method.ticket(refused, self.waiting) {
+                self.platform.wait_until_unclaimed(&ticket, self.waiting).await;
+                match enroll::join(self.key_store, &ticket).await {
+                    Ok(credentials) => return Ok(credentials),
+                    Err(error) if ticket.is_retryable(&error) => {
+                        self.waiting.set_reason(format!("cannot join yet: {error}"));
                     }
-                    Err(error) => match way.after(&error) {
+                    Err(error) => match method.advice_after(&error) {
                         Some(advice) => {
-                            let said = "the federation does not admit this cluster";
-                            self.waiting.tell(format!("{said}: {error}. With a new token: {advice}"));
+                            let message = "the federation does not admit this cluster";
+                            self.waiting
+                                .set_reason(format!("{message}: {error}. With a new token: {advice}"));
                             refused = ticket.secret_hash();
                         }
                         None => return Err(error).context("the federation does not admit this cluster"),
                     },
                 }
             }
-            if let Some(kept) = self.pause(&mut backoff).await? {
-                return Ok(kept);
+            if let Some(stored) = self.wait_and_reload(&mut backoff).await? {
+                return Ok(stored);
             }
         }
     }
 }
 
 /// The credential with which a cluster joins.
-enum Way {
-    Projected(Projected),
-    Given(GivenToken),
+enum JoinMethod {
+    Projected(ProjectedTokenConfig),
+    Token(JoinTokenSource),
 }
 
-impl Way {
+impl JoinMethod {
     /// The current join credential, unless it is the one that was rejected.
-    fn ticket(&self, refused: Option<[u8; 32]>, waiting: &Waiting) -> Option<Ticket> {
-        let given = match self {
-            Way::Projected(projected) => return Some(Ticket::Projected(projected.clone())),
-            Way::Given(given) => given,
+    fn ticket(&self, refused: Option<[u8; 32]>, waiting: &StartupStatus) -> Option<JoinCredential> {
+        let join_token = match self {
+            JoinMethod::Projected(projected) => {
+                return Some(JoinCredential::ProjectedTokenConfig(projected.clone()));
+            }
+            JoinMethod::Token(join_token) => join_token,
         };
-        match given.read() {
-            Ok(token) => return (refused != Some(token.secret_hash())).then_some(Ticket::Token(token)),
-            Err(EnrollError::File(error)) if error.is_missing() => waiting.tell(format!(
+        match join_token.read() {
+            Ok(token) => {
+                return (refused != Some(token.secret_hash())).then_some(JoinCredential::Token(token));
+            }
+            Err(EnrollError::File(error)) if error.is_missing() => waiting.set_reason(format!(
                 "waiting for the join token: create it with `sealane token create --cluster NAME`, and {}",
-                given.advice()
+                join_token.advice()
             )),
-            Err(error) => waiting.tell(format!("cannot use --join-token-file: {error}")),
+            Err(error) => waiting.set_reason(format!("cannot use --join-token-file: {error}")),
         }
         None
     }
 
     /// Advice for the operator after a rejection; `None` if the agent cannot wait for a fix.
-    fn after(&self, error: &EnrollError) -> Option<String> {
+    fn advice_after(&self, error: &EnrollError) -> Option<String> {
         match (self, error) {
-            (Way::Given(given), EnrollError::Call(_)) if given.may_change() => Some(given.advice()),
+            (JoinMethod::Token(join_token), EnrollError::Call(_)) if join_token.may_change() => {
+                Some(join_token.advice())
+            }
             _ => None,
         }
     }

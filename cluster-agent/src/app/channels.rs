@@ -1,23 +1,25 @@
 //! The channels between the agent's components. `/status` is also built from them.
 
-use crate::connection_stats::Experiences;
+use crate::connection_stats::ProxyStatsCollector;
 use crate::dns::DnsReport;
-use crate::health::gateways::{Lookout, Outside};
-use crate::proxy_api::registry::Proxies;
-use crate::status::Parts;
-use crate::uplink::{AccessLines, Answers, OnDisk, Troubles, ViewStream};
-use sealane_agent_identity::enroll::certificate_status::Standing;
-use sealane_agent_identity::removal::Removal;
-use sealane_agent_identity::root_rotation::reconciler::{Published, RootReport};
+use crate::health::gateways::{ExternalGatewayAddresses, PodInfoPublisher};
+use crate::proxy_api::registry::ProxyRegistry;
+use crate::status::StatusReceivers;
+use crate::uplink::{
+    AccessLines, CatalogStreamPublisher, ServiceErrorReceivers, ViewDiskStatus, ViewStreamState,
+};
+use sealane_agent_identity::enroll::certificate_status::CertificateStanding;
+use sealane_agent_identity::removal::RemovalSignal;
+use sealane_agent_identity::root_rotation::reconciler::{PublishedRoots, RootReport};
 use sealane_agent_k8s::leader_election::LeaseStatus;
-use sealane_agent_model::catalog::Catalog;
-use sealane_agent_model::gateway_ports::{Doors, Listening};
-use sealane_agent_model::gateway_state::Living;
-use sealane_agent_model::lanes::{Lanes, Verdicts};
-use sealane_agent_model::proxy_config::{Common, ProxyStatus};
-use sealane_agent_model::view::Held;
-use sealane_agent_sink::Outcome;
-use sealane_agent_source::Findings;
+use sealane_agent_model::catalog::LocalCatalog;
+use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
+use sealane_agent_model::gateway_state::GatewayLiveness;
+use sealane_agent_model::lanes::{LaneTracker, LaneVerdicts};
+use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
+use sealane_agent_model::view::CachedView;
+use sealane_agent_sink::SinkStatus;
+use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;
@@ -26,42 +28,42 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The senders of all channels between the agent's components.
-pub(super) struct Channels {
-    pub(super) held: watch::Sender<Arc<Held>>,
-    pub(super) catalog: watch::Sender<Option<Arc<Catalog>>>,
-    pub(super) lanes: watch::Sender<Arc<Lanes>>,
-    pub(super) verdicts: watch::Sender<Arc<Verdicts>>,
-    pub(super) common: watch::Sender<Option<Arc<Common>>>,
-    pub(super) answers: Answers,
-    pub(super) removal: Removal,
-    pub(super) standing: watch::Sender<Standing>,
-    pub(super) view_stream: watch::Sender<ViewStream>,
-    pub(super) on_disk: watch::Sender<OnDisk>,
-    pub(super) findings: Findings,
+pub(super) struct AgentChannels {
+    pub(super) cached_view: watch::Sender<Arc<CachedView>>,
+    pub(super) catalog: watch::Sender<Option<Arc<LocalCatalog>>>,
+    pub(super) lanes: watch::Sender<Arc<LaneTracker>>,
+    pub(super) verdicts: watch::Sender<Arc<LaneVerdicts>>,
+    pub(super) common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
+    pub(super) catalog_stream: CatalogStreamPublisher,
+    pub(super) removal: RemovalSignal,
+    pub(super) standing: watch::Sender<CertificateStanding>,
+    pub(super) view_stream: watch::Sender<ViewStreamState>,
+    pub(super) on_disk: watch::Sender<ViewDiskStatus>,
+    pub(super) findings: SourceStatusPublisher,
     pub(super) lease: watch::Sender<Option<LeaseStatus>>,
-    pub(super) proxies: Proxies,
+    pub(super) proxies: ProxyRegistry,
     /// The proxies' connection stats.
-    pub(super) experiences: Experiences,
+    pub(super) connection_stats: ProxyStatsCollector,
     /// The caller reports of proxies that are connected to other replicas.
-    pub(super) others: watch::Sender<Vec<ProxyStatus>>,
-    pub(super) gateways: watch::Sender<Living>,
+    pub(super) other_replica_proxies: watch::Sender<Vec<ProxyStatus>>,
+    pub(super) gateways: watch::Sender<GatewayLiveness>,
     /// The addresses at which other clusters reach the gateways.
-    pub(super) outside: watch::Sender<Outside>,
+    pub(super) external_addresses: watch::Sender<ExternalGatewayAddresses>,
     /// The gateway ports of this cluster, as its EndpointSlices record them.
-    pub(super) doors: watch::Sender<Arc<Doors>>,
+    pub(super) gateway_ports: watch::Sender<Arc<GatewayPortMap>>,
     /// The gateway ports on which each gateway listens.
-    pub(super) listening: watch::Sender<Arc<Listening>>,
+    pub(super) listening: watch::Sender<Arc<OpenGatewayPorts>>,
     /// The cluster's Service CIDRs; empty until they are known.
     pub(super) ranges: watch::Sender<Vec<Cidr>>,
     /// Pod and node information for the gateways and their probes.
-    pub(super) lookout: Lookout,
+    pub(super) cluster_watches: PodInfoPublisher,
     /// The cluster's root certificates, for the servers and the proxies.
-    pub(super) roots: watch::Sender<Published>,
+    pub(super) roots: watch::Sender<PublishedRoots>,
     /// The progress of the root rotation.
     pub(super) root: watch::Sender<RootReport>,
-    pub(super) outcome: watch::Sender<Outcome>,
+    pub(super) outcome: watch::Sender<SinkStatus>,
     /// Service errors found in the cluster's objects.
-    pub(super) troubles: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
+    pub(super) service_errors: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
     /// The effect of access policies on the callers of exports.
     pub(super) access: watch::Sender<Arc<AccessLines>>,
     pub(super) dns: watch::Sender<Option<DnsReport>>,
@@ -69,35 +71,40 @@ pub(super) struct Channels {
     pub(super) injection: watch::Sender<Option<String>>,
 }
 
-impl Channels {
+impl AgentChannels {
     /// Starts from the state that the previous run stored: the view, the removal flag and the roots.
-    pub(super) fn new(held: Held, removed: Option<String>, ephemeral: bool, bundle: Bundle) -> Self {
-        Channels {
-            held: watch::Sender::new(Arc::new(held)),
+    pub(super) fn new(
+        cached_view: CachedView,
+        removed: Option<String>,
+        ephemeral: bool,
+        bundle: Bundle,
+    ) -> Self {
+        AgentChannels {
+            cached_view: watch::Sender::new(Arc::new(cached_view)),
             catalog: watch::Sender::default(),
             lanes: watch::Sender::default(),
             verdicts: watch::Sender::default(),
             common: watch::Sender::default(),
-            answers: Answers::default(),
-            removal: Removal::new(removed),
+            catalog_stream: CatalogStreamPublisher::default(),
+            removal: RemovalSignal::new(removed),
             standing: watch::Sender::default(),
             view_stream: watch::Sender::default(),
-            on_disk: watch::Sender::new(OnDisk { ephemeral, ..OnDisk::default() }),
-            findings: Findings::default(),
+            on_disk: watch::Sender::new(ViewDiskStatus { ephemeral, ..ViewDiskStatus::default() }),
+            findings: SourceStatusPublisher::default(),
             lease: watch::Sender::default(),
-            proxies: Proxies::default(),
-            experiences: Experiences::default(),
-            others: watch::Sender::default(),
+            proxies: ProxyRegistry::default(),
+            connection_stats: ProxyStatsCollector::default(),
+            other_replica_proxies: watch::Sender::default(),
             gateways: watch::Sender::default(),
-            outside: watch::Sender::default(),
-            doors: watch::Sender::default(),
+            external_addresses: watch::Sender::default(),
+            gateway_ports: watch::Sender::default(),
             listening: watch::Sender::default(),
             ranges: watch::Sender::default(),
-            lookout: Lookout::default(),
-            roots: watch::Sender::new(Published { bundle, matters: false }),
+            cluster_watches: PodInfoPublisher::default(),
+            roots: watch::Sender::new(PublishedRoots { bundle, track_holders: false }),
             root: watch::Sender::default(),
             outcome: watch::Sender::default(),
-            troubles: watch::Sender::default(),
+            service_errors: watch::Sender::default(),
             access: watch::Sender::default(),
             dns: watch::Sender::default(),
             injection: watch::Sender::default(),
@@ -105,14 +112,14 @@ impl Channels {
     }
 
     /// Subscribes to the channels that `/status` is built from.
-    pub(super) fn parts(&self) -> Parts {
-        Parts {
-            catalog_stream: self.answers.stream(),
+    pub(super) fn status_receivers(&self) -> StatusReceivers {
+        StatusReceivers {
+            catalog_stream: self.catalog_stream.stream(),
             removal: self.removal.subscribe(),
             standing: self.standing.subscribe(),
             view_stream: self.view_stream.subscribe(),
             on_disk: self.on_disk.subscribe(),
-            reading: self.findings.reading(),
+            sync_state: self.findings.sync_state(),
             lease: self.lease.subscribe(),
             proxies: self.proxies.subscribe(),
             outcome: self.outcome.subscribe(),
@@ -123,12 +130,12 @@ impl Channels {
     }
 
     /// The errors of this cluster's services, to report to the servers.
-    pub(super) fn told_to_store(&self) -> Troubles {
-        Troubles {
-            mistakes: self.findings.mistakes(),
-            exports: self.findings.exported(),
-            shown: self.troubles.subscribe(),
-            refused: self.answers.refused(),
+    pub(super) fn service_error_receivers(&self) -> ServiceErrorReceivers {
+        ServiceErrorReceivers {
+            source_errors: self.findings.errors(),
+            exports: self.findings.export_errors(),
+            sink_errors: self.service_errors.subscribe(),
+            refused: self.catalog_stream.refused(),
             access: self.access.subscribe(),
         }
     }

@@ -1,7 +1,7 @@
 //! Starts the DNS server, if enabled.
 
 use super::Agent;
-use super::tasks::Tasks;
+use super::tasks::TaskSupervisor;
 use crate::dns;
 use anyhow::Context;
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Binds the DNS sockets on each address.
-pub(super) async fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<dns::Sockets>> {
+pub(super) async fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<dns::DnsSockets>> {
     let mut all = Vec::new();
     for address in addresses {
-        let sockets = dns::Sockets::bind(*address).await;
+        let sockets = dns::DnsSockets::bind(*address).await;
         all.push(sockets.with_context(|| format!("cannot listen on {address} (--dns-listen)"))?);
     }
     Ok(all)
@@ -20,23 +20,28 @@ pub(super) async fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<dns::So
 
 impl Agent {
     /// Serves DNS from the shared proxy configuration.
-    pub(super) fn spawn_dns(&self, tasks: &Tasks, stop: &CancellationToken, sockets: Vec<dns::Sockets>) {
+    pub(super) fn spawn_dns(
+        &self,
+        tasks: &TaskSupervisor,
+        stop: &CancellationToken,
+        sockets: Vec<dns::DnsSockets>,
+    ) {
         if sockets.is_empty() {
             return;
         }
-        let addresses: Vec<SocketAddr> = sockets.iter().map(dns::Sockets::address).collect();
+        let addresses: Vec<SocketAddr> = sockets.iter().map(dns::DnsSockets::address).collect();
         let listen = addresses.iter().map(ToString::to_string).collect();
         self.channels.dns.send_replace(Some(dns::DnsReport { listen, known: false, imports: 0 }));
         tracing::info!(?addresses, "serving DNS for clusterset.local");
         let zone = watch::Sender::new(None);
-        let server = dns::Server { zone: zone.subscribe(), metrics: self.metrics.dns.clone() };
+        let server = dns::DnsServer { zone: zone.subscribe(), metrics: self.metrics.dns.clone() };
         for sockets in sockets {
             tasks.spawn(dns::serve(sockets, server.clone(), stop.clone()));
         }
-        let inputs = dns::Inputs {
+        let inputs = dns::ZoneInputs {
             common: self.channels.common.subscribe(),
             nameservers: addresses.iter().map(SocketAddr::ip).filter(|ip| !ip.is_unspecified()).collect(),
         };
-        tasks.spawn(dns::follow(inputs, zone, self.channels.dns.clone(), stop.clone()));
+        tasks.spawn(dns::run_zone_updater(inputs, zone, self.channels.dns.clone(), stop.clone()));
     }
 }

@@ -1,14 +1,14 @@
 //! Starts the sidecar injection webhook, if enabled.
 
-use super::platform::Place;
-use super::tasks::Tasks;
+use super::platform::AgentPlatform;
+use super::tasks::TaskSupervisor;
 use super::{Agent, bind};
 use crate::health::sidecar_audit::SidecarAudit;
 use anyhow::ensure;
 use sealane_agent_inject;
-use sealane_agent_inject::Webhook;
+use sealane_agent_inject::InjectionWebhook;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_model::index::Index;
+use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_sink::service_cidrs;
 use sealane_core::name::Namespace;
 use std::collections::BTreeSet;
@@ -20,13 +20,13 @@ impl Agent {
     /// Starts the webhook. Returns the namespaces that need the cluster's roots: only the agent's own if injection is off.
     pub(super) fn spawn_injection(
         &self,
-        tasks: &Tasks,
+        tasks: &TaskSupervisor,
         stop: &CancellationToken,
-        place: &Place,
-        (index, leadership): (&Arc<RwLock<Index>>, &Leadership),
+        platform: &AgentPlatform,
+        (index, leadership): (&Arc<RwLock<ClusterIndex>>, &Leadership),
     ) -> anyhow::Result<watch::Receiver<BTreeSet<Namespace>>> {
         let args = &self.args.inject;
-        let Place::Kubernetes { client, args: kubernetes, .. } = place else {
+        let AgentPlatform::Kubernetes { client, args: kubernetes, .. } = platform else {
             ensure!(
                 args.inject_listen.is_none(),
                 "--inject-listen requires --source kubernetes: remove the flag"
@@ -36,34 +36,35 @@ impl Agent {
         // The sink also needs the Service CIDRs.
         let ranges = &self.channels.ranges;
         ranges.send_replace(args.service_ranges.clone());
-        tasks.spawn(service_cidrs::follow(client.clone(), ranges.clone(), stop.clone()));
+        tasks.spawn(service_cidrs::run_range_discovery(client.clone(), ranges.clone(), stop.clone()));
         let own = kubernetes.namespace.clone();
         let audit = SidecarAudit::new(own.clone(), args.inject_listen.is_some());
-        let (proxies, summaries) = (self.channels.proxies.subscribe(), self.channels.experiences.clone());
+        let (proxies, summaries) =
+            (self.channels.proxies.subscribe(), self.channels.connection_stats.clone());
         tasks.spawn(audit.run(index.clone(), proxies, summaries, stop.clone()));
         let Some(address) = args.inject_listen else {
             return Ok(watch::Sender::new(BTreeSet::from([own])).subscribe());
         };
         // Empty until the initial sync.
-        let told: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
-        let namespaces = told.subscribe();
-        let webhook = Webhook {
+        let namespaces_tx: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
+        let namespaces = namespaces_tx.subscribe();
+        let webhook = InjectionWebhook {
             client: client.clone(),
-            bell: place.bell(),
+            recorder: platform.event_recorder(),
             index: index.clone(),
             namespace: own.clone(),
             agent: self.args.advertise.clone().unwrap_or_else(|| self.args.listen.to_string()),
             trust_domain: self.own.trust_domain.clone(),
             ranges: ranges.subscribe(),
             ca: self.ca.clone(),
-            life: self.args.svid_ttl,
+            cert_ttl: self.args.svid_ttl,
             roots: self.channels.roots.subscribe(),
             leadership: leadership.clone(),
-            awaited: self.channels.injection.clone(),
+            not_ready_reason: self.channels.injection.clone(),
         };
-        tasks.spawn(webhook.begin(bind("--inject-listen", address)?, args, stop.clone())?);
-        let read = (index.clone(), self.channels.findings.reading());
-        tasks.spawn(sealane_agent_inject::follow_namespaces(read, own, told, stop.clone()));
+        tasks.spawn(webhook.start(bind("--inject-listen", address)?, args, stop.clone())?);
+        let read = (index.clone(), self.channels.findings.sync_state());
+        tasks.spawn(sealane_agent_inject::follow_namespaces(read, own, namespaces_tx, stop.clone()));
         Ok(namespaces)
     }
 }

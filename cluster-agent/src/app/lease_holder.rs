@@ -5,17 +5,17 @@
 //! kernel: entries from another machine prove nothing.
 
 use sealane_agent_identity::state_dir::{StateDir, StateError, read_json, write_json};
-use sealane_agent_k8s::leader_election::Name;
+use sealane_agent_k8s::leader_election::HolderIdentity;
 use serde::{Deserialize, Serialize};
 
 /// The kernel's ID of the current boot.
-const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 /// One of the last processes holds the Lease, unless all of them died before acquiring it.
-const KEPT: usize = 16;
+const MAX_PREDECESSORS: usize = 16;
 
 /// The processes that used a state directory since boot, as stored in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Processes {
+struct ProcessHistory {
     boot: String,
     names: Vec<String>,
 }
@@ -24,27 +24,30 @@ struct Processes {
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub(super) fn take(state: &StateDir, replica: &str) -> Result<Name, StateError> {
-    let boot = std::fs::read_to_string(BOOT).map(|boot| boot.trim().to_owned()).unwrap_or_default();
+pub(super) fn take(state: &StateDir, replica: &str) -> Result<HolderIdentity, StateError> {
+    let boot = std::fs::read_to_string(BOOT_ID_PATH).map(|boot| boot.trim().to_owned()).unwrap_or_default();
     // An unreadable file is rewritten, and no predecessor counts as dead.
-    let kept = read_json(&state.processes_path()).ok().flatten();
-    let name = Name { own: format!("{replica}_{:08x}", rand::random::<u32>()), former: gone(kept, &boot) };
-    let mut names = name.former.clone();
+    let stored = read_json(&state.processes_path()).ok().flatten();
+    let name = HolderIdentity {
+        own: format!("{replica}_{:08x}", rand::random::<u32>()),
+        dead_predecessors: dead_predecessors(stored, &boot),
+    };
+    let mut names = name.dead_predecessors.clone();
     names.push(name.own.clone());
-    write_json(&state.processes_path(), &Processes { boot, names: last(names) })?;
+    write_json(&state.processes_path(), &ProcessHistory { boot, names: last(names) })?;
     Ok(name)
 }
 
 /// The stored processes that are certainly dead: those of the current boot.
-fn gone(kept: Option<Processes>, boot: &str) -> Vec<String> {
-    match kept {
-        Some(kept) if !boot.is_empty() && kept.boot == boot => last(kept.names),
+fn dead_predecessors(stored: Option<ProcessHistory>, boot: &str) -> Vec<String> {
+    match stored {
+        Some(stored) if !boot.is_empty() && stored.boot == boot => last(stored.names),
         _ => Vec::new(),
     }
 }
 
 fn last(mut names: Vec<String>) -> Vec<String> {
-    names.drain(..names.len().saturating_sub(KEPT));
+    names.drain(..names.len().saturating_sub(MAX_PREDECESSORS));
     names
 }
 
@@ -53,11 +56,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_before_are_known_since_the_kernel_was_started_and_no_longer() {
-        let kept = |boot: &str| Some(Processes { boot: boot.to_owned(), names: vec!["a_1".to_owned()] });
-        assert_eq!(gone(kept("x"), "x"), ["a_1"]);
+    fn predecessors_count_only_within_one_boot() {
+        let stored =
+            |boot: &str| Some(ProcessHistory { boot: boot.to_owned(), names: vec!["a_1".to_owned()] });
+        assert_eq!(dead_predecessors(stored("x"), "x"), ["a_1"]);
         assert_eq!(
-            [gone(kept("x"), "y"), gone(kept(""), ""), gone(None, "x")],
+            [
+                dead_predecessors(stored("x"), "y"),
+                dead_predecessors(stored(""), ""),
+                dead_predecessors(None, "x")
+            ],
             [const { Vec::<String>::new() }; 3]
         );
         let many = (0..20).map(|n| n.to_string()).collect::<Vec<_>>();
@@ -65,14 +73,14 @@ mod tests {
     }
 
     #[test]
-    fn each_process_of_a_directory_has_a_name_of_its_own_and_knows_the_others() {
+    fn each_process_has_unique_name_and_knows_its_predecessors() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
         let first = take(&state, "agent-0").unwrap();
         let second = take(&state, "agent-0").unwrap();
         let third = take(&state, "agent-0").unwrap();
         assert!(first.own.starts_with("agent-0_") && first.own != second.own);
-        assert!(first.former.is_empty());
-        assert_eq!(third.former, [first.own, second.own]);
+        assert!(first.dead_predecessors.is_empty());
+        assert_eq!(third.dead_predecessors, [first.own, second.own]);
     }
 }

@@ -12,25 +12,25 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
 use kube::api::{Api, ApiResource, DeleteParams, Preconditions};
-use sealane_agent_k8s::leader_election::{Leadership, ask_in_term};
-use sealane_agent_k8s::object::Object;
+use sealane_agent_k8s::leader_election::{Leadership, leader_request};
+use sealane_agent_k8s::object::LenientObject;
 use sealane_core::name::Namespace;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// The name of both the StatefulSet and the Deployment.
-const NAME: &str = "sealane-gateway";
+const GATEWAY_WORKLOAD_NAME: &str = "sealane-gateway";
 /// The name of the agents' StatefulSet.
-const AGENTS: &str = "sealane-agent";
+const AGENT_STATEFULSET_NAME: &str = "sealane-agent";
 /// The annotation that the chart puts on the legacy StatefulSet.
-const MARK: &str = "sealane.dev/former-gateway";
+const LEGACY_GATEWAY_ANNOTATION: &str = "sealane.dev/former-gateway";
 /// Poll interval while a legacy gateway exists.
-const LOOK: Duration = Duration::from_secs(5);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Poll interval while no legacy gateway exists.
-const REST: Duration = Duration::from_secs(60);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long all workloads must have been ready. Helm polls every two seconds.
-const SETTLED: Duration = Duration::from_secs(15);
+const MIN_READY_PERIOD: Duration = Duration::from_secs(15);
 
 /// Deletes the legacy gateway whenever one exists and is no longer needed.
 pub(super) async fn retire(
@@ -39,18 +39,18 @@ pub(super) async fn retire(
     mut leadership: Leadership,
     stop: CancellationToken,
 ) {
-    let mut workloads = Workloads::of(client, namespace.as_str());
-    let mut told = String::new();
+    let mut workloads = LegacyGatewayReaper::of(client, namespace.as_str());
+    let mut last_problem = String::new();
     while stop.run_until_cancelled(leadership.writable()).await.is_some() {
-        let pause = match workloads.has_gone(&leadership).await {
-            Ok(true) => REST,
-            Ok(false) => LOOK,
+        let pause = match workloads.reconcile(&leadership).await {
+            Ok(true) => IDLE_POLL_INTERVAL,
+            Ok(false) => READINESS_POLL_INTERVAL,
             Err(problem) => {
-                if problem != told {
+                if problem != last_problem {
                     tracing::warn!(problem, "cannot tell whether the legacy gateway is still needed");
-                    told = problem;
+                    last_problem = problem;
                 }
-                LOOK
+                READINESS_POLL_INTERVAL
             }
         };
         if stop.run_until_cancelled(sleep(pause)).await.is_none() {
@@ -60,39 +60,41 @@ pub(super) async fn retire(
 }
 
 /// API access to the chart's workloads.
-struct Workloads {
-    sets: Api<Object>,
-    deployments: Api<Object>,
+struct LegacyGatewayReaper {
+    sets: Api<LenientObject>,
+    deployments: Api<LenientObject>,
     /// Since when the remaining workloads have been ready, while a legacy gateway exists.
-    ready: Option<Instant>,
+    ready_since: Option<Instant>,
 }
 
-impl Workloads {
+impl LegacyGatewayReaper {
     fn of(client: Client, namespace: &str) -> Self {
         let (sets, deployments) =
             (ApiResource::erase::<StatefulSet>(&()), ApiResource::erase::<Deployment>(&()));
-        Workloads {
+        LegacyGatewayReaper {
             sets: Api::namespaced_with(client.clone(), namespace, &sets),
             deployments: Api::namespaced_with(client, namespace, &deployments),
-            ready: None,
+            ready_since: None,
         }
     }
 
     /// Checks once and deletes the legacy gateway if due. Returns whether it is gone.
-    async fn has_gone(&mut self, leadership: &Leadership) -> Result<bool, String> {
+    async fn reconcile(&mut self, leadership: &Leadership) -> Result<bool, String> {
         let set =
-            ask_in_term("get the StatefulSet sealane-gateway", self.sets.get_opt(NAME)).await?.flatten();
-        let Some(set) = set.filter(|set| is_former(&set.metadata)) else {
-            self.ready = None;
+            leader_request("get the StatefulSet sealane-gateway", self.sets.get_opt(GATEWAY_WORKLOAD_NAME))
+                .await?
+                .flatten();
+        let Some(set) = set.filter(|set| is_legacy_gateway(&set.metadata)) else {
+            self.ready_since = None;
             return Ok(true);
         };
         let are_ready = self.are_ready().await;
         if are_ready != Ok(true) {
-            self.ready = None;
+            self.ready_since = None;
             return are_ready;
         }
-        let since = *self.ready.get_or_insert_with(Instant::now);
-        if since.elapsed() < SETTLED || !leadership.may_write() {
+        let since = *self.ready_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < MIN_READY_PERIOD || !leadership.may_write() {
             return Ok(false);
         }
         // Use preconditions: Helm may be rolling back right now.
@@ -100,10 +102,13 @@ impl Workloads {
         let this = Preconditions { uid, resource_version };
         // The pod terminates as in a rollout, and its volume is deleted with it.
         let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
-        let deleted =
-            ask_in_term("delete the StatefulSet sealane-gateway", self.sets.delete(NAME, &params)).await?;
+        let deleted = leader_request(
+            "delete the StatefulSet sealane-gateway",
+            self.sets.delete(GATEWAY_WORKLOAD_NAME, &params),
+        )
+        .await?;
         if deleted.is_some() {
-            self.ready = None;
+            self.ready_since = None;
             tracing::info!("deleted the legacy gateway: the Deployment sealane-gateway is ready");
         }
         Ok(deleted.is_some())
@@ -111,22 +116,27 @@ impl Workloads {
 
     /// Whether the gateways and the agents are fully rolled out. An agent installed without the chart has no StatefulSet.
     async fn are_ready(&self) -> Result<bool, String> {
-        let gateways = ask_in_term("get the Deployment sealane-gateway", self.deployments.get_opt(NAME));
+        let gateways = leader_request(
+            "get the Deployment sealane-gateway",
+            self.deployments.get_opt(GATEWAY_WORKLOAD_NAME),
+        );
         if !gateways.await?.flatten().is_some_and(|gateways| is_complete(&gateways)) {
             return Ok(false);
         }
-        let agents = ask_in_term("get the StatefulSet sealane-agent", self.sets.get_opt(AGENTS)).await?;
+        let agents =
+            leader_request("get the StatefulSet sealane-agent", self.sets.get_opt(AGENT_STATEFULSET_NAME))
+                .await?;
         Ok(agents.flatten().is_none_or(|agents| is_rolled_out(&agents)))
     }
 }
 
 /// Whether the chart annotated the object as the legacy gateway.
-fn is_former(meta: &ObjectMeta) -> bool {
-    meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MARK))
+fn is_legacy_gateway(meta: &ObjectMeta) -> bool {
+    meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LEGACY_GATEWAY_ANNOTATION))
 }
 
 /// Whether all gateway replicas are updated and have been ready for `minReadySeconds`, so that every node knows them.
-fn is_complete(gateways: &Object) -> bool {
+fn is_complete(gateways: &LenientObject) -> bool {
     let (wanted, status) = (replicas(gateways), &gateways.data["status"]);
     wanted > 0
         && gateways.metadata.deletion_timestamp.is_none()
@@ -135,7 +145,7 @@ fn is_complete(gateways: &Object) -> bool {
 }
 
 /// Whether all agent replicas are updated and ready.
-fn is_rolled_out(agents: &Object) -> bool {
+fn is_rolled_out(agents: &LenientObject) -> bool {
     let (wanted, status) = (replicas(agents), &agents.data["status"]);
     // The API omits zero counts.
     let has_all = |count: &&str| status[count].as_i64().unwrap_or_default() == wanted;
@@ -143,12 +153,12 @@ fn is_rolled_out(agents: &Object) -> bool {
 }
 
 /// The desired replica count of a workload.
-fn replicas(workload: &Object) -> i64 {
+fn replicas(workload: &LenientObject) -> i64 {
     workload.data["spec"]["replicas"].as_i64().unwrap_or(1)
 }
 
 /// Whether a workload's status reflects its current generation.
-fn is_observed(workload: &Object) -> bool {
+fn is_observed(workload: &LenientObject) -> bool {
     let observed = workload.data["status"]["observedGeneration"].as_i64();
     observed.is_some() && observed >= workload.metadata.generation
 }
@@ -163,7 +173,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn the_others_must_all_be_ready_and_as_they_are_wanted_now() {
+    fn replacement_must_be_ready_and_fully_rolled_out() {
         let complete = |path: &str, value: Value| {
             let mut gateways = json!({
                 "metadata": {"generation": 2, "deletionTimestamp": null},
@@ -189,7 +199,7 @@ mod tests {
 
     /// `helm --wait` waits for every rendered object.
     #[tokio::test(start_paused = true)]
-    async fn the_former_gateway_stays_until_the_agents_have_been_ready_for_a_while() {
+    async fn legacy_gateway_stays_until_agents_are_ready_for_a_while() {
         static READY: AtomicBool = AtomicBool::new(false);
         let service = tower::service_fn(|request: Request<Body>| async move {
             let status = |ready: i32| {
@@ -198,42 +208,45 @@ mod tests {
             };
             let ready = if READY.load(Ordering::Relaxed) { 2 } else { 1 };
             let (name, status) = match request.uri().path().rsplit('/').next() {
-                Some(AGENTS) => (AGENTS, status(ready)),
-                _ => (NAME, status(2)),
+                Some(AGENT_STATEFULSET_NAME) => (AGENT_STATEFULSET_NAME, status(ready)),
+                _ => (GATEWAY_WORKLOAD_NAME, status(2)),
             };
             let metadata = json!({"name": name, "uid": name, "resourceVersion": "7", "generation": 1,
-                "annotations": {MARK: "true"}});
+                "annotations": {LEGACY_GATEWAY_ANNOTATION: "true"}});
             let mut answer = json!({"metadata": metadata, "status": status,
                 "spec": {"replicas": 2, "selector": {}, "template": {}, "serviceName": name}});
             if request.method() == Method::DELETE {
                 let sent = request.into_body().collect_bytes().await.unwrap();
                 let sent: Value = serde_json::from_slice(&sent).unwrap();
-                assert_eq!(sent["preconditions"], json!({"uid": NAME, "resourceVersion": "7"}));
+                assert_eq!(
+                    sent["preconditions"],
+                    json!({"uid": GATEWAY_WORKLOAD_NAME, "resourceVersion": "7"})
+                );
                 answer = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
             }
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         });
         let client = Client::new(service, "default");
-        let mut workloads = Workloads::of(client, "sealane-system");
-        let leadership = Leadership::alone();
+        let mut workloads = LegacyGatewayReaper::of(client, "sealane-system");
+        let leadership = Leadership::single_replica();
         for is_ready in [true, false, true] {
             READY.store(is_ready, Ordering::Relaxed);
-            assert_eq!(workloads.has_gone(&leadership).await, Ok(false));
-            tokio::time::advance(SETTLED / 2).await;
-            assert_eq!(workloads.has_gone(&leadership).await, Ok(false));
+            assert_eq!(workloads.reconcile(&leadership).await, Ok(false));
+            tokio::time::advance(MIN_READY_PERIOD / 2).await;
+            assert_eq!(workloads.reconcile(&leadership).await, Ok(false));
         }
-        tokio::time::advance(SETTLED / 2).await;
-        assert_eq!(workloads.has_gone(&leadership).await, Ok(true));
-        assert_eq!(workloads.has_gone(&leadership).await, Ok(false), "one that is made anew stays as long");
+        tokio::time::advance(MIN_READY_PERIOD / 2).await;
+        assert_eq!(workloads.reconcile(&leadership).await, Ok(true));
+        assert_eq!(workloads.reconcile(&leadership).await, Ok(false), "one that is made anew stays as long");
     }
 
     /// For example the first version's gateway after a rollback.
     #[test]
-    fn a_gateway_without_the_mark_is_left_alone() {
+    fn gateway_without_annotation_is_not_deleted() {
         let with = |annotations: Value| {
-            is_former(&serde_json::from_value(json!({"annotations": annotations})).unwrap())
+            is_legacy_gateway(&serde_json::from_value(json!({"annotations": annotations})).unwrap())
         };
-        assert!(with(json!({MARK: "true"})));
+        assert!(with(json!({LEGACY_GATEWAY_ANNOTATION: "true"})));
         assert!(!with(json!({"meta.helm.sh/release-name": "sealane-cluster"})) && !with(Value::Null));
     }
 }

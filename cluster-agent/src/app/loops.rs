@@ -1,26 +1,26 @@
 //! The agent's loops. Each waits for its inputs, makes one synchronous call, and publishes the result.
 
-use super::import_addresses::Addressing;
-use crate::health::gateways::Outside;
-use crate::status::metrics::Metrics;
-use crate::status::{Reporter, Text};
-use sealane_agent_identity::ca::Ca;
-use sealane_agent_identity::root_rotation::reconciler::Published;
+use super::import_addresses::AddressSource;
+use crate::health::gateways::ExternalGatewayAddresses;
+use crate::status::metrics::AgentMetrics;
+use crate::status::{StatusJsonCache, StatusReporter};
+use sealane_agent_identity::ca::ClusterCa;
+use sealane_agent_identity::root_rotation::reconciler::PublishedRoots;
 use sealane_agent_identity::state_dir::StateDir;
-use sealane_agent_identity::workload::Grants;
-use sealane_agent_model::catalog::{Catalog, Own};
-use sealane_agent_model::desired::{Acknowledged, Confirmed, Sources};
-use sealane_agent_model::gateway_ports::Doors;
-use sealane_agent_model::lanes::{LaneEvent, Lanes, Moment, Verdicts};
-use sealane_agent_model::proxy_config::{Changed, Common, Inputs};
-use sealane_agent_model::view::{Held, Origin};
-use sealane_agent_sink::Outcome;
-use sealane_agent_sink::files::{self, Desired, Writer};
+use sealane_agent_identity::workload::WorkloadTokenStore;
+use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
+use sealane_agent_model::desired::{AcknowledgedExports, ConfirmedExports, DesiredInputs};
+use sealane_agent_model::gateway_ports::GatewayPortMap;
+use sealane_agent_model::lanes::{LaneEvent, LaneTracker, LaneVerdicts, ProbeTime};
+use sealane_agent_model::proxy_config::{ProxyConfigChanges, ProxyConfigInputs, SharedProxyConfig};
+use sealane_agent_model::view::{CachedView, ViewOrigin};
+use sealane_agent_sink::SinkStatus;
+use sealane_agent_sink::files::{self, DesiredFiles, OutputWriter};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::reply::Refusal;
-use sealane_runtime::write_throttle::Rest;
+use sealane_runtime::write_throttle::WriteThrottle;
 use sealane_trust::clock;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,60 +29,60 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-const RETRY: Duration = Duration::from_secs(1);
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often to check that the written files still exist.
-const LOOK: Duration = Duration::from_secs(30);
+const OUTPUT_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum interval between updates of the output directory, and the delay after a change so that related changes are
 /// batched.
-const OUTPUT: Duration = Duration::from_millis(20);
+const OUTPUT_DEBOUNCE_DELAY: Duration = Duration::from_millis(20);
 /// `status.json` is written at most this often.
-const STATUS: Duration = Duration::from_millis(250);
+const STATUS_WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to close finished probe rounds.
-const ROUNDS: Duration = Duration::from_millis(100);
+const PROBE_ROUND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether the agent's own certificate needs renewal.
-const UPKEEP: Duration = Duration::from_secs(1);
+const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Expired tokens are removed once per this many certificate checks.
-const SWEEP: u32 = 60;
+const CHECKS_PER_TOKEN_SWEEP: u32 = 60;
 
 /// The inputs of the shared proxy configuration.
-pub(super) struct CommonInputs {
-    pub(super) own: Arc<Own>,
-    pub(super) roots: watch::Receiver<Published>,
-    pub(super) outside: watch::Receiver<Outside>,
-    pub(super) held: watch::Receiver<Arc<Held>>,
-    pub(super) catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    pub(super) verdicts: watch::Receiver<Arc<Verdicts>>,
-    pub(super) doors: watch::Receiver<Arc<Doors>>,
+pub(super) struct SharedConfigInputs {
+    pub(super) own: Arc<LocalCluster>,
+    pub(super) roots: watch::Receiver<PublishedRoots>,
+    pub(super) external_addresses: watch::Receiver<ExternalGatewayAddresses>,
+    pub(super) cached_view: watch::Receiver<Arc<CachedView>>,
+    pub(super) catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
+    pub(super) verdicts: watch::Receiver<Arc<LaneVerdicts>>,
+    pub(super) gateway_ports: watch::Receiver<Arc<GatewayPortMap>>,
     /// Whether import addresses and gateway ports are known.
-    pub(super) outcome: watch::Receiver<Outcome>,
+    pub(super) outcome: watch::Receiver<SinkStatus>,
 }
 
 /// Builds the shared proxy configuration once all inputs are known, and again on every change. A restarted agent must not
 /// send imports without their addresses and gateway ports: sidecars would forward calls unencrypted, and gateways would
 /// accept none.
-pub(super) async fn make_common(
-    mut inputs: CommonInputs,
-    mut addresses: Addressing,
-    published: watch::Sender<Option<Arc<Common>>>,
+pub(super) async fn run_shared_config_builder(
+    mut inputs: SharedConfigInputs,
+    mut addresses: AddressSource,
+    published: watch::Sender<Option<Arc<SharedProxyConfig>>>,
     stop: CancellationToken,
 ) {
     loop {
         let before = published.borrow().clone();
         // Read the outcome first: the addresses and ports it refers to are published before it.
-        let is_awaited = before.is_none() && inputs.outcome.borrow_and_update().is_awaited();
-        if !is_awaited && let Some(common) = inputs.make(&mut addresses, &before.unwrap_or_default()) {
+        let is_awaited = before.is_none() && inputs.outcome.borrow_and_update().is_pending();
+        if !is_awaited && let Some(common) = inputs.build(&mut addresses, &before.unwrap_or_default()) {
             published.send_replace(Some(Arc::new(common)));
         }
         let retry = addresses.is_unsaved();
         let changed = tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY), if retry => Ok(()),
-            changed = inputs.held.changed() => changed,
+            () = tokio::time::sleep(WRITE_RETRY_DELAY), if retry => Ok(()),
+            changed = inputs.cached_view.changed() => changed,
             changed = inputs.catalog.changed() => changed,
             changed = inputs.verdicts.changed() => changed,
             changed = inputs.roots.changed() => changed,
-            changed = inputs.doors.changed() => changed,
-            changed = inputs.outside.changed() => changed,
+            changed = inputs.gateway_ports.changed() => changed,
+            changed = inputs.external_addresses.changed() => changed,
             changed = inputs.outcome.changed(), if is_awaited => changed,
             () = addresses.changed() => Ok(()),
         };
@@ -92,64 +92,73 @@ pub(super) async fn make_common(
     }
 }
 
-impl CommonInputs {
+impl SharedConfigInputs {
     /// Returns `None` if nothing changed or an input is still unknown.
-    fn make(&mut self, addresses: &mut Addressing, before: &Common) -> Option<Common> {
-        let outside = self.outside.borrow_and_update().clone();
-        let held = self.held.borrow_and_update().clone();
+    fn build(
+        &mut self,
+        addresses: &mut AddressSource,
+        before: &SharedProxyConfig,
+    ) -> Option<SharedProxyConfig> {
+        let outside = self.external_addresses.borrow_and_update().clone();
+        let cached_view = self.cached_view.borrow_and_update().clone();
         let catalog = self.catalog.borrow_and_update().clone();
         let verdicts = self.verdicts.borrow_and_update().clone();
-        let doors = self.doors.borrow_and_update().clone();
+        let gateway_ports = self.gateway_ports.borrow_and_update().clone();
         let (catalog, outside) = (catalog?, outside?);
         self.own = self.own.with_roots(&self.roots.borrow_and_update().bundle).with_gateways(&outside);
-        if held.origin == Origin::Nothing {
+        if cached_view.origin == ViewOrigin::Nothing {
             return None;
         }
-        let inputs = Inputs { own: &self.own, held: &held, catalog: &catalog, verdicts: &verdicts };
-        let mut changed = Changed::since(before, &inputs);
-        changed.readdressed(addresses.follow(&changed, &held));
-        let next = before.next(&inputs, &changed, |service| addresses.of(service));
+        let inputs = ProxyConfigInputs {
+            own: &self.own,
+            cached_view: &cached_view,
+            catalog: &catalog,
+            verdicts: &verdicts,
+        };
+        let mut changed = ProxyConfigChanges::since(before, &inputs);
+        changed.readdressed(addresses.update(&changed, &cached_view));
+        let next = before.next(&inputs, &changed, |service| addresses.addresses_of(service));
         let differs = next.is_some();
         let mut common = next.unwrap_or_else(|| before.clone());
-        (common.open(&self.own, &doors) || differs).then_some(common)
+        (common.update_gateway_ports(&self.own, &gateway_ports) || differs).then_some(common)
     }
 }
 
 /// The inputs of the output directory.
 pub(super) struct OutputInputs {
-    pub(super) held: watch::Receiver<Arc<Held>>,
-    pub(super) common: watch::Receiver<Option<Arc<Common>>>,
+    pub(super) cached_view: watch::Receiver<Arc<CachedView>>,
+    pub(super) common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     pub(super) refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    pub(super) acknowledged: watch::Receiver<Acknowledged>,
-    pub(super) confirmed: Confirmed,
+    pub(super) acknowledged: watch::Receiver<AcknowledgedExports>,
+    pub(super) confirmed: ConfirmedExports,
 }
 
 /// Reconciles the output directory.
 pub(super) async fn write_output(
     mut inputs: OutputInputs,
-    mut writer: Writer,
-    outcome: watch::Sender<Outcome>,
+    mut writer: OutputWriter,
+    outcome: watch::Sender<SinkStatus>,
     stop: CancellationToken,
 ) {
-    let mut desired = Desired::default();
-    let mut looked = Instant::now();
+    let mut desired = DesiredFiles::default();
+    let mut last_resync = Instant::now();
     loop {
-        let look = looked.elapsed() >= LOOK;
-        if look {
-            looked = Instant::now();
+        let resync = last_resync.elapsed() >= OUTPUT_RESYNC_INTERVAL;
+        if resync {
+            last_resync = Instant::now();
         }
         // Rejections are published before the acknowledgement, so read them after it.
         let acknowledged = inputs.acknowledged.borrow_and_update().clone();
-        let held = inputs.held.borrow_and_update().clone();
-        let confirmed = inputs.confirmed.follow(&acknowledged, held.revision);
+        let cached_view = inputs.cached_view.borrow_and_update().clone();
+        let confirmed = inputs.confirmed.update(&acknowledged, cached_view.revision);
         let refused = inputs.refused.borrow_and_update().clone();
         let common = inputs.common.borrow_and_update().clone();
         let (mut retry, mut took) = (None, Duration::ZERO);
         if let Some(common) = common {
-            let sources = Sources { common, exports: held.items.clone(), refused, confirmed };
+            let sources = DesiredInputs { common, exports: cached_view.items.clone(), refused, confirmed };
             let task = tokio::task::spawn_blocking(move || {
-                if look {
-                    writer.look();
+                if resync {
+                    writer.detect_deleted();
                 }
                 let began = Instant::now();
                 let result = write_once(&mut writer, &mut desired, sources);
@@ -163,43 +172,47 @@ pub(super) async fn write_output(
                     return;
                 }
             };
-            retry = written(&outcome, &writer, result);
+            retry = report_write_result(&outcome, &writer, result);
         }
-        let rest = Rest::begin(took, OUTPUT);
+        let throttle = WriteThrottle::begin(took, OUTPUT_DEBOUNCE_DELAY);
         let changed = tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY), if retry.is_some() => Ok(()),
-            () = tokio::time::sleep(LOOK.saturating_sub(looked.elapsed())) => Ok(()),
+            () = tokio::time::sleep(WRITE_RETRY_DELAY), if retry.is_some() => Ok(()),
+            () = tokio::time::sleep(OUTPUT_RESYNC_INTERVAL.saturating_sub(last_resync.elapsed())) => Ok(()),
             changed = inputs.common.changed() => changed,
             changed = inputs.refused.changed() => changed,
             changed = inputs.acknowledged.changed() => changed,
-            changed = inputs.held.changed() => changed,
+            changed = inputs.cached_view.changed() => changed,
         };
         if changed.is_err() {
             return;
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = rest.over(OUTPUT) => {}
+            () = throttle.wait(OUTPUT_DEBOUNCE_DELAY) => {}
         }
     }
 }
 
-fn write_once(writer: &mut Writer, desired: &mut Desired, sources: Sources) -> Result<Vec<String>, String> {
-    let touched = desired.follow(sources, writer.transitions(), clock::now()).map_err(|e| e.to_string())?;
+fn write_once(
+    writer: &mut OutputWriter,
+    desired: &mut DesiredFiles,
+    sources: DesiredInputs,
+) -> Result<Vec<String>, String> {
+    let touched = desired.update(sources, writer.transitions(), clock::now()).map_err(|e| e.to_string())?;
     writer.apply(desired.output(), touched).map_err(|e| e.to_string())
 }
 
 /// Publishes the write result. Returns `Some` if the write should be retried.
-fn written(
-    outcome: &watch::Sender<Outcome>,
-    writer: &Writer,
+fn report_write_result(
+    outcome: &watch::Sender<SinkStatus>,
+    writer: &OutputWriter,
     result: Result<Vec<String>, String>,
 ) -> Option<()> {
     // Always notify, so that a deleted `status.json` is rewritten.
-    let tell = |foreign, error| {
+    let report = |foreign, error| {
         outcome.send_modify(|outcome| {
-            outcome.written(writer.files(), foreign, error);
+            outcome.record_write(writer.files(), foreign, error);
         });
     };
     match result {
@@ -210,23 +223,23 @@ fn written(
                     "cannot write this file: it already exists and the agent did not create it"
                 );
             }
-            tell(foreign, None);
+            report(foreign, None);
             None
         }
         Err(error) => {
             tracing::error!(error, "cannot write the output directory");
-            tell(Vec::new(), Some(error));
+            report(Vec::new(), Some(error));
             Some(())
         }
     }
 }
 
 /// Keeps `status.json` up to date.
-pub(super) async fn write_status(mut reporter: Reporter, path: PathBuf, stop: CancellationToken) {
-    let (mut status, mut written) = (Text::default(), String::new());
+pub(super) async fn write_status(mut reporter: StatusReporter, path: PathBuf, stop: CancellationToken) {
+    let (mut status, mut written) = (StatusJsonCache::default(), String::new());
     loop {
         let began = Instant::now();
-        match status.of(&reporter) {
+        match status.render(&reporter) {
             Ok(text) if text != written || !path.exists() => match files::replace(&path, &text) {
                 Ok(()) => written = text,
                 Err(error) => tracing::warn!(error = %error, "cannot write status.json"),
@@ -234,34 +247,34 @@ pub(super) async fn write_status(mut reporter: Reporter, path: PathBuf, stop: Ca
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "cannot encode the status"),
         }
-        let rest = Rest::begin(began.elapsed(), STATUS);
+        let throttle = WriteThrottle::begin(began.elapsed(), STATUS_WRITE_INTERVAL);
         tokio::select! {
             () = stop.cancelled() => return,
-            () = reporter.parts.changed() => {}
-            changed = reporter.held.changed() => if changed.is_err() { return },
+            () = reporter.receivers.changed() => {}
+            changed = reporter.cached_view.changed() => if changed.is_err() { return },
             changed = reporter.catalog.changed() => if changed.is_err() { return },
         }
         tokio::select! {
             // Still write the final status on shutdown.
             () = stop.cancelled() => {}
-            () = rest.over(OUTPUT) => {}
+            () = throttle.wait(OUTPUT_DEBOUNCE_DELAY) => {}
         }
     }
 }
 
 /// Persists the cluster's removal for the next start.
-pub(super) async fn keep_removed(
+pub(super) async fn persist_removal(
     state: StateDir,
-    mut told: watch::Receiver<Option<String>>,
+    mut removal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
 ) {
     // An unreadable file is rewritten.
-    let mut kept = state.removed().ok().flatten();
+    let mut persisted = state.removed().ok().flatten();
     loop {
-        let now = told.borrow_and_update().clone();
-        if now != kept {
+        let now = removal.borrow_and_update().clone();
+        if now != persisted {
             match state.set_removed(now.as_deref()) {
-                Ok(()) => kept.clone_from(&now),
+                Ok(()) => persisted.clone_from(&now),
                 Err(error) => {
                     tracing::warn!(error = %error, "cannot record on disk that the cluster was removed");
                 }
@@ -269,8 +282,8 @@ pub(super) async fn keep_removed(
         }
         let changed = tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY), if now != kept => Ok(()),
-            changed = told.changed() => changed,
+            () = tokio::time::sleep(WRITE_RETRY_DELAY), if now != persisted => Ok(()),
+            changed = removal.changed() => changed,
         };
         if changed.is_err() {
             return;
@@ -279,18 +292,18 @@ pub(super) async fn keep_removed(
 }
 
 /// Aggregates probe results into lane verdicts.
-pub(super) async fn keep_lanes(
+pub(super) async fn run_lane_tracker(
     mut events: mpsc::Receiver<LaneEvent>,
-    mut held: watch::Receiver<Arc<Held>>,
-    published: watch::Sender<Arc<Lanes>>,
-    verdicts: watch::Sender<Arc<Verdicts>>,
-    metrics: Arc<Metrics>,
+    mut cached_view: watch::Receiver<Arc<CachedView>>,
+    published: watch::Sender<Arc<LaneTracker>>,
+    verdicts: watch::Sender<Arc<LaneVerdicts>>,
+    metrics: Arc<AgentMetrics>,
     stop: CancellationToken,
 ) {
-    let mut lanes = Lanes::default();
+    let mut lanes = LaneTracker::default();
     let began = Instant::now();
-    let now = || Moment { steady: began.elapsed(), wall: clock::now() };
-    let mut rounds = interval(ROUNDS);
+    let now = || ProbeTime { monotonic: began.elapsed(), wall: clock::now() };
+    let mut rounds = interval(PROBE_ROUND_CHECK_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let transitions = tokio::select! {
@@ -300,13 +313,13 @@ pub(super) async fn keep_lanes(
                 None => return,
             },
             _ = rounds.tick() => lanes.tick(now()),
-            changed = held.changed() => {
+            changed = cached_view.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                let held = held.borrow_and_update();
+                let cached_view = cached_view.borrow_and_update();
                 let peers: BTreeSet<ClusterName> =
-                    held.peers().filter(|p| p.is_partner()).map(|p| p.name.clone()).collect();
+                    cached_view.peers().filter(|p| p.is_partner()).map(|p| p.name.clone()).collect();
                 lanes.retain(&peers);
                 Vec::new()
             }
@@ -318,10 +331,11 @@ pub(super) async fn keep_lanes(
             );
             metrics.lane_transitions.inc();
         }
-        let judged = |v: &Verdicts| v.iter().map(|(c, (v, _))| (c.clone(), *v)).collect::<Vec<_>>();
+        let verdicts_only =
+            |v: &LaneVerdicts| v.iter().map(|(c, (v, _))| (c.clone(), *v)).collect::<Vec<_>>();
         verdicts.send_if_modified(|now| {
             let next = lanes.verdicts();
-            let differs = judged(&next) != judged(now);
+            let differs = verdicts_only(&next) != verdicts_only(now);
             if differs {
                 *now = Arc::new(next);
             }
@@ -337,7 +351,11 @@ pub(super) async fn keep_lanes(
     }
 }
 
-fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<sealane_agent_model::lanes::Transition> {
+fn on_event(
+    lanes: &mut LaneTracker,
+    event: LaneEvent,
+    now: ProbeTime,
+) -> Vec<sealane_agent_model::lanes::LaneTransition> {
     match event {
         LaneEvent::Join(reporter) => {
             lanes.join(reporter);
@@ -354,28 +372,29 @@ fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<sealane_age
 }
 
 /// Renews the agent's own certificate and removes expired tokens.
-pub(super) async fn upkeep(
-    ca: Arc<Ca>,
-    serving: Identity,
+pub(super) async fn run_maintenance(
+    ca: Arc<ClusterCa>,
+    serving: TlsIdentity,
     ttl: Duration,
-    grants: Arc<Grants>,
+    grants: Arc<WorkloadTokenStore>,
     stop: CancellationToken,
 ) {
-    let mut looks = interval(UPKEEP);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(CERT_CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut number: u32 = 0;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = looks.tick() => {}
+            _ = ticks.tick() => {}
         }
         if serving.current().half_life() <= clock::now() {
-            let renewed = ca.own(ttl).and_then(|(issued, key)| Ok(serving.replace(issued.chain, &key)?));
+            let renewed =
+                ca.issue_own(ttl).and_then(|(issued, key)| Ok(serving.replace(issued.chain, &key)?));
             if let Err(error) = renewed {
                 tracing::error!(error = %error, "cannot renew the agent's serving certificate for proxies");
             }
         }
-        if number.is_multiple_of(SWEEP)
+        if number.is_multiple_of(CHECKS_PER_TOKEN_SWEEP)
             && let Err(error) = grants.sweep()
         {
             tracing::warn!(%error, "cannot remove expired tokens");
@@ -385,12 +404,12 @@ pub(super) async fn upkeep(
 }
 
 /// Logs once when the agent is ready to serve proxies.
-pub(super) async fn announce(mut reporter: Reporter, stop: CancellationToken) {
+pub(super) async fn log_when_ready(mut reporter: StatusReporter, stop: CancellationToken) {
     while reporter.not_ready().is_some() {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = reporter.parts.changed() => {}
-            changed = reporter.held.changed() => if changed.is_err() { return },
+            () = reporter.receivers.changed() => {}
+            changed = reporter.cached_view.changed() => if changed.is_err() { return },
         }
     }
     tracing::info!(cluster = %reporter.store.membership().cluster, "ready");

@@ -1,9 +1,9 @@
 //! Maintains the Kubernetes objects that proxies need besides their configuration.
 
-use super::platform::Place;
-use super::tasks::Tasks;
+use super::platform::AgentPlatform;
+use super::tasks::TaskSupervisor;
 use crate::app::legacy_gateway;
-use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::root_rotation::reconciler::PublishedRoots;
 use sealane_agent_identity::roots_config_map;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_core::name::Namespace;
@@ -14,15 +14,21 @@ use tokio_util::task::TaskTracker;
 
 /// Spawns the loops, on Kubernetes only. They write under the Lease.
 pub(super) fn spawn(
-    place: &Place,
-    (tasks, writers): (&Tasks, &TaskTracker),
-    (namespaces, roots): (watch::Receiver<BTreeSet<Namespace>>, watch::Receiver<Published>),
+    platform: &AgentPlatform,
+    (tasks, writers): (&TaskSupervisor, &TaskTracker),
+    (namespaces, roots): (watch::Receiver<BTreeSet<Namespace>>, watch::Receiver<PublishedRoots>),
     leadership: &Leadership,
     stop: &CancellationToken,
 ) {
-    let Place::Kubernetes { client, args, .. } = place else { return };
-    let kept = roots_config_map::keep(client.clone(), namespaces, roots, leadership.clone(), stop.clone());
-    tasks.spawn(writers.track_future(kept));
+    let AgentPlatform::Kubernetes { client, args, .. } = platform else { return };
+    let roots_task = roots_config_map::run_roots_map_reconciler(
+        client.clone(),
+        namespaces,
+        roots,
+        leadership.clone(),
+        stop.clone(),
+    );
+    tasks.spawn(writers.track_future(roots_task));
     let (client, namespace) = (client.clone(), args.namespace.clone());
     let retired = legacy_gateway::retire(client, namespace, leadership.clone(), stop.clone());
     tasks.spawn(writers.track_future(retired));

@@ -9,31 +9,36 @@ use tokio::time::Instant;
 
 /// How long other nodes and their pods get to recover after the agent's own node did. Kubelets report every 10 s and update
 /// their pods within another 10 s, and controllers may lag.
-const HEARD: Duration = Duration::from_secs(60);
+const NODE_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long to wait for the node controller's verdict after an API server outage. The controller checks every 5 s.
-const SAID: Duration = Duration::from_secs(15);
+const API_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Holds the time until which node status is distrusted.
 #[derive(Debug, Default)]
-pub(super) struct Doubt(Option<Instant>);
+pub(super) struct OutageDetector(Option<Instant>);
 
-impl Doubt {
+impl OutageDetector {
     /// Returns `Some(true)` when an outage begins and `Some(false)` when it ends. The inputs say whether endpoints cannot be
     /// watched and whether the agent's own node is marked unreachable.
-    pub(super) fn see(&mut self, blind: bool, silent: bool, now: Instant) -> Option<bool> {
-        let more = match (silent, blind) {
-            (true, _) => HEARD,
-            (false, true) => SAID,
+    pub(super) fn observe(
+        &mut self,
+        api_unreachable: bool,
+        own_node_unreachable: bool,
+        now: Instant,
+    ) -> Option<bool> {
+        let grace_period = match (own_node_unreachable, api_unreachable) {
+            (true, _) => NODE_RECOVERY_GRACE_PERIOD,
+            (false, true) => API_RECOVERY_GRACE_PERIOD,
             (false, false) => Duration::ZERO,
         };
-        let until = self.0.unwrap_or(now).max(now + more);
+        let until = self.0.unwrap_or(now).max(now + grace_period);
         let (before, after) = (self.0.is_some(), until > now);
         self.0 = after.then_some(until);
         (before != after).then_some(after)
     }
 
     /// Returns when the grace period ends; never if there is no outage.
-    pub(super) async fn due(&self) {
+    pub(super) async fn expired(&self) {
         match self.0 {
             Some(until) => tokio::time::sleep_until(until).await,
             None => std::future::pending().await,
@@ -46,10 +51,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubt_lasts_until_nodes_had_the_time_to_be_heard_of() {
+    fn outage_lasts_until_nodes_had_time_to_report() {
         let began = Instant::now();
-        let mut doubt = Doubt::default();
-        let mut see = |blind, silent, seconds| doubt.see(blind, silent, began + Duration::from_secs(seconds));
+        let mut doubt = OutageDetector::default();
+        let mut see = |api_unreachable, own_node_unreachable, seconds| {
+            doubt.observe(api_unreachable, own_node_unreachable, began + Duration::from_secs(seconds))
+        };
         assert_eq!(see(false, false, 0), None);
         assert_eq!(see(true, false, 1), Some(true));
         assert_eq!(see(true, false, 90), None, "it is still away");

@@ -7,30 +7,30 @@ use tokio_util::sync::CancellationToken;
 
 /// Two-phase shutdown: first the agent reports not ready but keeps serving, then it stops.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Ending {
+pub(super) struct AgentShutdown {
     /// Cancelled when shutdown is requested.
-    pub(super) asked: CancellationToken,
+    pub(super) requested: CancellationToken,
     /// Cancelled when the agent must stop.
     pub(super) stop: CancellationToken,
 }
 
-impl Ending {
+impl AgentShutdown {
     /// Installs the signal handlers. `linger` separates the two phases after SIGTERM; SIGINT stops immediately.
     pub(super) fn on_signal(linger: Option<Duration>) -> anyhow::Result<Self> {
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
-        let ending = Ending::default();
-        tokio::spawn(ending.clone().follow(terminate, interrupt, linger.unwrap_or_default()));
-        Ok(ending)
+        let shutdown = AgentShutdown::default();
+        tokio::spawn(shutdown.clone().wait_for_signals(terminate, interrupt, linger.unwrap_or_default()));
+        Ok(shutdown)
     }
 
-    async fn follow(self, mut terminate: Signal, mut interrupt: Signal, linger: Duration) {
-        let patient = tokio::select! {
+    async fn wait_for_signals(self, mut terminate: Signal, mut interrupt: Signal, linger: Duration) {
+        let graceful = tokio::select! {
             _ = terminate.recv() => true,
             _ = interrupt.recv() => false,
         };
-        self.asked.cancel();
-        if patient && !linger.is_zero() {
+        self.requested.cancel();
+        if graceful && !linger.is_zero() {
             tracing::info!(
                 seconds = linger.as_secs(),
                 "shutdown requested: lingering so that clients notice first"

@@ -1,11 +1,11 @@
 //! Turns source events into the cluster's catalog.
 
-use super::node_outage::Doubt;
-use crate::health::gateways::Lookout;
-use sealane_agent_model::catalog::{Catalog, Own};
-use sealane_agent_model::index::{Index, Touched};
-use sealane_agent_source::kubernetes::PODS;
-use sealane_agent_source::{Findings, SourceEvent};
+use super::node_outage::OutageDetector;
+use crate::health::gateways::PodInfoPublisher;
+use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
+use sealane_agent_model::index::{AffectedKeys, ClusterIndex};
+use sealane_agent_source::kubernetes::PODS_RESOURCE;
+use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
 use sealane_core::name::PodKey;
 use sealane_trust::clock;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,16 +13,16 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Applies source events to the index and the catalog. `pod` is the pod of this process.
-pub(super) async fn follow_source(
+pub(super) async fn run_catalog_builder(
     mut events: mpsc::Receiver<SourceEvent>,
-    (index, pod): (Arc<RwLock<Index>>, Option<PodKey>),
-    own: Arc<Own>,
-    published: watch::Sender<Option<Arc<Catalog>>>,
-    (findings, lookout): (Findings, Lookout),
+    (index, pod): (Arc<RwLock<ClusterIndex>>, Option<PodKey>),
+    own: Arc<LocalCluster>,
+    published: watch::Sender<Option<Arc<LocalCatalog>>>,
+    (findings, cluster_watches): (SourceStatusPublisher, PodInfoPublisher),
     stop: CancellationToken,
 ) {
-    let (mut catalog, mut sees_pods) = (Catalog::default(), true);
-    let (mut ready, mut blind, mut doubt) = (false, false, Doubt::default());
+    let (mut catalog, mut sees_pods) = (LocalCatalog::default(), true);
+    let (mut ready, mut api_unreachable, mut outage) = (false, false, OutageDetector::default());
     loop {
         let event = tokio::select! {
             () = stop.cancelled() => return,
@@ -30,9 +30,9 @@ pub(super) async fn follow_source(
                 Some(event) => Some(event),
                 None => return,
             },
-            () = doubt.due() => None,
+            () = outage.expired() => None,
         };
-        let (mut touched, mut first) = (Touched::default(), false);
+        let (mut touched, mut first) = (AffectedKeys::default(), false);
         let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
         match event {
             Some(SourceEvent::Changed(changes)) => {
@@ -41,27 +41,27 @@ pub(super) async fn follow_source(
             Some(SourceEvent::Ready) => (ready, first) = (true, true),
             Some(SourceEvent::Problems(problems)) => {
                 findings.problems(problems);
-                touched.merge(index.set_mistakes(findings.mistakes().borrow().services.clone()));
+                touched.merge(index.set_service_errors(findings.errors().borrow().services.clone()));
             }
             Some(SourceEvent::Unavailable(failures)) => {
-                sees_pods = !failures.contains_key(PODS);
+                sees_pods = !failures.contains_key(PODS_RESOURCE);
                 findings.unavailable(failures);
             }
-            Some(SourceEvent::Blind(now)) => blind = now,
+            Some(SourceEvent::EndpointWatchDown(now)) => api_unreachable = now,
             None => {}
         }
         if ready {
-            let silent = pod.as_ref().and_then(|pod| index.silent_since(pod));
-            match doubt.see(blind, silent.is_some(), tokio::time::Instant::now()) {
-                Some(true) => touched.merge(index.outage_begun(silent.unwrap_or_else(clock::now))),
-                Some(false) => touched.merge(told(index.outage_over())),
+            let silent = pod.as_ref().and_then(|pod| index.unreachable_since(pod));
+            match outage.observe(api_unreachable, silent.is_some(), tokio::time::Instant::now()) {
+                Some(true) => touched.merge(index.begin_outage(silent.unwrap_or_else(clock::now))),
+                Some(false) => touched.merge(log_outage_end(index.end_outage())),
                 None => {}
             }
         }
         let changed = catalog.update(&index, &own, &touched);
-        findings.exports(&catalog.mistakes);
+        findings.exports(&catalog.errors);
         if ready {
-            lookout.tell(&index, sees_pods);
+            cluster_watches.publish(&index, sees_pods);
         }
         if ready && (changed || first) {
             published.send_replace(Some(Arc::new(catalog.clone())));
@@ -75,7 +75,7 @@ pub(super) async fn follow_source(
 }
 
 /// Logs how many services still have endpoints on unreachable nodes after an outage.
-fn told(kept: Touched) -> Touched {
+fn log_outage_end(kept: AffectedKeys) -> AffectedKeys {
     if !kept.services.is_empty() {
         let services = kept.services.len();
         tracing::warn!(
@@ -90,41 +90,41 @@ fn told(kept: Touched) -> Touched {
 mod tests {
     use super::*;
     use sealane_agent_model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
-    use sealane_agent_model::index::{Change, Node, Part};
+    use sealane_agent_model::index::{IndexChange, IndexedObject, NodeInfo};
     use sealane_core::model::service::ServiceKind;
     use sealane_core::time::Millis;
     use std::time::Duration;
 
     /// An exporter of `shop/web`, whose only pod is on the node of the agent.
-    struct Following {
+    struct CatalogFixture {
         source: mpsc::Sender<SourceEvent>,
-        catalog: watch::Receiver<Option<Arc<Catalog>>>,
+        catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     }
 
-    impl Following {
-        async fn begin() -> Self {
+    impl CatalogFixture {
+        async fn start() -> Self {
             let (source, events) = mpsc::channel(8);
             let published = watch::Sender::new(None);
             let catalog = published.subscribe();
-            let Part::Pod(agent, _) = pod(None) else { unreachable!() };
+            let IndexedObject::Pod(agent, _) = pod(None) else { unreachable!() };
             let at = (Arc::default(), Some(agent));
             let stop = CancellationToken::new();
-            let told = (Findings::default(), Lookout::default());
-            tokio::spawn(follow_source(events, at, Arc::new(own()), published, told, stop));
+            let told = (SourceStatusPublisher::default(), PodInfoPublisher::default());
+            tokio::spawn(run_catalog_builder(events, at, Arc::new(own()), published, told, stop));
             let parts = [facts(ServiceKind::ClusterIp), export(), pod(None), served(true)];
-            let this = Following { source, catalog };
-            this.say(SourceEvent::Changed(parts.map(Change::Put).to_vec())).await;
-            this.say(SourceEvent::Ready).await;
+            let this = CatalogFixture { source, catalog };
+            this.send(SourceEvent::Changed(parts.map(IndexChange::Put).to_vec())).await;
+            this.send(SourceEvent::Ready).await;
             this
         }
 
-        async fn say(&self, event: SourceEvent) {
+        async fn send(&self, event: SourceEvent) {
             self.source.send(event).await.unwrap();
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
 
-        async fn put(&self, part: Part) {
-            self.say(SourceEvent::Changed(vec![Change::Put(part)])).await;
+        async fn put(&self, part: IndexedObject) {
+            self.send(SourceEvent::Changed(vec![IndexChange::Put(part)])).await;
         }
 
         /// Whether the exported endpoint is ready.
@@ -134,45 +134,51 @@ mod tests {
         }
     }
 
-    fn served(ready: bool) -> Part {
+    fn served(ready: bool) -> IndexedObject {
         let mut endpoint = endpoint("10.1.0.1", Some("web-0"));
         endpoint.ready = ready;
         slice(vec![endpoint])
     }
 
-    fn node(silent: bool) -> Part {
-        Part::Node("n1".to_owned(), Node { silent: silent.then(clock::now), ..Node::default() })
+    fn node(silent: bool) -> IndexedObject {
+        IndexedObject::Node(
+            "n1".to_owned(),
+            NodeInfo { unreachable_since: silent.then(clock::now), ..NodeInfo::default() },
+        )
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_is_taken_for_dead_after_an_outage_keeps_its_endpoints_and_not_for_ever() {
-        let following = Following::begin().await;
-        following.say(SourceEvent::Blind(true)).await;
+    async fn unreachable_node_keeps_endpoints_for_grace_period_after_outage() {
+        let fixture = CatalogFixture::start().await;
+        fixture.send(SourceEvent::EndpointWatchDown(true)).await;
         tokio::time::sleep(Duration::from_secs(300)).await;
-        following.say(SourceEvent::Blind(false)).await;
+        fixture.send(SourceEvent::EndpointWatchDown(false)).await;
         // The order of events does not matter.
-        following.put(served(false)).await;
-        assert!(following.is_ready());
-        following.put(node(true)).await;
+        fixture.put(served(false)).await;
+        assert!(fixture.is_ready());
+        fixture.put(node(true)).await;
         tokio::time::sleep(Duration::from_secs(600)).await;
-        assert!(following.is_ready(), "the agent is on that node, and lives");
-        following.put(node(false)).await;
+        assert!(fixture.is_ready(), "the agent is on that node, and lives");
+        fixture.put(node(false)).await;
         tokio::time::sleep(Duration::from_secs(50)).await;
-        assert!(following.is_ready(), "its pods are yet to be heard of");
+        assert!(fixture.is_ready(), "its pods are yet to be heard of");
         tokio::time::sleep(Duration::from_secs(15)).await;
-        assert!(!following.is_ready(), "nobody says any more that it is");
+        assert!(!fixture.is_ready(), "nobody says any more that it is");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_an_outage_endpoints_are_what_their_slices_say() {
-        let following = Following::begin().await;
-        following.put(served(false)).await;
-        assert!(!following.is_ready());
-        following.put(served(true)).await;
-        following
-            .put(Part::Node("other".to_owned(), Node { silent: Some(Millis(1)), ..Node::default() }))
+    async fn endpoints_follow_slices_without_an_outage() {
+        let fixture = CatalogFixture::start().await;
+        fixture.put(served(false)).await;
+        assert!(!fixture.is_ready());
+        fixture.put(served(true)).await;
+        fixture
+            .put(IndexedObject::Node(
+                "other".to_owned(),
+                NodeInfo { unreachable_since: Some(Millis(1)), ..NodeInfo::default() },
+            ))
             .await;
-        following.put(served(false)).await;
-        assert!(!following.is_ready(), "another node is silent, not that of the agent");
+        fixture.put(served(false)).await;
+        assert!(!fixture.is_ready(), "another node is silent, not that of the agent");
     }
 }

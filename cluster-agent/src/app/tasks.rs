@@ -9,33 +9,36 @@ use tokio_util::task::TaskTracker;
 
 /// The agent's tasks and their cancellation token.
 #[derive(Debug)]
-pub(super) struct Tasks {
+pub(super) struct TaskSupervisor {
     tracker: TaskTracker,
-    watch: Watch,
+    panic_signal: PanicSignal,
 }
 
 #[derive(Debug, Clone)]
-struct Watch {
+struct PanicSignal {
     stop: CancellationToken,
     panicked: Arc<OnceLock<&'static Location<'static>>>,
 }
 
-impl Tasks {
+impl TaskSupervisor {
     /// Creates an empty set. `stop` cancels the tasks, and a panic cancels `stop`.
     pub(super) fn new(stop: CancellationToken) -> Self {
-        Tasks { tracker: TaskTracker::new(), watch: Watch { stop, panicked: Arc::default() } }
+        TaskSupervisor {
+            tracker: TaskTracker::new(),
+            panic_signal: PanicSignal { stop, panicked: Arc::default() },
+        }
     }
 
     /// Spawns a supervised task.
     #[track_caller]
-    pub(super) fn spawn<F>(&self, part: F)
+    pub(super) fn spawn<F>(&self, task: F)
     where
         F: Future + Send + 'static,
     {
-        let guard = Guard { watch: self.watch.clone(), begun: Location::caller() };
+        let guard = PanicGuard { panic_signal: self.panic_signal.clone(), spawned_at: Location::caller() };
         self.tracker.spawn(async move {
             let _guard = guard;
-            part.await;
+            task.await;
         });
     }
 
@@ -56,24 +59,24 @@ impl Tasks {
 
     /// Returns an error if a task panicked.
     pub(super) fn outcome(&self) -> anyhow::Result<()> {
-        if let Some(begun) = self.watch.panicked.get() {
+        if let Some(begun) = self.panic_signal.panicked.get() {
             bail!("an agent task panicked (spawned at {begun}), so the agent stops: start it again");
         }
         Ok(())
     }
 }
 
-struct Guard {
-    watch: Watch,
-    begun: &'static Location<'static>,
+struct PanicGuard {
+    panic_signal: PanicSignal,
+    spawned_at: &'static Location<'static>,
 }
 
-impl Drop for Guard {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             // Keep the first panic; later ones may be its consequences.
-            let _ = self.watch.panicked.set(self.begun);
-            self.watch.stop.cancel();
+            let _ = self.panic_signal.panicked.set(self.spawned_at);
+            self.panic_signal.stop.cancel();
         }
     }
 }
@@ -83,9 +86,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_that_panics_stops_the_others_and_is_named() {
+    async fn panicking_task_stops_the_others_and_is_reported() {
         let stop = CancellationToken::new();
-        let tasks = Tasks::new(stop.clone());
+        let tasks = TaskSupervisor::new(stop.clone());
         tasks.spawn(stop.clone().cancelled_owned());
         tasks.spawn(async { tokio::task::yield_now().await });
         tokio::task::yield_now().await;

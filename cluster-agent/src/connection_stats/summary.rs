@@ -1,9 +1,10 @@
 //! Builds the summary: problems first, then the busiest pairs of service and cluster, then one total for the rest. Pure.
 
-use super::Window;
+use super::StatsWindow;
 use prost::Message;
 use sealane_core::diagnostics::summary::{
-    MAX_SUMMARY, Proxy, ProxyRole, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown, Unread,
+    ClusterHealthSummary, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault,
+    SidecarFaultKind, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
@@ -11,94 +12,101 @@ use sealane_proto::Wire;
 use std::cmp::Reverse;
 
 /// Bytes reserved for the totals, the version and the counts.
-const SUMS: usize = 1_000;
+const RESERVED_BYTES: usize = 1_000;
 /// The byte budget of each section. Unused bytes go to later sections.
-const UNWELL: usize = 16 * 1024;
-const FAILURES: usize = 20 * 1024;
-const UNREAD: usize = 8 * 1024;
-const UNKNOWN: usize = 4 * 1024;
-const SIDECAR_FAULTS: usize = 5 * 1024;
-const DISCONNECTED_SIDECARS: usize = 3 * 1024;
+const MAX_UNHEALTHY_PROXIES_BYTES: usize = 16 * 1024;
+const MAX_FAILURES_BYTES: usize = 20 * 1024;
+const MAX_UNREAD_BYTES: usize = 8 * 1024;
+const MAX_UNKNOWN_BYTES: usize = 4 * 1024;
+const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
+const MAX_DISCONNECTED_SIDECARS_BYTES: usize = 3 * 1024;
 /// Bytes that the traffic section leaves for healthy proxies.
-const WELL: usize = 6 * 1024;
+const HEALTHY_PROXIES_RESERVED_BYTES: usize = 6 * 1024;
 /// Above this limit the lowest ranges are kept, as in every cluster, so identical ranges are still detected.
-const RANGES: usize = 64;
-const MOST: usize = 400;
+const MAX_POD_RANGES: usize = 64;
+const MAX_SECTION_ENTRIES: usize = 400;
 /// The protobuf tag and length before each entry.
-const FRAME: usize = 4;
+const ENTRY_OVERHEAD_BYTES: usize = 4;
 
 /// The parts of a summary that do not come from proxies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Besides {
+pub struct SummaryExtras {
     /// The current time on the agent's clock.
     pub clock: Millis,
     /// The source objects that the agent cannot use.
-    pub unread: Vec<Unread>,
+    pub unread: Vec<InvalidObjectReport>,
     /// Queried DNS names that do not exist.
-    pub unknown: Vec<Unknown>,
+    pub unknown: Vec<UnknownServiceLookup>,
     /// The cluster's pod CIDRs, sorted.
     pub pod_ranges: Vec<Cidr>,
     /// Pods whose sidecar is missing, bypassed or disconnected, the most important first.
     pub sidecar_faults: Vec<SidecarFault>,
 }
 
-/// Summarizes a stats window in at most [`MAX_SUMMARY`] bytes.
+/// Summarizes a stats window in at most [`MAX_SUMMARY_BYTES`] bytes.
 #[must_use]
-pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
-    let Besides { clock, unread, mut unknown, mut pod_ranges, sidecar_faults } = besides;
-    pod_ranges.truncate(RANGES);
-    let is_unwell = |proxy: &Proxy| {
+pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> ClusterHealthSummary {
+    let SummaryExtras {
+        clock,
+        unread: invalid_objects,
+        unknown: mut unknown_services,
+        mut pod_ranges,
+        sidecar_faults,
+    } = extras;
+    pod_ranges.truncate(MAX_POD_RANGES);
+    let is_unhealthy = |proxy: &ProxySummary| {
         let has_expired = proxy.not_after != Millis(0) && proxy.not_after < clock;
-        proxy.lost_ms.is_some() || proxy.behind || !proxy.error.is_empty() || has_expired
+        proxy.disconnected_ms.is_some() || proxy.behind || !proxy.error.is_empty() || has_expired
     };
-    let (unwell, mut well): (Vec<Proxy>, Vec<Proxy>) = window.proxies(now).into_iter().partition(is_unwell);
+    let (unhealthy, mut healthy): (Vec<ProxySummary>, Vec<ProxySummary>) =
+        window.proxies(now).into_iter().partition(is_unhealthy);
     // Gateways first: their health must be visible however many sidecars there are.
-    well.sort_by_key(|proxy| proxy.role != ProxyRole::Gateway);
-    let mut failures = window.failures.told(now);
+    healthy.sort_by_key(|proxy| proxy.role != ProxyRole::Gateway);
+    let mut failures = window.failures.snapshot(now);
     failures.sort_by_key(|failure| Reverse(failure.count));
-    unknown.sort_by_key(|asked| Reverse(asked.count));
+    unknown_services.sort_by_key(|asked| Reverse(asked.count));
 
-    let ranges: usize = pod_ranges.iter().map(|range| range.to_string().len() + FRAME).sum();
-    let mut left = MAX_SUMMARY - SUMS - ranges;
-    let (mut proxies, _) = fill(&mut left, UNWELL, unwell);
-    let (failures, _) = fill(&mut left, FAILURES, failures);
-    let (unread, _) = fill(&mut left, UNREAD, unread);
-    let (unknown, _) = fill(&mut left, UNKNOWN, unknown);
+    let ranges: usize = pod_ranges.iter().map(|range| range.to_string().len() + ENTRY_OVERHEAD_BYTES).sum();
+    let mut left = MAX_SUMMARY_BYTES - RESERVED_BYTES - ranges;
+    let (mut proxies, _) = take_within_budget(&mut left, MAX_UNHEALTHY_PROXIES_BYTES, unhealthy);
+    let (failures, _) = take_within_budget(&mut left, MAX_FAILURES_BYTES, failures);
+    let (invalid_objects, _) = take_within_budget(&mut left, MAX_UNREAD_BYTES, invalid_objects);
+    let (unknown_services, _) = take_within_budget(&mut left, MAX_UNKNOWN_BYTES, unknown_services);
     // With several replicas, most sidecars are disconnected from this one. They must not displace the other faults.
     let (disconnected, others): (Vec<_>, Vec<_>) =
         sidecar_faults.into_iter().partition(|fault| fault.kind == SidecarFaultKind::Disconnected);
-    let (mut sidecar_faults, _) = fill(&mut left, SIDECAR_FAULTS, others);
-    sidecar_faults.extend(fill(&mut left, DISCONNECTED_SIDECARS, disconnected).0);
-    let room = left.saturating_sub(WELL);
-    let traffic = busiest(&mut left, room, window.traffic(now).iter().cloned().collect());
-    let room = left;
-    let (well, more) = fill(&mut left, room, well);
-    proxies.extend(well);
-    Summary {
+    let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
+    sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
+    let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES);
+    let traffic = busiest(&mut left, budget, window.traffic(now).iter().cloned().collect());
+    let budget = left;
+    let (healthy, more) = take_within_budget(&mut left, budget, healthy);
+    proxies.extend(healthy);
+    ClusterHealthSummary {
         now: clock,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         proxies,
         more_proxies: u32::try_from(more.len()).unwrap_or(u32::MAX),
         failures,
         traffic,
-        unread,
-        unknown,
+        invalid_objects,
+        unknown_services,
         pod_ranges,
         sidecar_faults,
     }
 }
 
 /// Keeps the busiest pairs of service and cluster, and sums up all others in one total per side.
-fn busiest(left: &mut usize, room: usize, all: Vec<Traffic>) -> Vec<Traffic> {
+fn busiest(left: &mut usize, budget: usize, all: Vec<TrafficStats>) -> Vec<TrafficStats> {
     let (mut named, mut rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|t| t.service.is_some());
     named.sort_by_key(|t| {
         Reverse((t.connections.saturating_add(t.failures), t.sent.saturating_add(t.received)))
     });
-    let (mut named, others) = fill(left, room, named);
+    let (mut named, others) = take_within_budget(left, budget, named);
     for other in others {
         match rest.iter_mut().find(|sum| sum.side == other.side) {
             Some(sum) => sum.add(&other),
-            None => rest.push(Traffic { service: None, cluster: None, ..other }),
+            None => rest.push(TrafficStats { service: None, cluster: None, ..other }),
         }
     }
     named.extend(rest);
@@ -106,12 +114,12 @@ fn busiest(left: &mut usize, room: usize, all: Vec<Traffic>) -> Vec<Traffic> {
 }
 
 /// Splits `all` into the entries that fit the budget and the rest.
-fn fill<T: Wire>(left: &mut usize, room: usize, mut all: Vec<T>) -> (Vec<T>, Vec<T>) {
-    let room = room.min(*left);
+fn take_within_budget<T: Wire>(left: &mut usize, budget: usize, mut all: Vec<T>) -> (Vec<T>, Vec<T>) {
+    let budget = budget.min(*left);
     let (mut used, mut count) = (0, 0);
-    for one in all.iter().take(MOST) {
-        let length = one.to_wire().encoded_len() + FRAME;
-        if used + length > room {
+    for one in all.iter().take(MAX_SECTION_ENTRIES) {
+        let length = one.to_wire().encoded_len() + ENTRY_OVERHEAD_BYTES;
+        if used + length > budget {
             break;
         }
         (used, count) = (used + length, count + 1);

@@ -1,158 +1,163 @@
 //! A one-minute sliding window of proxy stats, and the list of lost proxies.
 
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_core::diagnostics::summary::{Experience, Failures, Proxy, ProxyRole, Tally, short};
+use sealane_core::diagnostics::summary::{
+    ProxyRole, ProxyStatsReport, ProxySummary, RecentFailures, TrafficTally, truncate_text,
+};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The width of one stats bucket.
-const STEP: u64 = 5_000;
+const BUCKET_PERIOD_MS: u64 = 5_000;
 /// How long stats are retained.
-const MINUTE: u64 = 60_000;
+const STATS_WINDOW_MS: u64 = 60_000;
 /// How long a proxy that does not reconnect is reported as lost.
-const MISSED: u64 = 600_000;
+const LOST_PROXY_TTL_MS: u64 = 600_000;
 /// How long a proxy may take to reconnect, or to apply its configuration.
-pub(super) const GRACE: u64 = 10_000;
-const MOST_MISSED: usize = 1_000;
+pub(super) const PROXY_GRACE_PERIOD_MS: u64 = 10_000;
+const MAX_LOST_PROXIES: usize = 1_000;
 /// The error text for a proxy that stopped responding without closing its connection.
-const SILENT: &str = "it stopped responding: it is hung or its network is down";
+const UNRESPONSIVE_PROXY_ERROR: &str = "it stopped responding: it is hung or its network is down";
 
 /// The proxies' recent stats and health. Time is in monotonic milliseconds.
 #[derive(Debug, Default)]
-pub struct Window {
+pub struct StatsWindow {
     /// The start time and connection counts of each bucket.
-    steps: VecDeque<(u64, Tally)>,
-    pub(super) failures: Failures,
+    buckets: VecDeque<(u64, TrafficTally)>,
+    pub(super) failures: RecentFailures,
     /// The version and certificate expiry that each proxy reported.
-    told: BTreeMap<u64, (String, Millis)>,
+    reported: BTreeMap<u64, (String, Millis)>,
     /// The pods of proxies that do not report one.
     pods: BTreeMap<u64, String>,
-    proxies: BTreeMap<u64, Known>,
-    lost: Vec<(u64, Known)>,
+    proxies: BTreeMap<u64, TrackedProxy>,
+    lost: Vec<(u64, TrackedProxy)>,
 }
 
 #[derive(Debug, Clone)]
-struct Known {
+struct TrackedProxy {
     status: ProxyStatus,
-    told: (String, Millis),
+    reported: (String, Millis),
     /// The configuration version that is not applied yet, and when it was first seen as sent.
-    awaited: Option<(u64, u64)>,
+    pending_version: Option<(u64, u64)>,
 }
 
-impl Window {
+impl StatsWindow {
     /// Records the pod of a proxy that does not report one.
-    pub fn runs_in(&mut self, proxy: u64, pod: String) {
+    pub fn set_pod(&mut self, proxy: u64, pod: String) {
         self.pods.insert(proxy, pod);
     }
 
     /// Records a disconnect. A tracked proxy counts as lost from now on.
-    pub fn gone(&mut self, proxy: u64, now: u64) {
-        self.told.remove(&proxy);
+    pub fn disconnected(&mut self, proxy: u64, now: u64) {
+        self.reported.remove(&proxy);
         self.pods.remove(&proxy);
         let known = self.proxies.remove(&proxy);
-        self.lose(known, now);
+        self.mark_lost(known, now);
     }
 
     /// Records a disconnect by timeout. This is an error, because a proxy that is replaced closes its connection.
-    pub fn fell_silent(&mut self, proxy: u64, now: u64) {
+    pub fn timed_out(&mut self, proxy: u64, now: u64) {
         if let Some(known) = self.proxies.get_mut(&proxy) {
-            SILENT.clone_into(&mut known.status.error);
+            UNRESPONSIVE_PROXY_ERROR.clone_into(&mut known.status.error);
         }
-        self.gone(proxy, now);
+        self.disconnected(proxy, now);
     }
 
-    fn lose(&mut self, known: impl IntoIterator<Item = Known>, now: u64) {
+    fn mark_lost(&mut self, known: impl IntoIterator<Item = TrackedProxy>, now: u64) {
         self.lost.extend(known.into_iter().map(|known| (now, known)));
-        let too_many = self.lost.len().saturating_sub(MOST_MISSED);
+        let too_many = self.lost.len().saturating_sub(MAX_LOST_PROXIES);
         self.lost.drain(..too_many);
     }
 
     /// Records a proxy's stats. Returns whether they contain a new failure.
-    pub fn hear(&mut self, proxy: u64, said: &Experience, now: u64) -> bool {
-        self.told.insert(proxy, (short(&said.version), said.not_after));
-        self.forget(now);
-        if self.steps.back().is_none_or(|(began, _)| now.saturating_sub(*began) >= STEP) {
-            self.steps.push_back((now, Tally::default()));
+    pub fn record(&mut self, proxy: u64, stats: &ProxyStatsReport, now: u64) -> bool {
+        self.reported.insert(proxy, (truncate_text(&stats.version), stats.not_after));
+        self.expire(now);
+        if self.buckets.back().is_none_or(|(began, _)| now.saturating_sub(*began) >= BUCKET_PERIOD_MS) {
+            self.buckets.push_back((now, TrafficTally::default()));
         }
-        if let Some((_, tally)) = self.steps.back_mut() {
-            said.traffic.iter().for_each(|traffic| tally.add(traffic));
+        if let Some((_, tally)) = self.buckets.back_mut() {
+            stats.traffic.iter().for_each(|traffic| tally.add(traffic));
         }
         let mut is_new = false;
-        for failure in &said.failures {
+        for failure in &stats.failures {
             is_new |= self.failures.add(failure, now);
         }
         is_new
     }
 
     /// Sets the connected proxies. Drops lost proxies whose pods were deleted.
-    pub fn see(
+    pub fn sync_proxies(
         &mut self,
         proxies: &BTreeMap<u64, ProxyStatus>,
-        has_ended: impl Fn(&ProxyStatus) -> bool,
+        is_pod_deleted: impl Fn(&ProxyStatus) -> bool,
         now: u64,
     ) {
         let mut before = std::mem::take(&mut self.proxies);
         for (id, status) in proxies {
-            let awaited = before.remove(id).and_then(|known| known.awaited);
-            let told = self.told.get(id).cloned().unwrap_or_default();
-            let awaited = awaited.filter(|(version, _)| status.applied_version < *version).or_else(|| {
-                (status.applied_version < status.sent_version).then_some((status.sent_version, now))
-            });
+            let pending_version = before.remove(id).and_then(|known| known.pending_version);
+            let reported = self.reported.get(id).cloned().unwrap_or_default();
+            let pending_version =
+                pending_version.filter(|(version, _)| status.applied_version < *version).or_else(|| {
+                    (status.applied_version < status.sent_version).then_some((status.sent_version, now))
+                });
             let pod = status.pod.as_ref().or_else(|| self.pods.get(id)).cloned();
             let status = ProxyStatus { pod, ..status.clone() };
-            self.proxies.insert(*id, Known { status, told, awaited });
+            self.proxies.insert(*id, TrackedProxy { status, reported, pending_version });
         }
-        self.lose(before.into_values(), now);
-        let here: BTreeSet<_> = self.proxies.values().map(|known| name(&known.status)).collect();
+        self.mark_lost(before.into_values(), now);
+        let here: BTreeSet<_> = self.proxies.values().map(|known| reconnect_key(&known.status)).collect();
         self.lost.retain(|(since, known)| {
-            let is_missed = now.saturating_sub(*since) < MISSED && !here.contains(&name(&known.status));
-            is_missed && !has_ended(&known.status)
+            let is_lost = now.saturating_sub(*since) < LOST_PROXY_TTL_MS
+                && !here.contains(&reconnect_key(&known.status));
+            is_lost && !is_pod_deleted(&known.status)
         });
     }
 
     /// The connection counters of the last minute.
-    pub(super) fn traffic(&mut self, now: u64) -> Tally {
-        self.forget(now);
-        let mut sum = Tally::default();
-        self.steps.iter().flat_map(|(_, tally)| tally.iter()).for_each(|traffic| sum.add(traffic));
+    pub(super) fn traffic(&mut self, now: u64) -> TrafficTally {
+        self.expire(now);
+        let mut sum = TrafficTally::default();
+        self.buckets.iter().flat_map(|(_, tally)| tally.iter()).for_each(|traffic| sum.add(traffic));
         sum
     }
 
     /// The connected and lost proxies, as last seen.
-    pub(super) fn proxies(&self, now: u64) -> Vec<Proxy> {
+    pub(super) fn proxies(&self, now: u64) -> Vec<ProxySummary> {
         let lost = self.lost.iter().map(|(since, known)| (known, Some(now.saturating_sub(*since))));
-        let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= GRACE));
+        let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= PROXY_GRACE_PERIOD_MS));
         let here = self.proxies.values().map(|known| (known, None));
-        lost.chain(here).map(|(known, lost_ms)| known.told(lost_ms, now)).collect()
+        lost.chain(here).map(|(known, lost_ms)| known.reported(lost_ms, now)).collect()
     }
 
-    fn forget(&mut self, now: u64) {
-        self.steps.retain(|(began, _)| now.saturating_sub(*began) < MINUTE);
+    fn expire(&mut self, now: u64) {
+        self.buckets.retain(|(began, _)| now.saturating_sub(*began) < STATS_WINDOW_MS);
     }
 }
 
-impl Known {
-    fn told(&self, lost_ms: Option<u64>, now: u64) -> Proxy {
-        let Known { status, told: (version, not_after), awaited } = self;
+impl TrackedProxy {
+    fn reported(&self, disconnected_ms: Option<u64>, now: u64) -> ProxySummary {
+        let TrackedProxy { status, reported: (version, not_after), pending_version } = self;
         let more = [&status.unreached, &status.uncaptured, &status.bypassed].into_iter().flatten();
         let errors: Vec<&str> = std::iter::once(&status.error).chain(more).map(String::as_str).collect();
         let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
-        Proxy {
+        ProxySummary {
             role: if status.role == "gateway" { ProxyRole::Gateway } else { ProxyRole::Sidecar },
-            pod: short(status.pod.as_ref().unwrap_or(&status.spiffe_id)),
+            pod: truncate_text(status.pod.as_ref().unwrap_or(&status.spiffe_id)),
             version: version.clone(),
-            lost_ms,
+            disconnected_ms,
             revision: status.applied_revision.parse().unwrap_or_default(),
-            behind: awaited.is_some_and(|(_, since)| now.saturating_sub(since) > GRACE),
+            behind: pending_version
+                .is_some_and(|(_, since)| now.saturating_sub(since) > PROXY_GRACE_PERIOD_MS),
             not_after: *not_after,
-            error: short(&error),
+            error: truncate_text(&error),
         }
     }
 }
 
 /// The key that identifies a proxy across reconnects. All gateways of a cluster share one identity, so it includes their
 /// address.
-fn name(proxy: &ProxyStatus) -> (&str, &str) {
+fn reconnect_key(proxy: &ProxyStatus) -> (&str, &str) {
     match &proxy.pod {
         Some(pod) => (pod, ""),
         None if proxy.role == "gateway" => (&proxy.spiffe_id, &proxy.inbound_address),

@@ -1,11 +1,11 @@
 //! The invariants for any incoming packet, checked by property tests and the fuzz target `dns_request`.
 
-use super::{Transport, Zone, respond};
+use super::{DnsTransport, DnsZone, respond};
 use hickory_proto::op::{Message, ResponseCode};
 
 /// Panics unless the response is well formed, fits the size limit and matches the question.
-pub(crate) fn check(zone: Option<&Zone>, packet: &[u8]) {
-    for (transport, limit) in [(Transport::Udp, 1_232), (Transport::Tcp, 65_535)] {
+pub(crate) fn check(zone: Option<&DnsZone>, packet: &[u8]) {
+    for (transport, limit) in [(DnsTransport::Udp, 1_232), (DnsTransport::Tcp, 65_535)] {
         let Some(reply) = respond(packet, zone, transport, 7) else {
             assert!(packet.len() < 12 || packet[2] & 0x80 != 0, "a DNS request got no response");
             continue;

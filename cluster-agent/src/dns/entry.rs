@@ -3,20 +3,20 @@
 //! The address of an endpoint behind a gateway is meaningless in this network. Its name resolves to its local address while
 //! this cluster's gateways route to it; otherwise it has no name.
 
-use sealane_agent_model::proxy_config::Outbound;
+use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType};
 use sealane_core::name::{ClusterName, Hostname, PortName};
-use sealane_core::view::Path;
+use sealane_core::view::CandidateRoute;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The DNS data of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct ZoneEntry {
     /// The service's named ports. Unnamed ports have no SRV record.
     pub ports: Vec<NamedPort>,
     /// What the import's names resolve to.
-    pub places: Places,
+    pub targets: DnsTargets,
 }
 
 /// A named port, which has SRV records.
@@ -32,21 +32,21 @@ pub struct NamedPort {
 
 /// What the names of an import resolve to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Places {
+pub enum DnsTargets {
     /// The import's virtual addresses; empty until assigned.
     ClusterSet {
         /// The assigned addresses.
-        own: Vec<IpAddr>,
+        addresses: Vec<IpAddr>,
         /// The IP families for which an address is pending.
-        awaited: Vec<IpFamily>,
+        pending_families: Vec<IpFamily>,
     },
     /// The ready endpoints, sorted by cluster and host. Never empty: a headless service without ready endpoints has no name.
-    Headless(Vec<Instance>),
+    Headless(Vec<HeadlessInstance>),
 }
 
 /// One ready endpoint of a headless service, identified by its name within its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instance {
+pub struct HeadlessInstance {
     /// The endpoint's cluster.
     pub cluster: ClusterName,
     /// The endpoint's hostname, or else its address with dashes.
@@ -57,34 +57,38 @@ pub struct Instance {
     pub ports: BTreeMap<PortName, u16>,
 }
 
-impl Entry {
+impl ZoneEntry {
     /// Builds the DNS entry of an import; `None` if the import has no DNS names.
     #[must_use]
-    pub fn of(outbound: &Outbound) -> Option<Entry> {
+    pub fn of(outbound: &OutboundService) -> Option<ZoneEntry> {
         let import = &outbound.import;
-        let places = match import.service_type {
-            ServiceType::ClusterSetIp => {
-                Places::ClusterSet { own: outbound.addresses.clone(), awaited: outbound.awaited.clone() }
+        let targets = match import.service_type {
+            ServiceType::ClusterSetIp => DnsTargets::ClusterSet {
+                addresses: outbound.addresses.clone(),
+                pending_families: outbound.pending_families.clone(),
+            },
+            ServiceType::Headless => {
+                DnsTargets::Headless(Some(instances(outbound)).filter(|i| !i.is_empty())?)
             }
-            ServiceType::Headless => Places::Headless(Some(instances(outbound)).filter(|i| !i.is_empty())?),
         };
         let named = import.ports.iter().filter(|port| !port.name.as_str().is_empty());
         let port = |p: &Port| NamedPort { name: p.name.clone(), protocol: p.protocol, port: p.port };
-        Some(Entry { ports: named.map(port).collect(), places })
+        Some(ZoneEntry { ports: named.map(port).collect(), targets })
     }
 }
 
 /// All ready endpoints that have a local address, whatever their tier: clients of a headless service choose for themselves.
-fn instances(outbound: &Outbound) -> Vec<Instance> {
-    let mut found: BTreeMap<(&ClusterName, String), Instance> = BTreeMap::new();
+fn instances(outbound: &OutboundService) -> Vec<HeadlessInstance> {
+    let mut found: BTreeMap<(&ClusterName, String), HeadlessInstance> = BTreeMap::new();
     for candidate in &outbound.import.candidates {
-        for (host, address, ports) in addressed(outbound, &candidate.path) {
-            let instance = found.entry((&candidate.cluster, host.clone())).or_insert_with(|| Instance {
-                cluster: candidate.cluster.clone(),
-                host,
-                addresses: Vec::new(),
-                ports: BTreeMap::new(),
-            });
+        for (host, address, ports) in reachable_endpoints(outbound, &candidate.path) {
+            let instance =
+                found.entry((&candidate.cluster, host.clone())).or_insert_with(|| HeadlessInstance {
+                    cluster: candidate.cluster.clone(),
+                    host,
+                    addresses: Vec::new(),
+                    ports: BTreeMap::new(),
+                });
             if !instance.addresses.contains(&address) {
                 instance.addresses.push(address);
             }
@@ -95,12 +99,15 @@ fn instances(outbound: &Outbound) -> Vec<Instance> {
 }
 
 /// The hostname, local address and ports of each of a candidate's endpoints that is addressable here.
-fn addressed(outbound: &Outbound, path: &Path) -> Vec<(String, IpAddr, BTreeMap<PortName, u16>)> {
+fn reachable_endpoints(
+    outbound: &OutboundService,
+    path: &CandidateRoute,
+) -> Vec<(String, IpAddr, BTreeMap<PortName, u16>)> {
     match path {
-        Path::Direct { address, ports, hostname, .. } => {
+        CandidateRoute::Direct { address, ports, hostname, .. } => {
             vec![(host(hostname.as_ref(), *address), *address, ports.clone())]
         }
-        Path::Gateway { endpoints, weights, .. } => {
+        CandidateRoute::Gateway { endpoints, weights, .. } => {
             // Gateways forward only TCP.
             let carried = |port: &&Port| port.protocol == Protocol::Tcp && weights.contains_key(&port.name);
             let ports = outbound.import.ports.iter().filter(carried);

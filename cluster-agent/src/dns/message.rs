@@ -3,27 +3,27 @@
 //! Only the header, one question and EDNS are parsed. Everything else is skipped by its length, so other untrusted data is
 //! never processed.
 
-use super::answer::{self, Answer};
-use super::zone::Zone;
+use super::answer::{self, DnsAnswer};
+use super::zone::DnsZone;
 use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
 use sealane_core::name::ServiceKey;
 
 /// The maximum size of a DNS request, in bytes.
-pub(crate) const MAX_REQUEST: usize = 4_096;
+pub(crate) const MAX_REQUEST_BYTES: usize = 4_096;
 /// The largest UDP response, and the advertised EDNS payload size. It avoids fragmentation on all common paths.
-const MAX_UDP: u16 = 1_232;
+const MAX_UDP_BYTES: u16 = 1_232;
 /// The largest UDP response to a client without EDNS.
-const PLAIN_UDP: u16 = 512;
+const MAX_PLAIN_UDP_BYTES: u16 = 512;
 /// The size of an EDNS record without options.
-const OPT: u16 = 11;
+const OPT_RECORD_BYTES: u16 = 11;
 /// The record type of the EDNS OPT record.
 const OPT_TYPE: u16 = 41;
 
 /// The transport of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Transport {
+pub enum DnsTransport {
     /// DNS over UDP.
     Udp,
     /// DNS over TCP.
@@ -32,7 +32,7 @@ pub enum Transport {
 
 /// An encoded response, with data for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reply {
+pub struct DnsReply {
     /// The encoded DNS response.
     pub bytes: Vec<u8>,
     /// The queried record type, if the question could be parsed.
@@ -40,21 +40,21 @@ pub struct Reply {
     /// The response code.
     pub code: ResponseCode,
     /// The queried service, if it does not exist.
-    pub absent: Option<ServiceKey>,
+    pub unknown_service: Option<ServiceKey>,
 }
 
 /// The parts of a DNS request that could be parsed.
-struct Request {
+struct DnsRequest {
     header: Header,
     question: Option<Query>,
-    edns: Option<Asked>,
+    edns: Option<RequestEdns>,
     /// Whether the whole request parsed.
-    whole: bool,
+    well_formed: bool,
 }
 
 /// The EDNS record of a request.
 #[derive(Clone, Copy)]
-struct Asked {
+struct RequestEdns {
     payload: u16,
     version: u8,
     dnssec_ok: bool,
@@ -63,25 +63,30 @@ struct Asked {
 /// Answers a packet. Returns `None` if it is too short to have an ID, or is itself a response. `zone` is `None` until
 /// loaded; `rotation` is any number and rotates the records.
 #[must_use]
-pub fn respond(packet: &[u8], zone: Option<&Zone>, transport: Transport, turn: u32) -> Option<Reply> {
-    let request = Request::read(packet)?;
+pub fn respond(
+    packet: &[u8],
+    zone: Option<&DnsZone>,
+    transport: DnsTransport,
+    rotation: u32,
+) -> Option<DnsReply> {
+    let request = DnsRequest::read(packet)?;
     if request.header.metadata.message_type == MessageType::Response {
         return None;
     }
-    let answer = request.answer(zone, turn);
+    let answer = request.answer(zone, rotation);
     let limit = match (transport, request.edns) {
-        (Transport::Tcp, _) => u16::MAX,
-        (Transport::Udp, Some(asked)) => asked.payload.clamp(PLAIN_UDP, MAX_UDP),
-        (Transport::Udp, None) => PLAIN_UDP,
+        (DnsTransport::Tcp, _) => u16::MAX,
+        (DnsTransport::Udp, Some(asked)) => asked.payload.clamp(MAX_PLAIN_UDP_BYTES, MAX_UDP_BYTES),
+        (DnsTransport::Udp, None) => MAX_PLAIN_UDP_BYTES,
     };
     let (code, kind) = (answer.code, request.question.as_ref().map(Query::query_type));
-    let absent = request.question.as_ref().filter(|_| code == ResponseCode::NXDomain);
-    let absent = absent.and_then(|question| answer::service_at(question.name()));
+    let unknown_service = request.question.as_ref().filter(|_| code == ResponseCode::NXDomain);
+    let unknown_service = unknown_service.and_then(|question| answer::service_at(question.name()));
     let bytes = write(request.reply(answer), limit, transport)?;
-    Some(Reply { bytes, kind, code, absent })
+    Some(DnsReply { bytes, kind, code, unknown_service })
 }
 
-impl Request {
+impl DnsRequest {
     fn read(packet: &[u8]) -> Option<Self> {
         let mut decoder = BinDecoder::new(packet);
         let header = Header::read(&mut decoder).ok()?;
@@ -91,30 +96,30 @@ impl Request {
             u32::from(counts.answers) + u32::from(counts.authorities) + u32::from(counts.additionals);
         let rest = packet.get(decoder.index()..).unwrap_or_default();
         let edns = question.as_ref().and_then(|_| edns(rest, records));
-        let whole = edns.is_some();
-        Some(Request { header, question, edns: edns.flatten(), whole })
+        let well_formed = edns.is_some();
+        Some(DnsRequest { header, question, edns: edns.flatten(), well_formed })
     }
 
-    fn answer(&self, zone: Option<&Zone>, turn: u32) -> Answer {
+    fn answer(&self, zone: Option<&DnsZone>, rotation: u32) -> DnsAnswer {
         if self.header.metadata.op_code != OpCode::Query {
-            return Answer::bare(ResponseCode::NotImp);
+            return DnsAnswer::without_records(ResponseCode::NotImp);
         }
-        let Some(question) = self.question.as_ref().filter(|_| self.whole) else {
-            return Answer::bare(ResponseCode::FormErr);
+        let Some(question) = self.question.as_ref().filter(|_| self.well_formed) else {
+            return DnsAnswer::without_records(ResponseCode::FormErr);
         };
         if self.edns.is_some_and(|asked| asked.version > 0) {
-            return Answer::bare(ResponseCode::BADVERS);
+            return DnsAnswer::without_records(ResponseCode::BADVERS);
         }
-        if question.query_class() != DNSClass::IN || !answer::is_ours(question.name()) {
-            return Answer::bare(ResponseCode::Refused);
+        if question.query_class() != DNSClass::IN || !answer::is_in_zone(question.name()) {
+            return DnsAnswer::without_records(ResponseCode::Refused);
         }
         match zone {
-            Some(zone) => zone.answer(question.name(), question.query_type(), turn),
-            None => Answer::bare(ResponseCode::ServFail),
+            Some(zone) => zone.answer(question.name(), question.query_type(), rotation),
+            None => DnsAnswer::without_records(ResponseCode::ServFail),
         }
     }
 
-    fn reply(&self, answer: Answer) -> Message {
+    fn reply(&self, answer: DnsAnswer) -> Message {
         let asked = &self.header.metadata;
         let mut message = Message::response(asked.id, asked.op_code);
         message.metadata.recursion_desired = asked.recursion_desired;
@@ -127,7 +132,7 @@ impl Request {
         message.additionals = answer.additionals;
         message.edns = self.edns.map(|asked| {
             let mut edns = Edns::new();
-            edns.set_max_payload(MAX_UDP).set_dnssec_ok(asked.dnssec_ok);
+            edns.set_max_payload(MAX_UDP_BYTES).set_dnssec_ok(asked.dnssec_ok);
             edns
         });
         message
@@ -135,7 +140,7 @@ impl Request {
 }
 
 /// Finds the EDNS record among `records` records. The outer `None` means malformed records or a duplicate EDNS record.
-fn edns(mut rest: &[u8], records: u32) -> Option<Option<Asked>> {
+fn edns(mut rest: &[u8], records: u32) -> Option<Option<RequestEdns>> {
     let mut found = None;
     for _ in 0..records {
         let root = rest.first() == Some(&0);
@@ -143,7 +148,7 @@ fn edns(mut rest: &[u8], records: u32) -> Option<Option<Asked>> {
         let (head, tail) = rest.split_at_checked(10)?;
         let number = |at: usize| u16::from_be_bytes([head[at], head[at + 1]]);
         if number(0) == OPT_TYPE {
-            let asked = Asked { payload: number(2), version: head[5], dnssec_ok: head[6] & 0x80 != 0 };
+            let asked = RequestEdns { payload: number(2), version: head[5], dnssec_ok: head[6] & 0x80 != 0 };
             if !root || found.replace(asked).is_some() {
                 return None;
             }
@@ -168,28 +173,28 @@ fn name_length(bytes: &[u8]) -> Option<usize> {
 
 /// Encodes the message within `limit`. Drops records from the end, additional ones first. Over UDP it then sets the TC flag
 /// so that the client retries over TCP; TCP has no larger fallback.
-fn write(mut message: Message, limit: u16, transport: Transport) -> Option<Vec<u8>> {
-    let (bytes, whole) = attempt(&message, limit)?;
+fn write(mut message: Message, limit: u16, transport: DnsTransport) -> Option<Vec<u8>> {
+    let (bytes, whole) = encode_within(&message, limit)?;
     if whole {
         return Some(bytes);
     }
     message.additionals.clear();
-    let (bytes, whole) = attempt(&message, limit)?;
+    let (bytes, whole) = encode_within(&message, limit)?;
     if whole {
         return Some(bytes);
     }
     let edns = message.edns.take();
-    let room = limit - if edns.is_some() { OPT } else { 0 };
-    let (bytes, _) = attempt(&message, room)?;
+    let room = limit - if edns.is_some() { OPT_RECORD_BYTES } else { 0 };
+    let (bytes, _) = encode_within(&message, room)?;
     message.answers.truncate(usize::from(u16::from_be_bytes([bytes[6], bytes[7]])));
     message.authorities.truncate(usize::from(u16::from_be_bytes([bytes[8], bytes[9]])));
     message.edns = edns;
-    message.metadata.truncation = transport == Transport::Udp;
-    attempt(&message, limit).map(|(bytes, _)| bytes)
+    message.metadata.truncation = transport == DnsTransport::Udp;
+    encode_within(&message, limit).map(|(bytes, _)| bytes)
 }
 
 /// Encodes as much of the message as fits. Also returns whether all of it did.
-fn attempt(message: &Message, limit: u16) -> Option<(Vec<u8>, bool)> {
+fn encode_within(message: &Message, limit: u16) -> Option<(Vec<u8>, bool)> {
     let mut bytes = Vec::with_capacity(512);
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(limit);

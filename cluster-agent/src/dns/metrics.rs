@@ -1,7 +1,7 @@
 //! DNS metrics. Label values come from fixed lists, so clients cannot inflate the cardinality.
 
-use super::message::Transport;
-use super::nxdomain_stats::Absent;
+use super::message::DnsTransport;
+use super::nxdomain_stats::NxdomainTracker;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -12,17 +12,17 @@ use prometheus_client::registry::Registry;
 /// The DNS server's counters.
 #[derive(Debug, Default)]
 pub struct DnsMetrics {
-    queries: Family<Query, Counter>,
+    queries: Family<DnsQueryLabels, Counter>,
     /// Packets dropped without a response because they were too short or were responses themselves.
     pub dropped: Counter,
     /// TCP connections closed immediately because of the connection limit.
     pub refused: Counter,
     /// Queried services that do not exist. Not a metric, because clients could create unlimited labels.
-    pub absent: Absent,
+    pub unknown_services: NxdomainTracker,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Query {
+struct DnsQueryLabels {
     transport: &'static str,
     r#type: &'static str,
     rcode: &'static str,
@@ -42,12 +42,13 @@ impl DnsMetrics {
     }
 
     /// Counts a DNS response by transport, record type and response code.
-    pub fn count(&self, transport: Transport, kind: Option<RecordType>, code: ResponseCode) {
+    pub fn count(&self, transport: DnsTransport, kind: Option<RecordType>, code: ResponseCode) {
         let transport = match transport {
-            Transport::Udp => "udp",
-            Transport::Tcp => "tcp",
+            DnsTransport::Udp => "udp",
+            DnsTransport::Tcp => "tcp",
         };
-        let query = Query { transport, r#type: kind.map_or("none", type_name), rcode: code_name(code) };
+        let query =
+            DnsQueryLabels { transport, r#type: kind.map_or("none", type_name), rcode: code_name(code) };
         self.queries.get_or_create(&query).inc();
     }
 }

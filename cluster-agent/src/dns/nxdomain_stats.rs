@@ -1,30 +1,30 @@
 //! Tracks queries for services that do not exist here: misspelled, or not imported.
 
-use sealane_core::diagnostics::summary::Unknown;
+use sealane_core::diagnostics::summary::UnknownServiceLookup;
 use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Bounds the memory, since clients can query any name.
-const MOST: usize = 100;
+const MAX_TRACKED_SERVICES: usize = 100;
 /// The width of one counting bucket.
-const STEP: u64 = 60_000;
+const BUCKET_PERIOD_MS: u64 = 60_000;
 /// How long a query stays in the count.
-const KEPT: u64 = 600_000;
+const COUNT_WINDOW_MS: u64 = 600_000;
 
 /// Query counts per unknown service over the last ten minutes. Time is in monotonic milliseconds.
 #[derive(Debug, Default)]
-pub struct Absent(Mutex<BTreeMap<ServiceKey, Asked>>);
+pub struct NxdomainTracker(Mutex<BTreeMap<ServiceKey, QueryCounts>>);
 
 #[derive(Debug, Default)]
-struct Asked {
+struct QueryCounts {
     last: u64,
     /// The start time and count of each bucket.
-    steps: VecDeque<(u64, u64)>,
+    buckets: VecDeque<(u64, u64)>,
 }
 
-impl Absent {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceKey, Asked>> {
+impl NxdomainTracker {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceKey, QueryCounts>> {
         // Ignore lock poisoning: after a panic, at most one count is missing.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -32,40 +32,40 @@ impl Absent {
     /// Counts a query. At the limit, evicts the least recently queried service.
     pub fn count(&self, service: ServiceKey, now: u64) {
         let mut all = self.lock();
-        if all.len() >= MOST && !all.contains_key(&service) {
-            let oldest = all.iter().min_by_key(|(_, asked)| asked.last).map(|(service, _)| service.clone());
+        if all.len() >= MAX_TRACKED_SERVICES && !all.contains_key(&service) {
+            let oldest = all.iter().min_by_key(|(_, counts)| counts.last).map(|(service, _)| service.clone());
             if let Some(oldest) = oldest {
                 all.remove(&oldest);
             }
         }
-        let asked = all.entry(service).or_default();
-        asked.last = now;
-        match asked.steps.back_mut() {
-            Some((began, count)) if now.saturating_sub(*began) < STEP => *count += 1,
-            _ => asked.steps.push_back((now, 1)),
+        let counts = all.entry(service).or_default();
+        counts.last = now;
+        match counts.buckets.back_mut() {
+            Some((began, count)) if now.saturating_sub(*began) < BUCKET_PERIOD_MS => *count += 1,
+            _ => counts.buckets.push_back((now, 1)),
         }
-        asked.forget(now);
+        counts.expire(now);
     }
 
     /// The unknown services queried in the last ten minutes.
-    pub fn told(&self, now: u64) -> Vec<Unknown> {
+    pub fn report(&self, now: u64) -> Vec<UnknownServiceLookup> {
         let mut all = self.lock();
-        all.retain(|_, asked| {
-            asked.forget(now);
-            !asked.steps.is_empty()
+        all.retain(|_, counts| {
+            counts.expire(now);
+            !counts.buckets.is_empty()
         });
-        let told = |(service, asked): (&ServiceKey, &Asked)| Unknown {
+        let to_report = |(service, counts): (&ServiceKey, &QueryCounts)| UnknownServiceLookup {
             service: service.clone(),
-            count: asked.steps.iter().map(|(_, count)| count).sum(),
-            last_ms: now.saturating_sub(asked.last),
+            count: counts.buckets.iter().map(|(_, count)| count).sum(),
+            last_ms: now.saturating_sub(counts.last),
         };
-        all.iter().map(told).collect()
+        all.iter().map(to_report).collect()
     }
 }
 
-impl Asked {
-    fn forget(&mut self, now: u64) {
-        self.steps.retain(|(began, _)| now.saturating_sub(*began) < KEPT);
+impl QueryCounts {
+    fn expire(&mut self, now: u64) {
+        self.buckets.retain(|(began, _)| now.saturating_sub(*began) < COUNT_WINDOW_MS);
     }
 }
 
@@ -78,19 +78,25 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_counted_for_ten_minutes_and_of_few_services() {
-        let absent = Absent::default();
+    fn queries_are_counted_for_ten_minutes_with_bounded_services() {
+        let absent = NxdomainTracker::default();
         for at in 0..20 {
-            absent.count(service("cart"), at * STEP);
+            absent.count(service("cart"), at * BUCKET_PERIOD_MS);
         }
-        let now = 19 * STEP + 7;
-        assert_eq!(absent.told(now), [Unknown { service: service("cart"), count: 10, last_ms: 7 }]);
-        for number in 0..2 * MOST {
+        let now = 19 * BUCKET_PERIOD_MS + 7;
+        assert_eq!(
+            absent.report(now),
+            [UnknownServiceLookup { service: service("cart"), count: 10, last_ms: 7 }]
+        );
+        for number in 0..2 * MAX_TRACKED_SERVICES {
             absent.count(service(&format!("s{number}")), now + 1);
         }
-        let told = absent.told(now + 1);
-        assert_eq!(told.len(), MOST);
-        assert!(!told.iter().any(|asked| asked.service == service("cart")), "it was asked for longest ago");
-        assert!(absent.told(now + 1 + KEPT).is_empty());
+        let to_report = absent.report(now + 1);
+        assert_eq!(to_report.len(), MAX_TRACKED_SERVICES);
+        assert!(
+            !to_report.iter().any(|counts| counts.service == service("cart")),
+            "it was asked for longest ago"
+        );
+        assert!(absent.report(now + 1 + COUNT_WINDOW_MS).is_empty());
     }
 }

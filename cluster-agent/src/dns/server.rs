@@ -4,9 +4,9 @@
 //! block is dropped. TCP has a total and a per-source connection limit. Each connection handles one request at a time, with
 //! read and write timeouts.
 
-use super::message::{MAX_REQUEST, Transport, respond};
+use super::message::{DnsTransport, MAX_REQUEST_BYTES, respond};
 use super::metrics::DnsMetrics;
-use super::zone::Zone;
+use super::zone::DnsZone;
 use crate::monotonic::now_ms;
 use sealane_runtime::acceptor;
 use std::collections::BTreeMap;
@@ -21,23 +21,23 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// An answer takes microseconds, so two tasks keep up with any cluster.
-const READERS: usize = 2;
+const UDP_READER_TASKS: usize = 2;
 /// Connections above this limit are closed immediately.
-const CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// Keeps one pod from using up all connections.
-const CONNECTIONS_EACH: usize = 32;
+const MAX_CONNECTIONS_PER_SOURCE: usize = 32;
 /// How long to wait for the next complete request on a connection.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long writing a response may take.
-const WRITE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after `accept` or `recv` fails.
-const REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// With port 0, how often to try for a port that is free for both UDP and TCP.
-const TRIES: usize = 16;
+const MAX_BIND_ATTEMPTS: usize = 16;
 
 /// The UDP and TCP sockets of one listen address.
 #[derive(Debug)]
-pub struct Sockets {
+pub struct DnsSockets {
     udp: UdpSocket,
     tcp: TcpListener,
     address: SocketAddr,
@@ -45,27 +45,27 @@ pub struct Sockets {
 
 /// The state from which queries are answered.
 #[derive(Debug, Clone)]
-pub struct Server {
+pub struct DnsServer {
     /// The DNS zone; `None` until it is loaded.
-    pub zone: watch::Receiver<Option<Arc<Zone>>>,
+    pub zone: watch::Receiver<Option<Arc<DnsZone>>>,
     /// The DNS query counters.
     pub metrics: Arc<DnsMetrics>,
 }
 
-impl Sockets {
+impl DnsSockets {
     /// Binds both sockets. With port 0, picks a port that is free for both.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        let mut tries = TRIES;
+        let mut tries = MAX_BIND_ATTEMPTS;
         loop {
             let tcp = acceptor::bind(address)?;
             let bound = tcp.local_addr()?;
             match UdpSocket::bind(bound).await {
-                Ok(udp) => return Ok(Sockets { udp, tcp, address: bound }),
+                Ok(udp) => return Ok(DnsSockets { udp, tcp, address: bound }),
                 Err(error) if address.port() != 0 || tries == 0 => {
-                    return Err(acceptor::refused(bound, error));
+                    return Err(acceptor::explain_bind_error(bound, error));
                 }
                 Err(_) => tries -= 1,
             }
@@ -80,35 +80,35 @@ impl Sockets {
 }
 
 /// Serves until stopped. Requests in flight are completed.
-pub async fn serve(sockets: Sockets, server: Server, stop: CancellationToken) {
-    let Sockets { udp, tcp, .. } = sockets;
+pub async fn serve(sockets: DnsSockets, server: DnsServer, stop: CancellationToken) {
+    let DnsSockets { udp, tcp, .. } = sockets;
     let udp = Arc::new(udp);
     let tasks = TaskTracker::new();
-    for _ in 0..READERS {
-        tasks.spawn(datagrams(udp.clone(), server.clone(), stop.clone()));
+    for _ in 0..UDP_READER_TASKS {
+        tasks.spawn(serve_udp(udp.clone(), server.clone(), stop.clone()));
     }
     accept(tcp, server, &tasks, stop).await;
     tasks.close();
     tasks.wait().await;
 }
 
-impl Server {
-    fn respond(&self, packet: &[u8], transport: Transport) -> Option<Vec<u8>> {
+impl DnsServer {
+    fn respond(&self, packet: &[u8], transport: DnsTransport) -> Option<Vec<u8>> {
         let zone = self.zone.borrow().clone();
         let Some(reply) = respond(packet, zone.as_deref(), transport, rand::random()) else {
             self.metrics.dropped.inc();
             return None;
         };
         self.metrics.count(transport, reply.kind, reply.code);
-        if let Some(service) = reply.absent {
-            self.metrics.absent.count(service, now_ms());
+        if let Some(service) = reply.unknown_service {
+            self.metrics.unknown_services.count(service, now_ms());
         }
         Some(reply.bytes)
     }
 }
 
-async fn datagrams(socket: Arc<UdpSocket>, server: Server, stop: CancellationToken) {
-    let mut buffer = vec![0; MAX_REQUEST];
+async fn serve_udp(socket: Arc<UdpSocket>, server: DnsServer, stop: CancellationToken) {
+    let mut buffer = vec![0; MAX_REQUEST_BYTES];
     loop {
         let received = tokio::select! {
             () = stop.cancelled() => return,
@@ -116,7 +116,7 @@ async fn datagrams(socket: Arc<UdpSocket>, server: Server, stop: CancellationTok
         };
         match received {
             Ok((length, from)) => {
-                if let Some(reply) = server.respond(&buffer[..length], Transport::Udp)
+                if let Some(reply) = server.respond(&buffer[..length], DnsTransport::Udp)
                     && let Err(error) = socket.try_send_to(&reply, from)
                 {
                     // The client will retry.
@@ -125,14 +125,14 @@ async fn datagrams(socket: Arc<UdpSocket>, server: Server, stop: CancellationTok
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot receive a DNS datagram");
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn accept(listener: TcpListener, server: Server, tasks: &TaskTracker, stop: CancellationToken) {
-    let open = Open::default();
+async fn accept(listener: TcpListener, server: DnsServer, tasks: &TaskTracker, stop: CancellationToken) {
+    let limiter = DnsConnectionLimiter::default();
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => return,
@@ -140,30 +140,30 @@ async fn accept(listener: TcpListener, server: Server, tasks: &TaskTracker, stop
         };
         match accepted {
             Ok((stream, from)) => {
-                let Some(place) = open.take(from.ip()) else {
+                let Some(permit) = limiter.try_acquire(from.ip()) else {
                     server.metrics.refused.inc();
                     continue;
                 };
                 let (server, stop) = (server.clone(), stop.clone());
                 tasks.spawn(async move {
-                    let _place = place;
-                    if let Err(error) = converse(stream, &server, IDLE, &stop).await {
+                    let _place = permit;
+                    if let Err(error) = serve_connection(stream, &server, IDLE_TIMEOUT, &stop).await {
                         tracing::debug!(%error, %from, "a DNS connection ended with an error");
                     }
                 });
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a DNS connection");
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// Answers requests in sequence (RFC 7766) until the client closes, idles out, or sends an unanswerable packet.
-async fn converse(
+async fn serve_connection(
     mut stream: TcpStream,
-    server: &Server,
+    server: &DnsServer,
     idle: Duration,
     stop: &CancellationToken,
 ) -> io::Result<()> {
@@ -178,10 +178,10 @@ async fn converse(
             Ok(Ok(false)) | Err(_) => return Ok(()),
             Ok(Err(error)) => return Err(error),
         }
-        let Some(reply) = server.respond(&buffer, Transport::Tcp) else { return Ok(()) };
+        let Some(reply) = server.respond(&buffer, DnsTransport::Tcp) else { return Ok(()) };
         let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
         let framed = [&length.to_be_bytes(), reply.as_slice()].concat();
-        tokio::time::timeout(WRITE, stream.write_all(&framed)).await??;
+        tokio::time::timeout(WRITE_TIMEOUT, stream.write_all(&framed)).await??;
     }
 }
 
@@ -192,7 +192,7 @@ async fn read(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<bool> 
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(false),
         Err(error) => return Err(error),
     };
-    if length > MAX_REQUEST {
+    if length > MAX_REQUEST_BYTES {
         return Ok(false);
     }
     buffer.resize(length, 0);
@@ -202,34 +202,34 @@ async fn read(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<bool> 
 
 /// Counts open connections per source address.
 #[derive(Debug, Clone, Default)]
-struct Open(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+struct DnsConnectionLimiter(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 /// The permit of one connection, released on drop.
 #[derive(Debug)]
-struct Place {
-    open: Open,
-    of: IpAddr,
+struct DnsConnectionPermit {
+    limiter: DnsConnectionLimiter,
+    source: IpAddr,
 }
 
-impl Open {
-    fn take(&self, of: IpAddr) -> Option<Place> {
+impl DnsConnectionLimiter {
+    fn try_acquire(&self, source: IpAddr) -> Option<DnsConnectionPermit> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let all: usize = counts.values().sum();
-        let own = counts.get(&of).copied().unwrap_or_default();
-        if all >= CONNECTIONS || own >= CONNECTIONS_EACH {
+        let own = counts.get(&source).copied().unwrap_or_default();
+        if all >= MAX_CONNECTIONS || own >= MAX_CONNECTIONS_PER_SOURCE {
             return None;
         }
-        counts.insert(of, own + 1);
-        Some(Place { open: self.clone(), of })
+        counts.insert(source, own + 1);
+        Some(DnsConnectionPermit { limiter: self.clone(), source })
     }
 }
 
-impl Drop for Place {
+impl Drop for DnsConnectionPermit {
     fn drop(&mut self) {
-        let mut counts = self.open.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match counts.get_mut(&self.of) {
+        let mut counts = self.limiter.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match counts.get_mut(&self.source) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(counts.remove(&self.of)),
+            _ => drop(counts.remove(&self.source)),
         }
     }
 }

@@ -6,14 +6,14 @@ mod packets;
 use super::*;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use sealane_agent_model::catalog::{Catalog, endpoint_id};
+use sealane_agent_model::catalog::{LocalCatalog, endpoint_id};
 use sealane_agent_model::proxy_config::testing::{import, name};
-use sealane_agent_model::proxy_config::{Given, Outbound};
+use sealane_agent_model::proxy_config::{AssignedAddresses, OutboundService};
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
-use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier, Traffic};
+use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier, TrafficPolicy};
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Revision;
-use sealane_core::view::{Candidate, Import, Path};
+use sealane_core::view::{Candidate, CandidateRoute, Import};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn port(port: &str, protocol: Protocol, number: u16) -> Port {
@@ -26,7 +26,7 @@ fn ports() -> Vec<Port> {
 }
 
 pub(super) fn direct(cluster: &str, hostname: Option<&str>, address: &str) -> Candidate {
-    let path = Path::Direct {
+    let path = CandidateRoute::Direct {
         id: endpoint_id(&format!("{cluster}/{address}")),
         address: address.parse().unwrap(),
         ports: BTreeMap::from([(name("tcp"), 8042), (name("udp"), 8042)]),
@@ -41,7 +41,7 @@ pub(super) fn direct(cluster: &str, hostname: Option<&str>, address: &str) -> Ca
 
 /// Builds a gateway candidate with the given endpoints behind it.
 pub(super) fn gateway(cluster: &str, host: u8, endpoints: &[(&str, Option<&str>)]) -> Candidate {
-    let path = Path::Gateway {
+    let path = CandidateRoute::Gateway {
         address: GatewayAddress { host: GatewayHost::Ip(IpAddr::from([10, 9, 0, host])), port: 15443 },
         locality: Locality::default(),
         weights: BTreeMap::from([(name("tcp"), 2)]),
@@ -59,27 +59,37 @@ pub(super) fn outbound(
     ports: Vec<Port>,
     candidates: Vec<Candidate>,
     addresses: &[&str],
-) -> (ServiceKey, Arc<Outbound>) {
+) -> (ServiceKey, Arc<OutboundService>) {
     let import = Import { service_type: kind, ports, ..Import::clone(&import(service, candidates)) };
     let addresses = addresses.iter().map(|a| a.parse().unwrap()).collect();
-    (name(service), Arc::new(Outbound::of(Arc::new(import), Given::so_far(addresses), Traffic::Local)))
+    (
+        name(service),
+        Arc::new(OutboundService::of(
+            Arc::new(import),
+            AssignedAddresses::provisional(addresses),
+            TrafficPolicy::Local,
+        )),
+    )
 }
 
-pub(super) fn common(namespaces: &[&str], outbound: Vec<(ServiceKey, Arc<Outbound>)>) -> Arc<Common> {
-    let mut common = Common::default();
+pub(super) fn common(
+    namespaces: &[&str],
+    outbound: Vec<(ServiceKey, Arc<OutboundService>)>,
+) -> Arc<SharedProxyConfig> {
+    let mut common = SharedProxyConfig::default();
     common.revision = Revision { generation: 1, index: 7 };
     common.outbound = outbound.into_iter().collect();
     let interest = Arc::new(namespaces.iter().map(|n| name(n)).collect());
-    common.catalog = Arc::new(Catalog { interest, ..Catalog::default() });
+    common.catalog = Arc::new(LocalCatalog { interest, ..LocalCatalog::default() });
     Arc::new(common)
 }
 
-fn zone(outbound: Vec<(ServiceKey, Arc<Outbound>)>) -> Zone {
-    Zone::new(common(&["shop", "empty"], outbound), &["10.0.0.53".parse().unwrap()])
+fn zone(outbound: Vec<(ServiceKey, Arc<OutboundService>)>) -> DnsZone {
+    DnsZone::new(common(&["shop", "empty"], outbound), &["10.0.0.53".parse().unwrap()])
 }
 
 /// A zone with a ClusterSetIP service, a headless one, and imports without names.
-fn shop() -> Zone {
+fn shop() -> DnsZone {
     let pets = vec![
         direct("east", Some("pet-0"), "10.1.0.1"),
         direct("east", Some("pet-0"), "fd00:1::1"),
@@ -102,7 +112,7 @@ fn shop() -> Zone {
     ])
 }
 
-fn text(answer: &Answer) -> String {
+fn text(answer: &DnsAnswer) -> String {
     let mut lines = vec![code(answer.code)];
     let sections = [("an", &answer.answers), ("ns", &answer.authorities), ("ad", &answer.additionals)];
     for (section, records) in sections {
@@ -115,7 +125,7 @@ fn code(code: ResponseCode) -> String {
     format!("{code:?}")
 }
 
-fn ask(zone: &Zone, question: &str) -> String {
+fn ask(zone: &DnsZone, question: &str) -> String {
     let (name, kind) = question.rsplit_once(' ').unwrap();
     let name = Name::from_labels(name.split('.').map(str::as_bytes)).unwrap();
     let kind = match kind.strip_prefix("TYPE") {
@@ -128,7 +138,7 @@ fn ask(zone: &Zone, question: &str) -> String {
 const SOA: &str = "\
 ns clusterset.local. SOA ns.dns.clusterset.local. hostmaster.clusterset.local. 7 7200 1800 86400 5";
 
-fn nothing(code: &str) -> String {
+fn negative_answer(code: &str) -> String {
     format!("{code}\n{SOA}")
 }
 
@@ -148,7 +158,7 @@ fn a_service_answers_its_own_addresses() {
         ask(&zone, &format!("_udp._udp.{cart} SRV")),
         format!("NoError\nan _udp._udp.{cart}. SRV 0 100 42 {cart}.\n{glue}")
     );
-    assert_eq!(ask(&zone, &format!("{cart} TXT")), nothing("NoError"));
+    assert_eq!(ask(&zone, &format!("{cart} TXT")), negative_answer("NoError"));
     assert_eq!(ask(&zone, &format!("{cart} ANY")), format!("NoError\nan {cart}. HINFO RFC8482 "));
 }
 
@@ -174,15 +184,16 @@ fn a_headless_service_answers_its_endpoints_and_each_by_its_name() {
     assert_eq!(ask(&zone, &format!("{first} A")), format!("NoError\nan {first}. A 10.1.0.1"));
     assert_eq!(ask(&zone, &format!("{first} AAAA")), format!("NoError\nan {first}. AAAA fd00:1::1"));
     assert_eq!(ask(&zone, &format!("{second} A")), format!("NoError\nan {second}. A 10.2.0.2"));
-    assert_eq!(ask(&zone, &format!("{second} AAAA")), nothing("NoError"));
+    assert_eq!(ask(&zone, &format!("{second} AAAA")), negative_answer("NoError"));
 }
 
 #[test]
-fn an_endpoint_of_another_network_has_the_address_that_leads_to_it_from_here() {
+fn endpoint_in_another_network_resolves_to_its_local_address() {
     let far = gateway("south", 1, &[("far", Some("pet-9")), ("unled", Some("pet-8"))]);
     let (service, outbound) = outbound("shop/pets", ServiceType::Headless, ports(), vec![far], &[]);
     let instances = BTreeMap::from([(endpoint_id("far"), "10.96.0.9".parse().unwrap())]);
-    let zone = zone(vec![(service, Arc::new(Outbound { instances, ..Outbound::clone(&outbound) }))]);
+    let zone =
+        zone(vec![(service, Arc::new(OutboundService { instances, ..OutboundService::clone(&outbound) }))]);
     let pets = "pets.shop.svc.clusterset.local";
     assert_eq!(ask(&zone, &format!("{pets} A")), format!("NoError\nan {pets}. A 10.96.0.9"));
     let pet = format!("pet-9.south.{pets}");
@@ -193,7 +204,7 @@ fn an_endpoint_of_another_network_has_the_address_that_leads_to_it_from_here() {
 }
 
 #[test]
-fn what_is_not_there_is_told_from_what_has_no_such_record() {
+fn nxdomain_is_distinguished_from_nodata() {
     let zone = shop();
     let none = [
         "other.shop.svc",
@@ -224,20 +235,20 @@ fn what_is_not_there_is_told_from_what_has_no_such_record() {
     for kind in ["A", "SRV", "TXT", "ANY", "TYPE65280"] {
         for name in none {
             let question = format!("{name}.clusterset.local {kind}");
-            assert_eq!(ask(&zone, &question), nothing("NXDomain"), "{question}");
+            assert_eq!(ask(&zone, &question), negative_answer("NXDomain"), "{question}");
         }
         for name in
             ["svc", "shop.svc", "dns", "_tcp.cart.shop.svc", "_udp.pets.shop.svc", "east.pets.shop.svc"]
         {
             let question = format!("{name}.clusterset.local {kind}");
-            assert_eq!(ask(&zone, &question), nothing("NoError"), "{question}");
+            assert_eq!(ask(&zone, &question), negative_answer("NoError"), "{question}");
         }
     }
-    assert_eq!(ask(&zone, "_tcp._tcp.cart.shop.svc.clusterset.local A"), nothing("NoError"));
+    assert_eq!(ask(&zone, "_tcp._tcp.cart.shop.svc.clusterset.local A"), negative_answer("NoError"));
 }
 
 #[test]
-fn only_the_name_of_a_service_stands_for_one() {
+fn only_service_names_map_to_a_service() {
     let at = |name: &str| answer::service_at(&Name::from_ascii(name).unwrap()).map(|s| s.to_string());
     assert_eq!(at("Cart.shop.svc.clusterset.local.").as_deref(), Some("shop/cart"));
     for other in
@@ -248,7 +259,7 @@ fn only_the_name_of_a_service_stands_for_one() {
 }
 
 #[test]
-fn the_zone_says_who_it_is() {
+fn zone_has_soa_ns_and_version_records() {
     let zone = shop();
     let soa = SOA.replacen("ns ", "an ", 1);
     assert_eq!(ask(&zone, "clusterset.local SOA"), format!("NoError\n{soa}"));
@@ -256,11 +267,11 @@ fn the_zone_says_who_it_is() {
         ask(&zone, "clusterset.local NS"),
         "NoError\nan clusterset.local. NS ns.dns.clusterset.local.\nad ns.dns.clusterset.local. A 10.0.0.53",
     );
-    assert_eq!(ask(&zone, "clusterset.local A"), nothing("NoError"));
+    assert_eq!(ask(&zone, "clusterset.local A"), negative_answer("NoError"));
     assert_eq!(ask(&zone, "ns.dns.clusterset.local A"), "NoError\nan ns.dns.clusterset.local. A 10.0.0.53");
     let version = "dns-version.clusterset.local";
     assert_eq!(ask(&zone, &format!("{version} TXT")), format!("NoError\nan {version}. TXT 1.0.0"));
-    assert_eq!(ask(&zone, &format!("{version} A")), nothing("NoError"));
+    assert_eq!(ask(&zone, &format!("{version} A")), negative_answer("NoError"));
     for other in ["local A", "cart.shop.svc.cluster.local A", "clusterset.local.example A", "a A"] {
         assert_eq!(ask(&zone, other), "Refused", "{other}");
     }
@@ -268,7 +279,7 @@ fn the_zone_says_who_it_is() {
 }
 
 #[test]
-fn whatever_the_turn_the_records_are_the_same_in_another_order() {
+fn rotation_changes_only_the_record_order() {
     let zone = shop();
     let pets = Name::from_ascii("Pets.shop.SVC.clusterset.local.").unwrap();
     let turned = |turn| zone.answer(&pets, RecordType::A, turn).answers;
@@ -283,7 +294,7 @@ fn whatever_the_turn_the_records_are_the_same_in_another_order() {
 }
 
 #[test]
-fn of_too_many_endpoints_every_type_answers_the_same_ones() {
+fn large_service_returns_same_sample_for_every_type() {
     let count: u16 = 2_500;
     let both = (0..count).flat_map(|n| {
         let [high, low] = n.to_be_bytes();
@@ -313,9 +324,9 @@ fn of_too_many_endpoints_every_type_answers_the_same_ones() {
             IpAddr::V4(v4) => panic!("{v4}"),
         })
         .collect();
-    assert_eq!(v4.len(), answer::MOST);
+    assert_eq!(v4.len(), answer::MAX_INSTANCES_PER_ANSWER);
     assert_eq!(v4, v6);
-    assert_eq!(answers(RecordType::SRV).len(), answer::MOST);
+    assert_eq!(answers(RecordType::SRV).len(), answer::MAX_INSTANCES_PER_ANSWER);
     let thousands: Vec<usize> = [0..1_000, 1_000..2_000, 2_000..2_500]
         .map(|range| v4.iter().filter(|n| range.contains(*n)).count())
         .into();
@@ -326,39 +337,41 @@ fn of_too_many_endpoints_every_type_answers_the_same_ones() {
 }
 
 #[test]
-fn an_address_that_is_not_given_yet_is_not_said_to_be_none() {
+fn pending_address_is_servfail() {
     let zone = shop();
     let waiting = "waiting.shop.svc.clusterset.local";
     assert_eq!(ask(&zone, &format!("{waiting} A")), "ServFail");
     assert_eq!(ask(&zone, &format!("{waiting} AAAA")), "ServFail");
-    assert_eq!(ask(&zone, &format!("{waiting} TXT")), nothing("NoError"));
+    assert_eq!(ask(&zone, &format!("{waiting} TXT")), negative_answer("NoError"));
     assert_eq!(
         ask(&zone, &format!("{waiting} SRV")),
         format!("NoError\nan {waiting}. SRV 0 100 42 {waiting}.")
     );
     assert_eq!(
         ask(&zone, "plain.shop.svc.clusterset.local AAAA"),
-        nothing("NoError"),
+        negative_answer("NoError"),
         "it has the other family"
     );
 }
 
 #[test]
-fn a_family_that_never_comes_is_said_to_be_none() {
-    let of = |families: &[IpFamily], given: Given| {
+fn unassigned_family_is_nodata() {
+    let of = |families: &[IpFamily], given: AssignedAddresses| {
         let import = Import { ip_families: families.to_vec(), ..Import::clone(&import("shop/web", vec![])) };
-        let zone =
-            zone(vec![(name("shop/web"), Arc::new(Outbound::of(Arc::new(import), given, Traffic::Local)))]);
+        let zone = zone(vec![(
+            name("shop/web"),
+            Arc::new(OutboundService::of(Arc::new(import), given, TrafficPolicy::Local)),
+        )]);
         ["A", "AAAA"].map(|kind| ask(&zone, &format!("web.shop.svc.clusterset.local {kind}")))
     };
     let (v4, v6) = (IpFamily::V4, IpFamily::V6);
-    let (unknown, none) = (|| "ServFail".to_owned(), || nothing("NoError"));
-    assert_eq!(of(&[], Given::default()), [unknown(), unknown()], "nothing is known");
-    assert_eq!(of(&[v6], Given::default()), [none(), unknown()]);
-    assert_eq!(of(&[v4, v6], Given::default()), [unknown(), unknown()]);
-    let never = Given { settled: true, ..Given::default() };
+    let (unknown, none) = (|| "ServFail".to_owned(), || negative_answer("NoError"));
+    assert_eq!(of(&[], AssignedAddresses::default()), [unknown(), unknown()], "nothing is known");
+    assert_eq!(of(&[v6], AssignedAddresses::default()), [none(), unknown()]);
+    assert_eq!(of(&[v4, v6], AssignedAddresses::default()), [unknown(), unknown()]);
+    let never = AssignedAddresses { settled: true, ..AssignedAddresses::default() };
     assert_eq!(of(&[v6], never), [none(), none()], "this cluster has no such addresses");
-    let given = Given::so_far(vec!["10.96.0.7".parse().unwrap()]);
+    let given = AssignedAddresses::provisional(vec!["10.96.0.7".parse().unwrap()]);
     let one = "NoError\nan web.shop.svc.clusterset.local. A 10.96.0.7".to_owned();
     assert_eq!(of(&[v4, v6], given), [one, none()]);
 }
@@ -375,7 +388,7 @@ fn the_longest_names_are_answered() {
         vec![direct(&cluster, Some(&long), "10.1.0.1")],
         &[],
     );
-    let zone = Zone::new(common(&[&long], vec![pets]), &[]);
+    let zone = DnsZone::new(common(&[&long], vec![pets]), &[]);
     let owner = format!("{long}.{long}.svc.clusterset.local");
     let target = format!("{long}.{cluster}.{owner}");
     assert_eq!(
@@ -392,7 +405,7 @@ fn endpoints_without_a_name_of_their_own_are_found_by_the_service() {
     let service = format!("{long}/{long}");
     let places = vec![direct(&long, Some(&long), "10.1.0.1"), direct("west", Some("b"), "10.1.0.2")];
     let pets = outbound(&service, ServiceType::Headless, ports(), places, &[]);
-    let zone = Zone::new(common(&[&long], vec![pets]), &[]);
+    let zone = DnsZone::new(common(&[&long], vec![pets]), &[]);
     let owner = format!("{long}.{long}.svc.clusterset.local");
     let answered = ask(&zone, &format!("{owner} A"));
     assert!(answered.contains("10.1.0.1") && answered.contains("10.1.0.2"), "{answered}");

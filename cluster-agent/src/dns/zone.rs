@@ -1,8 +1,8 @@
 //! The DNS zone. It is updated per import and shares unchanged entries.
 
-use super::entry::Entry;
-use sealane_agent_model::proxy_config::Common;
-use sealane_agent_model::shared_map::{self, Shared};
+use super::entry::ZoneEntry;
+use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_agent_model::shared_map::{self, SharedMap};
 use sealane_core::name::{Namespace, ServiceKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,31 +10,32 @@ use std::sync::Arc;
 
 /// The records under `clusterset.local`. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Zone {
-    common: Arc<Common>,
-    entries: Shared<ServiceKey, Entry>,
+pub struct DnsZone {
+    common: Arc<SharedProxyConfig>,
+    entries: SharedMap<ServiceKey, ZoneEntry>,
     nameservers: Arc<[IpAddr]>,
 }
 
-impl Zone {
+impl DnsZone {
     /// Builds a zone from scratch.
     #[must_use]
-    pub fn new(common: Arc<Common>, nameservers: &[IpAddr]) -> Self {
-        let empty = Zone { common: Arc::default(), entries: Shared::new(), nameservers: nameservers.into() };
+    pub fn new(common: Arc<SharedProxyConfig>, nameservers: &[IpAddr]) -> Self {
+        let empty =
+            DnsZone { common: Arc::default(), entries: SharedMap::new(), nameservers: nameservers.into() };
         empty.next(common)
     }
 
     /// The zone for `common`. Unchanged entries are shared with this one.
     #[must_use]
-    pub fn next(&self, common: Arc<Common>) -> Self {
+    pub fn next(&self, common: Arc<SharedProxyConfig>) -> Self {
         let mut entries = self.entries.clone();
         for service in self.changed(&common) {
             shared_map::set(&mut entries, &service, entry(&common, &service));
         }
-        Zone { common, entries, nameservers: self.nameservers.clone() }
+        DnsZone { common, entries, nameservers: self.nameservers.clone() }
     }
 
-    fn changed(&self, now: &Common) -> BTreeSet<ServiceKey> {
+    fn changed(&self, now: &SharedProxyConfig) -> BTreeSet<ServiceKey> {
         let mut changed: BTreeSet<ServiceKey> =
             shared_map::changed(&self.common.outbound, &now.outbound).cloned().collect();
         if self.common.catalog.interest != now.catalog.interest {
@@ -46,13 +47,13 @@ impl Zone {
 
     /// The DNS data of an import; `None` if it has no names.
     #[must_use]
-    pub fn entry(&self, service: &ServiceKey) -> Option<&Arc<Entry>> {
+    pub fn entry(&self, service: &ServiceKey) -> Option<&Arc<ZoneEntry>> {
         self.entries.get(service)
     }
 
     /// Whether any import in the namespace has DNS records.
     #[must_use]
-    pub fn has(&self, namespace: &Namespace) -> bool {
+    pub fn has_namespace(&self, namespace: &Namespace) -> bool {
         let first = self.entries.range(ServiceKey::first_of(namespace)..).next();
         first.is_some_and(|(service, _)| service.namespace == *namespace)
     }
@@ -83,8 +84,8 @@ impl Zone {
     }
 }
 
-fn entry(common: &Common, service: &ServiceKey) -> Option<Entry> {
+fn entry(common: &SharedProxyConfig, service: &ServiceKey) -> Option<ZoneEntry> {
     // As with ServiceImports, a namespace that does not exist here has no names.
     let here = common.catalog.interest.contains(&service.namespace);
-    Entry::of(common.outbound.get(service).filter(|_| here)?)
+    ZoneEntry::of(common.outbound.get(service).filter(|_| here)?)
 }

@@ -1,8 +1,8 @@
 //! The agent's own liveness probes of other clusters, used unless gateways on both sides probe.
 //!
 //! Clusters in one flat network need no gateways, so no witness would notice a cluster that lost power. The agent therefore
-//! probes a few endpoints of each such cluster once a second, without harming any application. [`offer`] selects the
-//! eligible endpoints, [`witness`] schedules the probes and evaluates the results, and [`ask`] connects. Endpoints that
+//! probes a few endpoints of each such cluster once a second, without harming any application. [`set_targets`] selects the
+//! eligible endpoints, [`witness`] schedules the probes and evaluates the results, and [`next_probes`] connects. Endpoints that
 //! answered are remembered, also on disk, while the cluster is a peer. A withdrawn cluster has no endpoints in the view, so
 //! its recovery would otherwise go unnoticed.
 //!
@@ -14,151 +14,153 @@ mod persist;
 mod state;
 mod targets;
 
-pub use state::Memory;
+pub use state::ProbeHistory;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use sealane_agent_identity::state_dir::StateDir;
-use sealane_agent_model::lanes::{LaneEvent, Probe, Reporter};
-use sealane_agent_model::proxy_config::Common;
-use sealane_agent_model::view::{Held, Origin};
+use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
+use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_agent_model::view::{CachedView, ViewOrigin};
 use sealane_core::name::ClusterName;
-use state::{Answer, Lease, Question, Witness};
+use state::{ClusterWitness, EndpointProbe, PeerLeaseState, ProbeResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use targets::Offers;
+use targets::ProbeEndpointsByCluster;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 /// The interval between probe rounds.
-const EVERY: Duration = Duration::from_secs(1);
-const AT_ONCE: usize = 64;
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_PROBES: usize = 64;
 
 /// The persisted probe history of each cluster.
-pub type Memories = BTreeMap<ClusterName, Memory>;
+pub type ProbeHistories = BTreeMap<ClusterName, ProbeHistory>;
 
 /// A finished probe round.
-struct Round {
+struct EndpointProbeRound {
     cluster: ClusterName,
     /// The cluster's lease state when the round began.
-    lease: Lease,
-    answers: Vec<(Question, Answer)>,
+    lease: PeerLeaseState,
+    answers: Vec<(EndpointProbe, ProbeResponse)>,
 }
 
 /// The probe state of all probed clusters.
 #[derive(Debug, Default)]
-struct Clusters {
-    offers: Offers,
-    leases: BTreeMap<ClusterName, Lease>,
-    witnesses: BTreeMap<ClusterName, Witness>,
-    under_way: BTreeSet<ClusterName>,
+struct ProbedClusters {
+    offers: ProbeEndpointsByCluster,
+    leases: BTreeMap<ClusterName, PeerLeaseState>,
+    witnesses: BTreeMap<ClusterName, ClusterWitness>,
+    in_flight: BTreeSet<ClusterName>,
 }
 
-impl Clusters {
-    fn new(kept: Memories) -> Self {
-        let witnesses = kept.into_iter().map(|(cluster, memory)| (cluster, Witness::new(memory))).collect();
-        Clusters { witnesses, ..Clusters::default() }
+impl ProbedClusters {
+    fn new(saved: ProbeHistories) -> Self {
+        let witnesses =
+            saved.into_iter().map(|(cluster, history)| (cluster, ClusterWitness::new(history))).collect();
+        ProbedClusters { witnesses, ..ProbedClusters::default() }
     }
 
     /// Sets the eligible endpoints, and drops clusters that are no longer probed.
-    fn offer(&mut self, offers: Offers) {
+    fn set_targets(&mut self, offers: ProbeEndpointsByCluster) {
         self.witnesses.retain(|cluster, _| offers.contains_key(cluster));
         self.offers = offers;
     }
 
     /// Updates the peers' lease states. Returns the clusters whose lease just expired.
-    fn heed(&mut self, held: &Held) -> Vec<ClusterName> {
-        let peers = held.peers().map(|peer| (peer.name.clone(), Lease::of(peer.standing)));
+    fn update_leases(&mut self, cached_view: &CachedView) -> Vec<ClusterName> {
+        let peers = cached_view.peers().map(|peer| (peer.name.clone(), PeerLeaseState::of(peer.standing)));
         let before = std::mem::replace(&mut self.leases, peers.collect());
         // Ignore a view loaded from disk, which may be long stale.
-        if held.origin == Origin::Store {
+        if cached_view.origin == ViewOrigin::Store {
             for (cluster, witness) in &mut self.witnesses {
-                if self.leases.get(cluster) == Some(&Lease::Live) {
-                    witness.begin_anew();
+                if self.leases.get(cluster) == Some(&PeerLeaseState::Live) {
+                    witness.reset_checks();
                 }
             }
         }
-        let lapsed = |(cluster, lease): &(&ClusterName, &Lease)| {
-            **lease == Lease::Lapsed && before.get(*cluster) == Some(&Lease::Live)
+        let lapsed = |(cluster, lease): &(&ClusterName, &PeerLeaseState)| {
+            **lease == PeerLeaseState::Lapsed && before.get(*cluster) == Some(&PeerLeaseState::Live)
         };
         self.leases.iter().filter(lapsed).map(|(cluster, _)| cluster.clone()).collect()
     }
 
     /// The probes for a cluster's next round; `None` if there are none or a round is in flight.
-    fn begin(&mut self, cluster: &ClusterName) -> Option<(Lease, Vec<Question>)> {
-        let offered = self.offers.get(cluster).filter(|_| !self.under_way.contains(cluster))?;
+    fn begin_round(&mut self, cluster: &ClusterName) -> Option<(PeerLeaseState, Vec<EndpointProbe>)> {
+        let offered = self.offers.get(cluster).filter(|_| !self.in_flight.contains(cluster))?;
         let lease = *self.leases.get(cluster)?;
-        let questions = self.witnesses.entry(cluster.clone()).or_default().ask(offered, lease);
-        if questions.is_empty() {
+        let probes = self.witnesses.entry(cluster.clone()).or_default().next_probes(offered, lease);
+        if probes.is_empty() {
             return None;
         }
-        self.under_way.insert(cluster.clone());
-        Some((lease, questions))
+        self.in_flight.insert(cluster.clone());
+        Some((lease, probes))
     }
 
     /// The round's result, repeated once for each round that it counts as.
-    fn end(&mut self, round: &Round) -> Vec<Probe> {
-        self.under_way.remove(&round.cluster);
+    fn end_round(&mut self, round: &EndpointProbeRound) -> Vec<LaneProbeResult> {
+        self.in_flight.remove(&round.cluster);
         let witness = self.witnesses.get_mut(&round.cluster);
-        let Some(word) = witness.and_then(|witness| witness.judge(round.lease, &round.answers)) else {
+        let Some(verdict) = witness.and_then(|witness| witness.evaluate(round.lease, &round.answers)) else {
             return Vec::new();
         };
-        vec![Probe { cluster: round.cluster.clone(), result: word.result }; word.rounds]
+        vec![LaneProbeResult { cluster: round.cluster.clone(), result: verdict.result }; verdict.rounds]
     }
 
-    fn memories(&self) -> impl Iterator<Item = (&ClusterName, &Memory)> {
-        self.witnesses.iter().map(|(cluster, witness)| (cluster, witness.memory()))
+    fn histories(&self) -> impl Iterator<Item = (&ClusterName, &ProbeHistory)> {
+        self.witnesses.iter().map(|(cluster, witness)| (cluster, witness.history()))
     }
 }
 
 /// Probes every cluster once a second, and immediately when its lease expires, until `stop`. Responsive endpoints are saved
 /// in the state directory. Otherwise an agent that starts while a cluster is down would have nothing to probe, and the lane
 /// would stay unknown.
-pub async fn keep_asking(
+pub async fn run_endpoint_prober(
     state: StateDir,
-    mut held: watch::Receiver<Arc<Held>>,
-    mut common: watch::Receiver<Option<Arc<Common>>>,
+    mut cached_view: watch::Receiver<Arc<CachedView>>,
+    mut common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     lanes: mpsc::Sender<LaneEvent>,
     stop: CancellationToken,
 ) {
-    let kept = persist::answered(&state).unwrap_or_else(|error| {
+    let saved = persist::answered(&state).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the probe history of other clusters: the agent rebuilds it");
         None
     });
-    let mut kept = kept.unwrap_or_default();
-    let (mut clusters, room) = (Clusters::new(kept.clone()), Arc::new(Semaphore::new(AT_ONCE)));
-    let mut under_way: FuturesUnordered<BoxFuture<'static, Round>> = FuturesUnordered::new();
-    let mut news = true;
-    clusters.heed(&held.borrow_and_update());
-    let mut rounds = interval(EVERY);
+    let mut saved = saved.unwrap_or_default();
+    let (mut clusters, permits) =
+        (ProbedClusters::new(saved.clone()), Arc::new(Semaphore::new(MAX_CONCURRENT_PROBES)));
+    let mut in_flight: FuturesUnordered<BoxFuture<'static, EndpointProbeRound>> = FuturesUnordered::new();
+    let mut view_changed = true;
+    clusters.update_leases(&cached_view.borrow_and_update());
+    let mut rounds = interval(PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let due: Vec<ClusterName> = tokio::select! {
             () = stop.cancelled() => return,
-            Ok(()) = held.changed() => {
-                news = true;
-                clusters.heed(&held.borrow_and_update())
+            Ok(()) = cached_view.changed() => {
+                view_changed = true;
+                clusters.update_leases(&cached_view.borrow_and_update())
             }
             _ = rounds.tick() => {
-                if (news || common.has_changed().unwrap_or(false))
+                if (view_changed || common.has_changed().unwrap_or(false))
                     && let Some(common) = common.borrow_and_update().as_ref()
                 {
-                    clusters.offer(targets::offered(&held.borrow(), common));
-                    news = false;
+                    clusters.set_targets(targets::select_endpoints(&cached_view.borrow(), common));
+                    view_changed = false;
                 }
                 clusters.offers.keys().cloned().collect()
             }
-            Some(round) = under_way.next() => {
-                let probes = clusters.end(&round);
-                if !probes.is_empty() && lanes.send(LaneEvent::Report(Reporter::AGENT, probes)).await.is_err() {
+            Some(round) = in_flight.next() => {
+                let probes = clusters.end_round(&round);
+                if !probes.is_empty() && lanes.send(LaneEvent::Report(ProbeReporterId::AGENT, probes)).await.is_err() {
                     return;
                 }
-                if !clusters.memories().eq(&kept) {
-                    let now = clusters.memories().map(|(name, memory)| (name.clone(), memory.clone()));
-                    kept = now.collect();
-                    keep(&state, &kept).await;
+                if !clusters.histories().eq(&saved) {
+                    let now = clusters.histories().map(|(name, history)| (name.clone(), history.clone()));
+                    saved = now.collect();
+                    save_histories(&state, &saved).await;
                 }
                 // The lease state changed during the round, so probe again in the right mode.
                 let lapsed = clusters.leases.get(&round.cluster) != Some(&round.lease);
@@ -166,19 +168,23 @@ pub async fn keep_asking(
             }
         };
         for cluster in due {
-            if let Some((lease, questions)) = clusters.begin(&cluster) {
-                let room = Arc::clone(&room);
-                under_way.push(Box::pin(async move {
-                    Round { cluster, lease, answers: connect::round(questions, &room).await }
+            if let Some((lease, questions)) = clusters.begin_round(&cluster) {
+                let permits = Arc::clone(&permits);
+                in_flight.push(Box::pin(async move {
+                    EndpointProbeRound {
+                        cluster,
+                        lease,
+                        answers: connect::probe_round(questions, &permits).await,
+                    }
                 }));
             }
         }
     }
 }
 
-async fn keep(state: &StateDir, memories: &Memories) {
-    let (state, memories) = (state.clone(), memories.clone());
-    let saved = tokio::task::spawn_blocking(move || persist::set_answered(&state, &memories)).await;
+async fn save_histories(state: &StateDir, histories: &ProbeHistories) {
+    let (state, histories) = (state.clone(), histories.clone());
+    let saved = tokio::task::spawn_blocking(move || persist::set_answered(&state, &histories)).await;
     let error = match saved {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),

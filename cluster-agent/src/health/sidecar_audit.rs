@@ -2,11 +2,11 @@
 //!
 //! The audit also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
 
-use crate::connection_stats::Experiences;
-use sealane_agent_model::index::{Index, Injection, Pod};
+use crate::connection_stats::ProxyStatsCollector;
+use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState};
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_core::diagnostics::summary::{SidecarFault, SidecarFaultKind, short};
-use sealane_core::labels::LABEL;
+use sealane_core::diagnostics::summary::{SidecarFault, SidecarFaultKind, truncate_text};
+use sealane_core::labels::INJECT_LABEL;
 use sealane_core::name::{Namespace, PodKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 const AUDIT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a sidecar may take to reconnect, for example after the agent restarted.
-const RECONNECT_GRACE: Duration = Duration::from_secs(30);
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The maximum number of sidecar faults kept per kind. A summary has room for fewer.
 const MAX_FAULTS: usize = 200;
 
@@ -42,9 +42,9 @@ impl SidecarAudit {
     /// Publishes the sidecar faults until stopped.
     pub async fn run(
         mut self,
-        index: Arc<RwLock<Index>>,
+        index: Arc<RwLock<ClusterIndex>>,
         proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-        summaries: Experiences,
+        summaries: ProxyStatsCollector,
         stop: CancellationToken,
     ) {
         while stop.run_until_cancelled(sleep(AUDIT_INTERVAL)).await.is_some() {
@@ -54,11 +54,16 @@ impl SidecarAudit {
         }
     }
 
-    fn faults(&mut self, index: &Index, connected: &BTreeSet<String>, now: Instant) -> Vec<SidecarFault> {
+    fn faults(
+        &mut self,
+        index: &ClusterIndex,
+        connected: &BTreeSet<String>,
+        now: Instant,
+    ) -> Vec<SidecarFault> {
         let fault = |pod: &PodKey, kind, reason: &str| SidecarFault {
-            pod: short(&pod.to_string()),
+            pod: truncate_text(&pod.to_string()),
             kind,
-            reason: short(reason),
+            reason: truncate_text(reason),
         };
         let pods = index.pods.iter();
         let found = pods.filter_map(|(key, pod)| {
@@ -72,7 +77,7 @@ impl SidecarAudit {
             if should_be_connected(index, pod) && !connected.contains(&key.to_string()) {
                 let since = previous.get(key).copied().unwrap_or(now);
                 self.disconnected.insert(key.clone(), since);
-                if now - since >= RECONNECT_GRACE {
+                if now - since >= RECONNECT_GRACE_PERIOD {
                     overdue.push((pod.started, key));
                 }
             }
@@ -86,15 +91,16 @@ impl SidecarAudit {
 
     fn injection_fault<'a>(
         &self,
-        index: &Index,
+        index: &ClusterIndex,
         key: &PodKey,
-        pod: &'a Pod,
+        pod: &'a PodInfo,
     ) -> Option<(SidecarFaultKind, &'a str)> {
         match &pod.injection {
-            Injection::Exempt => None,
-            Injection::Injected { bypass } => Some((SidecarFaultKind::Bypassed, bypass.as_deref()?)),
-            Injection::Absent { requested, reason } => {
-                let label = || Some(index.namespaces.get(&key.namespace)?.labels.get(LABEL)? == "enabled");
+            PodInjectionState::Exempt => None,
+            PodInjectionState::Injected { bypass } => Some((SidecarFaultKind::Bypassed, bypass.as_deref()?)),
+            PodInjectionState::Absent { requested, reason } => {
+                let label =
+                    || Some(index.namespaces.get(&key.namespace)?.labels.get(INJECT_LABEL)? == "enabled");
                 let is_requested = requested.or_else(label)?;
                 let is_excluded = key.namespace == self.namespace || key.namespace.as_str() == "kube-system";
                 let unseen = match self.injects {
@@ -109,42 +115,47 @@ impl SidecarAudit {
 }
 
 /// A pod on an unreachable node stays ready in the index, but its sidecar is not at fault.
-fn should_be_connected(index: &Index, pod: &Pod) -> bool {
+fn should_be_connected(index: &ClusterIndex, pod: &PodInfo) -> bool {
     let node = || index.nodes.get(pod.node.as_ref()?);
-    matches!(pod.injection, Injection::Injected { .. })
+    matches!(pod.injection, PodInjectionState::Injected { .. })
         && pod.ready
-        && node().is_none_or(|node| node.silent.is_none())
+        && node().is_none_or(|node| node.unreachable_since.is_none())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use SidecarFaultKind::{Bypassed, Disconnected, Missing};
-    use sealane_agent_model::index::{Flaws, INBOUND_PORT, NamespacePart};
-    use sealane_core::labels::{INJECTED_UID, MIRROR, PROXY, RULES, STATUS};
+    use sealane_agent_model::index::{FieldErrors, INBOUND_PORT, NamespacePart};
+    use sealane_core::labels::{
+        CAPTURE_CONTAINER, INJECTED_UID, MIRROR_ANNOTATION, PROXY_CONTAINER, STATUS_ANNOTATION,
+    };
     use serde_json::{Value, json};
 
     /// Builds an index in which the namespaces `shop` and `kube-system` request sidecars.
-    fn index(pods: Vec<(&str, Value)>) -> Index {
-        let mut index = Index::default();
+    fn index(pods: Vec<(&str, Value)>) -> ClusterIndex {
+        let mut index = ClusterIndex::default();
         for name in ["shop", "kube-system"] {
-            let labels = [(LABEL.to_owned(), "enabled".to_owned())].into();
-            index.namespaces.insert(Namespace::parse(name).unwrap(), NamespacePart { labels, ending: false });
+            let labels = [(INJECT_LABEL.to_owned(), "enabled".to_owned())].into();
+            index
+                .namespaces
+                .insert(Namespace::parse(name).unwrap(), NamespacePart { labels, terminating: false });
         }
         for (key, mut pod) in pods {
             let (namespace, name) = key.split_once('/').unwrap();
             (pod["metadata"]["namespace"], pod["metadata"]["name"]) = (json!(namespace), json!(name));
-            let (key, pod) =
-                Pod::reduce(serde_json::from_value(pod).unwrap(), &mut Flaws::new()).unwrap().unwrap();
+            let (key, pod) = PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut FieldErrors::new())
+                .unwrap()
+                .unwrap();
             index.pods.insert(key, pod);
         }
         index
     }
 
     fn injected(status: &str, app_user: Value) -> Value {
-        json!({"metadata": {"annotations": {STATUS: status, INBOUND_PORT: "15008"}}, "status": {
+        json!({"metadata": {"annotations": {STATUS_ANNOTATION: status, INBOUND_PORT: "15008"}}, "status": {
             "conditions": [{"type": "Ready", "status": "True"}],
-            "initContainerStatuses": [{"name": RULES}, {"name": PROXY, "user": {"linux": {"uid": 5678}}}],
+            "initContainerStatuses": [{"name": CAPTURE_CONTAINER}, {"name": PROXY_CONTAINER, "user": {"linux": {"uid": 5678}}}],
             "containerStatuses": [{"name": "app", "user": app_user}]}})
     }
 
@@ -153,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_without_their_sidecar_or_past_it_are_reported() {
+    fn missing_and_bypassed_sidecars_are_reported() {
         let metadata = |metadata: Value| json!({"metadata": metadata});
         let mut same_uid = injected("injected", Value::Null);
         same_uid["spec"] = json!({"securityContext": {"runAsUser": 5678}});
@@ -161,15 +172,15 @@ mod tests {
         other_uid["metadata"]["annotations"][INJECTED_UID] = json!("5679");
         let index = index(vec![
             ("kube-system/dns", json!({})),
-            ("other/labelled", metadata(json!({"labels": {LABEL: "enabled"}}))),
+            ("other/labelled", metadata(json!({"labels": {INJECT_LABEL: "enabled"}}))),
             ("other/plain", json!({})),
-            ("shop/disabled", metadata(json!({"labels": {LABEL: "disabled"}}))),
+            ("shop/disabled", metadata(json!({"labels": {INJECT_LABEL: "disabled"}}))),
             ("shop/fine", injected("injected", json!({"linux": {"uid": 1000}}))),
             ("shop/image-uid", injected("injected", json!({"linux": {"uid": 5678}}))),
-            ("shop/mirror", metadata(json!({"annotations": {MIRROR: "1"}}))),
+            ("shop/mirror", metadata(json!({"annotations": {MIRROR_ANNOTATION: "1"}}))),
             ("shop/other-uid", other_uid),
             ("shop/own-sidecar", metadata(json!({"annotations": {INBOUND_PORT: "15008"}}))),
-            ("shop/refused", metadata(json!({"annotations": {STATUS: "not injected: quota"}}))),
+            ("shop/refused", metadata(json!({"annotations": {STATUS_ANNOTATION: "not injected: quota"}}))),
             ("shop/same-uid", same_uid),
             ("shop/terminating", metadata(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}))),
             ("shop/uncaptured", injected("injected: not captured", Value::Null)),
@@ -201,7 +212,7 @@ mod tests {
         let (mut audit, start) = (audit(), Instant::now());
         let mut kinds = |periods: u32, connected: &[&str]| {
             let connected = connected.iter().map(|pod| (*pod).to_owned()).collect();
-            let faults = audit.faults(&index, &connected, start + RECONNECT_GRACE * periods);
+            let faults = audit.faults(&index, &connected, start + RECONNECT_GRACE_PERIOD * periods);
             faults.into_iter().map(|fault| fault.kind).collect::<Vec<_>>()
         };
         assert!(kinds(0, &[]).is_empty());

@@ -3,14 +3,15 @@
 //! Invariant: a proxy receives only what its certificate authorizes. A change that does not affect it sends nothing. A slow
 //! proxy gets the latest values when it is ready, so it costs one buffered delta.
 
-use super::registry::Proxies;
-use crate::connection_stats::Experiences;
-use sealane_agent_model::catalog::{Own, locality_of};
-use sealane_agent_model::index::policy::Mtls;
-use sealane_agent_model::index::{INBOUND_PORT, Index, PolicyKey};
-use sealane_agent_model::lanes::{LaneEvent, Probe, Reporter};
+use super::registry::ProxyRegistry;
+use crate::connection_stats::ProxyStatsCollector;
+use sealane_agent_model::catalog::{LocalCluster, locality_of};
+use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, PolicyKey};
+use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
 use sealane_agent_model::proxy_config::{
-    Common, Origins, ProxyStatus, Role, Told, Traced, authz, wire as convert,
+    OriginsSyncState, ProxyConfigRole, ProxyStatus, SentProxyConfig, SharedProxyConfig, WorkloadOrigins,
+    authz, wire as convert,
 };
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
@@ -22,8 +23,8 @@ use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::field;
 use sealane_proto::{Wire, compat, hello};
-use sealane_runtime::acceptor::Peer;
-use sealane_runtime::grpc::Heard;
+use sealane_runtime::acceptor::PeerIdentity;
+use sealane_runtime::grpc::LastReadTime;
 use sealane_trust::svid::Svid;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -38,38 +39,38 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status as Refusal, Streaming};
 
 /// How long a proxy may take to send its hello.
-const HELLO: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A live proxy answers a ping every 5 s, and its connection is closed after 10 s of silence. A stream that ends after this
 /// much silence was therefore not closed by the proxy.
-const SILENT: Duration = Duration::from_secs(9);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(9);
 /// Deltas queued per proxy, besides the one being sent. More would only be stale.
-const OUTGOING: usize = 1;
+const OUTGOING_QUEUE_CAPACITY: usize = 1;
 /// The minimum interval between deltas that carry only a new revision.
-const REVISION_ALONE: Duration = Duration::from_millis(50);
+const REVISION_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// Capacity of the queue of probe results.
-pub const PROBES: usize = 256;
+pub const PROBE_QUEUE_CAPACITY: usize = 256;
 /// The maximum number of probe results in one report.
-const MAX_RESULTS: usize = 4_096;
+const MAX_PROBE_RESULTS: usize = 4_096;
 
 /// The gRPC service that streams configuration to proxies.
 #[derive(Debug, Clone)]
 pub struct ConfigService {
     /// This cluster.
-    pub own: Arc<Own>,
+    pub own: Arc<LocalCluster>,
     /// The shared configuration; `None` until the source and the view are loaded, so that no proxy gets an incomplete one.
-    pub common: watch::Receiver<Option<Arc<Common>>>,
+    pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The map from source addresses to workloads.
-    pub origins: watch::Receiver<Origins>,
+    pub origins: watch::Receiver<WorkloadOrigins>,
     /// The gateways' drain period in seconds, if all of them state one.
     pub drain: watch::Receiver<Option<u32>>,
     /// The index of the cluster's objects.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// The channel for the proxies' lane probe results.
     pub probes: mpsc::Sender<LaneEvent>,
     /// The connected proxies, for `/status`.
-    pub proxies: Proxies,
+    pub proxies: ProxyRegistry,
     /// The proxies' connection stats.
-    pub experiences: Experiences,
+    pub connection_stats: ProxyStatsCollector,
     /// Ends all configuration streams when cancelled.
     pub stop: CancellationToken,
     /// The counter for connection IDs.
@@ -77,46 +78,46 @@ pub struct ConfigService {
 }
 
 #[derive(Debug)]
-struct Proxy {
+struct ConnectedProxy {
     id: u64,
-    role: Role,
+    role: ProxyConfigRole,
     spiffe_id: SpiffeId,
     /// The inbound address that the proxy reports.
     inbound_address: String,
     /// Whether it accepts cluster names of more than 40 characters.
-    takes_long_names: bool,
+    supports_long_names: bool,
     /// Whether the proxy is a gateway that pods without a sidecar may call.
-    has_doors: bool,
+    supports_gateway_ports: bool,
     /// Whether the proxy enforces access policies.
-    takes_policies: bool,
+    supports_policies: bool,
     /// Whether it supports diagnostic queries.
-    answers: bool,
+    supports_queries: bool,
 }
 
-type Replies = Pin<Box<dyn Stream<Item = Result<wire::ProxyReply, Refusal>> + Send>>;
+type ProxyReplyStream = Pin<Box<dyn Stream<Item = Result<wire::ProxyReply, Refusal>> + Send>>;
 
 #[tonic::async_trait]
 impl Config for ConfigService {
-    type WatchStream = Replies;
+    type WatchStream = ProxyReplyStream;
 
     async fn watch(
         &self,
         request: tonic::Request<Streaming<wire::ProxyRequest>>,
-    ) -> Result<Response<Replies>, Refusal> {
-        let svid = match request.extensions().get::<Peer>() {
-            Some(Peer::Verified(verified)) => Svid::clone(verified),
-            Some(Peer::Expired(_)) => {
+    ) -> Result<Response<ProxyReplyStream>, Refusal> {
+        let svid = match request.extensions().get::<PeerIdentity>() {
+            Some(PeerIdentity::Verified(verified)) => Svid::clone(verified),
+            Some(PeerIdentity::Expired(_)) => {
                 return Err(Refusal::unauthenticated("the proxy's certificate expired: renew it first"));
             }
-            Some(Peer::Anonymous) | None => {
+            Some(PeerIdentity::Anonymous) | None => {
                 return Err(Refusal::unauthenticated(
                     "the proxy must present a certificate issued by this agent",
                 ));
             }
         };
-        let heard = request.extensions().get::<Heard>().cloned();
+        let activity = request.extensions().get::<LastReadTime>().cloned();
         let mut requests = request.into_inner();
-        let hello = match tokio::time::timeout(HELLO, requests.message()).await {
+        let hello = match tokio::time::timeout(HELLO_TIMEOUT, requests.message()).await {
             Ok(Ok(Some(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }))) => hello,
             Ok(Err(error)) => return Err(error),
             Ok(_) => return Err(Refusal::invalid_argument("the first message must be a hello")),
@@ -126,10 +127,10 @@ impl Config for ConfigService {
         self.proxies.connected(
             proxy.id,
             ProxyStatus {
-                role: if matches!(proxy.role, Role::Gateway) { "gateway" } else { "sidecar" },
+                role: if matches!(proxy.role, ProxyConfigRole::Gateway) { "gateway" } else { "sidecar" },
                 spiffe_id: proxy.spiffe_id.to_string(),
                 pod: match &proxy.role {
-                    Role::Sidecar(Some(pod)) => Some(pod.to_string()),
+                    ProxyConfigRole::Sidecar(Some(pod)) => Some(pod.to_string()),
                     _ => None,
                 },
                 inbound_address: proxy.inbound_address.clone(),
@@ -145,31 +146,31 @@ impl Config for ConfigService {
             },
         );
         if let Some(pod) = self.gateway_pod(&proxy.role, &svid) {
-            self.proxies.runs_in(proxy.id, pod.clone());
-            self.experiences.runs_in(proxy.id, pod);
+            self.proxies.set_pod(proxy.id, pod.clone());
+            self.connection_stats.set_pod(proxy.id, pod);
         }
-        let (sender, receiver) = mpsc::channel(OUTGOING);
-        tokio::spawn(self.clone().converse(proxy, heard, requests, sender));
+        let (sender, receiver) = mpsc::channel(OUTGOING_QUEUE_CAPACITY);
+        tokio::spawn(self.clone().run_stream(proxy, activity, requests, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }
 
 impl ConfigService {
-    fn admit(&self, svid: &Svid, hello: wire::ProxyHello) -> Result<Proxy, Refusal> {
-        let theirs = hello.hello.unwrap_or_default();
-        hello::negotiate(&hello::hello(None), &theirs)
+    fn admit(&self, svid: &Svid, hello: wire::ProxyHello) -> Result<ConnectedProxy, Refusal> {
+        let proxy_hello = hello.hello.unwrap_or_default();
+        hello::negotiate(&hello::hello(None), &proxy_hello)
             .map_err(|e| Refusal::failed_precondition(e.to_string()))?;
-        let takes_long_names = hello::has(&theirs, hello::LONG_NAMES);
-        let takes_policies = hello::has(&theirs, hello::ACCESS_POLICIES);
-        let answers = hello::has(&theirs, hello::SUMMARIES);
+        let supports_long_names = hello::has_feature(&proxy_hello, hello::FEATURE_LONG_NAMES);
+        let supports_policies = hello::has_feature(&proxy_hello, hello::FEATURE_ACCESS_POLICIES);
+        let supports_queries = hello::has_feature(&proxy_hello, hello::FEATURE_SUMMARIES);
         let inbound_address = hello.inbound_address.chars().take(80).collect();
         let role = match wire::Role::try_from(hello.role) {
-            Ok(wire::Role::Gateway) => Role::Gateway,
-            Ok(wire::Role::Sidecar) if hello.pod_name.is_empty() => Role::Sidecar(None),
+            Ok(wire::Role::Gateway) => ProxyConfigRole::Gateway,
+            Ok(wire::Role::Sidecar) if hello.pod_name.is_empty() => ProxyConfigRole::Sidecar(None),
             Ok(wire::Role::Sidecar) => {
                 let namespace = Namespace::parse(&hello.pod_namespace)
                     .map_err(|e| Refusal::invalid_argument(e.to_string()))?;
-                Role::Sidecar(Some(PodKey { namespace, name: hello.pod_name }))
+                ProxyConfigRole::Sidecar(Some(PodKey { namespace, name: hello.pod_name }))
             }
             _ => {
                 return Err(Refusal::invalid_argument(
@@ -177,25 +178,26 @@ impl ConfigService {
                 ));
             }
         };
-        self.entitled(&svid.spiffe_id, &role)?;
-        let has_doors = role == Role::Gateway && hello::has(&theirs, hello::GATEWAY_PORTS);
+        self.authorize_role(&svid.spiffe_id, &role)?;
+        let supports_gateway_ports = role == ProxyConfigRole::Gateway
+            && hello::has_feature(&proxy_hello, hello::FEATURE_GATEWAY_PORTS);
         let id = self.connections.fetch_add(1, Ordering::Relaxed);
         let spiffe_id = svid.spiffe_id.clone();
-        Ok(Proxy {
+        Ok(ConnectedProxy {
             id,
             role,
             spiffe_id,
             inbound_address,
-            takes_long_names,
-            has_doors,
-            takes_policies,
-            answers,
+            supports_long_names,
+            supports_gateway_ports,
+            supports_policies,
+            supports_queries,
         })
     }
 
     /// The pod of a gateway, found by the pod UID in its certificate. Gateways do not report their pod.
-    fn gateway_pod(&self, role: &Role, svid: &Svid) -> Option<String> {
-        let uid = svid.pod.as_ref().filter(|_| *role == Role::Gateway)?;
+    fn gateway_pod(&self, role: &ProxyConfigRole, svid: &Svid) -> Option<String> {
+        let uid = svid.pod.as_ref().filter(|_| *role == ProxyConfigRole::Gateway)?;
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let mut pods = index.pods.iter();
         pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str())).map(|(key, _)| key.to_string())
@@ -203,17 +205,17 @@ impl ConfigService {
 
     /// Checks that the certificate authorizes the role: a gateway needs the gateway identity, and a sidecar that of its
     /// pod's ServiceAccount.
-    fn entitled(&self, id: &SpiffeId, role: &Role) -> Result<(), Refusal> {
+    fn authorize_role(&self, id: &SpiffeId, role: &ProxyConfigRole) -> Result<(), Refusal> {
         let domain = &self.own.trust_domain;
         let expected = match role {
-            Role::Gateway => SpiffeId::gateway(domain),
-            Role::Sidecar(None) if id.trust_domain() == domain && id.path().starts_with("ns/") => {
+            ProxyConfigRole::Gateway => SpiffeId::gateway(domain),
+            ProxyConfigRole::Sidecar(None) if id.trust_domain() == domain && id.path().starts_with("ns/") => {
                 return Ok(());
             }
-            Role::Sidecar(None) => {
+            ProxyConfigRole::Sidecar(None) => {
                 return Err(Refusal::permission_denied("a sidecar must present a workload certificate"));
             }
-            Role::Sidecar(Some(pod)) => {
+            ProxyConfigRole::Sidecar(Some(pod)) => {
                 let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
                 let found = index.pods.get(pod);
                 let found =
@@ -236,15 +238,15 @@ impl ConfigService {
         Err(Refusal::permission_denied(reason))
     }
 
-    async fn converse(
+    async fn run_stream(
         self,
-        proxy: Proxy,
-        heard: Option<Heard>,
+        proxy: ConnectedProxy,
+        activity: Option<LastReadTime>,
         requests: Streaming<wire::ProxyRequest>,
         sender: mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
     ) {
-        let reporter = Reporter(proxy.id);
-        let is_gateway = matches!(proxy.role, Role::Gateway);
+        let reporter = ProbeReporterId(proxy.id);
+        let is_gateway = matches!(proxy.role, ProxyConfigRole::Gateway);
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, role = ?proxy.role, "proxy connected");
         if is_gateway {
             // The receiver is dropped only when the agent stops.
@@ -253,7 +255,7 @@ impl ConfigService {
         let ended = tokio::select! {
             () = self.stop.cancelled() => Err(Refusal::unavailable("the agent is stopping")),
             ended = self.send_config(&proxy, &sender) => ended,
-            ended = self.take_reports(&proxy, requests) => ended,
+            ended = self.receive_reports(&proxy, requests) => ended,
         };
         if let Err(refusal) = ended {
             tracing::info!(
@@ -267,58 +269,67 @@ impl ConfigService {
         if is_gateway {
             let _ = self.probes.send(LaneEvent::Leave(reporter)).await;
         }
-        self.proxies.gone(proxy.id);
-        let is_silent = heard.is_some_and(|heard| heard.silence() >= SILENT);
+        self.proxies.disconnected(proxy.id);
+        let is_silent = activity.is_some_and(|activity| activity.idle_time() >= DEAD_PEER_TIMEOUT);
         if is_silent {
-            self.experiences.fell_silent(proxy.id);
+            self.connection_stats.timed_out(proxy.id);
         } else {
-            self.experiences.gone(proxy.id);
+            self.connection_stats.disconnected(proxy.id);
         }
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, silent = is_silent, "proxy disconnected");
     }
 
     async fn send_config(
         &self,
-        proxy: &Proxy,
+        proxy: &ConnectedProxy,
         sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
     ) -> Result<(), Refusal> {
         let mut common = self.common.clone();
         // A pod's locality is known only after the initial sync.
-        let has_pod = matches!(proxy.role, Role::Sidecar(Some(_)));
+        let has_pod = matches!(proxy.role, ProxyConfigRole::Sidecar(Some(_)));
         if has_pod && common.wait_for(Option::is_some).await.is_err() {
             return Ok(());
         }
-        let place = self.locality(&proxy.role).unwrap_or_else(|| self.own.locality.clone());
-        if sender.send(Ok(reply(Reply::Welcome(self.welcome(&place))))).await.is_err() {
+        let locality = self.locality(&proxy.role).unwrap_or_else(|| self.own.locality.clone());
+        if sender.send(Ok(reply(Reply::Welcome(self.welcome(&locality))))).await.is_err() {
             return Ok(());
         }
-        if proxy.answers {
+        if proxy.supports_queries {
             // Enable queries only now: the welcome must be the first message.
-            self.proxies.listens(proxy.id, sender);
+            self.proxies.enable_queries(proxy.id, sender);
         }
-        let mut told = if proxy.has_doors { Told::with_doors() } else { Told::default() };
-        let (mut origins, mut traced) = (self.origins.clone(), Traced::default());
+        let mut last_sent = if proxy.supports_gateway_ports {
+            SentProxyConfig::with_gateway_ports()
+        } else {
+            SentProxyConfig::default()
+        };
+        let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
         let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
         let (mut drain, mut stated) = (self.drain.clone(), (wire::Mtls::Unspecified, None));
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Reserve capacity before reading the values, so that the latest ones are sent.
-            let Ok(room) = sender.reserve().await else { return Ok(()) };
+            let Ok(permit) = sender.reserve().await else { return Ok(()) };
             let Ok(now) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else { return Ok(()) };
             let Some(now) = now else { return Ok(()) };
-            self.entitled(&proxy.spiffe_id, &proxy.role).or_else(pod_may_be_gone)?;
-            if self.locality(&proxy.role).is_some_and(|now| now != place) {
+            self.authorize_role(&proxy.spiffe_id, &proxy.role).or_else(ignore_deleted_pod)?;
+            if self.locality(&proxy.role).is_some_and(|now| now != locality) {
                 return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
             }
-            self.tell_unreached(proxy, &mut unreached);
-            let (upserts, deletes) = told.tell(&proxy.role, &now);
-            let callers = if proxy.has_doors { traced.tell(&origins.borrow_and_update()) } else { None };
-            let (mtls, gateway_drain_s) = (self.encrypted(&proxy.role, stated.0), *drain.borrow_and_update());
+            self.report_unreachable(proxy, &mut unreached);
+            let (upserts, deletes) = last_sent.next_delta(&proxy.role, &now);
+            let callers = if proxy.supports_gateway_ports {
+                origins_sync.next_delta(&origins.borrow_and_update())
+            } else {
+                None
+            };
+            let (mtls, gateway_drain_s) = (self.mtls_mode(&proxy.role, stated.0), *drain.borrow_and_update());
             let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
-            let turned = before != stated || callers.is_some();
+            let settings_changed = before != stated || callers.is_some();
             // Also send revisions without changes, rate limited, so that the proxy reports an accurate revision.
-            let news = sent.is_none() || !upserts.is_empty() || !deletes.is_empty() || turned;
-            if news || (sent != Some(now.revision) && last.elapsed() >= REVISION_ALONE) {
+            let has_changes =
+                sent.is_none() || !upserts.is_empty() || !deletes.is_empty() || settings_changed;
+            if has_changes || (sent != Some(now.revision) && last.elapsed() >= REVISION_UPDATE_INTERVAL) {
                 (version, last) = (version + 1, Instant::now());
                 self.proxies.sent(proxy.id, version);
                 let mut delta = wire::ProxyDelta {
@@ -331,73 +342,75 @@ impl ConfigService {
                     mtls: mtls.into(),
                     gateway_drain_s,
                 };
-                if !proxy.takes_policies {
+                if !proxy.supports_policies {
                     authz::without_policies(&mut delta);
                 }
-                if !proxy.takes_long_names {
-                    compat::proxy(&mut delta);
+                if !proxy.supports_long_names {
+                    compat::downgrade_proxy_config(&mut delta);
                 }
-                room.send(Ok(reply(Reply::Delta(delta))));
+                permit.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);
             } else {
-                drop(room);
+                drop(permit);
             }
-            if traced.is_behind() {
+            if origins_sync.is_behind() {
                 continue;
             }
             tokio::select! {
                 changed = common.changed() => if changed.is_err() { return Ok(()) },
-                changed = origins.changed(), if proxy.has_doors => if changed.is_err() { return Ok(()) },
+                changed = origins.changed(), if proxy.supports_gateway_ports => if changed.is_err() { return Ok(()) },
                 changed = drain.changed() => if changed.is_err() { return Ok(()) },
-                () = tokio::time::sleep_until(last + REVISION_ALONE), if sent != Some(now.revision) => {}
+                () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
                 () = sender.closed() => return Ok(()),
             }
         }
     }
 
     /// Logs and records why a proxy is unreachable, if the reason changed.
-    fn tell_unreached(&self, proxy: &Proxy, before: &mut Option<String>) {
-        let found = self.unreached(proxy);
+    fn report_unreachable(&self, proxy: &ConnectedProxy, before: &mut Option<String>) {
+        let found = self.unreachable_reason(proxy);
         if found == *before {
             return;
         }
         if let Some(reason) = &found {
             tracing::warn!(proxy = proxy.id, reason, "this sidecar is unreachable");
         }
-        self.proxies.unreached(proxy.id, found.clone());
+        self.proxies.set_unreachable_reason(proxy.id, found.clone());
         *before = found;
     }
 
     /// Why a proxy is unreachable, given its pod's current state.
-    fn unreached(&self, proxy: &Proxy) -> Option<String> {
-        let Role::Sidecar(Some(pod)) = &proxy.role else { return None };
+    fn unreachable_reason(&self, proxy: &ConnectedProxy) -> Option<String> {
+        let ProxyConfigRole::Sidecar(Some(pod)) = &proxy.role else { return None };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         unreached(pod, index.pods.get(pod)?.inbound_port, &proxy.inbound_address)
     }
 
     /// The mTLS mode of a proxy's pod, and the policy that sets it.
-    fn mtls(&self, role: &Role) -> Option<(PolicyKey, Mtls)> {
-        let Role::Sidecar(Some(pod)) = role else { return None };
+    fn mtls(&self, role: &ProxyConfigRole) -> Option<(PolicyKey, PodMtlsMode)> {
+        let ProxyConfigRole::Sidecar(Some(pod)) = role else { return None };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let (policy, mtls) = index.mtls_of(&pod.namespace, index.pods.get(pod)?)?;
         Some((policy.clone(), mtls))
     }
 
     /// The mTLS mode to send to a proxy. If its pod was deleted the application may still run, so the last sent mode stays.
-    fn encrypted(&self, role: &Role, told: wire::Mtls) -> wire::Mtls {
-        let Role::Sidecar(Some(pod)) = role else { return told };
+    fn mtls_mode(&self, role: &ProxyConfigRole, last_sent: wire::Mtls) -> wire::Mtls {
+        let ProxyConfigRole::Sidecar(Some(pod)) = role else { return last_sent };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(facts) = index.pods.get(pod) else { return told };
+        let Some(facts) = index.pods.get(pod) else { return last_sent };
         authz::mtls(index.mtls_of(&pod.namespace, facts).map(|(_, mtls)| mtls))
     }
 
     /// Resolves the policy named in a proxy's report; `None` if the proxy may not report on it. A sidecar reports only for
     /// its own pod, and does not know which policy set its mTLS mode.
-    fn judge(&self, role: &Role, policy: &str) -> Option<String> {
+    fn reportable_policy(&self, role: &ProxyConfigRole, policy: &str) -> Option<String> {
         match role {
-            Role::Gateway => Some(policy.to_owned()),
-            Role::Sidecar(_) if policy.is_empty() => self.mtls(role).map(|(policy, _)| policy.to_string()),
-            Role::Sidecar(pod) => {
+            ProxyConfigRole::Gateway => Some(policy.to_owned()),
+            ProxyConfigRole::Sidecar(_) if policy.is_empty() => {
+                self.mtls(role).map(|(policy, _)| policy.to_string())
+            }
+            ProxyConfigRole::Sidecar(pod) => {
                 let (namespace, _) = policy.split_once('/')?;
                 let own = pod.as_ref().is_some_and(|pod| pod.namespace.as_str() == namespace);
                 let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -407,15 +420,15 @@ impl ConfigService {
     }
 
     /// The locality of a proxy's pod, if known.
-    fn locality(&self, role: &Role) -> Option<Locality> {
-        let Role::Sidecar(Some(pod)) = role else { return None };
+    fn locality(&self, role: &ProxyConfigRole) -> Option<Locality> {
+        let ProxyConfigRole::Sidecar(Some(pod)) = role else { return None };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         locality_of(&index, &self.own, pod)
     }
 
     fn welcome(&self, locality: &Locality) -> wire::ProxyWelcome {
         let mut hello = hello::hello(None);
-        hello.features.extend([hello::GATEWAY_PORTS, hello::SUMMARIES].map(str::to_owned));
+        hello.features.extend([hello::FEATURE_GATEWAY_PORTS, hello::FEATURE_SUMMARIES].map(str::to_owned));
         wire::ProxyWelcome {
             hello: Some(hello),
             cluster: self.own.cluster.to_string(),
@@ -426,17 +439,19 @@ impl ConfigService {
         }
     }
 
-    async fn take_reports(
+    async fn receive_reports(
         &self,
-        proxy: &Proxy,
+        proxy: &ConnectedProxy,
         mut requests: Streaming<wire::ProxyRequest>,
     ) -> Result<(), Refusal> {
         while let Some(request) = requests.message().await? {
             match request.kind {
                 Some(Request::Applied(applied)) => self.on_applied(proxy, applied),
-                Some(Request::Experience(said)) => self.experiences.hear(proxy.id, said, &self.index),
+                Some(Request::Experience(reported)) => {
+                    self.connection_stats.record(proxy.id, reported, &self.index)
+                }
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
-                Some(Request::Answer(answer)) => self.proxies.answered(proxy.id, answer),
+                Some(Request::Answer(answer)) => self.proxies.on_answer(proxy.id, answer),
                 Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("duplicate hello")),
                 None => tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy"),
             }
@@ -444,9 +459,9 @@ impl ConfigService {
         Ok(())
     }
 
-    fn on_applied(&self, proxy: &Proxy, mut applied: wire::ProxyApplied) {
+    fn on_applied(&self, proxy: &ConnectedProxy, mut applied: wire::ProxyApplied) {
         let revision: Revision =
-            field::present(applied.revision.take(), "applied.revision").unwrap_or_default();
+            field::required(applied.revision.take(), "applied.revision").unwrap_or_default();
         if !applied.error.is_empty() {
             let error = applied.error.as_str();
             tracing::warn!(
@@ -457,24 +472,25 @@ impl ConfigService {
             );
         }
         self.proxies.applied(proxy.id, revision, &applied);
-        if !matches!(proxy.role, Role::Gateway) {
+        if !matches!(proxy.role, ProxyConfigRole::Gateway) {
             // Only gateways forward other pods' calls.
             applied.judged.retain(|calls| calls.reason.is_empty());
         }
-        let judged = authz::judged(applied.judged, |policy| self.judge(&proxy.role, policy));
-        self.proxies.judged(proxy.id, judged);
+        let judged =
+            authz::parse_denied_calls(applied.judged, |policy| self.reportable_policy(&proxy.role, policy));
+        self.proxies.set_denied_calls(proxy.id, judged);
     }
 
-    async fn on_probes(&self, proxy: &Proxy, report: wire::ProbeReport) -> Result<(), Refusal> {
-        if !matches!(proxy.role, Role::Gateway) {
+    async fn on_probes(&self, proxy: &ConnectedProxy, report: wire::ProbeReport) -> Result<(), Refusal> {
+        if !matches!(proxy.role, ProxyConfigRole::Gateway) {
             return Ok(());
         }
-        if report.results.len() > MAX_RESULTS {
+        if report.results.len() > MAX_PROBE_RESULTS {
             return Err(Refusal::invalid_argument("too many probe results in one report"));
         }
         let known = self.common.borrow().clone();
         let known = |cluster: &ClusterName| known.as_ref().is_some_and(|c| c.peers.contains_key(cluster));
-        let mut probes: Vec<Probe> = Vec::new();
+        let mut probes: Vec<LaneProbeResult> = Vec::new();
         for result in report.results {
             let Ok(cluster) = ClusterName::parse(&result.cluster) else { continue };
             // Accept only lanes to peers in the view, and none to this cluster.
@@ -483,30 +499,30 @@ impl ConfigService {
             }
             let result =
                 if result.ok { Ok(result.rtt_us) } else { Err(result.error.chars().take(200).collect()) };
-            merge(&mut probes, Probe { cluster, result });
+            merge(&mut probes, LaneProbeResult { cluster, result });
         }
-        let event = LaneEvent::Report(Reporter(proxy.id), probes);
+        let event = LaneEvent::Report(ProbeReporterId(proxy.id), probes);
         self.probes.send(event).await.map_err(|_| Refusal::unavailable("the agent is stopping"))
     }
 }
 
 /// The error for a sidecar that does not listen on the port in its pod's annotation. A pod without the annotation is
 /// outbound only.
-fn unreached(pod: &PodKey, said: Option<u16>, inbound_address: &str) -> Option<String> {
+fn unreached(pod: &PodKey, reported: Option<u16>, inbound_address: &str) -> Option<String> {
     let listens = inbound_address.parse::<SocketAddr>().ok()?.port();
-    let said = said.filter(|said| *said != listens)?;
+    let reported = reported.filter(|reported| *reported != listens)?;
     Some(format!(
-        "the annotation {INBOUND_PORT} of Pod {pod} specifies port {said}, but the sidecar listens on port {listens}"
+        "the annotation {INBOUND_PORT} of Pod {pod} specifies port {reported}, but the sidecar listens on port {listens}"
     ))
 }
 
 /// A deleted pod does not end its sidecar's stream; the sidecar just serves no more exports.
-fn pod_may_be_gone(refusal: Refusal) -> Result<(), Refusal> {
+fn ignore_deleted_pod(refusal: Refusal) -> Result<(), Refusal> {
     if refusal.code() == tonic::Code::NotFound { Ok(()) } else { Err(refusal) }
 }
 
 /// Merges the results for several addresses of one cluster: one success makes the lane usable.
-fn merge(probes: &mut Vec<Probe>, probe: Probe) {
+fn merge(probes: &mut Vec<LaneProbeResult>, probe: LaneProbeResult) {
     match probes.iter_mut().find(|p| p.cluster == probe.cluster) {
         None => probes.push(probe),
         Some(known) if known.result.is_err() => *known = probe,

@@ -14,55 +14,55 @@ use tokio::time::timeout;
 use tonic::Status as Refusal;
 
 /// Answer parts buffered per query: more than any log has.
-const PARTS: usize = 32;
+const MAX_BUFFERED_PARTS: usize = 32;
 /// Size limit of one part. A pod's owner could make its proxy send anything.
-const PART: usize = 64 * 1024;
-const OPEN: usize = 256;
+const MAX_PART_BYTES: usize = 64 * 1024;
+const MAX_PENDING_QUERIES: usize = 256;
 /// How long to wait for capacity on a proxy's stream.
-const TAKES: Duration = Duration::from_secs(5);
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Stream = Result<wire::ProxyReply, Refusal>;
+type ProxyReplyResult = Result<wire::ProxyReply, Refusal>;
 
 /// The pending queries. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Questions(Arc<Mutex<Inner>>);
+pub(crate) struct ProxyQueries(Arc<Mutex<ProxyQueryState>>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct ProxyQueryState {
     /// The streams of proxies that support queries, by connection ID.
-    streams: BTreeMap<u64, WeakSender<Stream>>,
+    streams: BTreeMap<u64, WeakSender<ProxyReplyResult>>,
     /// The pods of proxies that do not report one.
     pods: BTreeMap<u64, String>,
-    last: u64,
-    open: BTreeMap<u64, Open>,
+    last_id: u64,
+    pending: BTreeMap<u64, PendingProxyQuery>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingProxyQuery {
     proxy: u64,
     /// The requester's ID for the query.
     number: u64,
     reply: mpsc::Sender<Answer>,
 }
 
-impl Questions {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+impl ProxyQueries {
+    fn lock(&self) -> MutexGuard<'_, ProxyQueryState> {
         // A poisoned lock is safe: no update leaves partial state.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a proxy's stream for queries until it closes.
-    pub(crate) fn add(&self, proxy: u64, stream: &mpsc::Sender<Stream>) {
+    pub(crate) fn add(&self, proxy: u64, stream: &mpsc::Sender<ProxyReplyResult>) {
         self.lock().streams.insert(proxy, stream.downgrade());
     }
 
     /// Whether a proxy supports queries.
-    pub(crate) fn takes(&self, proxy: u64) -> bool {
+    pub(crate) fn accepts_queries(&self, proxy: u64) -> bool {
         self.lock().streams.contains_key(&proxy)
     }
 
     /// Records the pod of a proxy that does not report one.
-    pub(crate) fn runs_in(&self, proxy: u64, pod: String) {
+    pub(crate) fn set_pod(&self, proxy: u64, pod: String) {
         self.lock().pods.insert(proxy, pod);
     }
 
@@ -72,49 +72,51 @@ impl Questions {
     }
 
     /// Sends a query under a local ID.
-    pub(crate) fn ask(&self, proxy: u64, mut ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
+    pub(crate) fn send_query(&self, proxy: u64, mut ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         let mut inner = self.lock();
-        inner.open.retain(|_, open| !open.reply.is_closed());
-        if inner.open.len() >= OPEN {
-            return Err(format!("{OPEN} queries to proxies of this cluster are pending: try again"));
+        inner.pending.retain(|_, open| !open.reply.is_closed());
+        if inner.pending.len() >= MAX_PENDING_QUERIES {
+            return Err(format!(
+                "{MAX_PENDING_QUERIES} queries to proxies of this cluster are pending: try again"
+            ));
         }
         let stream = inner.streams.get(&proxy).and_then(WeakSender::upgrade);
         let stream = stream.ok_or("the proxy has disconnected: try again")?;
-        let (reply, answers) = mpsc::channel(PARTS);
-        inner.last += 1;
-        let number = std::mem::replace(&mut ask.number, inner.last);
-        let last = inner.last;
-        inner.open.insert(last, Open { proxy, number, reply });
+        let (reply, answers) = mpsc::channel(MAX_BUFFERED_PARTS);
+        inner.last_id += 1;
+        let number = std::mem::replace(&mut ask.number, inner.last_id);
+        let last = inner.last_id;
+        inner.pending.insert(last, PendingProxyQuery { proxy, number, reply });
         drop(inner);
         let questions = self.clone();
         tokio::spawn(async move {
             let question = wire::ProxyReply { kind: Some(Reply::Ask(ask)) };
-            if !matches!(timeout(TAKES, stream.send(Ok(question))).await, Ok(Ok(()))) {
+            if !matches!(timeout(SEND_TIMEOUT, stream.send(Ok(question))).await, Ok(Ok(()))) {
                 // Dropping the entry closes the requester's channel.
-                questions.lock().open.remove(&last);
+                questions.lock().pending.remove(&last);
             }
         });
         Ok(answers)
     }
 
     /// Delivers a proxy's answer. Ignores unsolicited ones.
-    pub(crate) fn answered(&self, proxy: u64, mut answer: Answer) {
+    pub(crate) fn on_answer(&self, proxy: u64, mut answer: Answer) {
         let mut inner = self.lock();
         let number = answer.number;
-        let Some(open) = inner.open.get(&number).filter(|open| open.proxy == proxy) else { return };
-        let (is_large, more) = (answer.encoded_len() > PART, answer.more);
+        let Some(open) = inner.pending.get(&number).filter(|open| open.proxy == proxy) else { return };
+        let (is_large, more) = (answer.encoded_len() > MAX_PART_BYTES, answer.more);
         answer.number = open.number;
         if is_large || open.reply.try_send(answer).is_err() || !more {
-            inner.open.remove(&number);
+            inner.pending.remove(&number);
         }
     }
 
     /// Fails the pending queries of a disconnected proxy.
-    pub(crate) fn gone(&self, proxy: u64) {
+    pub(crate) fn disconnected(&self, proxy: u64) {
         let mut inner = self.lock();
         inner.streams.remove(&proxy);
         inner.pods.remove(&proxy);
-        inner.open.retain(|_, open| open.proxy != proxy);
+        inner.pending.retain(|_, open| open.proxy != proxy);
     }
 }
 
@@ -127,7 +129,7 @@ mod tests {
         Ask { number, ..Ask::default() }
     }
 
-    async fn asked(stream: &mut mpsc::Receiver<Stream>) -> u64 {
+    async fn received_query_id(stream: &mut mpsc::Receiver<ProxyReplyResult>) -> u64 {
         match stream.recv().await.unwrap().unwrap().kind {
             Some(Reply::Ask(ask)) => ask.number,
             other => panic!("{other:?}"),
@@ -135,32 +137,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_goes_to_its_asker_and_to_nobody_else() {
-        let (questions, (stream, mut proxy)) = (Questions::default(), mpsc::channel(1));
-        assert!(questions.ask(1, ask(7)).unwrap_err().contains("disconnected"));
+    async fn answer_reaches_only_its_requester() {
+        let (questions, (stream, mut proxy)) = (ProxyQueries::default(), mpsc::channel(1));
+        assert!(questions.send_query(1, ask(7)).unwrap_err().contains("disconnected"));
         questions.add(1, &stream);
-        let (mut one, mut two) = (questions.ask(1, ask(7)).unwrap(), questions.ask(1, ask(7)).unwrap());
-        let mut numbers = [asked(&mut proxy).await, asked(&mut proxy).await];
+        let (mut one, mut two) =
+            (questions.send_query(1, ask(7)).unwrap(), questions.send_query(1, ask(7)).unwrap());
+        let mut numbers = [received_query_id(&mut proxy).await, received_query_id(&mut proxy).await];
         numbers.sort_unstable();
         // A reply from a proxy other than the queried one is ignored.
-        questions.answered(2, refused(numbers[0], "forged"));
-        questions.answered(1, refused(numbers[1], "second"));
-        questions.answered(1, refused(numbers[0], "first"));
+        questions.on_answer(2, refused(numbers[0], "forged"));
+        questions.on_answer(1, refused(numbers[1], "second"));
+        questions.on_answer(1, refused(numbers[0], "first"));
         assert_eq!(one.recv().await, Some(refused(7, "first")));
         assert_eq!(two.recv().await, Some(refused(7, "second")));
         assert_eq!(one.recv().await, None, "it was the last part");
     }
 
     #[tokio::test]
-    async fn whoever_waits_for_a_proxy_that_left_or_says_too_much_waits_no_longer() {
-        let (questions, (stream, mut proxy)) = (Questions::default(), mpsc::channel(1));
+    async fn query_ends_on_disconnect_or_oversized_answer() {
+        let (questions, (stream, mut proxy)) = (ProxyQueries::default(), mpsc::channel(1));
         questions.add(1, &stream);
-        let mut large = questions.ask(1, ask(7)).unwrap();
-        questions.answered(1, refused(asked(&mut proxy).await, "x".repeat(PART)));
+        let mut large = questions.send_query(1, ask(7)).unwrap();
+        questions.on_answer(1, refused(received_query_id(&mut proxy).await, "x".repeat(MAX_PART_BYTES)));
         assert_eq!(large.recv().await, None);
-        let mut gone = questions.ask(1, ask(7)).unwrap();
-        questions.gone(1);
+        let mut gone = questions.send_query(1, ask(7)).unwrap();
+        questions.disconnected(1);
         assert_eq!(gone.recv().await, None);
-        assert!(!questions.takes(1));
+        assert!(!questions.accepts_queries(1));
     }
 }

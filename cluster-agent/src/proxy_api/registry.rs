@@ -1,7 +1,7 @@
 //! The connected proxies, as `/status` shows them.
 
-use super::diagnostics::Questions;
-use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
+use super::diagnostics::ProxyQueries;
+use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::summary::v1::ask::Kind as Asked;
@@ -12,9 +12,9 @@ use tonic::Status as Refusal;
 
 /// The connected proxies, by connection ID.
 #[derive(Debug, Clone, Default)]
-pub struct Proxies(watch::Sender<BTreeMap<u64, ProxyStatus>>, Questions);
+pub struct ProxyRegistry(watch::Sender<BTreeMap<u64, ProxyStatus>>, ProxyQueries);
 
-impl Proxies {
+impl ProxyRegistry {
     /// Subscribes to changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, ProxyStatus>> {
@@ -26,20 +26,22 @@ impl Proxies {
     ///
     /// # Errors
     /// Fails if there is no such proxy, or its version does not support queries.
-    pub fn ask(&self, pod: Option<&str>, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
+    pub fn query(&self, pod: Option<&str>, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         let all = self.0.borrow().clone();
-        let takes = |id: u64| self.1.takes(id);
+        let accepts_queries = |id: u64| self.1.accepts_queries(id);
         let Some(pod) = pod else {
             let service = match &ask.kind {
                 Some(Asked::Call(call)) => call.service.as_ref(),
                 _ => None,
             };
             let namespace = service.map_or("", |service| service.namespace.as_str());
-            let best =
-                all.iter().filter(|(id, _)| takes(**id)).min_by_key(|(_, proxy)| proxy.distance(namespace));
+            let best = all
+                .iter()
+                .filter(|(id, _)| accepts_queries(**id))
+                .min_by_key(|(_, proxy)| proxy.distance(namespace));
             let (id, _) =
                 best.ok_or("no proxy that supports diagnostic queries is connected to this agent")?;
-            return self.1.ask(*id, ask);
+            return self.1.send_query(*id, ask);
         };
         let named = |id: u64, proxy: &ProxyStatus| {
             let own = proxy.pod.clone().or_else(|| self.1.pod(id));
@@ -48,8 +50,8 @@ impl Proxies {
         let found: Vec<u64> =
             all.iter().filter(|(id, proxy)| named(**id, proxy)).map(|(id, _)| *id).collect();
         // For a proxy that reconnected, use the newest connection.
-        match (found.iter().rev().find(|id| takes(**id)), found.is_empty()) {
-            (Some(id), _) => self.1.ask(*id, ask),
+        match (found.iter().rev().find(|id| accepts_queries(**id)), found.is_empty()) {
+            (Some(id), _) => self.1.send_query(*id, ask),
             (None, false) => {
                 Err(format!("the version of the proxy {pod} does not support queries: upgrade it"))
             }
@@ -58,32 +60,32 @@ impl Proxies {
     }
 
     /// The connection IDs and names of all proxies that support queries, unhealthy ones first.
-    pub(crate) fn askable(&self) -> Vec<(u64, String)> {
+    pub(crate) fn queryable(&self) -> Vec<(u64, String)> {
         let all = self.0.borrow();
-        let mut askable: Vec<_> = all.iter().filter(|(id, _)| self.1.takes(**id)).collect();
-        askable.sort_by_key(|(_, proxy)| proxy.is_well());
+        let mut askable: Vec<_> = all.iter().filter(|(id, _)| self.1.accepts_queries(**id)).collect();
+        askable.sort_by_key(|(_, proxy)| proxy.is_healthy());
         let name = |id: u64, proxy: &ProxyStatus| self.1.pod(id).unwrap_or_else(|| proxy.name());
         askable.into_iter().map(|(id, proxy)| (*id, name(*id, proxy))).collect()
     }
 
     /// Sends a query to the proxy of this connection.
-    pub(crate) fn ask_one(&self, id: u64, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
-        self.1.ask(id, ask)
+    pub(crate) fn query_connection(&self, id: u64, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
+        self.1.send_query(id, ask)
     }
 
     /// Records the pod of a proxy that does not report one.
-    pub(crate) fn runs_in(&self, id: u64, pod: String) {
-        self.1.runs_in(id, pod);
+    pub(crate) fn set_pod(&self, id: u64, pod: String) {
+        self.1.set_pod(id, pod);
     }
 
     /// Registers the stream on which the proxy receives queries.
-    pub(crate) fn listens(&self, id: u64, stream: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>) {
+    pub(crate) fn enable_queries(&self, id: u64, stream: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>) {
         self.1.add(id, stream);
     }
 
     /// Delivers a part of the proxy's answer.
-    pub(crate) fn answered(&self, id: u64, answer: Answer) {
-        self.1.answered(id, answer);
+    pub(crate) fn on_answer(&self, id: u64, answer: Answer) {
+        self.1.on_answer(id, answer);
     }
 
     pub(crate) fn connected(&self, id: u64, proxy: ProxyStatus) {
@@ -109,12 +111,12 @@ impl Proxies {
     }
 
     /// Records why no connection reaches the proxy; `None` if it is reachable.
-    pub(crate) fn unreached(&self, id: u64, reason: Option<String>) {
+    pub(crate) fn set_unreachable_reason(&self, id: u64, reason: Option<String>) {
         self.change(id, |proxy| proxy.unreached = reason);
     }
 
     /// Records the callers that policies denied, or would deny.
-    pub(crate) fn judged(&self, id: u64, judged: Vec<Judged>) {
+    pub(crate) fn set_denied_calls(&self, id: u64, judged: Vec<DeniedCalls>) {
         self.0.send_if_modified(|proxies| match proxies.get_mut(&id) {
             Some(proxy) if proxy.judged != judged => {
                 proxy.judged = judged;
@@ -124,8 +126,8 @@ impl Proxies {
         });
     }
 
-    pub(crate) fn gone(&self, id: u64) {
-        self.1.gone(id);
+    pub(crate) fn disconnected(&self, id: u64) {
+        self.1.disconnected(id);
         self.0.send_modify(|proxies| drop(proxies.remove(&id)));
     }
 

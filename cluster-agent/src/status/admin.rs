@@ -1,15 +1,15 @@
 //! The plain HTTP admin listener: `/livez`, `/readyz`, `/metrics`, and `/status` for loopback clients. It serves from
 //! startup, even while the agent waits to join.
 
-use crate::status::Reporter;
-use crate::status::metrics::Metrics;
-use crate::status::startup::Waiting;
+use crate::status::StatusReporter;
+use crate::status::metrics::AgentMetrics;
+use crate::status::startup::StartupStatus;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sealane_core::text::visible;
+use sealane_core::text::escape_control;
 use serde::Serialize;
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -20,30 +20,30 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// Limit of concurrent connections. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can block a probe.
-const CONNECTIONS: usize = 512;
+const MAX_CONNECTIONS: usize = 512;
 /// Timeouts for reading the request headers, and for the whole connection.
-const HEAD: Duration = Duration::from_secs(2);
-const CONNECTION: Duration = Duration::from_secs(30);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state behind the admin endpoints.
 #[derive(Debug, Clone)]
-pub struct Admin {
-    waiting: Waiting,
-    running: Arc<OnceLock<Running>>,
+pub struct AdminState {
+    waiting: StartupStatus,
+    running: Arc<OnceLock<RunningAdminState>>,
 }
 
 /// The admin state that exists once the agent has joined.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningAdminState {
     /// Builds the `/status` report.
-    pub reporter: Reporter,
+    pub reporter: StatusReporter,
     /// The metrics served at `/metrics`.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<AgentMetrics>,
 }
 
 /// Serves the admin endpoints until `stop` is cancelled.
-pub async fn serve(listener: TcpListener, admin: Admin, stop: CancellationToken) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+pub async fn serve(listener: TcpListener, admin: AdminState, stop: CancellationToken) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => return,
@@ -58,11 +58,12 @@ pub async fn serve(listener: TcpListener, admin: Admin, stop: CancellationToken)
             }
         };
         // At the limit, close the connection immediately so that the client does not hang.
-        if let Ok(place) = room.clone().try_acquire_owned() {
+        if let Ok(permit) = permits.clone().try_acquire_owned() {
             let admin = admin.clone();
             tokio::spawn(async move {
-                let _place = place;
-                let served = tokio::time::timeout(CONNECTION, connection(stream, peer.ip(), admin)).await;
+                let _place = permit;
+                let served =
+                    tokio::time::timeout(CONNECTION_TIMEOUT, connection(stream, peer.ip(), admin)).await;
                 if let Ok(Err(error)) = served {
                     tracing::debug!(%error, "admin connection ended with an error");
                 }
@@ -71,66 +72,66 @@ pub async fn serve(listener: TcpListener, admin: Admin, stop: CancellationToken)
     }
 }
 
-async fn connection(stream: TcpStream, peer: IpAddr, admin: Admin) -> Result<(), hyper::Error> {
+async fn connection(stream: TcpStream, peer: IpAddr, admin: AdminState) -> Result<(), hyper::Error> {
     let service = service_fn(move |request: Request<Incoming>| {
         let answer = match request.uri().path() {
-            path if is_kept_from(peer, path) => {
+            path if is_forbidden(peer, path) => {
                 let why = "/status answers only from this host, at a loopback address\n".to_owned();
                 text(StatusCode::FORBIDDEN, "text/plain", why)
             }
-            path => admin.answer(request.method(), path),
+            path => admin.respond(request.method(), path),
         };
         async move { Ok::<_, Infallible>(answer) }
     });
     hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .max_buf_size(16 * 1024)
         .serve_connection(TokioIo::new(stream), service)
         .await
 }
 
 /// Probes and scrapers are remote, but `/status` reveals identities and is served only on loopback.
-fn is_kept_from(peer: IpAddr, path: &str) -> bool {
+fn is_forbidden(peer: IpAddr, path: &str) -> bool {
     path == "/status" && !peer.to_canonical().is_loopback()
 }
 
-impl Admin {
+impl AdminState {
     /// Creates the state of an agent that is still starting.
     #[must_use]
-    pub fn new(waiting: Waiting) -> Self {
-        Admin { waiting, running: Arc::default() }
+    pub fn new(waiting: StartupStatus) -> Self {
+        AdminState { waiting, running: Arc::default() }
     }
 
     /// Marks the agent as running.
-    pub fn run(&self, running: Running) {
+    pub fn set_running(&self, running: RunningAdminState) {
         // This is the only writer.
         let _ = self.running.set(running);
     }
 
-    fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
+    fn respond(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is allowed\n".to_owned());
         }
         match (path, self.running.get()) {
             ("/livez", _) => text(StatusCode::OK, "text/plain", "ok\n".to_owned()),
             ("/readyz" | "/metrics", None) => {
-                let why = self.waiting.told().not_ready;
+                let why = self.waiting.report().not_ready;
                 text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{why}\n"))
             }
-            ("/status", None) => json(&self.waiting.told()),
-            (path, Some(running)) => running.answer(path),
-            (_, None) => nothing(),
+            ("/status", None) => json(&self.waiting.report()),
+            (path, Some(running)) => running.respond(path),
+            (_, None) => not_found(),
         }
     }
 }
 
-impl Running {
-    fn answer(&self, path: &str) -> Response<Full<Bytes>> {
+impl RunningAdminState {
+    fn respond(&self, path: &str) -> Response<Full<Bytes>> {
         match path {
             "/readyz" => match self.reporter.not_ready() {
                 None => text(StatusCode::OK, "text/plain", "ok\n".to_owned()),
-                Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", visible(why) + "\n"),
+                Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", escape_control(why) + "\n"),
             },
             "/status" => json(&self.reporter.report()),
             "/metrics" => {
@@ -145,18 +146,18 @@ impl Running {
                     Err(e) => text(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", format!("{e}\n")),
                 }
             }
-            _ => nothing(),
+            _ => not_found(),
         }
     }
 }
 
-fn nothing() -> Response<Full<Bytes>> {
+fn not_found() -> Response<Full<Bytes>> {
     text(StatusCode::NOT_FOUND, "text/plain", "try /livez, /readyz, /metrics or /status\n".to_owned())
 }
 
 fn json(report: &impl Serialize) -> Response<Full<Bytes>> {
     match serde_json::to_string_pretty(report) {
-        Ok(body) => text(StatusCode::OK, "application/json", visible(body) + "\n"),
+        Ok(body) => text(StatusCode::OK, "application/json", escape_control(body) + "\n"),
         Err(e) => text(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", format!("{e}\n")),
     }
 }
@@ -175,7 +176,7 @@ mod tests {
     use http_body_util::BodyExt;
 
     #[tokio::test]
-    async fn an_agent_that_waits_lives_is_not_ready_and_says_what_it_waits_for() {
+    async fn starting_agent_is_live_but_not_ready_and_reports_why() {
         let (join_token_projected, join_cluster) = (None, Some("east".parse().unwrap()));
         let args = ProjectedArgs {
             join_token_projected,
@@ -184,11 +185,11 @@ mod tests {
             join_root: None,
             join_servers: Vec::new(),
         };
-        let waiting = Waiting::new(&args);
-        let admin = Admin::new(waiting.clone());
-        waiting.tell("waiting for this".to_owned());
+        let waiting = StartupStatus::new(&args);
+        let admin = AdminState::new(waiting.clone());
+        waiting.set_reason("waiting for this".to_owned());
         let asked = async |path| {
-            let answer = admin.answer(&Method::GET, path);
+            let answer = admin.respond(&Method::GET, path);
             let (status, body) = (answer.status().as_u16(), answer.into_body().collect().await.unwrap());
             (status, String::from_utf8(body.to_bytes().to_vec()).unwrap())
         };
@@ -204,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn the_status_is_for_this_host_alone() {
+    fn status_is_served_only_on_loopback() {
         for here in ["127.0.0.1", "127.21.0.1", "::1", "::ffff:127.0.0.1"] {
-            assert!(!is_kept_from(here.parse().unwrap(), "/status"), "{here}");
+            assert!(!is_forbidden(here.parse().unwrap(), "/status"), "{here}");
         }
         for elsewhere in ["10.0.0.1", "fd00::1", "::ffff:10.0.0.1"] {
-            assert!(is_kept_from(elsewhere.parse().unwrap(), "/status"), "{elsewhere}");
-            assert!(!is_kept_from(elsewhere.parse().unwrap(), "/metrics"), "{elsewhere}");
+            assert!(is_forbidden(elsewhere.parse().unwrap(), "/status"), "{elsewhere}");
+            assert!(!is_forbidden(elsewhere.parse().unwrap(), "/metrics"), "{elsewhere}");
         }
     }
 }

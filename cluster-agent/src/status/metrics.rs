@@ -8,14 +8,14 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use sealane_agent_sink::kubernetes::SinkMetrics;
-use sealane_core::diagnostics::summary::Totals;
+use sealane_core::diagnostics::summary::ConnectionMetrics;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The agent's metrics.
-pub struct Metrics {
+pub struct AgentMetrics {
     registry: Registry,
     /// Certificates issued to proxies.
     pub issued: Counter,
@@ -36,31 +36,31 @@ pub struct Metrics {
     /// Manifests that are currently rejected.
     pub problems: Gauge,
     /// When the agent's certificate expires, in Unix seconds.
-    pub certificate_end: Gauge,
+    pub certificate_not_after: Gauge,
     /// When the certificate that the agent presents to proxies expires, in Unix seconds.
-    pub serving_end: Gauge,
+    pub serving_not_after: Gauge,
     /// When the cluster's root expires, in Unix seconds.
-    pub root_end: Gauge,
+    pub root_not_after: Gauge,
     /// The DNS metrics.
     pub dns: Arc<DnsMetrics>,
     /// The metrics of the Kubernetes sink.
     pub sink: Arc<SinkMetrics>,
     /// The connection stats of this replica's proxies, by service.
-    services: Arc<Mutex<Totals>>,
+    services: Arc<Mutex<ConnectionMetrics>>,
     lease_held: Gauge,
     lease_transitions: Gauge,
-    unreadable: Family<Unreadable, Gauge>,
-    own: Family<OfCluster, Gauge>,
-    lane_up: Family<OfCluster, Gauge>,
-    lane_rtt: Family<OfCluster, Gauge<f64, AtomicU64>>,
+    unreadable: Family<UnreadableKindLabels, Gauge>,
+    own: Family<ClusterLabel, Gauge>,
+    lane_up: Family<ClusterLabel, Gauge>,
+    lane_rtt: Family<ClusterLabel, Gauge<f64, AtomicU64>>,
     behind: Gauge,
     /// Serializes scrapes, because each one clears and refills the families.
-    turn: Mutex<()>,
+    scrape_lock: Mutex<()>,
 }
 
 /// The metric labels for an object kind that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Unreadable {
+struct UnreadableKindLabels {
     /// The component that reads it: `source` or `sink`.
     by: &'static str,
     kind: &'static str,
@@ -68,19 +68,19 @@ struct Unreadable {
 
 /// The metric labels that name a cluster of the federation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfCluster {
+struct ClusterLabel {
     cluster: String,
 }
 
-impl fmt::Debug for Metrics {
+impl fmt::Debug for AgentMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Metrics")
     }
 }
 
-impl Default for Metrics {
+impl Default for AgentMetrics {
     fn default() -> Self {
-        let mut metrics = Metrics {
+        let mut metrics = AgentMetrics {
             registry: Registry::with_prefix("sealane_agent"),
             issued: Counter::default(),
             lane_transitions: Counter::default(),
@@ -91,9 +91,9 @@ impl Default for Metrics {
             exports: Gauge::default(),
             imports: Gauge::default(),
             problems: Gauge::default(),
-            certificate_end: Gauge::default(),
-            serving_end: Gauge::default(),
-            root_end: Gauge::default(),
+            certificate_not_after: Gauge::default(),
+            serving_not_after: Gauge::default(),
+            root_not_after: Gauge::default(),
             dns: Arc::default(),
             sink: Arc::default(),
             services: Arc::default(),
@@ -104,7 +104,7 @@ impl Default for Metrics {
             lane_up: Family::default(),
             lane_rtt: Family::default(),
             behind: Gauge::default(),
-            turn: Mutex::default(),
+            scrape_lock: Mutex::default(),
         };
         let r = &mut metrics.registry;
         r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
@@ -127,17 +127,17 @@ impl Default for Metrics {
         r.register(
             "certificate_not_after_seconds",
             "Expiry time of the agent's federation certificate, in Unix seconds",
-            metrics.certificate_end.clone(),
+            metrics.certificate_not_after.clone(),
         );
         r.register(
             "serving_certificate_not_after_seconds",
             "Expiry time of the certificate that the agent presents to proxies, in Unix seconds",
-            metrics.serving_end.clone(),
+            metrics.serving_not_after.clone(),
         );
         r.register(
             "root_not_after_seconds",
             "Expiry time of the cluster's root certificate, in Unix seconds",
-            metrics.root_end.clone(),
+            metrics.root_not_after.clone(),
         );
         r.register("lease_held", "Whether this replica holds the Lease", metrics.lease_held.clone());
         let transitions = "Number of leader changes of the Lease, as last read";
@@ -161,11 +161,11 @@ impl Default for Metrics {
     }
 }
 
-impl Metrics {
+impl AgentMetrics {
     /// Creates the metrics, with the shared per-service totals.
     #[must_use]
-    pub fn of(services: Arc<Mutex<Totals>>) -> Self {
-        Metrics { services, ..Metrics::default() }
+    pub fn of(services: Arc<Mutex<ConnectionMetrics>>) -> Self {
+        AgentMetrics { services, ..AgentMetrics::default() }
     }
 
     /// Encodes all metrics as text, with gauges set from `report`.
@@ -174,11 +174,11 @@ impl Metrics {
     /// Fails if a metric cannot be encoded, which is a bug.
     pub fn text(
         &self,
-        report: &crate::status::Report,
+        report: &crate::status::AgentStatusReport,
         end_ms: u64,
         exports: usize,
     ) -> Result<String, fmt::Error> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.scrape_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.lanes_down.set(count(report.lanes.values().filter(|l| l.verdict == "down").count()));
         self.proxies.set(count(report.proxies.len()));
@@ -188,9 +188,10 @@ impl Metrics {
         self.imports.set(count(report.view.imports));
         self.problems.set(count(report.source.problems.len()));
         let seconds = |ms: u64| i64::try_from(ms / 1000).unwrap_or(i64::MAX);
-        self.certificate_end.set(seconds(end_ms));
-        self.serving_end.set(report.certificates.get("serving").map_or(0, |serving| seconds(serving.end.0)));
-        self.root_end.set(seconds(report.root.end.0));
+        self.certificate_not_after.set(seconds(end_ms));
+        self.serving_not_after
+            .set(report.certificates.get("serving").map_or(0, |serving| seconds(serving.end.0)));
+        self.root_not_after.set(seconds(report.root.end.0));
         let lease = report.lease.as_ref();
         self.lease_held.set(i64::from(lease.is_some_and(|lease| lease.term.is_some())));
         if let Some(transitions) = lease.and_then(|lease| lease.transitions) {
@@ -198,12 +199,12 @@ impl Metrics {
         }
         self.unreadable.clear();
         let source = report.source.unreadable.iter().map(|kind| ("source", *kind));
-        for (by, kind) in source.chain(self.sink.follow().into_iter().map(|kind| ("sink", kind))) {
-            self.unreadable.get_or_create(&Unreadable { by, kind }).set(1);
+        for (by, kind) in source.chain(self.sink.refresh().into_iter().map(|kind| ("sink", kind))) {
+            self.unreadable.get_or_create(&UnreadableKindLabels { by, kind }).set(1);
         }
-        self.own.get_or_create(&OfCluster { cluster: report.cluster.clone() }).set(1);
+        self.own.get_or_create(&ClusterLabel { cluster: report.cluster.clone() }).set(1);
         self.behind.set(count(report.proxies.iter().filter(|p| p.applied_version < p.sent_version).count()));
-        self.count_lanes(report);
+        self.update_lane_gauges(report);
         let mut out = String::new();
         encode_registry(&mut out, &self.registry)?;
         // Clone instead of encoding under this lock, which blocks the proxies' reports.
@@ -214,11 +215,11 @@ impl Metrics {
     }
 
     /// A lane with an unknown verdict has no series.
-    fn count_lanes(&self, report: &crate::status::Report) {
+    fn update_lane_gauges(&self, report: &crate::status::AgentStatusReport) {
         self.lane_up.clear();
         self.lane_rtt.clear();
         for (cluster, lane) in report.lanes.iter().filter(|(_, lane)| lane.verdict != "unknown") {
-            let of = OfCluster { cluster: cluster.clone() };
+            let of = ClusterLabel { cluster: cluster.clone() };
             self.lane_up.get_or_create(&of).set(i64::from(lane.verdict == "up"));
             if let Some(us) = lane.rtt_us {
                 self.lane_rtt.get_or_create(&of).set(Duration::from_micros(us.into()).as_secs_f64());

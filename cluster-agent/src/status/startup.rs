@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The status of an agent that has not joined, or does not know its identity yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Beginning {
+pub struct StartupReport {
     /// The cluster's name, if configured. A join token does not contain it.
     pub cluster: Option<String>,
     /// The federation, if configured.
@@ -21,13 +21,13 @@ pub struct Beginning {
 
 /// The shared startup status.
 #[derive(Debug, Clone)]
-pub struct Waiting(Arc<Mutex<Beginning>>);
+pub struct StartupStatus(Arc<Mutex<StartupReport>>);
 
-impl Waiting {
+impl StartupStatus {
     /// The status of an agent that has just started.
     #[must_use]
     pub fn new(args: &ProjectedArgs) -> Self {
-        Waiting(Arc::new(Mutex::new(Beginning {
+        StartupStatus(Arc::new(Mutex::new(StartupReport {
             cluster: args.join_cluster.as_ref().map(ToString::to_string),
             federation: args.join_federation.as_ref().map(ToString::to_string),
             not_ready: "the agent is starting".to_owned(),
@@ -36,17 +36,17 @@ impl Waiting {
     }
 
     /// Sets what the agent is waiting for, and logs it once.
-    pub fn tell(&self, why: String) {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.not_ready != why {
+    pub fn set_reason(&self, why: String) {
+        let mut report = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if report.not_ready != why {
             tracing::warn!(reason = %why, "the agent is not ready yet");
-            (told.not_ready, told.since) = (why, rfc3339(clock::now()));
+            (report.not_ready, report.since) = (why, rfc3339(clock::now()));
         }
     }
 
     /// The current startup status.
     #[must_use]
-    pub fn told(&self) -> Beginning {
+    pub fn report(&self) -> StartupReport {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -1,15 +1,15 @@
 use super::*;
-use sealane_agent_identity::ca::Ca;
-use sealane_agent_identity::state_dir::{Membership, StateDir};
-use sealane_agent_model::lanes::{Moment, Probe, Reporter as Gateway};
+use sealane_agent_identity::ca::ClusterCa;
+use sealane_agent_identity::state_dir::{ClusterMembership, StateDir};
+use sealane_agent_model::lanes::{LaneProbeResult, ProbeReporterId as Gateway, ProbeTime};
 use sealane_agent_model::proxy_config::testing::{catalog, name, shard};
-use sealane_agent_source::{Findings, Problem};
+use sealane_agent_source::{SourceProblem, SourceStatusPublisher};
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::reply::RefusalCode;
 use sealane_core::time::{Millis, Revision};
 use std::time::Duration;
 
-fn told<T>(value: T) -> watch::Receiver<T> {
+fn receiver_of<T>(value: T) -> watch::Receiver<T> {
     watch::Sender::new(value).subscribe()
 }
 
@@ -31,20 +31,20 @@ fn proxy() -> ProxyStatus {
     }
 }
 
-fn lanes() -> Lanes {
-    let mut lanes = Lanes::default();
-    let probe = Probe { cluster: name("west"), result: Ok(900) };
-    lanes.report(Gateway(1), probe, Moment { steady: Duration::ZERO, wall: Millis(1) });
+fn lanes() -> LaneTracker {
+    let mut lanes = LaneTracker::default();
+    let probe = LaneProbeResult { cluster: name("west"), result: Ok(900) };
+    lanes.report(Gateway(1), probe, ProbeTime { monotonic: Duration::ZERO, wall: Millis(1) });
     lanes
 }
 
 /// A reporter with every optional field set.
-fn reporter() -> Reporter {
+fn reporter() -> StatusReporter {
     let directory = tempfile::tempdir().unwrap();
     let state = StateDir::create(directory.path()).unwrap();
-    let ca = Ca::open(&state, &name("east.fed"), None).unwrap();
+    let ca = ClusterCa::open(&state, &name("east.fed"), None).unwrap();
     let identity = ca.own_identity(Duration::from_secs(60)).unwrap();
-    let membership = Membership {
+    let membership = ClusterMembership {
         federation: FederationId([7; 16]),
         federation_domain: name("fed"),
         cluster_id: ClusterId(3),
@@ -52,15 +52,15 @@ fn reporter() -> Reporter {
         trust_domain: name("east.fed"),
         servers: vec![],
     };
-    let findings = Findings::default();
-    let problem = Problem {
+    let findings = SourceStatusPublisher::default();
+    let problem = SourceProblem {
         file: "web.yaml".to_owned(),
         document: 1,
         object: Some("Service shop/web".to_owned()),
         service: Some(name("shop/web")),
         field: "spec.ports".to_owned(),
         reason: "missing".to_owned(),
-        outcome: sealane_agent_source::Outcome::Refused,
+        outcome: sealane_agent_source::ProblemOutcome::Refused,
     };
     findings.problems(vec![problem]);
     let lease = LeaseStatus {
@@ -71,30 +71,30 @@ fn reporter() -> Reporter {
         error: None,
     };
     let refusal = Refusal { code: RefusalCode::Forbidden, message: "not granted".to_owned() };
-    Reporter {
-        parts: Parts {
-            catalog_stream: told(CatalogStream::default()),
-            removal: told(None),
-            standing: told(Standing::Valid),
-            view_stream: told(ViewStream::default()),
-            on_disk: told(OnDisk { ephemeral: true, ..OnDisk::default() }),
-            reading: findings.reading(),
-            lease: told(Some(lease)),
-            proxies: told([(1, proxy())].into()),
-            outcome: told(Outcome::default()),
-            dns: told(Some(DnsReport { listen: vec![], known: false, imports: 0 })),
-            root: told(RootReport::default()),
-            injection: told(None),
+    StatusReporter {
+        receivers: StatusReceivers {
+            catalog_stream: receiver_of(CatalogStreamState::default()),
+            removal: receiver_of(None),
+            standing: receiver_of(CertificateStanding::Valid),
+            view_stream: receiver_of(ViewStreamState::default()),
+            on_disk: receiver_of(ViewDiskStatus { ephemeral: true, ..ViewDiskStatus::default() }),
+            sync_state: findings.sync_state(),
+            lease: receiver_of(Some(lease)),
+            proxies: receiver_of([(1, proxy())].into()),
+            outcome: receiver_of(SinkStatus::default()),
+            dns: receiver_of(Some(DnsReport { listen: vec![], known: false, imports: 0 })),
+            root: receiver_of(RootReport::default()),
+            injection: receiver_of(None),
         },
-        store: Arc::new(Store::new(membership, identity.clone(), ca.bundle())),
+        store: Arc::new(FederationClient::new(membership, identity.clone(), ca.bundle())),
         serving: identity,
         instance: InstanceId([1; 16]),
-        held: told(Arc::new(Held::nothing())),
-        catalog: told(Some(catalog(&[("shop/web", shard(&["web-0"]))]))),
-        refused: told(Arc::new([(name("shop/web"), refusal)].into())),
-        lanes: told(Arc::new(lanes())),
-        troubles: told(Arc::new([(name("shop/api"), "in the way".to_owned())].into())),
-        ending: CancellationToken::new(),
+        cached_view: receiver_of(Arc::new(CachedView::empty())),
+        catalog: receiver_of(Some(catalog(&[("shop/web", shard(&["web-0"]))]))),
+        refused: receiver_of(Arc::new([(name("shop/web"), refusal)].into())),
+        lanes: receiver_of(Arc::new(lanes())),
+        service_errors: receiver_of(Arc::new([(name("shop/api"), "in the way".to_owned())].into())),
+        shutdown_requested: CancellationToken::new(),
     }
 }
 
@@ -200,7 +200,7 @@ fn the_document_has_these_fields_in_this_order() {
 }
 
 #[test]
-fn the_text_that_follows_is_that_of_the_whole_report() {
+fn incremental_text_equals_full_report() {
     let catalogs = [
         vec![],
         // Service keys sort differently from their string forms.
@@ -210,24 +210,26 @@ fn the_text_that_follows_is_that_of_the_whole_report() {
     ];
     let refusal = Refusal { code: RefusalCode::Forbidden, message: "not\ngranted".to_owned() };
     let refused = Arc::new(BTreeMap::from([(name("shop/api"), refusal)]));
-    let mut text = Text::default();
+    let mut text = StatusJsonCache::default();
     for exports in catalogs {
         for refused in [Arc::default(), refused.clone()] {
-            let catalog = told(Some(catalog(&exports)));
-            let reporter = Reporter { catalog, refused: told(refused), ..reporter() };
+            let catalog = receiver_of(Some(catalog(&exports)));
+            let reporter = StatusReporter { catalog, refused: receiver_of(refused), ..reporter() };
             let whole = serde_json::to_string_pretty(&reporter.report()).unwrap();
-            assert_eq!(text.of(&reporter).unwrap(), whole);
+            assert_eq!(text.render(&reporter).unwrap(), whole);
         }
     }
 }
 
 #[test]
-fn an_agent_that_only_a_person_can_bring_back_is_not_ready_and_says_how() {
-    let with =
-        |standing| Reporter { parts: Parts { standing: told(standing), ..reporter().parts }, ..reporter() };
-    let over = with(Standing::Over("do this".to_owned())).report();
+fn agent_that_needs_an_operator_is_not_ready_and_gives_advice() {
+    let with = |standing| StatusReporter {
+        receivers: StatusReceivers { standing: receiver_of(standing), ..reporter().receivers },
+        ..reporter()
+    };
+    let over = with(CertificateStanding::NeedsOperator("do this".to_owned())).report();
     assert_eq!((over.not_ready.as_deref(), over.expired.as_deref()), (Some("do this"), Some("do this")));
-    let passing = with(Standing::Expired("wait".to_owned())).report();
+    let passing = with(CertificateStanding::Expired("wait".to_owned())).report();
     assert_eq!(passing.expired.as_deref(), Some("wait"));
     assert_ne!(
         passing.not_ready.as_deref(),
@@ -238,22 +240,24 @@ fn an_agent_that_only_a_person_can_bring_back_is_not_ready_and_says_how() {
 
 #[test]
 fn an_agent_is_not_ready_while_new_pods_get_no_sidecar() {
-    let findings = Findings::default();
+    let findings = SourceStatusPublisher::default();
     findings.ready();
     let with = |injection: Option<String>| {
-        let (reading, dns) = (findings.reading(), told(None));
-        let parts = Parts { reading, dns, injection: told(injection), ..reporter().parts };
-        let held = Held { origin: Origin::Disk, ..Held::nothing() };
-        Reporter { parts, held: told(Arc::new(held)), ..reporter() }.not_ready()
+        let (sync_state, dns) = (findings.sync_state(), receiver_of(None));
+        let receivers =
+            StatusReceivers { sync_state, dns, injection: receiver_of(injection), ..reporter().receivers };
+        let held = CachedView { origin: ViewOrigin::Disk, ..CachedView::empty() };
+        StatusReporter { receivers, cached_view: receiver_of(Arc::new(held)), ..reporter() }.not_ready()
     };
     assert_eq!(with(None), None);
     assert_eq!(with(Some("no certificate".to_owned())).as_deref(), Some("no certificate"));
 }
 
 #[tokio::test]
-async fn what_several_parts_tell_at_once_is_news_once() {
+async fn simultaneous_changes_wake_once() {
     let (lease, dns) = (watch::Sender::new(None), watch::Sender::new(None));
-    let mut parts = Parts { lease: lease.subscribe(), dns: dns.subscribe(), ..reporter().parts };
+    let mut parts =
+        StatusReceivers { lease: lease.subscribe(), dns: dns.subscribe(), ..reporter().receivers };
     lease.send_replace(None);
     dns.send_replace(None);
     parts.changed().await;

@@ -1,46 +1,47 @@
 //! Renders `status.json` incrementally. An agent may have ten thousand exports, and a change affects one, so the others'
 //! JSON is cached.
 
-use super::{Reporter, read};
-use sealane_agent_model::catalog::Shard;
-use sealane_agent_model::shared_map::{Shared, changed};
+use super::{StatusReporter, read};
+use sealane_agent_model::catalog::ExportShard;
+use sealane_agent_model::shared_map::{SharedMap, changed};
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
-use sealane_core::text::visible;
+use sealane_core::text::escape_control;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The line for an empty `exports`. It is unique, because nested lines are indented further.
-const NONE: &str = "\n  \"exports\": {}";
+const EMPTY_EXPORTS_LINE: &str = "\n  \"exports\": {}";
 
 /// The inputs and cached fragments of the last rendering.
 #[derive(Debug, Default)]
-pub struct Text {
-    shards: Shared<ServiceKey, Shard>,
+pub struct StatusJsonCache {
+    shards: SharedMap<ServiceKey, ExportShard>,
     refused: Arc<BTreeMap<ServiceKey, Refusal>>,
     /// The JSON fragment of each export, by name.
     exports: BTreeMap<String, String>,
 }
 
-impl Text {
+impl StatusJsonCache {
     /// Renders the current report.
     ///
     /// # Errors
     /// Fails if JSON serialization fails, which is a bug.
-    pub fn of(&mut self, reporter: &Reporter) -> serde_json::Result<String> {
+    pub fn render(&mut self, reporter: &StatusReporter) -> serde_json::Result<String> {
         let catalog = read(&reporter.catalog, Option::clone).unwrap_or_default();
-        self.follow(&catalog.shards, read(&reporter.refused, Arc::clone))?;
-        let text = visible(serde_json::to_string_pretty(&reporter.without_exports())?);
-        let Some((before, after)) = text.split_once(NONE).filter(|_| !self.exports.is_empty()) else {
+        self.update_exports(&catalog.shards, read(&reporter.refused, Arc::clone))?;
+        let text = escape_control(serde_json::to_string_pretty(&reporter.without_exports())?);
+        let Some((before, after)) = text.split_once(EMPTY_EXPORTS_LINE).filter(|_| !self.exports.is_empty())
+        else {
             return Ok(text);
         };
         let exports = self.exports.values().map(String::as_str).collect::<Vec<_>>().join(",\n");
         Ok([before, "\n  \"exports\": {\n", &exports, "\n  }", after].concat())
     }
 
-    fn follow(
+    fn update_exports(
         &mut self,
-        shards: &Shared<ServiceKey, Shard>,
+        shards: &SharedMap<ServiceKey, ExportShard>,
         refused: Arc<BTreeMap<ServiceKey, Refusal>>,
     ) -> serde_json::Result<()> {
         let mut touched: BTreeSet<ServiceKey> = changed(&self.shards, shards).cloned().collect();
@@ -56,7 +57,7 @@ impl Text {
             };
             let report = serde_json::to_string_pretty(&shard.report(refused.get(service)))?;
             let line = format!("    \"{name}\": {}", report.replace('\n', "\n    "));
-            self.exports.insert(name, visible(line));
+            self.exports.insert(name, escape_control(line));
         }
         (self.shards, self.refused) = (shards.clone(), refused);
         Ok(())

@@ -4,11 +4,11 @@
 //! The report is computed by pure code. It names callers without call counts, so that the servers get an update only when
 //! something changes.
 
-use sealane_agent_model::catalog::{Catalog, Shard};
-use sealane_agent_model::index::policy::Mode;
-use sealane_agent_model::index::{Index, Policy};
+use sealane_agent_model::catalog::{ExportShard, LocalCatalog};
+use sealane_agent_model::index::policy::AccessPolicyMode;
+use sealane_agent_model::index::{ClusterIndex, IndexedPolicy};
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_agent_model::truncated_list::Few;
+use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use sealane_runtime::watch_ext;
@@ -21,57 +21,57 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// How long a denied call is reported. After a policy is fixed, old denials should disappear soon.
-const LATELY_MS: u64 = 3_600_000;
+const RECENT_CALL_WINDOW_MS: u64 = 3_600_000;
 /// Each caller takes one line, and the servers store little per cluster.
-const CALLERS: usize = 5;
+const MAX_CALLERS_PER_SERVICE: usize = 5;
 /// Throttles the checks: proxies report constantly, and each check scans all exported endpoints.
-const REST: Duration = Duration::from_secs(5);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A check also runs after this time without a change, so that old denials expire.
-const LOOK: Duration = Duration::from_secs(60);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Report lines per service, the most important first.
 pub type AccessLines = Vec<(ServiceKey, String)>;
 
 /// The inputs and output of the access report.
 #[derive(Debug)]
-pub struct AccessLoop {
+pub struct AccessReporter {
     /// The index of the cluster's objects.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// The catalog. It changes when policies do.
-    pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The reports of other replicas' proxies.
     pub others: watch::Receiver<Vec<ProxyStatus>>,
     /// Publishes the report lines.
-    pub told: watch::Sender<Arc<AccessLines>>,
+    pub lines: watch::Sender<Arc<AccessLines>>,
 }
 
 /// Publishes the access report until stopped.
-pub async fn keep_telling_access(mut access: AccessLoop, stop: CancellationToken) {
+pub async fn run_access_reporter(mut access: AccessReporter, stop: CancellationToken) {
     loop {
-        let lines = access.look(clock::now());
-        watch_ext::tell(&access.told, Arc::new(lines));
+        let lines = access.build_lines(clock::now());
+        watch_ext::send_if_changed(&access.lines, Arc::new(lines));
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(LOOK) => {}
-            () = watch_ext::next(&mut access.catalog) => {}
-            () = watch_ext::next(&mut access.proxies) => {}
-            () = watch_ext::next(&mut access.others) => {}
+            () = sleep(RESYNC_INTERVAL) => {}
+            () = watch_ext::next_change(&mut access.catalog) => {}
+            () = watch_ext::next_change(&mut access.proxies) => {}
+            () = watch_ext::next_change(&mut access.others) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(REST) => {}
+            () = sleep(MIN_CHECK_INTERVAL) => {}
         }
     }
 }
 
-impl AccessLoop {
-    fn look(&mut self, now: Millis) -> AccessLines {
+impl AccessReporter {
+    fn build_lines(&mut self, now: Millis) -> AccessLines {
         let catalog = self.catalog.borrow_and_update().clone().unwrap_or_default();
         let calls = {
             let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
-            Calls::of(proxies.values().chain(others.iter()), now)
+            RecentDenials::of(proxies.values().chain(others.iter()), now)
         };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         lines(&index, &catalog, &calls)
@@ -80,59 +80,63 @@ impl AccessLoop {
 
 /// A caller that matches no rule of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Caller {
+struct DeniedCaller {
     /// Whether it was allowed in audit mode. Denied callers sort first.
-    passed: bool,
+    audited: bool,
     /// Its SPIFFE ID, or the address of a plaintext caller.
     name: String,
 }
 
 /// Callers, each with the policies that it does not match.
-type Callers = BTreeMap<Caller, BTreeSet<String>>;
+type DeniedCallerMap = BTreeMap<DeniedCaller, BTreeSet<String>>;
 
 /// The denials that proxies reported recently.
 #[derive(Debug, Default)]
-struct Calls {
+struct RecentDenials {
     /// The denied callers by target service, as `namespace/name`.
-    services: BTreeMap<String, Callers>,
+    services: BTreeMap<String, DeniedCallerMap>,
     /// The denied callers by target pod, for calls that named no service.
-    pods: BTreeMap<String, Callers>,
+    pods: BTreeMap<String, DeniedCallerMap>,
     /// Calls from pods without a proxy that gateways refused: one line per caller, by import.
-    turned_away: BTreeMap<ServiceKey, BTreeSet<String>>,
+    gateway_refusals: BTreeMap<ServiceKey, BTreeSet<String>>,
 }
 
-impl Calls {
+impl RecentDenials {
     fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> Self {
-        let mut calls = Calls::default();
+        let mut calls = RecentDenials::default();
         for proxy in proxies {
-            for judged in proxy.judged.iter().filter(|judged| now.since(Millis(judged.last_ms)) < LATELY_MS) {
-                if let Some(reason) = &judged.reason {
+            for denied in
+                proxy.judged.iter().filter(|denied| now.since(Millis(denied.last_ms)) < RECENT_CALL_WINDOW_MS)
+            {
+                if let Some(reason) = &denied.reason {
                     let service =
-                        judged.service.as_deref().and_then(|service| ServiceKey::parse(service).ok());
+                        denied.service.as_deref().and_then(|service| ServiceKey::parse(service).ok());
                     if let Some(service) = service {
-                        let said = format!("a gateway refused {}: {reason}", judged.caller);
-                        calls.turned_away.entry(service).or_default().insert(said);
+                        let line = format!("a gateway refused {}: {reason}", denied.caller);
+                        calls.gateway_refusals.entry(service).or_default().insert(line);
                     }
                     continue;
                 }
-                let callers = match (&judged.service, &proxy.pod) {
+                let callers = match (&denied.service, &proxy.pod) {
                     (Some(service), _) if serves(proxy, service) => calls.services.entry(service.clone()),
                     (None, Some(pod)) => calls.pods.entry(pod.clone()),
                     _ => continue,
                 };
-                let caller = Caller { passed: judged.passed, name: judged.caller.clone() };
-                callers.or_default().entry(caller).or_default().insert(judged.policy.clone());
+                let caller = DeniedCaller { audited: denied.passed, name: denied.caller.clone() };
+                callers.or_default().entry(caller).or_default().insert(denied.policy.clone());
             }
         }
         calls
     }
 
-    fn turned_away(&self) -> AccessLines {
+    fn gateway_refusals(&self) -> AccessLines {
         let mut lines = AccessLines::new();
-        for (service, said) in &self.turned_away {
-            lines.extend(said.iter().take(CALLERS).map(|said| (service.clone(), said.clone())));
-            if said.len() > CALLERS {
-                let more = format!("gateways refused {} more callers", said.len() - CALLERS);
+        for (service, line) in &self.gateway_refusals {
+            lines.extend(
+                line.iter().take(MAX_CALLERS_PER_SERVICE).map(|line| (service.clone(), line.clone())),
+            );
+            if line.len() > MAX_CALLERS_PER_SERVICE {
+                let more = format!("gateways refused {} more callers", line.len() - MAX_CALLERS_PER_SERVICE);
                 lines.push((service.clone(), more));
             }
         }
@@ -149,29 +153,29 @@ fn serves(proxy: &ProxyStatus, service: &str) -> bool {
 }
 
 /// All report lines. Denied callers come first, since they are what operators ask about.
-fn lines(index: &Index, catalog: &Catalog, calls: &Calls) -> AccessLines {
-    let (mut callers, mut policies) = (calls.turned_away(), Vec::new());
+fn lines(index: &ClusterIndex, catalog: &LocalCatalog, calls: &RecentDenials) -> AccessLines {
+    let (mut callers, mut policies) = (calls.gateway_refusals(), Vec::new());
     if index.policies.is_empty() {
         return callers;
     }
     for (service, shard) in catalog.shards.iter() {
-        let found = Found::of(index, service, shard, calls);
-        callers.extend(found.callers().into_iter().map(|said| (service.clone(), said)));
-        policies.extend(found.policies().map(|said| (service.clone(), said)));
+        let found = ServiceAccessSummary::of(index, service, shard, calls);
+        callers.extend(found.callers().into_iter().map(|line| (service.clone(), line)));
+        policies.extend(found.policies().map(|line| (service.clone(), line)));
     }
     callers.extend(policies);
     callers
 }
 
 /// The policies and denied callers of one service.
-struct Found<'a> {
+struct ServiceAccessSummary<'a> {
     /// The policies that apply to any of its endpoints, by `namespace/name`.
-    applying: BTreeMap<&'a str, &'a Policy>,
-    callers: Callers,
+    applying: BTreeMap<&'a str, &'a IndexedPolicy>,
+    callers: DeniedCallerMap,
 }
 
-impl<'a> Found<'a> {
-    fn of(index: &'a Index, service: &ServiceKey, shard: &Shard, calls: &Calls) -> Self {
+impl<'a> ServiceAccessSummary<'a> {
+    fn of(index: &'a ClusterIndex, service: &ServiceKey, shard: &ExportShard, calls: &RecentDenials) -> Self {
         let mut applying = BTreeMap::new();
         let mut callers = calls.services.get(&service.to_string()).cloned().unwrap_or_default();
         for backend in shard.backends.values() {
@@ -194,30 +198,32 @@ impl<'a> Found<'a> {
             policies.retain(|policy| applying.contains_key(policy.as_str()));
             !policies.is_empty()
         });
-        Found { applying, callers }
+        ServiceAccessSummary { applying, callers }
     }
 
     /// The lines for the callers that were denied, or would be.
     fn callers(&self) -> Vec<String> {
-        let mut said: Vec<String> = self.callers.iter().take(CALLERS).map(caller).collect();
-        if self.callers.len() > CALLERS {
-            said.push(format!("and {} more callers", self.callers.len() - CALLERS));
+        let mut line: Vec<String> =
+            self.callers.iter().take(MAX_CALLERS_PER_SERVICE).map(describe_caller).collect();
+        if self.callers.len() > MAX_CALLERS_PER_SERVICE {
+            line.push(format!("and {} more callers", self.callers.len() - MAX_CALLERS_PER_SERVICE));
         }
-        said
+        line
     }
 
     /// The line that lists the policies; `None` if there are none.
     fn policies(&self) -> Option<String> {
-        let all: Few = self.applying.iter().map(|(name, policy)| format!("{name}{}", mark(policy))).collect();
+        let all: TruncatedList =
+            self.applying.iter().map(|(name, policy)| format!("{name}{}", policy_suffix(policy))).collect();
         (!all.is_empty()).then(|| format!("these AccessPolicies apply: {all}"))
     }
 }
 
 /// Describes whether a caller was denied or audited, and why.
-fn caller((caller, policies): (&Caller, &BTreeSet<String>)) -> String {
-    let Caller { passed, name } = caller;
-    let policies: Few = policies.iter().collect();
-    match (name.starts_with("spiffe://"), *passed) {
+fn describe_caller((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> String {
+    let DeniedCaller { audited, name } = caller;
+    let policies: TruncatedList = policies.iter().collect();
+    match (name.starts_with("spiffe://"), *audited) {
         (true, false) => format!("refused {name}: no rule of {policies} named it"),
         (true, true) => format!("allowed {name}, although no rule of {policies} named it (mode: Audit)"),
         (false, false) => format!("refused {name}: it sent plaintext (mtls: Strict in {policies})"),
@@ -226,12 +232,12 @@ fn caller((caller, policies): (&Caller, &BTreeSet<String>)) -> String {
 }
 
 /// A remark to show after a policy's name.
-fn mark(policy: &Policy) -> &'static str {
-    match (policy.flaws.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
+fn policy_suffix(policy: &IndexedPolicy) -> &'static str {
+    match (policy.errors.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
         (false, ..) => " (invalid, so it admits nobody)",
         (true, true, None) => " (no rules, so it denies no caller)",
         (true, true, Some(_)) => " (only for plaintext callers)",
-        (true, false, _) if policy.access.mode == Mode::Audit => " (audit mode)",
+        (true, false, _) if policy.access.mode == AccessPolicyMode::Audit => " (audit mode)",
         (true, false, _) => "",
     }
 }

@@ -1,7 +1,7 @@
 //! The desired catalog on the servers, and the changes that lead to it. Pure.
 
-use sealane_agent_model::catalog::{Catalog, Own, Shard};
-use sealane_agent_model::lanes::Verdicts;
+use sealane_agent_model::catalog::{ExportShard, LocalCatalog, LocalCluster};
+use sealane_agent_model::lanes::LaneVerdicts;
 use sealane_agent_model::shared_map;
 use sealane_core::apply::MAX_PROBES;
 use sealane_core::command::CatalogChange;
@@ -11,30 +11,30 @@ use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::state::LaneVerdict;
 use sealane_proto::digest;
 use sealane_proto::federation::v1 as wire;
-use sealane_proto::{Invalid, Wire};
+use sealane_proto::{InvalidMessage, Wire};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const CHUNK: usize = 100;
+const MAX_ENDPOINTS_PER_CHANGE: usize = 100;
 
 /// Everything that the agent publishes to the servers.
 #[derive(Debug, Clone)]
-pub struct Upward {
+pub struct CatalogUpload {
     /// This cluster's identity and settings.
-    pub own: Arc<Own>,
+    pub own: Arc<LocalCluster>,
     /// The cluster's exports.
-    pub catalog: Arc<Catalog>,
+    pub catalog: Arc<LocalCatalog>,
     /// The cluster's lane verdicts.
-    pub lanes: Arc<Verdicts>,
+    pub lanes: Arc<LaneVerdicts>,
     /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
 }
 
-impl Upward {
+impl CatalogUpload {
     /// The digests of all parts, for the server to compare.
     #[must_use]
     pub fn digests(&self) -> wire::Digests {
-        let shard = |(service, shard): (&ServiceKey, &Arc<Shard>)| wire::ShardDigest {
+        let shard = |(service, shard): (&ServiceKey, &Arc<ExportShard>)| wire::ShardDigest {
             service: Some(service.to_wire()),
             digest: digest::shard(&shard.export, shard.endpoints()).to_vec(),
         };
@@ -52,7 +52,7 @@ impl Upward {
     ///
     /// # Errors
     /// Fails if the server requests an invalid service key.
-    pub fn answer(&self, want: wire::Want) -> Result<Vec<CatalogChange>, Invalid> {
+    pub fn initial_changes(&self, want: wire::Want) -> Result<Vec<CatalogChange>, InvalidMessage> {
         let own = &self.own;
         // Always send the lanes first, even if empty: this clears those of the last session.
         let mut out = vec![put_lanes(self.lanes.iter())];
@@ -90,7 +90,11 @@ impl Upward {
 
     /// The changes from `before` to this state. A service in `refused` is incomplete on the servers, so it is sent whole
     /// when it changes.
-    pub fn since(&self, before: &Upward, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
+    pub fn changes_since(
+        &self,
+        before: &CatalogUpload,
+        refused: &mut BTreeMap<ServiceKey, Refusal>,
+    ) -> Vec<CatalogChange> {
         let mut out = Vec::new();
         let (old, new) = (&before.catalog, &self.catalog);
         if old.interest != new.interest {
@@ -115,7 +119,7 @@ impl Upward {
             match new.shards.get(service) {
                 Some(shard) if refused.remove(service).is_some() => whole_shard(service, shard, &mut out),
                 Some(shard) => {
-                    shard_since(service, old.shards.get(service).map(AsRef::as_ref), shard, &mut out)
+                    shard_diff(service, old.shards.get(service).map(AsRef::as_ref), shard, &mut out)
                 }
                 None => {}
             }
@@ -139,9 +143,9 @@ impl Upward {
     }
 
     /// Resends in full the refused services that may fit the quota now.
-    pub fn again(&self, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
+    pub fn retry_refused(&self, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
         let mut out = Vec::new();
-        for (service, _) in refused.extract_if(.., |_, why| may_fit(why)) {
+        for (service, _) in refused.extract_if(.., |_, refusal| is_retryable(refusal)) {
             if let Some(shard) = self.catalog.shards.get(&service) {
                 whole_shard(&service, shard, &mut out);
             }
@@ -151,8 +155,8 @@ impl Upward {
 }
 
 /// Whether a refused change may be accepted later. A forbidden one stays forbidden.
-pub(super) fn may_fit(why: &Refusal) -> bool {
-    why.code != RefusalCode::Forbidden
+pub(super) fn is_retryable(refusal: &Refusal) -> bool {
+    refusal.code != RefusalCode::Forbidden
 }
 
 fn put_lanes<'a>(
@@ -161,7 +165,7 @@ fn put_lanes<'a>(
     CatalogChange::PutLanes { lanes: lanes.map(|(c, (verdict, rtt))| (c.clone(), *verdict, *rtt)).collect() }
 }
 
-fn whole_shard(service: &ServiceKey, shard: &Shard, out: &mut Vec<CatalogChange>) {
+fn whole_shard(service: &ServiceKey, shard: &ExportShard, out: &mut Vec<CatalogChange>) {
     out.push(CatalogChange::PutExport { service: service.clone(), export: shard.export.clone() });
     // Remove stale endpoints first, because a service has an endpoint limit.
     out.push(CatalogChange::RetainEndpoints {
@@ -171,7 +175,12 @@ fn whole_shard(service: &ServiceKey, shard: &Shard, out: &mut Vec<CatalogChange>
     put_endpoints(service, shard.endpoints(), out);
 }
 
-fn shard_since(service: &ServiceKey, old: Option<&Shard>, new: &Shard, out: &mut Vec<CatalogChange>) {
+fn shard_diff(
+    service: &ServiceKey,
+    old: Option<&ExportShard>,
+    new: &ExportShard,
+    out: &mut Vec<CatalogChange>,
+) {
     if old.is_none_or(|o| o.export != new.export) {
         out.push(CatalogChange::PutExport { service: service.clone(), export: new.export.clone() });
     }
@@ -190,13 +199,13 @@ fn put_endpoints<'a>(
     out: &mut Vec<CatalogChange>,
 ) {
     let endpoints: Vec<Endpoint> = endpoints.cloned().collect();
-    for chunk in endpoints.chunks(CHUNK) {
+    for chunk in endpoints.chunks(MAX_ENDPOINTS_PER_CHANGE) {
         out.push(CatalogChange::PutEndpoints { service: service.clone(), endpoints: chunk.to_vec() });
     }
 }
 
 /// The service whose endpoints a change removes. Their replacements should be in the same write.
-pub(super) fn empties(change: &CatalogChange) -> Option<&ServiceKey> {
+pub(super) fn removes_endpoints_of(change: &CatalogChange) -> Option<&ServiceKey> {
     match change {
         CatalogChange::RemoveEndpoints { service, .. } | CatalogChange::RetainEndpoints { service, .. } => {
             Some(service)
@@ -207,20 +216,22 @@ pub(super) fn empties(change: &CatalogChange) -> Option<&ServiceKey> {
 
 /// What a catalog change applies to.
 #[derive(Debug, Clone)]
-pub(super) enum Subject {
+pub(super) enum ChangeSubject {
     Service(ServiceKey),
     /// A cluster-wide part of the catalog.
     Cluster(&'static str),
 }
 
-impl Subject {
+impl ChangeSubject {
     pub(super) fn of(change: &CatalogChange) -> Self {
         let part = match change {
             CatalogChange::PutExport { service, .. }
             | CatalogChange::RemoveExport { service }
             | CatalogChange::PutEndpoints { service, .. }
             | CatalogChange::RemoveEndpoints { service, .. }
-            | CatalogChange::RetainEndpoints { service, .. } => return Subject::Service(service.clone()),
+            | CatalogChange::RetainEndpoints { service, .. } => {
+                return ChangeSubject::Service(service.clone());
+            }
             CatalogChange::PutProfile { .. } => "profile",
             CatalogChange::PutBundle { .. } => "bundle",
             CatalogChange::PutGateways { .. } => "gateways",
@@ -228,13 +239,13 @@ impl Subject {
             CatalogChange::PutLanes { .. } | CatalogChange::RemoveLanes { .. } => "lanes",
             CatalogChange::Synced { .. } => "exports",
         };
-        Subject::Cluster(part)
+        ChangeSubject::Cluster(part)
     }
 
     pub(super) fn service(&self) -> Option<&ServiceKey> {
         match self {
-            Subject::Service(service) => Some(service),
-            Subject::Cluster(_) => None,
+            ChangeSubject::Service(service) => Some(service),
+            ChangeSubject::Cluster(_) => None,
         }
     }
 }

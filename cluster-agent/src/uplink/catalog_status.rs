@@ -1,10 +1,10 @@
 //! Publishes the servers' responses on the catalog stream to the rest of the agent.
 
-use super::catalog_session::Answer;
-use sealane_agent_identity::ca::rotation_plan::Holders;
-use sealane_agent_model::catalog::Shard;
-use sealane_agent_model::desired::Acknowledged;
-use sealane_agent_model::shared_map::Shared;
+use super::catalog_session::CatalogWriteAck;
+use sealane_agent_identity::ca::rotation_plan::BundleHolders;
+use sealane_agent_model::catalog::ExportShard;
+use sealane_agent_model::desired::AcknowledgedExports;
+use sealane_agent_model::shared_map::SharedMap;
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::identity::SessionId;
 use sealane_core::name::ServiceKey;
@@ -18,12 +18,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Limits on the number and length of a server's certificate expiry warnings.
-const EXPIRING: usize = 8;
-const LONGEST: usize = 500;
+const MAX_EXPIRY_WARNINGS: usize = 8;
+const MAX_WARNING_CHARS: usize = 500;
 
 /// The state of the catalog session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum State {
+enum CatalogSessionState {
     Never,
     Open { session: SessionId },
     Lost { error: String },
@@ -31,10 +31,10 @@ enum State {
 
 /// The state of the catalog stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CatalogStream {
-    state: State,
+pub struct CatalogStreamState {
+    state: CatalogSessionState,
     since: Millis,
-    heard: Option<Millis>,
+    last_received: Option<Millis>,
     synced: bool,
     acknowledged: Revision,
     /// Rejected changes that belong to no service, by catalog part.
@@ -62,20 +62,20 @@ pub struct SessionReport {
 
 /// The channels on which the catalog stream publishes its state.
 #[derive(Debug, Clone, Default)]
-pub struct Answers {
-    stream: watch::Sender<CatalogStream>,
+pub struct CatalogStreamPublisher {
+    stream: watch::Sender<CatalogStreamState>,
     refused: watch::Sender<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    acknowledged: watch::Sender<Acknowledged>,
-    holders: watch::Sender<Option<Holders>>,
+    acknowledged: watch::Sender<AcknowledgedExports>,
+    holders: watch::Sender<Option<BundleHolders>>,
     expiring: watch::Sender<Vec<String>>,
 }
 
-impl Default for CatalogStream {
+impl Default for CatalogStreamState {
     fn default() -> Self {
-        CatalogStream {
-            state: State::Never,
+        CatalogStreamState {
+            state: CatalogSessionState::Never,
             since: clock::now(),
-            heard: None,
+            last_received: None,
             synced: false,
             acknowledged: Revision::default(),
             refused: BTreeMap::new(),
@@ -83,8 +83,8 @@ impl Default for CatalogStream {
     }
 }
 
-impl CatalogStream {
-    fn turn(&mut self, state: State) {
+impl CatalogStreamState {
+    fn set_state(&mut self, state: CatalogSessionState) {
         if discriminant(&self.state) != discriminant(&state) {
             self.since = clock::now();
         }
@@ -101,15 +101,15 @@ impl CatalogStream {
     #[must_use]
     pub fn report(&self) -> SessionReport {
         let (state, id, error) = match &self.state {
-            State::Never => ("never", None, None),
-            State::Open { session } => ("open", Some(session.to_string()), None),
-            State::Lost { error } => ("lost", None, Some(error.clone())),
+            CatalogSessionState::Never => ("never", None, None),
+            CatalogSessionState::Open { session } => ("open", Some(session.to_string()), None),
+            CatalogSessionState::Lost { error } => ("lost", None, Some(error.clone())),
         };
         SessionReport {
             state,
             id,
             since: rfc3339(self.since),
-            last_heard: self.heard.map(rfc3339),
+            last_heard: self.last_received.map(rfc3339),
             synced: self.synced,
             acknowledged: self.acknowledged.to_string(),
             error,
@@ -117,10 +117,10 @@ impl CatalogStream {
     }
 }
 
-impl Answers {
+impl CatalogStreamPublisher {
     /// Subscribes to the stream's state.
     #[must_use]
-    pub fn stream(&self) -> watch::Receiver<CatalogStream> {
+    pub fn stream(&self) -> watch::Receiver<CatalogStreamState> {
         self.stream.subscribe()
     }
 
@@ -132,13 +132,13 @@ impl Answers {
 
     /// Subscribes to the acknowledged exports.
     #[must_use]
-    pub fn acknowledged(&self) -> watch::Receiver<Acknowledged> {
+    pub fn acknowledged(&self) -> watch::Receiver<AcknowledgedExports> {
         self.acknowledged.subscribe()
     }
 
     /// Subscribes to the clusters that lack the published roots.
     #[must_use]
-    pub fn holders(&self) -> watch::Receiver<Option<Holders>> {
+    pub fn holders(&self) -> watch::Receiver<Option<BundleHolders>> {
         self.holders.subscribe()
     }
 
@@ -148,46 +148,46 @@ impl Answers {
         self.expiring.subscribe()
     }
 
-    pub(super) fn expire(&self, said: Vec<String>) {
-        let shorten = |said: String| -> String { said.chars().take(LONGEST).collect() };
-        sealane_runtime::watch_ext::tell(
+    pub(super) fn set_expiry_warnings(&self, warnings: Vec<String>) {
+        let shorten = |warnings: String| -> String { warnings.chars().take(MAX_WARNING_CHARS).collect() };
+        sealane_runtime::watch_ext::send_if_changed(
             &self.expiring,
-            said.into_iter().take(EXPIRING).map(shorten).collect(),
+            warnings.into_iter().take(MAX_EXPIRY_WARNINGS).map(shorten).collect(),
         );
     }
 
     /// Publishes which clusters lack the bundle with this sequence number.
-    pub(super) fn held(&self, sequence: u64, missing: Vec<String>) {
-        sealane_runtime::watch_ext::tell(&self.holders, Some(Holders { sequence, missing }));
+    pub(super) fn set_bundle_holders(&self, sequence: u64, missing: Vec<String>) {
+        sealane_runtime::watch_ext::send_if_changed(&self.holders, Some(BundleHolders { sequence, missing }));
     }
 
     pub(super) fn opened(&self, session: SessionId) {
         self.stream.send_modify(|stream| {
-            stream.turn(State::Open { session });
-            stream.heard = Some(clock::now());
+            stream.set_state(CatalogSessionState::Open { session });
+            stream.last_received = Some(clock::now());
             stream.refused.clear();
         });
     }
 
     pub(super) fn lost(&self, error: String) {
-        sealane_runtime::watch_ext::tell(&self.holders, None);
-        self.stream.send_modify(|stream| stream.turn(State::Lost { error }));
+        sealane_runtime::watch_ext::send_if_changed(&self.holders, None);
+        self.stream.send_modify(|stream| stream.set_state(CatalogSessionState::Lost { error }));
     }
 
     /// Records a heartbeat response.
-    pub(super) fn heard(&self) {
+    pub(super) fn on_heartbeat(&self) {
         self.stream.send_if_modified(|stream| {
-            stream.heard = Some(clock::now());
+            stream.last_received = Some(clock::now());
             // A heartbeat does not wake subscribers.
             false
         });
     }
 
     /// Records the response to a write.
-    pub(super) fn written(&self, answer: Answer) {
-        let Answer { revision, services, parts, synced, whole } = answer;
+    pub(super) fn on_write_ack(&self, answer: CatalogWriteAck) {
+        let CatalogWriteAck { revision, services, parts, synced, all_refused } = answer;
         self.stream.send_modify(|stream| {
-            stream.heard = Some(clock::now());
+            stream.last_received = Some(clock::now());
             (stream.acknowledged, stream.synced) = (revision, synced);
             for (part, refusal) in parts {
                 match refusal {
@@ -197,18 +197,20 @@ impl Answers {
             }
         });
         let mut refused = BTreeMap::clone(&self.refused.borrow());
-        refused.retain(|service, _| whole.as_ref().is_none_or(|whole| whole.contains(service)));
+        refused.retain(|service, _| {
+            all_refused.as_ref().is_none_or(|all_refused| all_refused.contains(service))
+        });
         for (service, refusal) in services {
             match refusal {
                 Some(refusal) => refused.insert(service, refusal),
                 None => refused.remove(&service),
             };
         }
-        sealane_runtime::watch_ext::tell(&self.refused, Arc::new(refused));
+        sealane_runtime::watch_ext::send_if_changed(&self.refused, Arc::new(refused));
     }
 
     /// Records that the servers have accepted or rejected these exports at this revision.
-    pub(super) fn settled(&self, shards: &Shared<ServiceKey, Shard>, revision: Revision) {
-        self.acknowledged.send_if_modified(|acknowledged| acknowledged.follow(shards, revision));
+    pub(super) fn on_acknowledged(&self, shards: &SharedMap<ServiceKey, ExportShard>, revision: Revision) {
+        self.acknowledged.send_if_modified(|acknowledged| acknowledged.update(shards, revision));
     }
 }

@@ -1,17 +1,20 @@
 //! The catalog stream, which publishes this cluster's catalog in successive sessions.
 
-use super::catalog_diff::Upward;
-use super::catalog_session::Session;
-use super::catalog_status::Answers;
-use super::{FIRST, MAX_MESSAGE, MOST, OPENING, StreamError, TTL};
-use crate::health::gateways::Outside;
-use sealane_agent_identity::federation_client::Store;
-use sealane_agent_identity::removal::Removal;
-use sealane_agent_identity::root_rotation::reconciler::Published;
+use super::catalog_diff::CatalogUpload;
+use super::catalog_session::CatalogUploadSession;
+use super::catalog_status::CatalogStreamPublisher;
+use super::{
+    CLUSTER_LEASE_TTL, INITIAL_RECONNECT_BACKOFF, MAX_MESSAGE_BYTES, MAX_RECONNECT_BACKOFF,
+    STREAM_OPEN_TIMEOUT, UplinkError,
+};
+use crate::health::gateways::ExternalGatewayAddresses;
+use sealane_agent_identity::federation_client::FederationClient;
+use sealane_agent_identity::removal::RemovalSignal;
+use sealane_agent_identity::root_rotation::reconciler::PublishedRoots;
 use sealane_agent_k8s::leader_election::{self, Leadership};
-use sealane_agent_model::catalog::{Catalog, Own};
-use sealane_agent_model::gateway_state::Living;
-use sealane_agent_model::lanes::Verdicts;
+use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
+use sealane_agent_model::gateway_state::GatewayLiveness;
+use sealane_agent_model::lanes::LaneVerdicts;
 use sealane_core::identity::{FederationId, InstanceId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterUid;
@@ -31,115 +34,117 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a server may be silent before the agent fails over. It answers heartbeats immediately, even while a write is
 /// pending. The raft leader may have missed the last answered heartbeat, so the lease minus this timeout and one heartbeat
 /// must suffice to reach another server.
-const SILENCE: Duration = Duration::from_millis(2_500);
+const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The minimum time before a change that exceeded a quota is retried.
-const AGAIN: Duration = Duration::from_secs(60);
+const REFUSED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// While it matters, one in this many heartbeats asks which clusters have the roots.
-const ROOTS: u64 = 2;
+const HEARTBEATS_PER_HOLDER_QUERY: u64 = 2;
 /// The bit position of the leader term within a session number.
-const TERM: u32 = 32;
+const TERM_SHIFT_BITS: u32 = 32;
 /// The retry delay while another Kubernetes cluster is the member of this name. Only an operator can resolve that.
-const OTHER: Duration = Duration::from_secs(30);
+const OTHER_CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Fits one write and a few heartbeats. Late heartbeats are useless.
-const OUTGOING: usize = 4;
+const OUTGOING_QUEUE_CAPACITY: usize = 4;
 
 /// The inputs and outputs of the catalog stream.
 #[derive(Debug, Clone)]
 pub struct ExportLoop {
     /// The federation client.
-    pub store: Arc<Store>,
+    pub store: Arc<FederationClient>,
     /// The instance id of this agent process.
     pub instance: InstanceId,
     /// The number of the last opened session. Sessions of a later term have higher numbers.
-    pub opened: u64,
+    pub last_session_number: u64,
     /// Only the leader exports.
     pub leadership: Leadership,
     /// This cluster's identity and settings.
-    pub own: Arc<Own>,
+    pub own: Arc<LocalCluster>,
     /// The UID of the Kubernetes cluster.
     pub uid: Option<ClusterUid>,
     /// The catalog; `None` until the initial sync.
-    pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     /// The lane verdicts.
-    pub lanes: watch::Receiver<Arc<Verdicts>>,
+    pub lanes: watch::Receiver<Arc<LaneVerdicts>>,
     /// The gateways' external addresses.
-    pub outside: watch::Receiver<Outside>,
+    pub external_addresses: watch::Receiver<ExternalGatewayAddresses>,
     /// The gateways' liveness.
-    pub gateways: watch::Receiver<Living>,
+    pub gateways: watch::Receiver<GatewayLiveness>,
     /// The cluster's roots.
-    pub roots: watch::Receiver<Published>,
+    pub roots: watch::Receiver<PublishedRoots>,
     /// Publishes the server's responses.
-    pub answers: Answers,
+    pub publisher: CatalogStreamPublisher,
     /// Publishes whether this cluster was removed.
-    pub removal: Removal,
+    pub removal: RemovalSignal,
 }
 
 /// Keeps a session open until stopped. It waits for the complete catalog first, because an incomplete one would make the
 /// servers drop exports.
-pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
-    let mut backoff = Backoff::new(FIRST, MOST);
+pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) {
+    let mut backoff = Backoff::new(INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF);
     tokio::select! {
         () = stop.cancelled() => return,
         ready = inner.catalog.wait_for(Option::is_some) => if ready.is_err() { return },
     }
     tokio::select! {
         () = stop.cancelled() => return,
-        known = inner.outside.wait_for(Option::is_some) => if known.is_err() { return },
+        known = inner.external_addresses.wait_for(Option::is_some) => if known.is_err() { return },
     }
     let mut leadership = inner.leadership.clone();
-    let mut late = Late::default();
+    let mut stale_term = StaleTermDetector::default();
     loop {
         let term = tokio::select! {
             () = stop.cancelled() => return,
-            term = leadership.begun() => term,
+            term = leadership.wait_for_term() => term,
         };
         // To the servers all replicas are one instance, whose sessions are ordered by term.
         inner.instance = leadership.agent().unwrap_or(inner.instance);
-        inner.opened = inner.opened.max(u64::from(term) << TERM);
+        inner.last_session_number = inner.last_session_number.max(u64::from(term) << TERM_SHIFT_BITS);
         let began = Instant::now();
         let ended = tokio::select! {
             () = stop.cancelled() => return,
-            () = leadership.over(term) => {
+            () = leadership.wait_term_ended(term) => {
                 tracing::info!(term, "another replica is now the leader and publishes the catalog");
-                inner.answers.lost("another replica exports".to_owned());
+                inner.publisher.lost("another replica exports".to_owned());
                 continue;
             }
             ended = inner.session() => ended,
         };
         let Err(error) = ended;
-        let error = error.of(&inner.store);
-        if began.elapsed() > MOST {
+        let error = error.blame_expiry(&inner.store);
+        if began.elapsed() > MAX_RECONNECT_BACKOFF {
             backoff.reset();
         }
-        let pause = pause(&error, &mut backoff);
+        let pause = reconnect_delay(&error, &mut backoff);
         let instance = inner.instance;
-        if late.told(&error, instance, leadership.may_write(), Instant::now()) {
-            inner.opened += 1 << TERM;
+        if stale_term.observe(&error, instance, leadership.may_write(), Instant::now()) {
+            inner.last_session_number += 1 << TERM_SHIFT_BITS;
         }
         match &error {
-            StreamError::Fenced(by) => {
+            UplinkError::Fenced(by) => {
                 tracing::warn!(
                     %instance, reason = by,
                     "another agent of this cluster took over the session with the federation"
                 );
             }
-            StreamError::Held(by) => {
+            UplinkError::SessionHeld(by) => {
                 tracing::warn!(
                     %instance, reason = by, retry_in = ?pause,
                     "another agent of this cluster has the session with the federation"
                 );
             }
-            StreamError::OtherCluster(said) => {
+            UplinkError::OtherCluster(said) => {
                 tracing::error!(
                     reason = said, retry_in = ?pause,
                     "another Kubernetes cluster is a member of the federation under this name"
                 );
             }
-            StreamError::Removed { said, .. } => inner.removal.told(&inner.store.membership().cluster, said),
+            UplinkError::Removed { said, .. } => {
+                inner.removal.set_removed(&inner.store.membership().cluster, said)
+            }
             _ => {
                 tracing::info!(
                     error = %error, retry_in = ?pause,
@@ -147,7 +152,7 @@ pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
                 )
             }
         }
-        inner.answers.lost(error.to_string());
+        inner.publisher.lost(error.to_string());
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -157,47 +162,48 @@ pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
 
 /// Tracks since when the servers have rejected this leader in favor of a higher-numbered session of the same instance.
 #[derive(Debug, Default)]
-struct Late(Option<Instant>);
+struct StaleTermDetector(Option<Instant>);
 
-impl Late {
+impl StaleTermDetector {
     /// Whether the rejection has lasted longer than another replica could have held the Lease. Then the Lease's terms went
     /// backwards, because the cluster was restored from a backup.
-    fn told(&mut self, error: &StreamError, own: InstanceId, may_write: bool, now: Instant) -> bool {
-        let late = may_write && matches!(error, StreamError::Held(by) if by.contains(&own.to_string()));
-        self.0 = late.then(|| self.0.unwrap_or(now));
-        self.0.is_some_and(|since| now.duration_since(since) > leader_election::DURATION)
+    fn observe(&mut self, error: &UplinkError, own: InstanceId, may_write: bool, now: Instant) -> bool {
+        let stale_term =
+            may_write && matches!(error, UplinkError::SessionHeld(by) if by.contains(&own.to_string()));
+        self.0 = stale_term.then(|| self.0.unwrap_or(now));
+        self.0.is_some_and(|since| now.duration_since(since) > leader_election::LEASE_TTL)
     }
 }
 
 /// The delay before reconnecting. After being fenced it is a whole lease. A held session may be a leftover of this agent's
 /// previous process, which ends soon.
-fn pause(error: &StreamError, backoff: &mut Backoff) -> Duration {
+fn reconnect_delay(error: &UplinkError, backoff: &mut Backoff) -> Duration {
     match error {
-        StreamError::Fenced(_) => TTL + backoff.pause(),
-        StreamError::OtherCluster(_) => OTHER,
-        _ => backoff.pause(),
+        UplinkError::Fenced(_) => CLUSTER_LEASE_TTL + backoff.next_delay(),
+        UplinkError::OtherCluster(_) => OTHER_CLUSTER_RETRY_DELAY,
+        _ => backoff.next_delay(),
     }
 }
 
 impl ExportLoop {
-    fn upward(&mut self, server: &wire::Hello) -> Upward {
+    fn desired_upload(&mut self, server: &wire::Hello) -> CatalogUpload {
         let catalog = self.catalog.borrow_and_update().clone().unwrap_or_default();
         let lanes = self.lanes.borrow_and_update().clone();
-        let outside = self.outside.borrow_and_update().clone().unwrap_or_default();
+        let outside = self.external_addresses.borrow_and_update().clone().unwrap_or_default();
         self.own = self.own.with_roots(&self.roots.borrow_and_update().bundle).with_gateways(&outside);
-        let mut living = self.gateways.borrow_and_update().clone();
-        if !hello::has(server, hello::DRAINING_GATEWAYS) {
-            living = living.with_draining_as_ready();
+        let mut liveness = self.gateways.borrow_and_update().clone();
+        if !hello::has_feature(server, hello::FEATURE_DRAINING_GATEWAYS) {
+            liveness = liveness.with_draining_as_ready();
         }
-        let gateways = self.own.gateway_records(&living);
-        Upward { own: self.own.clone(), catalog, lanes, gateways }
+        let gateways = self.own.gateway_records(&liveness);
+        CatalogUpload { own: self.own.clone(), catalog, lanes, gateways }
     }
 
-    async fn session(&mut self) -> Result<std::convert::Infallible, StreamError> {
-        self.opened += 1;
-        let id = SessionId::numbered(self.opened, sealane_trust::random()?);
+    async fn session(&mut self) -> Result<std::convert::Infallible, UplinkError> {
+        self.last_session_number += 1;
+        let id = SessionId::numbered(self.last_session_number, sealane_trust::random()?);
         let federation = self.store.membership().federation;
-        let (sender, receiver) = mpsc::channel(OUTGOING);
+        let (sender, receiver) = mpsc::channel(OUTGOING_QUEUE_CAPACITY);
         let open = wire::Open {
             hello: Some(hello::hello(Some(federation))),
             session: id.0.to_vec(),
@@ -205,46 +211,48 @@ impl ExportLoop {
             uid: self.uid.as_ref().map(ToString::to_string),
         };
         send(&sender, Request::Open(open)).await?;
-        let mut client = CatalogClient::new(self.store.channel()?).max_decoding_message_size(MAX_MESSAGE);
+        let mut client =
+            CatalogClient::new(self.store.channel()?).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let opening = async {
             let mut replies = client.export(ReceiverStream::new(receiver)).await?.into_inner();
-            let server = opened(next(&mut replies).await?, federation)?;
-            let digested = self.upward(&server);
+            let server = check_server_hello(next(&mut replies).await?, federation)?;
+            let digested = self.desired_upload(&server);
             send(&sender, Request::Digests(digested.digests())).await?;
             match next(&mut replies).await? {
-                Reply::Want(want) => Ok((replies, Session::begin(digested, want)?, server)),
-                _ => Err(StreamError::Protocol("something else than the list of wanted parts".to_owned())),
+                Reply::Want(want) => Ok((replies, CatalogUploadSession::begin(digested, want)?, server)),
+                _ => Err(UplinkError::Protocol("something else than the list of wanted parts".to_owned())),
             }
         };
-        let (replies, session, server) =
-            timeout(OPENING, opening).await.unwrap_or(Err(StreamError::Silent(OPENING)))?;
-        self.answers.opened(id);
-        self.removal.over();
+        let (replies, session, server) = timeout(STREAM_OPEN_TIMEOUT, opening)
+            .await
+            .unwrap_or(Err(UplinkError::Timeout(STREAM_OPEN_TIMEOUT)))?;
+        self.publisher.opened(id);
+        self.removal.clear();
         tracing::info!(session = %id, "the session with the federation is open");
-        self.converse(session, server, sender, replies).await
+        self.run_session(session, server, sender, replies).await
     }
 
-    async fn converse(
+    async fn run_session(
         &mut self,
-        mut session: Session,
+        mut session: CatalogUploadSession,
         server: wire::Hello,
         sender: mpsc::Sender<wire::ExportRequest>,
         mut replies: Streaming<wire::ExportReply>,
-    ) -> Result<std::convert::Infallible, StreamError> {
-        let mut heartbeat = interval(HEARTBEAT);
+    ) -> Result<std::convert::Infallible, UplinkError> {
+        let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut again = interval_at(Instant::now() + AGAIN, AGAIN);
+        let mut retry_timer = interval_at(Instant::now() + REFUSED_RETRY_INTERVAL, REFUSED_RETRY_INTERVAL);
         let mut beats = 0;
-        let mut stored = Stored::default();
-        let mut heard = Instant::now();
+        let mut stored = StoredBundle::default();
+        let mut last_received = Instant::now();
         loop {
-            let desired = self.upward(&server);
+            let desired = self.desired_upload(&server);
             // Acknowledge both before and after the next write: a change may need no write at all.
             self.acknowledge(&mut session);
-            stored.follow(&session, &desired.own.bundle);
-            if let Some(mut write) = session.next(&desired) {
-                if !hello::has(&server, hello::LONG_NAMES) {
-                    compat::write(&mut write);
+            stored.update(&session, &desired.own.bundle);
+            if let Some(mut write) = session.next_write(&desired) {
+                if !hello::has_feature(&server, hello::FEATURE_LONG_NAMES) {
+                    compat::downgrade_catalog_write(&mut write);
                 }
                 send(&sender, Request::Write(write)).await?;
             }
@@ -254,37 +262,37 @@ impl ExportLoop {
                 // cannot starve them.
                 biased;
                 reply = next(&mut replies) => {
-                    heard = Instant::now();
+                    last_received = Instant::now();
                     let reply = reply?;
                     if let Some((sequence, missing)) = stored.holders(&reply) {
-                        self.answers.held(sequence, missing);
+                        self.publisher.set_bundle_holders(sequence, missing);
                     }
                     self.on_reply(&mut session, reply)?;
                 }
-                () = sleep_until(heard + SILENCE) => return Err(StreamError::Silent(SILENCE)),
+                () = sleep_until(last_received + SERVER_RESPONSE_TIMEOUT) => return Err(UplinkError::Timeout(SERVER_RESPONSE_TIMEOUT)),
                 _ = heartbeat.tick() => {
                     beats += 1;
-                    let asks = self.roots.borrow().matters && beats % ROOTS == 1;
-                    let published = stored.0.filter(|_| asks).map(|(_, revision)| revision.to_wire());
+                    let query_holders = self.roots.borrow().track_holders && beats % HEARTBEATS_PER_HOLDER_QUERY == 1;
+                    let published = stored.0.filter(|_| query_holders).map(|(_, revision)| revision.to_wire());
                     send(&sender, Request::Heartbeat(wire::Heartbeat { number: beats, published })).await?;
                 }
-                _ = again.tick() => session.again(),
-                changed = self.catalog.changed() => changed.map_err(|_| StreamError::Ended)?,
-                changed = self.lanes.changed() => changed.map_err(|_| StreamError::Ended)?,
-                () = watch_ext::next(&mut self.outside) => {}
-                () = watch_ext::next(&mut self.gateways) => {}
-                () = watch_ext::next(&mut self.roots) => {}
+                _ = retry_timer.tick() => session.retry_due(),
+                changed = self.catalog.changed() => changed.map_err(|_| UplinkError::Ended)?,
+                changed = self.lanes.changed() => changed.map_err(|_| UplinkError::Ended)?,
+                () = watch_ext::next_change(&mut self.external_addresses) => {}
+                () = watch_ext::next_change(&mut self.gateways) => {}
+                () = watch_ext::next_change(&mut self.roots) => {}
             }
         }
     }
 
-    fn acknowledge(&self, session: &mut Session) {
-        if let Some((catalog, revision)) = session.settle() {
-            self.answers.settled(&catalog.shards, revision);
+    fn acknowledge(&self, session: &mut CatalogUploadSession) {
+        if let Some((catalog, revision)) = session.take_acknowledged() {
+            self.publisher.on_acknowledged(&catalog.shards, revision);
         }
     }
 
-    fn on_reply(&self, session: &mut Session, reply: Reply) -> Result<(), StreamError> {
+    fn on_reply(&self, session: &mut CatalogUploadSession, reply: Reply) -> Result<(), UplinkError> {
         match reply {
             Reply::Written(written) => {
                 let done = session.on_written(written)?;
@@ -294,18 +302,18 @@ impl ExportLoop {
                 for refusal in done.parts.values().flatten() {
                     tracing::warn!(reason = refusal.message, "the federation rejected a change");
                 }
-                self.answers.written(done);
+                self.publisher.on_write_ack(done);
                 Ok(())
             }
             Reply::Heartbeat(ack) => {
-                self.answers.heard();
+                self.publisher.on_heartbeat();
                 if let Some(expiring) = ack.expiring {
-                    self.answers.expire(expiring.sentences);
+                    self.publisher.set_expiry_warnings(expiring.sentences);
                 }
                 Ok(())
             }
             Reply::Opened(_) | Reply::Want(_) => {
-                Err(StreamError::Protocol("duplicate opening message".to_owned()))
+                Err(UplinkError::Protocol("duplicate opening message".to_owned()))
             }
         }
     }
@@ -313,12 +321,12 @@ impl ExportLoop {
 
 /// The sequence number of the bundle that the servers have, and a revision at which they had it.
 #[derive(Debug, Default)]
-struct Stored(Option<(u64, Revision)>);
+struct StoredBundle(Option<(u64, Revision)>);
 
-impl Stored {
-    fn follow(&mut self, session: &Session, bundle: &Bundle) {
+impl StoredBundle {
+    fn update(&mut self, session: &CatalogUploadSession, bundle: &Bundle) {
         if self.0.is_none_or(|(sequence, _)| sequence != bundle.sequence) {
-            self.0 = session.stored(bundle).map(|revision| (bundle.sequence, revision));
+            self.0 = session.stored_revision(bundle).map(|revision| (bundle.sequence, revision));
         }
     }
 
@@ -331,14 +339,15 @@ impl Stored {
 }
 
 /// Validates the server's hello.
-fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamError> {
+fn check_server_hello(reply: Reply, federation: FederationId) -> Result<wire::Hello, UplinkError> {
     let Reply::Opened(opened) = reply else {
-        return Err(StreamError::Protocol("something else than an opening message".to_owned()));
+        return Err(UplinkError::Protocol("something else than an opening message".to_owned()));
     };
-    let theirs = opened.hello.unwrap_or_default();
-    hello::negotiate(&hello::hello(None), &theirs).map_err(sealane_agent_model::view::ViewError::from)?;
-    match hello::federation(&theirs)? {
-        Some(id) if id == federation => Ok(theirs),
+    let server_hello = opened.hello.unwrap_or_default();
+    hello::negotiate(&hello::hello(None), &server_hello)
+        .map_err(sealane_agent_model::view::ViewError::from)?;
+    match hello::federation(&server_hello)? {
+        Some(id) if id == federation => Ok(server_hello),
         found => Err(sealane_agent_model::view::ViewError::WrongFederation {
             found: found.map_or_else(|| "none".to_owned(), |id| id.to_string()),
             pinned: federation,
@@ -347,19 +356,19 @@ fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamE
     }
 }
 
-async fn send(sender: &mpsc::Sender<wire::ExportRequest>, kind: Request) -> Result<(), StreamError> {
+async fn send(sender: &mpsc::Sender<wire::ExportRequest>, kind: Request) -> Result<(), UplinkError> {
     let message = wire::ExportRequest { kind: Some(kind) };
     // A connection that accepts nothing for this long counts as dead.
-    match timeout(SILENCE, sender.send(message)).await {
+    match timeout(SERVER_RESPONSE_TIMEOUT, sender.send(message)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(StreamError::Ended),
-        Err(_) => Err(StreamError::Silent(SILENCE)),
+        Ok(Err(_)) => Err(UplinkError::Ended),
+        Err(_) => Err(UplinkError::Timeout(SERVER_RESPONSE_TIMEOUT)),
     }
 }
 
-async fn next(replies: &mut Streaming<wire::ExportReply>) -> Result<Reply, StreamError> {
-    let message = replies.message().await?.ok_or(StreamError::Ended)?;
-    message.kind.ok_or_else(|| StreamError::Protocol("an empty message".to_owned()))
+async fn next(replies: &mut Streaming<wire::ExportReply>) -> Result<Reply, UplinkError> {
+    let message = replies.message().await?.ok_or(UplinkError::Ended)?;
+    message.kind.ok_or_else(|| UplinkError::Protocol("an empty message".to_owned()))
 }
 
 #[cfg(test)]
@@ -368,9 +377,12 @@ mod tests {
     use sealane_core::reply::SessionError;
 
     #[test]
-    fn who_was_fenced_stays_away_for_a_lease() {
-        let status = |code, text: &str| StreamError::from(tonic::Status::new(code, text));
-        let pauses = |error: StreamError| pause(&error, &mut Backoff::new(FIRST, MOST)) >= TTL;
+    fn fenced_agent_waits_for_one_lease() {
+        let status = |code, text: &str| UplinkError::from(tonic::Status::new(code, text));
+        let pauses = |error: UplinkError| {
+            reconnect_delay(&error, &mut Backoff::new(INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF))
+                >= CLUSTER_LEASE_TTL
+        };
         assert!(pauses(status(
             tonic::Code::FailedPrecondition,
             "fenced: a newer session writes this catalog"
@@ -382,21 +394,26 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_its_own_later_session_shuts_out_overtakes_it_once_no_other_replica_can_have_opened_it() {
+    fn agent_overtakes_its_own_later_session_after_lease_ttl() {
         let (own, other) = (InstanceId([1; 16]), InstanceId([2; 16]));
         let held = |by: InstanceId| {
             let error = SessionError::Fenced { by, since_ms: 9 };
-            StreamError::from(tonic::Status::failed_precondition(format!("held: {error}")))
+            UplinkError::from(tonic::Status::failed_precondition(format!("held: {error}")))
         };
         let begun = Instant::now();
         let after = |duration| begun + duration;
-        let mut late = Late::default();
-        assert!(!late.told(&held(own), own, true, begun));
-        assert!(!late.told(&held(own), own, true, after(leader_election::DURATION)));
-        assert!(late.told(&held(own), own, true, after(leader_election::DURATION + FIRST)));
+        let mut stale_term = StaleTermDetector::default();
+        assert!(!stale_term.observe(&held(own), own, true, begun));
+        assert!(!stale_term.observe(&held(own), own, true, after(leader_election::LEASE_TTL)));
+        assert!(stale_term.observe(
+            &held(own),
+            own,
+            true,
+            after(leader_election::LEASE_TTL + INITIAL_RECONNECT_BACKOFF)
+        ));
         // A replica that may not write may have been replaced, and a copy of this agent is a different instance.
-        assert!(!late.told(&held(own), own, false, after(2 * leader_election::DURATION)));
-        assert!(!late.told(&held(other), own, true, after(3 * leader_election::DURATION)));
-        assert!(!late.told(&held(other), own, true, after(5 * leader_election::DURATION)));
+        assert!(!stale_term.observe(&held(own), own, false, after(2 * leader_election::LEASE_TTL)));
+        assert!(!stale_term.observe(&held(other), own, true, after(3 * leader_election::LEASE_TTL)));
+        assert!(!stale_term.observe(&held(other), own, true, after(5 * leader_election::LEASE_TTL)));
     }
 }

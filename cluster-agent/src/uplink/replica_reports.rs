@@ -9,9 +9,9 @@ mod encoding;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
-use sealane_agent_k8s::leader_election::ask_in_term;
+use sealane_agent_k8s::leader_election::leader_request;
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_core::labels::MANAGER;
+use sealane_core::labels::MANAGER_NAME;
 use sealane_core::name::Namespace;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
@@ -22,15 +22,15 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-const NAME: &str = "sealane-agent-reports";
+const REPORTS_CONFIG_MAP: &str = "sealane-agent-reports";
 /// The pause between two exchanges.
-const REST: Duration = Duration::from_secs(5);
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failed exchange.
-const AGAIN: Duration = Duration::from_secs(30);
+const EXCHANGE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The inputs and output of the report exchange.
 #[derive(Debug)]
-pub struct Exchange {
+pub struct ReplicaReportExchange {
     /// The agent's namespace.
     pub namespace: Namespace,
     /// The name of this agent replica.
@@ -42,21 +42,21 @@ pub struct Exchange {
 }
 
 /// Exchanges caller reports with the other replicas until stopped.
-pub async fn keep(client: Client, exchange: Exchange, stop: CancellationToken) {
+pub async fn run_report_exchange(client: Client, exchange: ReplicaReportExchange, stop: CancellationToken) {
     let maps: Api<ConfigMap> = Api::namespaced(client, exchange.namespace.as_str());
-    let mut told = String::new();
+    let mut last_problem = String::new();
     loop {
         let Some(done) = stop.run_until_cancelled(exchange.round(&maps)).await else { return };
-        let pause = if done.is_ok() { REST } else { AGAIN };
+        let pause = if done.is_ok() { EXCHANGE_INTERVAL } else { EXCHANGE_RETRY_DELAY };
         let problem = done.err().unwrap_or_default();
-        if !problem.is_empty() && problem != told {
+        if !problem.is_empty() && problem != last_problem {
             tracing::warn!(
                 problem,
                 "if the agent has several replicas, `sealane explain` and the conditions of AccessPolicies may lack \
                  callers that proxies report"
             );
         }
-        told = problem;
+        last_problem = problem;
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep(pause) => {}
@@ -64,36 +64,46 @@ pub async fn keep(client: Client, exchange: Exchange, stop: CancellationToken) {
     }
 }
 
-impl Exchange {
+impl ReplicaReportExchange {
     /// Reads the other replicas' reports, and writes this replica's if it changed.
     async fn round(&self, maps: &Api<ConfigMap>) -> Result<(), String> {
-        let found = ask_in_term(&format!("read the ConfigMap {NAME}"), maps.get_opt(NAME)).await?.flatten();
+        let found = leader_request(
+            &format!("read the ConfigMap {REPORTS_CONFIG_MAP}"),
+            maps.get_opt(REPORTS_CONFIG_MAP),
+        )
+        .await?
+        .flatten();
         let is_there = found.is_some();
         let texts = found.and_then(|map| map.data).unwrap_or_default();
         let now = clock::now();
-        let (others, flaw) = encoding::read(&texts, &self.replica, now);
-        watch_ext::tell(&self.others, others);
+        let (others, parse_error) = encoding::read(&texts, &self.replica, now);
+        watch_ext::send_if_changed(&self.others, others);
         let text = encoding::write(self.proxies.borrow().values(), now);
-        if let Some(change) = change(&texts, &self.replica, &text) {
+        if let Some(change) = merge_patch(&texts, &self.replica, &text) {
             if !is_there {
                 return Err(format!(
-                    "there is no ConfigMap {NAME}: install the chart sealane-cluster in the agent's version"
+                    "there is no ConfigMap {REPORTS_CONFIG_MAP}: install the chart sealane-cluster in the agent's version"
                 ));
             }
-            let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
+            let params =
+                PatchParams { field_manager: Some(MANAGER_NAME.to_owned()), ..PatchParams::default() };
             let patch = Patch::Merge(change);
             // After a write conflict, the next round writes again.
-            ask_in_term(&format!("write the ConfigMap {NAME}"), maps.patch(NAME, &params, &patch)).await?;
+            leader_request(
+                &format!("write the ConfigMap {REPORTS_CONFIG_MAP}"),
+                maps.patch(REPORTS_CONFIG_MAP, &params, &patch),
+            )
+            .await?;
         }
-        flaw.map_or(Ok(()), Err)
+        parse_error.map_or(Ok(()), Err)
     }
 }
 
 /// The merge patch that sets a replica's report; `None` if it is current. An empty report removes the key.
-fn change(texts: &BTreeMap<String, String>, replica: &str, text: &str) -> Option<Value> {
+fn merge_patch(texts: &BTreeMap<String, String>, replica: &str, text: &str) -> Option<Value> {
     let text = (!text.is_empty()).then_some(text);
-    let is_said = texts.get(replica).map(String::as_str) == text;
-    (!is_said).then(|| json!({ "data": { replica: text } }))
+    let is_current = texts.get(replica).map(String::as_str) == text;
+    (!is_current).then(|| json!({ "data": { replica: text } }))
 }
 
 #[cfg(test)]
@@ -105,9 +115,9 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     #[test]
-    fn a_replica_changes_its_own_key_and_takes_it_away_when_it_has_nothing_to_say() {
+    fn replica_updates_its_own_key_and_removes_it_when_empty() {
         let texts = BTreeMap::from([("agent-1".to_owned(), "said".to_owned())]);
-        let change = |replica, text| change(&texts, replica, text);
+        let change = |replica, text| merge_patch(&texts, replica, text);
         assert_eq!(change("agent-1", "new"), Some(json!({ "data": { "agent-1": "new" } })));
         assert_eq!(change("agent-1", ""), Some(json!({ "data": { "agent-1": null } })));
         assert_eq!(change("agent-2", "said"), Some(json!({ "data": { "agent-2": "said" } })));
@@ -116,12 +126,12 @@ mod tests {
 
     /// A mock API server with the ConfigMap's data, and an optional error for the next write.
     #[derive(Default)]
-    struct Server {
+    struct MockConfigMapServer {
         data: Option<Value>,
         refusal: Option<StatusCode>,
     }
 
-    impl Server {
+    impl MockConfigMapServer {
         fn answer(&mut self, written: Option<Value>) -> (StatusCode, Value) {
             let refused = written.as_ref().and_then(|_| self.refusal.take());
             let missing = self.data.is_none().then_some(StatusCode::NOT_FOUND);
@@ -134,13 +144,13 @@ mod tests {
             if let Some(written) = written {
                 self.data = Some(written["data"].clone());
             }
-            (StatusCode::OK, json!({"metadata": {"name": NAME}, "data": self.data}))
+            (StatusCode::OK, json!({"metadata": {"name": REPORTS_CONFIG_MAP}, "data": self.data}))
         }
     }
 
     #[tokio::test]
-    async fn a_configmap_that_is_made_anew_gets_what_is_still_to_be_said() {
-        let server: Arc<Mutex<Server>> = Arc::default();
+    async fn recreated_configmap_gets_the_current_report() {
+        let server: Arc<Mutex<MockConfigMapServer>> = Arc::default();
         let state = server.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let state = state.clone();
@@ -156,7 +166,7 @@ mod tests {
         });
         let maps: Api<ConfigMap> = Api::namespaced(Client::new(service, "default"), "sealane-system");
         let called = encoding::tests::called();
-        let exchange = Exchange {
+        let exchange = ReplicaReportExchange {
             namespace: "sealane-system".parse().unwrap(),
             replica: "agent-1".to_owned(),
             proxies: watch::Sender::new(BTreeMap::from([(1, called)])).subscribe(),
@@ -168,7 +178,8 @@ mod tests {
         };
         assert!(exchange.round(&maps).await.unwrap_err().starts_with("there is no ConfigMap"));
         for _ in 0..2 {
-            *server.lock().unwrap() = Server { data: Some(json!({})), refusal: Some(StatusCode::CONFLICT) };
+            *server.lock().unwrap() =
+                MockConfigMapServer { data: Some(json!({})), refusal: Some(StatusCode::CONFLICT) };
             assert_eq!(exchange.round(&maps).await, Ok(()), "a conflict is no failure");
             assert!(!has_said());
             assert_eq!(exchange.round(&maps).await, Ok(()));

@@ -2,7 +2,7 @@
 
 use super::access_report::AccessLines;
 use sealane_agent_model::desired::refusal;
-use sealane_agent_source::Mistakes;
+use sealane_agent_source::SourceErrors;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
 use sealane_proto::service_errors;
@@ -13,63 +13,63 @@ use tokio::sync::watch;
 
 /// The channels with this cluster's service errors.
 #[derive(Debug, Clone)]
-pub struct Troubles {
+pub struct ServiceErrorReceivers {
     /// Errors in the services' objects.
-    pub mistakes: watch::Receiver<Arc<Mistakes>>,
+    pub source_errors: watch::Receiver<Arc<SourceErrors>>,
     /// Errors of exported services, including those in their objects.
     pub exports: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
     /// Errors that block imports, from the cluster's objects.
-    pub shown: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
+    pub sink_errors: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
     /// Exports that the servers reject.
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
     /// The effect of policies on the callers of exports.
     pub access: watch::Receiver<Arc<AccessLines>>,
 }
 
-impl Troubles {
+impl ServiceErrorReceivers {
     /// A copy for a new stream. Its server knows no errors yet, so all existing ones count as changed.
-    pub(super) fn anew(&self) -> Self {
-        let mut troubles = self.clone();
-        begin(&mut troubles.mistakes);
-        begin(&mut troubles.exports);
-        begin(&mut troubles.shown);
-        begin(&mut troubles.refused);
-        begin(&mut troubles.access);
-        troubles
+    pub(super) fn for_new_stream(&self) -> Self {
+        let mut receivers = self.clone();
+        mark_changed_if_nonempty(&mut receivers.source_errors);
+        mark_changed_if_nonempty(&mut receivers.exports);
+        mark_changed_if_nonempty(&mut receivers.sink_errors);
+        mark_changed_if_nonempty(&mut receivers.refused);
+        mark_changed_if_nonempty(&mut receivers.access);
+        receivers
     }
 
     /// Waits until any of the errors changes. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
-            () = watch_ext::next(&mut self.mistakes) => {}
-            () = watch_ext::next(&mut self.exports) => {}
-            () = watch_ext::next(&mut self.shown) => {}
-            () = watch_ext::next(&mut self.refused) => {}
-            () = watch_ext::next(&mut self.access) => {}
+            () = watch_ext::next_change(&mut self.source_errors) => {}
+            () = watch_ext::next_change(&mut self.exports) => {}
+            () = watch_ext::next_change(&mut self.sink_errors) => {}
+            () = watch_ext::next_change(&mut self.refused) => {}
+            () = watch_ext::next_change(&mut self.access) => {}
         }
     }
 
     /// Renders all errors as the text that the servers expect.
-    pub(super) fn say(&mut self) -> String {
-        let mistakes = self.mistakes.borrow_and_update().clone();
-        let mut all = mistakes.services.clone();
+    pub(super) fn render(&mut self) -> String {
+        let errors = self.source_errors.borrow_and_update().clone();
+        let mut all = errors.services.clone();
         all.extend(BTreeMap::clone(&self.exports.borrow_and_update()));
         let refused = self.refused.borrow_and_update().clone();
         let refused = refused.iter().map(|(service, why)| (service.clone(), refusal(&why.message)));
-        let shown = BTreeMap::clone(&self.shown.borrow_and_update());
-        for (service, why) in refused.chain(shown) {
+        let sink_errors = BTreeMap::clone(&self.sink_errors.borrow_and_update());
+        for (service, why) in refused.chain(sink_errors) {
             // Errors that block the service come first.
             let said = all.entry(service).or_default();
             *said = if said.is_empty() { why } else { format!("{why}; {said}") };
         }
-        let said = service_errors::say(&mistakes.unread, &all, &mistakes.others);
-        service_errors::with_access(said, &self.access.borrow_and_update())
+        let said = service_errors::format_report(&errors.unread, &all, &errors.others);
+        service_errors::append_access_lines(said, &self.access.borrow_and_update())
     }
 }
 
-fn begin<T: Default + PartialEq>(told: &mut watch::Receiver<Arc<T>>) {
-    told.mark_unchanged();
-    if **told.borrow() != T::default() {
-        told.mark_changed();
+fn mark_changed_if_nonempty<T: Default + PartialEq>(channel: &mut watch::Receiver<Arc<T>>) {
+    channel.mark_unchanged();
+    if **channel.borrow() != T::default() {
+        channel.mark_changed();
     }
 }

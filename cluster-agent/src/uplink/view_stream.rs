@@ -1,16 +1,18 @@
 //! The view stream, which receives this cluster's view from a federation server.
 
-use super::service_problems::Troubles;
-use super::view_persist::OnDisk;
-use super::{FIRST, MAX_MESSAGE, MOST, OPENING, StreamError};
-use crate::connection_stats::Sources;
-use crate::uplink::diagnostics::Answers;
-use sealane_agent_identity::federation_client::Store;
-use sealane_agent_identity::removal::Removal;
+use super::service_problems::ServiceErrorReceivers;
+use super::view_persist::ViewDiskStatus;
+use super::{
+    INITIAL_RECONNECT_BACKOFF, MAX_MESSAGE_BYTES, MAX_RECONNECT_BACKOFF, STREAM_OPEN_TIMEOUT, UplinkError,
+};
+use crate::connection_stats::SummarySources;
+use crate::uplink::diagnostics::QueryHandler;
+use sealane_agent_identity::federation_client::FederationClient;
+use sealane_agent_identity::removal::RemovalSignal;
 use sealane_agent_identity::removal_notice;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::timestamp::rfc3339;
-use sealane_agent_model::view::{Held, Origin, Receiver, Step};
+use sealane_agent_model::view::{CachedView, ViewOrigin, ViewReceiver, ViewReceiverStep};
 use sealane_core::time::{Millis, Revision};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
@@ -30,36 +32,36 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-const OUTGOING: usize = 4;
+const OUTGOING_QUEUE_CAPACITY: usize = 4;
 /// Query answer parts that may wait for the outgoing queue.
-const ANSWERS: usize = 2;
+const ANSWER_QUEUE_CAPACITY: usize = 2;
 /// The minimum interval between `Applied` messages. The latest one supersedes all earlier ones.
-const TELL: Duration = Duration::from_millis(50);
+const MIN_ACK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The inputs and outputs of the view stream.
 #[derive(Debug)]
-pub struct WatchLoop {
+pub struct ViewWatchLoop {
     /// The federation client.
-    pub store: Arc<Store>,
+    pub store: Arc<FederationClient>,
     /// Publishes the view, and holds the initial one.
-    pub held: watch::Sender<Arc<Held>>,
+    pub cached_view: watch::Sender<Arc<CachedView>>,
     /// Only the leader reports how the view was applied, since only it writes and sees conflicts.
     pub leadership: Leadership,
     /// This cluster's service errors, to report to the servers.
-    pub troubles: Troubles,
+    pub service_errors: ServiceErrorReceivers,
     /// Publishes the state of the stream.
-    pub told: watch::Sender<ViewStream>,
+    pub stream_state: watch::Sender<ViewStreamState>,
     /// Publishes whether this cluster was removed.
-    pub removal: Removal,
+    pub removal: RemovalSignal,
     /// The inputs of the summaries about this cluster's proxies.
-    pub summaries: Sources,
+    pub summaries: SummarySources,
     /// Answers operators' diagnostic queries.
-    pub answers: Answers,
+    pub queries: QueryHandler,
 }
 
 /// The state of the view stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ViewStream {
+pub struct ViewStreamState {
     connected: bool,
     since: Millis,
     error: Option<String>,
@@ -69,7 +71,7 @@ pub struct ViewStream {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ViewReport {
     /// `nothing`, `disk` (no server has answered since the start) or `store`.
-    pub origin: Origin,
+    pub origin: ViewOrigin,
     /// Whether the view stream is connected.
     pub connected: bool,
     /// When the stream last went up or down.
@@ -90,20 +92,20 @@ pub struct ViewReport {
     pub disk_error: Option<String>,
 }
 
-impl Default for ViewStream {
+impl Default for ViewStreamState {
     fn default() -> Self {
-        ViewStream { connected: false, since: clock::now(), error: None }
+        ViewStreamState { connected: false, since: clock::now(), error: None }
     }
 }
 
-impl ViewStream {
+impl ViewStreamState {
     /// Records that a view arrived. Returns whether the stream was down before.
-    fn came(&mut self) -> bool {
-        let news = !self.connected;
-        if news {
-            *self = ViewStream { connected: true, since: clock::now(), error: None };
+    fn on_view(&mut self) -> bool {
+        let changed = !self.connected;
+        if changed {
+            *self = ViewStreamState { connected: true, since: clock::now(), error: None };
         }
-        news
+        changed
     }
 
     fn lost(&mut self, error: String) {
@@ -121,16 +123,16 @@ impl ViewStream {
 
     /// The view's section of `/status`.
     #[must_use]
-    pub fn report(&self, held: &Held, on_disk: &OnDisk) -> ViewReport {
+    pub fn report(&self, cached_view: &CachedView, on_disk: &ViewDiskStatus) -> ViewReport {
         ViewReport {
-            origin: held.origin,
+            origin: cached_view.origin,
             connected: self.connected,
             since: rfc3339(self.since),
-            revision: held.revision.to_string(),
-            kept_revision: on_disk.revision_of(held).to_string(),
+            revision: cached_view.revision.to_string(),
+            kept_revision: on_disk.revision_of(cached_view).to_string(),
             ephemeral: on_disk.ephemeral,
-            imports: held.imports().count(),
-            peers: held.peers().filter(|peer| peer.is_partner()).count(),
+            imports: cached_view.imports().count(),
+            peers: cached_view.peers().filter(|peer| peer.is_partner()).count(),
             error: self.error.clone(),
             disk_error: on_disk.error.clone(),
         }
@@ -138,8 +140,8 @@ impl ViewStream {
 }
 
 /// Runs the view stream until stopped.
-pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
-    let mut backoff = Backoff::new(FIRST, MOST);
+pub async fn run_view_stream(inner: ViewWatchLoop, stop: CancellationToken) {
+    let mut backoff = Backoff::new(INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF);
     loop {
         let began = Instant::now();
         let ended = tokio::select! {
@@ -147,21 +149,21 @@ pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
             ended = inner.stream() => ended,
         };
         let Err(error) = ended;
-        let error = error.of(&inner.store);
-        if began.elapsed() > MOST {
+        let error = error.blame_expiry(&inner.store);
+        if began.elapsed() > MAX_RECONNECT_BACKOFF {
             backoff.reset();
         }
-        let pause = backoff.pause();
+        let pause = backoff.next_delay();
         match &error {
-            StreamError::View(_) => {
+            UplinkError::View(_) => {
                 tracing::warn!(
                     error = %error,
                     "a federation server sent an invalid view: keeping the last valid one"
                 )
             }
-            StreamError::Removed { said, goodbye: signed } => {
-                inner.removal.told(&inner.store.membership().cluster, said);
-                removal_notice::heed(signed, &inner.store, &inner.held);
+            UplinkError::Removed { said, goodbye: signed } => {
+                inner.removal.set_removed(&inner.store.membership().cluster, said);
+                removal_notice::apply_goodbye(signed, &inner.store, &inner.cached_view);
             }
             _ => {
                 tracing::info!(
@@ -170,7 +172,7 @@ pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
                 )
             }
         }
-        inner.told.send_modify(|stream| stream.lost(error.to_string()));
+        inner.stream_state.send_modify(|stream| stream.lost(error.to_string()));
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -178,67 +180,78 @@ pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
     }
 }
 
-impl WatchLoop {
-    async fn stream(&self) -> Result<std::convert::Infallible, StreamError> {
+impl ViewWatchLoop {
+    async fn stream(&self) -> Result<std::convert::Infallible, UplinkError> {
         let membership = self.store.membership();
-        let held = self.held.borrow().clone();
-        let mut receiver = Receiver::new(membership.federation, membership.cluster, held);
-        let (sender, requests) = mpsc::channel(OUTGOING);
+        let cached_view = self.cached_view.borrow().clone();
+        let mut receiver = ViewReceiver::new(membership.federation, membership.cluster, cached_view);
+        let (sender, requests) = mpsc::channel(OUTGOING_QUEUE_CAPACITY);
         send(&sender, Request::Subscribe(receiver.subscribe())).await?;
-        let mut client = DiscoveryClient::new(self.store.channel()?).max_decoding_message_size(MAX_MESSAGE);
-        let call = timeout(OPENING, client.watch(ReceiverStream::new(requests))).await;
-        let mut replies = call.map_err(|_| StreamError::Silent(OPENING))??.into_inner();
-        let mut troubles = self.troubles.anew();
+        let mut client =
+            DiscoveryClient::new(self.store.channel()?).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let call = timeout(STREAM_OPEN_TIMEOUT, client.watch(ReceiverStream::new(requests))).await;
+        let mut replies = call.map_err(|_| UplinkError::Timeout(STREAM_OPEN_TIMEOUT))??.into_inner();
+        let mut service_errors = self.service_errors.for_new_stream();
         let mut leadership = self.leadership.clone();
         let mut term = leadership.term();
-        let (mut untold, mut next) = (false, Instant::now());
-        let (mut pace, mut listens) = (self.summaries.pace(), false);
-        let (answered, answers) = mpsc::channel(ANSWERS);
-        let mut passing = pin!(pass_on(answers, sender.clone()));
+        let (mut ack_pending, mut next) = (false, Instant::now());
+        let (mut schedule, mut accepts_summaries) = (self.summaries.schedule(), false);
+        let (answered, answers) = mpsc::channel(ANSWER_QUEUE_CAPACITY);
+        let mut forwarding = pin!(forward_answers(answers, sender.clone()));
         loop {
-            if untold && Instant::now() >= next {
+            if ack_pending && Instant::now() >= next {
                 // If the queue is full, retry next time.
-                untold = term.is_some() && !applied(&sender, self.held.borrow().revision, troubles.say());
-                next = Instant::now() + TELL;
+                ack_pending = term.is_some()
+                    && !try_send_applied(
+                        &sender,
+                        self.cached_view.borrow().revision,
+                        service_errors.render(),
+                    );
+                next = Instant::now() + MIN_ACK_INTERVAL;
             }
             let message = tokio::select! {
-                message = replies.message() => Some(message?.ok_or(StreamError::Ended)?),
-                () = troubles.changed() => None,
-                () = leadership.other_than(term) => None,
-                () = sleep_until(next), if untold => None,
-                error = &mut passing => return Err(error),
-                () = pace.due(), if listens => {
-                    pace.tells();
-                    self.sum_up(&sender, term.is_some());
+                message = replies.message() => Some(message?.ok_or(UplinkError::Ended)?),
+                () = service_errors.changed() => None,
+                () = leadership.wait_term_changed(term) => None,
+                () = sleep_until(next), if ack_pending => None,
+                error = &mut forwarding => return Err(error),
+                () = schedule.due(), if accepts_summaries => {
+                    schedule.mark_sent();
+                    self.send_summary(&sender, term.is_some());
                     continue;
                 }
             };
             term = leadership.term();
             let Some(message) = message else {
-                untold = true;
+                ack_pending = true;
                 continue;
             };
-            let kind = message.kind.ok_or_else(|| StreamError::Protocol("an empty message".to_owned()))?;
+            let kind = message.kind.ok_or_else(|| UplinkError::Protocol("an empty message".to_owned()))?;
             match &kind {
                 Reply::Subscribed(theirs) => {
-                    listens = theirs.hello.as_ref().is_some_and(|h| hello::has(h, hello::SUMMARIES));
+                    accepts_summaries = theirs
+                        .hello
+                        .as_ref()
+                        .is_some_and(|h| hello::has_feature(h, hello::FEATURE_SUMMARIES));
                 }
-                Reply::Ask(ask) => self.answers.take(ask.clone(), answered.clone()),
+                Reply::Ask(ask) => self.queries.handle(ask.clone(), answered.clone()),
                 Reply::Servers(list) => {
                     self.store
-                        .update_servers(field::present(list.revision, "servers.revision")?, &list.addresses);
+                        .update_servers(field::required(list.revision, "servers.revision")?, &list.addresses);
                 }
                 _ => {}
             }
             match receiver.on(kind) {
-                Ok(Step::Wait) => {}
-                Ok(Step::Publish(held)) => {
-                    self.told.send_if_modified(ViewStream::came);
-                    self.held.send_replace(held);
-                    untold = true;
+                Ok(ViewReceiverStep::Wait) => {}
+                Ok(ViewReceiverStep::Publish(cached_view)) => {
+                    self.stream_state.send_if_modified(ViewStreamState::on_view);
+                    self.cached_view.send_replace(cached_view);
+                    ack_pending = true;
                 }
-                Ok(Step::Report(report)) => send(&sender, Request::CheckpointReport(report)).await?,
-                Ok(Step::Resubscribe(reason)) => {
+                Ok(ViewReceiverStep::Report(report)) => {
+                    send(&sender, Request::CheckpointReport(report)).await?
+                }
+                Ok(ViewReceiverStep::Resubscribe(reason)) => {
                     tracing::info!(
                         reason,
                         "the federation server cannot resume the view: resyncing by digests"
@@ -246,7 +259,7 @@ impl WatchLoop {
                     send(&sender, Request::Subscribe(receiver.resubscribe())).await?;
                 }
                 Err(error) => {
-                    applied(&sender, self.held.borrow().revision, error.to_string());
+                    try_send_applied(&sender, self.cached_view.borrow().revision, error.to_string());
                     // The refusal should reach the server before the stream is dropped.
                     tokio::task::yield_now().await;
                     return Err(error.into());
@@ -256,9 +269,9 @@ impl WatchLoop {
     }
 
     /// Sends the summary of proxy stats. If the queue is full it is dropped, and the next one replaces it.
-    fn sum_up(&self, sender: &mpsc::Sender<wire::WatchRequest>, leads: bool) {
-        let held = self.held.borrow().clone();
-        let summary = self.summaries.summary(&held, leads);
+    fn send_summary(&self, sender: &mpsc::Sender<wire::WatchRequest>, is_leader: bool) {
+        let cached_view = self.cached_view.borrow().clone();
+        let summary = self.summaries.summary(&cached_view, is_leader);
         if sender.try_send(wire::WatchRequest { kind: Some(Request::Summary(summary.to_wire())) }).is_err() {
             tracing::debug!("the federation server is not reading: a summary was dropped");
         }
@@ -266,10 +279,10 @@ impl WatchLoop {
 }
 
 /// Forwards query answers to the server, with backpressure, until sending fails.
-async fn pass_on(
+async fn forward_answers(
     mut answers: mpsc::Receiver<Answer>,
     sender: mpsc::Sender<wire::WatchRequest>,
-) -> StreamError {
+) -> UplinkError {
     while let Some(answer) = answers.recv().await {
         if let Err(error) = send(&sender, Request::Answer(answer)).await {
             return error;
@@ -279,12 +292,12 @@ async fn pass_on(
 }
 
 /// Sends an `Applied` message. Returns false if the queue is full because the server is not reading.
-fn applied(sender: &mpsc::Sender<wire::WatchRequest>, revision: Revision, error: String) -> bool {
+fn try_send_applied(sender: &mpsc::Sender<wire::WatchRequest>, revision: Revision, error: String) -> bool {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let applied = wire::Applied { revision: Some(revision.to_wire()), error, version };
     sender.try_send(wire::WatchRequest { kind: Some(Request::Applied(applied)) }).is_ok()
 }
 
-async fn send(sender: &mpsc::Sender<wire::WatchRequest>, kind: Request) -> Result<(), StreamError> {
-    sender.send(wire::WatchRequest { kind: Some(kind) }).await.map_err(|_| StreamError::Ended)
+async fn send(sender: &mpsc::Sender<wire::WatchRequest>, kind: Request) -> Result<(), UplinkError> {
+    sender.send(wire::WatchRequest { kind: Some(kind) }).await.map_err(|_| UplinkError::Ended)
 }

@@ -1,29 +1,36 @@
 //! Admin commands: tokens and cluster removal. Each runs at most once per idempotency key, however late the retry: the
 //! latest replies are cached, and commands issued before the oldest cached one are refused.
 
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::{issuer, join, readmit};
 use crate::apply::events::ClusterFact;
-use crate::command::{ADMIN_SKEW_MS, AdminAction, issued};
+use crate::command::{ADMIN_CLOCK_SKEW_WINDOW_MS, AdminAction, issued_at};
 use crate::identity::{ClusterId, ServerId};
 use crate::name::{ClusterName, ServiceAccount};
 use crate::reply::{Refusal, RefusalCode, Reply};
-use crate::state::{ADMIN_RESULTS, AdminKey, AdminResult, Grant, Hash, RecordKey, Token, TokenScope};
+use crate::state::{
+    AdminKey, AdminResult, Hash, JoinTokenRecord, MAX_ADMIN_RESULTS, NamespaceGrant, RecordKey, TokenScope,
+};
 use crate::time::Millis;
 use std::sync::Arc;
 
 /// Maximum number of stored tokens, including consumed ones.
 const MAX_TOKENS: usize = 10_000;
 /// How long an expired token is retained, so that its consumer can retry and other callers get an "expired" error.
-const TOKEN_KEPT_MS: u64 = 24 * 3600 * 1000;
+const TOKEN_RETENTION_PERIOD_MS: u64 = 24 * 3600 * 1000;
 
 /// Runs the action, or returns the cached reply for this idempotency key.
-pub(super) fn once(draft: &mut Draft, by: &ServiceAccount, key: [u8; 16], action: &AdminAction) -> Reply {
-    let own = |kept: &&Arc<AdminResult>| kept.key == key && kept.by == *by;
-    if let Some(kept) = draft.state.admin_results.values().find(own) {
-        return kept.reply.clone();
+pub(super) fn run_idempotent(
+    draft: &mut StateDraft,
+    by: &ServiceAccount,
+    key: [u8; 16],
+    action: &AdminAction,
+) -> Reply {
+    let own = |cached: &&Arc<AdminResult>| cached.key == key && cached.by == *by;
+    if let Some(cached) = draft.state.admin_results.values().find(own) {
+        return cached.reply.clone();
     }
-    if issued(&key) < draft.state.meta.admin_floor {
+    if issued_at(&key) < draft.state.meta.admin_floor {
         let rule = "this command was sent so long ago that the federation no longer knows whether it was applied. \
              This attempt changed nothing: check the result, and run the command again if it is still \
              needed";
@@ -33,19 +40,19 @@ pub(super) fn once(draft: &mut Draft, by: &ServiceAccount, key: [u8; 16], action
         Ok(reply) => reply,
         Err(refusal) => Reply::Refused(refusal),
     };
-    keep(draft, AdminResult { by: by.clone(), key, reply: reply.clone() });
+    cache_result(draft, AdminResult { by: by.clone(), key, reply: reply.clone() });
     reply
 }
 
-fn keep(draft: &mut Draft, result: AdminResult) {
-    let place = AdminKey(draft.state.meta.revision.index);
-    draft.state.admin_results.insert(place, Arc::new(result));
-    draft.dirty.insert(RecordKey::AdminResult(place));
-    while draft.state.admin_results.len() > ADMIN_RESULTS {
+fn cache_result(draft: &mut StateDraft, result: AdminResult) {
+    let result_key = AdminKey(draft.state.meta.revision.index);
+    draft.state.admin_results.insert(result_key, Arc::new(result));
+    draft.dirty.insert(RecordKey::AdminResult(result_key));
+    while draft.state.admin_results.len() > MAX_ADMIN_RESULTS {
         let Some(oldest) = draft.state.admin_results.get_min().map(|(key, _)| *key) else { return };
         if let Some(evicted) = draft.state.admin_results.remove(&oldest) {
             // A client clock that is far ahead must not lock out other administrators.
-            let issued = issued(&evicted.key).min(draft.now().plus(ADMIN_SKEW_MS));
+            let issued = issued_at(&evicted.key).min(draft.now().plus(ADMIN_CLOCK_SKEW_WINDOW_MS));
             let floor = draft.state.meta.admin_floor.max(issued.plus(1));
             draft.state.meta.admin_floor = floor;
         }
@@ -53,22 +60,22 @@ fn keep(draft: &mut Draft, result: AdminResult) {
     }
 }
 
-fn run(draft: &mut Draft, action: &AdminAction) -> Result<Reply, Refusal> {
+fn run(draft: &mut StateDraft, action: &AdminAction) -> Result<Reply, Refusal> {
     match action {
         AdminAction::CreateToken { hash, scope, expires } => create_token(draft, *hash, scope, *expires),
         AdminAction::RemoveCluster { name } => remove_cluster(draft, name),
         AdminAction::AddCluster(add) => issuer::add(draft, add),
-        AdminAction::EndAdmission { name } => issuer::end(draft, name),
+        AdminAction::EndAdmission { name } => issuer::end_declared_admission(draft, name),
     }
 }
 
 fn create_token(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     hash: Hash,
     scope: &TokenScope,
     expires: Millis,
 ) -> Result<Reply, Refusal> {
-    forget_tokens(draft);
+    prune_expired_tokens(draft);
     if expires <= draft.now() {
         return Err(Refusal::new(
             RefusalCode::Invalid,
@@ -87,34 +94,34 @@ fn create_token(
     }
     let scope = match scope {
         TokenScope::Cluster { name, trust_domain, exports, imports } => {
-            sound_grant(exports)?;
-            sound_grant(imports)?;
-            join::free(&draft.state, name, trust_domain)?;
-            issuer::not_added(&draft.state, name)?;
+            validate_grant(exports)?;
+            validate_grant(imports)?;
+            join::check_name_available(&draft.state, name, trust_domain)?;
+            issuer::check_no_admission(&draft.state, name)?;
             scope.clone()
         }
-        TokenScope::Server { id } => TokenScope::Server { id: server_id(draft, *id)? },
+        TokenScope::ServerRecord { id } => TokenScope::ServerRecord { id: allocate_server_id(draft, *id)? },
         TokenScope::Member { id } => {
             let member = readmit::member(&draft.state, *id)?;
-            issuer::not_added(&draft.state, &member.name)?;
+            issuer::check_no_admission(&draft.state, &member.name)?;
             scope.clone()
         }
     };
     let server = match &scope {
-        TokenScope::Server { id } => Some(*id),
+        TokenScope::ServerRecord { id } => Some(*id),
         TokenScope::Cluster { .. } | TokenScope::Member { .. } => None,
     };
-    draft.state.tokens.insert(hash, Arc::new(Token { hash, scope, expires, consumed: None }));
-    draft.dirty.insert(RecordKey::Token(hash));
+    draft.state.tokens.insert(hash, Arc::new(JoinTokenRecord { hash, scope, expires, consumed: None }));
+    draft.dirty.insert(RecordKey::JoinTokenRecord(hash));
     Ok(Reply::TokenCreated { server })
 }
 
-pub(super) fn sound_grant(grant: &Grant) -> Result<(), Refusal> {
-    grant.flaw().map_or(Ok(()), |flaw| Err(Refusal::new(RefusalCode::Invalid, flaw)))
+pub(super) fn validate_grant(grant: &NamespaceGrant) -> Result<(), Refusal> {
+    grant.validation_error().map_or(Ok(()), |flaw| Err(Refusal::new(RefusalCode::Invalid, flaw)))
 }
 
 /// Allocates a new server's id: the next one, or `wanted` if it was never used.
-fn server_id(draft: &mut Draft, wanted: ServerId) -> Result<ServerId, Refusal> {
+fn allocate_server_id(draft: &mut StateDraft, wanted: ServerId) -> Result<ServerId, Refusal> {
     let next = draft.state.meta.next_server;
     let id = if wanted.0 == 0 { next } else { wanted.0 };
     if id < next {
@@ -127,25 +134,26 @@ fn server_id(draft: &mut Draft, wanted: ServerId) -> Result<ServerId, Refusal> {
     Ok(ServerId(id))
 }
 
-fn forget_tokens(draft: &mut Draft) {
+fn prune_expired_tokens(draft: &mut StateDraft) {
     let now = draft.now();
-    drop_tokens(draft, |token| token.expires.plus(TOKEN_KEPT_MS) < now);
+    drop_tokens(draft, |token| token.expires.plus(TOKEN_RETENTION_PERIOD_MS) < now);
 }
 
 /// Deletes the matching tokens and returns their count.
-pub(super) fn drop_tokens(draft: &mut Draft, gone: impl Fn(&Token) -> bool) -> usize {
+pub(super) fn drop_tokens(draft: &mut StateDraft, gone: impl Fn(&JoinTokenRecord) -> bool) -> usize {
     let hashes: Vec<Hash> = draft.state.tokens.values().filter(|t| gone(t)).map(|t| t.hash).collect();
     for hash in &hashes {
         draft.state.tokens.remove(hash);
-        draft.dirty.insert(RecordKey::Token(*hash));
+        draft.dirty.insert(RecordKey::JoinTokenRecord(*hash));
     }
     hashes.len()
 }
 
-fn remove_cluster(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusal> {
-    let added = issuer::forget(draft, name);
+fn remove_cluster(draft: &mut StateDraft, name: &ClusterName) -> Result<Reply, Refusal> {
+    let added = issuer::remove_admission(draft, name);
     // A removed cluster must not rejoin with a leftover token.
-    let to_it = |token: &Token| matches!(&token.scope, TokenScope::Cluster { name: to, .. } if to == name);
+    let to_it =
+        |token: &JoinTokenRecord| matches!(&token.scope, TokenScope::Cluster { name: to, .. } if to == name);
     let left = if draft.state.meta.cluster_version < 3 { 0 } else { drop_tokens(draft, to_it) };
     let Some(id) = draft.state.by_name.get(name).copied() else {
         if added || left > 0 {
@@ -175,7 +183,7 @@ fn remove_cluster(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusa
     Ok(Reply::Done)
 }
 
-fn forget_lanes_to(draft: &mut Draft, target: ClusterId) {
+fn forget_lanes_to(draft: &mut StateDraft, target: ClusterId) {
     let reporters: Vec<ClusterId> =
         draft.state.clusters.values().filter(|c| c.lanes.contains_key(&target)).map(|c| c.id).collect();
     for reporter in reporters {

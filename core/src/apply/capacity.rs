@@ -1,29 +1,29 @@
 //! State size limits. Above the capacity of any server, only additions are refused; removals, renewals and replacements
 //! pass.
 
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::exports::invalid;
 use crate::identity::ServerId;
 use crate::reply::{Refusal, RefusalCode, Reply};
-use crate::state::{RecordKey, Server, State};
+use crate::state::{RecordKey, ServerRecord, State};
 use std::sync::Arc;
 
 /// Records a server's capacity. Lowering it evicts nothing.
-pub(super) fn put(draft: &mut Draft, id: ServerId, bytes: u64) -> Result<Reply, Refusal> {
+pub(super) fn put(draft: &mut StateDraft, id: ServerId, bytes: u64) -> Result<Reply, Refusal> {
     let Some(known) = draft.state.servers.get(&id).cloned() else {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));
     };
     if known.capacity != bytes {
-        draft.state.servers.insert(id, Arc::new(Server { capacity: bytes, ..(*known).clone() }));
-        draft.dirty.insert(RecordKey::Server(id));
+        draft.state.servers.insert(id, Arc::new(ServerRecord { capacity: bytes, ..(*known).clone() }));
+        draft.dirty.insert(RecordKey::ServerRecord(id));
     }
     Ok(Reply::Done)
 }
 
 /// Refuses to add `more` bytes if that would exceed any server's capacity.
-pub(super) fn room(state: &State, more: u64) -> Result<(), Refusal> {
+pub(super) fn check_capacity(state: &State, more: u64) -> Result<(), Refusal> {
     let Some((server, capacity)) = state.capacity() else { return Ok(()) };
-    if more == 0 || state.weight().saturating_add(more) <= capacity {
+    if more == 0 || state.estimated_bytes().saturating_add(more) <= capacity {
         return Ok(());
     }
     Err(invalid(format!(

@@ -1,6 +1,6 @@
 //! Catalog writes: a cluster changes its own catalog within its session, and each write applies once.
 
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::{authorization, endpoints, exports, profile};
 use crate::command::CatalogChange;
 use crate::identity::{ClusterId, Principal, SessionId};
@@ -9,7 +9,7 @@ use crate::state::Session;
 use std::sync::Arc;
 
 pub(super) fn write(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     by: Option<&Principal>,
     id: ClusterId,
     session: SessionId,
@@ -23,13 +23,13 @@ pub(super) fn write(
     let Some(current) = cluster.session.as_ref().filter(|current| current.id == session) else {
         return Ok(Reply::Catalog(Err(CatalogError::Fenced)));
     };
-    match due(current, sequence) {
+    match check_sequence(current, sequence) {
         Ok(Some(again)) => Ok(Reply::Catalog(Ok(again))),
         Err(refused) => Ok(Reply::Catalog(Err(refused))),
         Ok(None) => {
-            let result = run(draft, id, changes);
+            let result = apply_changes(draft, id, changes);
             let kept = Arc::new(result.clone());
-            on_session(draft, id, |session| {
+            edit_session(draft, id, |session| {
                 session.sequence = sequence;
                 session.last_result = kept;
             });
@@ -39,7 +39,7 @@ pub(super) fn write(
 }
 
 /// Returns `None` for the next expected write, the cached result for a retry, and an error for any other sequence number.
-fn due(session: &Session, sequence: u64) -> Result<Option<CatalogResult>, CatalogError> {
+fn check_sequence(session: &Session, sequence: u64) -> Result<Option<CatalogResult>, CatalogError> {
     let expected = session.sequence.saturating_add(1);
     match sequence {
         got if got == expected => Ok(None),
@@ -49,11 +49,11 @@ fn due(session: &Session, sequence: u64) -> Result<Option<CatalogResult>, Catalo
     }
 }
 
-fn run(draft: &mut Draft, id: ClusterId, changes: &[CatalogChange]) -> CatalogResult {
+fn apply_changes(draft: &mut StateDraft, id: ClusterId, changes: &[CatalogChange]) -> CatalogResult {
     let mut result = CatalogResult::default();
-    for (place, change) in (0u32..).zip(changes) {
-        if let Err(refusal) = one(draft, id, change) {
-            result.refused.push((place, refusal));
+    for (position, change) in (0u32..).zip(changes) {
+        if let Err(refusal) = apply_change(draft, id, change) {
+            result.refused.push((position, refusal));
         }
     }
     result
@@ -61,7 +61,7 @@ fn run(draft: &mut Draft, id: ClusterId, changes: &[CatalogChange]) -> CatalogRe
 
 /// Applies one change. Each change is validated fully before it mutates anything, except in `put_lanes`, which keeps the
 /// valid lanes.
-fn one(draft: &mut Draft, id: ClusterId, change: &CatalogChange) -> Result<(), Refusal> {
+fn apply_change(draft: &mut StateDraft, id: ClusterId, change: &CatalogChange) -> Result<(), Refusal> {
     match change {
         CatalogChange::PutProfile { network, locality, probes } => {
             profile::put(draft, id, network, locality, probes)
@@ -90,13 +90,13 @@ fn one(draft: &mut Draft, id: ClusterId, change: &CatalogChange) -> Result<(), R
         }
         CatalogChange::Synced { services } => {
             exports::retain(draft, id, services);
-            on_session(draft, id, |session| session.synced = true);
+            edit_session(draft, id, |session| session.synced = true);
             Ok(())
         }
     }
 }
 
-fn on_session(draft: &mut Draft, id: ClusterId, change: impl FnOnce(&mut Session)) {
+fn edit_session(draft: &mut StateDraft, id: ClusterId, change: impl FnOnce(&mut Session)) {
     draft.edit(id, None, |cluster| {
         if let Some(session) = cluster.session.as_mut() {
             change(session);

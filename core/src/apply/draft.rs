@@ -1,6 +1,6 @@
 //! An uncommitted change: a structurally shared copy of the state, its dirty records and its events.
 
-use crate::apply::events::{ClusterFact, Events, ShardEvent};
+use crate::apply::events::{ClusterFact, ShardEvent, StateEvents};
 use crate::identity::ClusterId;
 use crate::name::ServiceKey;
 use crate::reply::Refusal;
@@ -10,15 +10,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub(super) struct Draft {
+pub(super) struct StateDraft {
     pub(super) state: State,
     pub(super) dirty: BTreeSet<RecordKey>,
-    pub(super) events: Events,
+    pub(super) events: StateEvents,
 }
 
-impl Draft {
+impl StateDraft {
     pub(super) fn new(state: State) -> Self {
-        Draft { state, dirty: BTreeSet::from([RecordKey::Meta]), events: Events::default() }
+        StateDraft {
+            state,
+            dirty: BTreeSet::from([RecordKey::FederationMeta]),
+            events: StateEvents::default(),
+        }
     }
 
     pub(super) fn now(&self) -> Millis {
@@ -28,11 +32,11 @@ impl Draft {
     /// Runs a step atomically.
     pub(super) fn attempt<T>(
         &mut self,
-        step: impl FnOnce(&mut Draft) -> Result<T, Refusal>,
+        step: impl FnOnce(&mut StateDraft) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let mut trial = self.clone();
-        let value = step(&mut trial)?;
-        *self = trial;
+        let mut scratch = self.clone();
+        let value = step(&mut scratch)?;
+        *self = scratch;
         Ok(value)
     }
 
@@ -68,14 +72,14 @@ impl Draft {
         self.state.exported.insert((cluster, service.clone()));
         let shard = Arc::new(shard);
         let before = self.state.shards.insert((service.clone(), cluster), shard.clone());
-        self.state.weigh(cluster, before.as_deref(), Some(&shard));
+        self.state.update_tally(cluster, before.as_deref(), Some(&shard));
         self.note_shard(service, cluster, ShardEvent { existed: before.is_some(), export });
     }
 
     pub(super) fn remove_shard(&mut self, service: &ServiceKey, cluster: ClusterId) {
         self.state.exported.remove(&(cluster, service.clone()));
         if let Some(before) = self.state.shards.remove(&(service.clone(), cluster)) {
-            self.state.weigh(cluster, Some(&before), None);
+            self.state.update_tally(cluster, Some(&before), None);
             self.note_shard(service, cluster, ShardEvent { existed: true, export: true });
         }
     }

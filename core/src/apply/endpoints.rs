@@ -1,26 +1,26 @@
 //! Endpoint writes. Endpoints arrive in chunks and are validated against their cluster.
 
-use super::draft::Draft;
-use super::exports::{bearable, gone, invalid};
+use super::draft::StateDraft;
+use super::exports::{check_size_limits, invalid, not_a_member};
 use crate::identity::ClusterId;
 use crate::model::endpoint::Endpoint;
 use crate::name::{EndpointId, ServiceKey};
 use crate::reply::{Refusal, RefusalCode};
-use crate::state::{Cluster, Limits, Shard};
+use crate::state::{CatalogLimits, Cluster, Shard};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Maximum number of endpoints in one change.
-pub(super) const CHUNK: usize = 100;
+pub(super) const MAX_ENDPOINTS_PER_CHANGE: usize = 100;
 
 pub(super) fn put(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     service: &ServiceKey,
     chunk: &[Endpoint],
 ) -> Result<(), Refusal> {
-    let Some(cluster) = draft.cluster(id) else { return Err(gone()) };
+    let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
     let Some(shard) = draft.state.shard(service, id).cloned() else {
         let rule = format!(
             "cluster {} does not export {service}: the export must be written before its endpoints",
@@ -28,22 +28,27 @@ pub(super) fn put(
         );
         return Err(Refusal::new(RefusalCode::NotFound, rule));
     };
-    sound_chunk(&cluster, service, chunk, &draft.state.meta.limits)?;
+    validate_chunk(&cluster, service, chunk, &draft.state.meta.limits)?;
     let changed = chunk.iter().filter(|e| shard.endpoints.get(&e.id).is_none_or(|known| **known != **e));
     let mut endpoints = shard.endpoints.clone();
     endpoints.extend(changed.map(|e| (e.id.clone(), Arc::new(e.clone()))));
-    let most = draft.state.meta.limits.endpoints;
-    if endpoints.len() > most as usize {
-        return Err(invalid(format!("{service} has more endpoints than the limit of {most}")));
+    let max = draft.state.meta.limits.endpoints;
+    if endpoints.len() > max as usize {
+        return Err(invalid(format!("{service} has more endpoints than the limit of {max}")));
     }
     let after = Shard { endpoints, ..(*shard).clone() };
-    bearable(draft, &cluster, Some(&shard), &after)?;
+    check_size_limits(draft, &cluster, Some(&shard), &after)?;
     commit(draft, id, service, &shard, after.endpoints);
     Ok(())
 }
 
 /// Removes these endpoints, at a cost proportional to their number. A no-op if the service is not exported.
-pub(super) fn remove(draft: &mut Draft, id: ClusterId, service: &ServiceKey, gone: &BTreeSet<EndpointId>) {
+pub(super) fn remove(
+    draft: &mut StateDraft,
+    id: ClusterId,
+    service: &ServiceKey,
+    gone: &BTreeSet<EndpointId>,
+) {
     let Some(shard) = draft.state.shard(service, id).cloned() else { return };
     let mut endpoints = shard.endpoints.clone();
     for endpoint in gone {
@@ -55,15 +60,20 @@ pub(super) fn remove(draft: &mut Draft, id: ClusterId, service: &ServiceKey, gon
 }
 
 /// Removes all endpoints of the service except the given ones.
-pub(super) fn retain(draft: &mut Draft, id: ClusterId, service: &ServiceKey, stay: &BTreeSet<EndpointId>) {
+pub(super) fn retain(
+    draft: &mut StateDraft,
+    id: ClusterId,
+    service: &ServiceKey,
+    retained: &BTreeSet<EndpointId>,
+) {
     let Some(shard) = draft.state.shard(service, id) else { return };
-    let gone = shard.endpoints.keys().filter(|endpoint| !stay.contains(*endpoint));
+    let gone = shard.endpoints.keys().filter(|endpoint| !retained.contains(*endpoint));
     let gone: BTreeSet<EndpointId> = gone.cloned().collect();
     remove(draft, id, service, &gone);
 }
 
 fn commit(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     service: &ServiceKey,
     shard: &Shard,
@@ -75,7 +85,7 @@ fn commit(
 }
 
 fn replace(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     service: &ServiceKey,
     shard: &Shard,
@@ -85,15 +95,15 @@ fn replace(
     draft.put_shard(service, id, Shard { endpoints, changed, ..shard.clone() }, false);
 }
 
-fn sound_chunk(
+fn validate_chunk(
     cluster: &Cluster,
     service: &ServiceKey,
     chunk: &[Endpoint],
-    limits: &Limits,
+    limits: &CatalogLimits,
 ) -> Result<(), Refusal> {
-    if chunk.len() > CHUNK {
+    if chunk.len() > MAX_ENDPOINTS_PER_CHANGE {
         return Err(invalid(format!(
-            "one change has {} endpoints of {service}; at most {CHUNK} are allowed",
+            "one change has {} endpoints of {service}; at most {MAX_ENDPOINTS_PER_CHANGE} are allowed",
             chunk.len()
         )));
     }
@@ -102,14 +112,14 @@ fn sound_chunk(
         if !ids.insert(&endpoint.id) {
             return Err(invalid(format!("one change lists the endpoint {} of {service} twice", endpoint.id)));
         }
-        if let Some(flaw) = flaw(cluster, endpoint, limits) {
+        if let Some(flaw) = validation_error(cluster, endpoint, limits) {
             return Err(invalid(format!("endpoint {} of {service}: {flaw}", endpoint.id)));
         }
     }
     Ok(())
 }
 
-fn flaw(cluster: &Cluster, endpoint: &Endpoint, limits: &Limits) -> Option<String> {
+fn validation_error(cluster: &Cluster, endpoint: &Endpoint, limits: &CatalogLimits) -> Option<String> {
     if !routable(endpoint.address) {
         return Some(format!("{} is not a routable address", endpoint.address));
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// A write that repeats the current state produces no event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Events {
+pub struct StateEvents {
     /// The shards that were created, changed or removed.
     pub shards: BTreeMap<(ServiceKey, ClusterId), ShardEvent>,
     /// The cluster properties that changed, by cluster.
@@ -47,7 +47,7 @@ pub enum ClusterFact {
     Lease,
 }
 
-impl Events {
+impl StateEvents {
     /// Whether nothing changed that a view could depend on.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -55,7 +55,7 @@ impl Events {
     }
 
     /// Merges in the events of the next command, so that a batch is recomputed once.
-    pub fn merge(&mut self, next: Events) {
+    pub fn merge(&mut self, next: StateEvents) {
         for ((service, cluster), event) in next.shards {
             self.shard(service, cluster, event);
         }

@@ -1,56 +1,56 @@
 //! Validates and applies the exports in a cluster's catalog.
 
 use super::capacity;
-use super::draft::Draft;
-use crate::command::STRICT;
+use super::draft::StateDraft;
+use crate::command::STRICT_EXPORTS_VERSION;
 use crate::identity::ClusterId;
 use crate::model::service::{Export, ExportSpec, Port};
 use crate::name::ServiceKey;
 use crate::reply::{Refusal, RefusalCode};
-use crate::state::{Cluster, Limits, Shard};
+use crate::state::{CatalogLimits, Cluster, Shard};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum length of a free-text property (application protocol, traffic distribution).
-const MAX_TEXT: usize = 253;
+const MAX_TEXT_BYTES: usize = 253;
 /// Maximum number of importers that one export may list.
 const MAX_IMPORTERS: usize = 10_000;
 /// Approximate limit on the server memory used by one cluster's exports. 10,000 services with ten endpoints each use less
 /// than half of it.
-const MAX_BYTES: u64 = 128 * 1024 * 1024;
+const MAX_EXPORT_BYTES_PER_CLUSTER: u64 = 128 * 1024 * 1024;
 
 pub(super) fn put(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     service: &ServiceKey,
     export: &Export,
 ) -> Result<(), Refusal> {
-    let Some(cluster) = draft.cluster(id) else { return Err(gone()) };
-    granted(&cluster, service)?;
-    sound(service, export, &draft.state.meta.limits)?;
+    let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
+    check_export_grant(&cluster, service)?;
+    validate_export(service, export, &draft.state.meta.limits)?;
     let revision = draft.state.meta.revision;
     let before = draft.state.shard(service, id).cloned();
     let shard = match &before {
         Some(known) if *known.export == *export => return Ok(()),
         Some(known) => Shard { export: Arc::new(export.clone()), changed: revision, ..(**known).clone() },
         None => {
-            room(draft, &cluster)?;
+            check_service_limit(draft, &cluster)?;
             let observed = draft.state.meta.next_observed;
             draft.state.meta.next_observed += 1;
-            let strict = draft.state.meta.cluster_version >= STRICT;
+            let strict = draft.state.meta.cluster_version >= STRICT_EXPORTS_VERSION;
             let (export, endpoints) = (Arc::new(export.clone()), OrdMap::new());
             Shard { export, observed, endpoints, changed: revision, strict }
         }
     };
-    bearable(draft, &cluster, before.as_deref(), &shard)?;
+    check_size_limits(draft, &cluster, before.as_deref(), &shard)?;
     draft.put_shard(service, id, shard, true);
     Ok(())
 }
 
 /// Refuses a change that would exceed the cluster's export size limit or any server's capacity.
-pub(super) fn bearable(
-    draft: &Draft,
+pub(super) fn check_size_limits(
+    draft: &StateDraft,
     cluster: &Cluster,
     before: Option<&Shard>,
     after: &Shard,
@@ -61,19 +61,19 @@ pub(super) fn bearable(
     if more == 0 {
         return Ok(());
     }
-    if then.bytes <= MAX_BYTES || draft.state.meta.cluster_version < 3 {
-        return capacity::room(&draft.state, more);
+    if then.bytes <= MAX_EXPORT_BYTES_PER_CLUSTER || draft.state.meta.cluster_version < 3 {
+        return capacity::check_capacity(&draft.state, more);
     }
     Err(invalid(format!(
         "the total size of the exports of cluster {} would exceed the limit of {} MiB: export fewer \
          services, or services with fewer endpoints, ports, labels or named importers",
         cluster.name,
-        MAX_BYTES >> 20
+        MAX_EXPORT_BYTES_PER_CLUSTER >> 20
     )))
 }
 
 /// Removes all exports of the cluster except the given ones.
-pub(super) fn retain(draft: &mut Draft, id: ClusterId, services: &BTreeSet<ServiceKey>) {
+pub(super) fn retain(draft: &mut StateDraft, id: ClusterId, services: &BTreeSet<ServiceKey>) {
     let stale: Vec<ServiceKey> =
         draft.state.services_of(id).filter(|s| !services.contains(*s)).cloned().collect();
     for service in &stale {
@@ -81,7 +81,7 @@ pub(super) fn retain(draft: &mut Draft, id: ClusterId, services: &BTreeSet<Servi
     }
 }
 
-fn granted(cluster: &Cluster, service: &ServiceKey) -> Result<(), Refusal> {
+fn check_export_grant(cluster: &Cluster, service: &ServiceKey) -> Result<(), Refusal> {
     if cluster.exports.covers(&service.namespace) {
         return Ok(());
     }
@@ -93,40 +93,42 @@ fn granted(cluster: &Cluster, service: &ServiceKey) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCode::Forbidden, rule))
 }
 
-fn room(draft: &Draft, cluster: &Cluster) -> Result<(), Refusal> {
-    let most = draft.state.meta.limits.services;
-    if draft.state.tally(cluster.id).services < u64::from(most) {
+fn check_service_limit(draft: &StateDraft, cluster: &Cluster) -> Result<(), Refusal> {
+    let max = draft.state.meta.limits.services;
+    if draft.state.tally(cluster.id).services < u64::from(max) {
         return Ok(());
     }
     Err(invalid(format!(
-        "cluster {} already exports {most} services, which is the limit: remove some of its ServiceExports",
+        "cluster {} already exports {max} services, which is the limit: remove some of its ServiceExports",
         cluster.name
     )))
 }
 
-fn sound(service: &ServiceKey, export: &Export, limits: &Limits) -> Result<(), Refusal> {
+fn validate_export(service: &ServiceKey, export: &Export, limits: &CatalogLimits) -> Result<(), Refusal> {
     if export.importers.as_ref().is_some_and(|names| names.len() > MAX_IMPORTERS) {
         return Err(invalid(format!("the export of {service} names more than {MAX_IMPORTERS} importers")));
     }
     match &export.spec {
-        Ok(spec) => sound_spec(service, spec, limits),
+        Ok(spec) => validate_spec(service, spec, limits),
         Err(_) => Ok(()),
     }
 }
 
-fn sound_spec(service: &ServiceKey, spec: &ExportSpec, limits: &Limits) -> Result<(), Refusal> {
-    sound_ports(service, &spec.ports, limits)?;
+fn validate_spec(service: &ServiceKey, spec: &ExportSpec, limits: &CatalogLimits) -> Result<(), Refusal> {
+    validate_ports(service, &spec.ports, limits)?;
     let maps = [&spec.labels, &spec.annotations];
     let bytes: usize =
         maps.iter().flat_map(|map| map.iter()).map(|(key, value)| key.len() + value.len()).sum();
     if bytes > limits.label_bytes as usize {
-        let most = limits.label_bytes;
+        let max = limits.label_bytes;
         return Err(invalid(format!(
-            "the exported labels and annotations of {service} have {bytes} bytes; at most {most} are allowed"
+            "the exported labels and annotations of {service} have {bytes} bytes; at most {max} are allowed"
         )));
     }
-    if spec.traffic_distribution.as_ref().is_some_and(|text| text.len() > MAX_TEXT) {
-        return Err(invalid(format!("the trafficDistribution of {service} is longer than {MAX_TEXT} bytes")));
+    if spec.traffic_distribution.as_ref().is_some_and(|text| text.len() > MAX_TEXT_BYTES) {
+        return Err(invalid(format!(
+            "the trafficDistribution of {service} is longer than {MAX_TEXT_BYTES} bytes"
+        )));
     }
     let families: BTreeSet<_> = spec.ip_families.iter().collect();
     if families.len() != spec.ip_families.len() {
@@ -135,18 +137,20 @@ fn sound_spec(service: &ServiceKey, spec: &ExportSpec, limits: &Limits) -> Resul
     Ok(())
 }
 
-fn sound_ports(service: &ServiceKey, ports: &[Port], limits: &Limits) -> Result<(), Refusal> {
+fn validate_ports(service: &ServiceKey, ports: &[Port], limits: &CatalogLimits) -> Result<(), Refusal> {
     if ports.len() > limits.ports as usize {
-        let (have, most) = (ports.len(), limits.ports);
-        return Err(invalid(format!("{service} has {have} ports; at most {most} can be exported")));
+        let (have, max) = (ports.len(), limits.ports);
+        return Err(invalid(format!("{service} has {have} ports; at most {max} can be exported")));
     }
     let (mut names, mut numbers) = (BTreeSet::new(), BTreeSet::new());
     for port in ports {
         if port.port == 0 {
             return Err(invalid(format!("the port {:?} of {service} has the number 0", port.name)));
         }
-        if port.app_protocol.as_ref().is_some_and(|text| text.len() > MAX_TEXT) {
-            return Err(invalid(format!("the appProtocol of {service} is longer than {MAX_TEXT} bytes")));
+        if port.app_protocol.as_ref().is_some_and(|text| text.len() > MAX_TEXT_BYTES) {
+            return Err(invalid(format!(
+                "the appProtocol of {service} is longer than {MAX_TEXT_BYTES} bytes"
+            )));
         }
         if !names.insert(&port.name) || (ports.len() > 1 && port.name.as_str().is_empty()) {
             return Err(invalid(format!("{service} has several ports: each needs a different name")));
@@ -163,6 +167,6 @@ pub(super) fn invalid(message: String) -> Refusal {
 }
 
 /// The cluster vanished during a write. `write` checks membership first, so this error indicates a bug.
-pub(super) fn gone() -> Refusal {
+pub(super) fn not_a_member() -> Refusal {
     Refusal::new(RefusalCode::NotFound, "the cluster is not a member of this federation")
 }

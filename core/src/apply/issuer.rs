@@ -4,17 +4,18 @@
 //! current and that the token is unused. A token is bound to the first key that uses it, which may retry, so a token copied
 //! from the wire or a log is useless.
 
-use super::admin::sound_grant;
+use super::admin::validate_grant;
 use super::capacity;
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::join;
 use crate::apply::events::ClusterFact;
-use crate::command::{AddCluster, Proof};
+use crate::command::{AddCluster, IssuerTokenProof};
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ClusterUid, TrustDomain};
-use crate::reply::{Joined, OtherCluster, Refusal, RefusalCode, Reply};
+use crate::reply::{ClusterUidMismatch, JoinOutcome, Refusal, RefusalCode, Reply};
 use crate::state::{
-    Admission, CertificateRecord, Cluster, Grant, Hash, MEMBER, RecordKey, State, TOKEN_SKEW_MS, UsedToken,
+    Admission, CertificateRecord, Cluster, Hash, MEMBER_OVERHEAD_BYTES, NamespaceGrant, RecordKey, State,
+    TOKEN_CLOCK_SKEW_WINDOW_MS, UsedToken,
 };
 use crate::time::Millis;
 use std::sync::Arc;
@@ -22,11 +23,11 @@ use std::sync::Arc;
 /// Maximum number of stored admissions.
 const MAX_ADMISSIONS: usize = 10_000;
 /// Maximum number of used, unexpired tokens per cluster.
-const MAX_USED: usize = 64;
+const MAX_USED_TOKENS: usize = 64;
 
 /// Creates or updates a cluster's admission.
-pub(super) fn add(draft: &mut Draft, add: &AddCluster) -> Result<Reply, Refusal> {
-    if let Some(flaw) = add.issuer.flaw() {
+pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Refusal> {
+    if let Some(flaw) = add.issuer.validation_error() {
         return Err(Refusal::new(RefusalCode::Invalid, flaw));
     }
     let known = draft.state.admissions.get(&add.name).cloned();
@@ -38,8 +39,8 @@ pub(super) fn add(draft: &mut Draft, add: &AddCluster) -> Result<Reply, Refusal>
     }
     let member = draft.state.cluster_named(&add.name).cloned();
     let (trust_domain, exports, imports) = match &member {
-        Some(member) => as_it_is(member, add)?,
-        None => as_stated(&draft.state, add)?,
+        Some(member) => existing_member_settings(member, add)?,
+        None => requested_settings(&draft.state, add)?,
     };
     put(
         draft,
@@ -60,7 +61,10 @@ pub(super) fn add(draft: &mut Draft, add: &AddCluster) -> Result<Reply, Refusal>
 }
 
 /// Returns a member's trust domain and grants, which are immutable after it joins.
-fn as_it_is(member: &Cluster, add: &AddCluster) -> Result<(TrustDomain, Grant, Grant), Refusal> {
+fn existing_member_settings(
+    member: &Cluster,
+    add: &AddCluster,
+) -> Result<(TrustDomain, NamespaceGrant, NamespaceGrant), Refusal> {
     let differs = add.trust_domain.as_ref().is_some_and(|d| *d != member.trust_domain)
         || add.exports.as_ref().is_some_and(|g| *g != member.exports)
         || add.imports.as_ref().is_some_and(|g| *g != member.imports);
@@ -75,13 +79,16 @@ fn as_it_is(member: &Cluster, add: &AddCluster) -> Result<(TrustDomain, Grant, G
     Ok((member.trust_domain.clone(), member.exports.clone(), member.imports.clone()))
 }
 
-fn as_stated(state: &State, add: &AddCluster) -> Result<(TrustDomain, Grant, Grant), Refusal> {
+fn requested_settings(
+    state: &State,
+    add: &AddCluster,
+) -> Result<(TrustDomain, NamespaceGrant, NamespaceGrant), Refusal> {
     let trust_domain = match &add.trust_domain {
         Some(stated) => stated.clone(),
         None => TrustDomain::parse(&format!("{}.{}", add.name, state.meta.trust_domain))
             .map_err(|e| Refusal::new(RefusalCode::Invalid, e.to_string()))?,
     };
-    join::free(state, &add.name, &trust_domain)?;
+    join::check_name_available(state, &add.name, &trust_domain)?;
     let taken = |other: &&Arc<Admission>| other.trust_domain == trust_domain && other.cluster != add.name;
     if let Some(other) = state.admissions.values().find(taken) {
         let rule = format!(
@@ -90,20 +97,20 @@ fn as_stated(state: &State, add: &AddCluster) -> Result<(TrustDomain, Grant, Gra
         );
         return Err(Refusal::new(RefusalCode::Exists, rule));
     }
-    let exports = add.exports.clone().unwrap_or_else(Grant::exports);
-    let imports = add.imports.clone().unwrap_or_else(Grant::all);
-    sound_grant(&exports)?;
-    sound_grant(&imports)?;
+    let exports = add.exports.clone().unwrap_or_else(NamespaceGrant::exports);
+    let imports = add.imports.clone().unwrap_or_else(NamespaceGrant::all);
+    validate_grant(&exports)?;
+    validate_grant(&imports)?;
     Ok((trust_domain, exports, imports))
 }
 
-fn put(draft: &mut Draft, admission: Admission) {
+fn put(draft: &mut StateDraft, admission: Admission) {
     draft.dirty.insert(RecordKey::Admission(admission.cluster.clone()));
     draft.state.admissions.insert(admission.cluster.clone(), Arc::new(admission));
 }
 
 /// Removes a cluster's admission. Returns whether it existed.
-pub(super) fn forget(draft: &mut Draft, name: &ClusterName) -> bool {
+pub(super) fn remove_admission(draft: &mut StateDraft, name: &ClusterName) -> bool {
     let known = draft.state.admissions.remove(name).is_some();
     if known {
         draft.dirty.insert(RecordKey::Admission(name.clone()));
@@ -112,16 +119,16 @@ pub(super) fn forget(draft: &mut Draft, name: &ClusterName) -> bool {
 }
 
 /// Removes an admission that an Admission object declared. Manually added admissions and the member itself stay.
-pub(super) fn end(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusal> {
+pub(super) fn end_declared_admission(draft: &mut StateDraft, name: &ClusterName) -> Result<Reply, Refusal> {
     if draft.state.admissions.get(name).is_some_and(|admission| admission.declared) {
-        forget(draft, name);
+        remove_admission(draft, name);
         return Ok(Reply::Done);
     }
     Err(Refusal::new(RefusalCode::NotFound, format!("no Admission object allows cluster {name} to join")))
 }
 
 /// Refuses a cluster that has an admission: a cluster joins by issuer or by join token, never both.
-pub(super) fn not_added(state: &State, name: &ClusterName) -> Result<(), Refusal> {
+pub(super) fn check_no_admission(state: &State, name: &ClusterName) -> Result<(), Refusal> {
     if !state.admissions.contains_key(name) {
         return Ok(());
     }
@@ -133,12 +140,17 @@ pub(super) fn not_added(state: &State, name: &ClusterName) -> Result<(), Refusal
 }
 
 /// Joins or rejoins a cluster. An existing member gets a new certificate and is otherwise unchanged.
-pub(super) fn join(draft: &mut Draft, proof: &Proof, key: Hash, not_after: Millis) -> Result<Reply, Refusal> {
-    let admission = admitted(draft, proof, &key)?;
+pub(super) fn join(
+    draft: &mut StateDraft,
+    proof: &IssuerTokenProof,
+    key: Hash,
+    not_after: Millis,
+) -> Result<Reply, Refusal> {
+    let admission = check_admission(draft, proof, &key)?;
     let certificate = CertificateRecord { key, not_after };
     let (id, trust_domain, generation) = match draft.state.cluster_named(&proof.cluster).cloned() {
         Some(member) => {
-            same_cluster(&member, proof.uid.as_ref())
+            check_same_cluster(&member, proof.uid.as_ref())
                 .map_err(|other| Refusal::new(RefusalCode::Exists, other.to_string()))?;
             if member.certificate != certificate {
                 draft.edit(member.id, None, |cluster| cluster.certificate = certificate);
@@ -147,27 +159,32 @@ pub(super) fn join(draft: &mut Draft, proof: &Proof, key: Hash, not_after: Milli
         }
         None => {
             let Admission { cluster, trust_domain, exports, imports, .. } = &*admission;
-            join::free(&draft.state, cluster, trust_domain)?;
-            capacity::room(&draft.state, MEMBER)?;
+            join::check_name_available(&draft.state, cluster, trust_domain)?;
+            capacity::check_capacity(&draft.state, MEMBER_OVERHEAD_BYTES)?;
             let (id, generation) =
                 join::add_cluster(draft, cluster, trust_domain, (exports, imports), certificate);
             (id, trust_domain.clone(), generation)
         }
     };
-    state_uid(draft, id, proof.uid.as_ref());
+    record_uid(draft, id, proof.uid.as_ref());
     if !admission.used.contains_key(&proof.token) {
-        note_use(draft, Admission::clone(&admission), proof, key)?;
+        record_token_use(draft, Admission::clone(&admission), proof, key)?;
     }
-    Ok(Reply::Joined(Joined::Cluster { id, name: proof.cluster.clone(), trust_domain, generation }))
+    Ok(Reply::JoinOutcome(JoinOutcome::Cluster { id, name: proof.cluster.clone(), trust_domain, generation }))
 }
 
-fn note_use(draft: &mut Draft, mut admission: Admission, proof: &Proof, key: Hash) -> Result<(), Refusal> {
+fn record_token_use(
+    draft: &mut StateDraft,
+    mut admission: Admission,
+    proof: &IssuerTokenProof,
+    key: Hash,
+) -> Result<(), Refusal> {
     let now = draft.now();
-    admission.used.retain(|_, used| used.expires.plus(TOKEN_SKEW_MS) > now);
+    admission.used.retain(|_, used| used.expires.plus(TOKEN_CLOCK_SKEW_WINDOW_MS) > now);
     admission.used.insert(proof.token, UsedToken { key, expires: proof.expires });
-    if admission.used.len() > MAX_USED {
+    if admission.used.len() > MAX_USED_TOKENS {
         let rule = format!(
-            "cluster {} has joined with {MAX_USED} tokens that have not expired yet, which is the limit: find out why \
+            "cluster {} has joined with {MAX_USED_TOKENS} tokens that have not expired yet, which is the limit: find out why \
              it joins so often, and try again when they have expired",
             proof.cluster
         );
@@ -179,7 +196,11 @@ fn note_use(draft: &mut Draft, mut admission: Admission, proof: &Proof, key: Has
 }
 
 /// Returns the admission for a proof, if it is still current and no other key has used the token.
-fn admitted(draft: &Draft, proof: &Proof, key: &Hash) -> Result<Arc<Admission>, Refusal> {
+fn check_admission(
+    draft: &StateDraft,
+    proof: &IssuerTokenProof,
+    key: &Hash,
+) -> Result<Arc<Admission>, Refusal> {
     let name = &proof.cluster;
     let known = draft.state.admissions.get(name).filter(|admission| admission.put == proof.admission);
     let Some(admission) = known else {
@@ -189,7 +210,7 @@ fn admitted(draft: &Draft, proof: &Proof, key: &Hash) -> Result<Arc<Admission>, 
         );
         return Err(Refusal::new(RefusalCode::NotFound, rule));
     };
-    if proof.expires.plus(TOKEN_SKEW_MS) <= draft.now() {
+    if proof.expires.plus(TOKEN_CLOCK_SKEW_WINDOW_MS) <= draft.now() {
         return Err(Refusal::new(RefusalCode::Expired, "the token expired: use a newer one"));
     }
     match admission.used.get(&proof.token) {
@@ -203,17 +224,22 @@ fn admitted(draft: &Draft, proof: &Proof, key: &Hash) -> Result<Arc<Admission>, 
 }
 
 /// Checks that the stated cluster UID matches the member's. Passes if either UID is unknown.
-pub(super) fn same_cluster(member: &Cluster, stated: Option<&ClusterUid>) -> Result<(), OtherCluster> {
+pub(super) fn check_same_cluster(
+    member: &Cluster,
+    stated: Option<&ClusterUid>,
+) -> Result<(), ClusterUidMismatch> {
     match (&member.uid, stated) {
-        (Some(known), Some(stated)) if known != stated => {
-            Err(OtherCluster { name: member.name.clone(), known: known.clone(), stated: stated.clone() })
-        }
+        (Some(known), Some(stated)) if known != stated => Err(ClusterUidMismatch {
+            name: member.name.clone(),
+            known: known.clone(),
+            stated: stated.clone(),
+        }),
         _ => Ok(()),
     }
 }
 
 /// Records a member's Kubernetes cluster UID if it is not yet known.
-pub(super) fn state_uid(draft: &mut Draft, id: ClusterId, stated: Option<&ClusterUid>) {
+pub(super) fn record_uid(draft: &mut StateDraft, id: ClusterId, stated: Option<&ClusterUid>) {
     let unknown = draft.state.clusters.get(&id).is_some_and(|cluster| cluster.uid.is_none());
     if let Some(stated) = stated.filter(|_| unknown) {
         // The view changes: a Kubernetes cluster cannot use some addresses of other clusters.

@@ -1,53 +1,59 @@
 //! Joining with a join token, and certificate renewal.
 
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::{authorization, capacity, issuer, readmit};
 use crate::apply::events::ClusterFact;
-use crate::command::ANEW;
+use crate::command::RESTORE_KEY_GENERATION_VERSION;
 use crate::identity::{ClusterId, Principal};
 use crate::name::{ClusterName, NetworkName, TrustDomain};
-use crate::reply::{Joined, Refusal, RefusalCode, Reply};
+use crate::reply::{JoinOutcome, Refusal, RefusalCode, Reply};
 use crate::state::{
-    CertificateRecord, Cluster, Consumed, Grant, Hash, Lease, MEMBER, RecordKey, State, Token, TokenScope,
+    CertificateRecord, Cluster, Hash, JoinTokenRecord, Lease, MEMBER_OVERHEAD_BYTES, NamespaceGrant,
+    RecordKey, State, TokenConsumption, TokenScope,
 };
 use crate::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) fn join(draft: &mut Draft, token: &Hash, key: Hash, not_after: Millis) -> Result<Reply, Refusal> {
-    let token = known(&draft.state, token)?;
+pub(super) fn join(
+    draft: &mut StateDraft,
+    token: &Hash,
+    key: Hash,
+    not_after: Millis,
+) -> Result<Reply, Refusal> {
+    let token = find_token(&draft.state, token)?;
     if let Some(consumed) = &token.consumed {
         return retry(draft, &token, consumed, key, not_after);
     }
-    not_expired(draft, &token)?;
+    check_not_expired(draft, &token)?;
     let (joined, cluster) = match &token.scope {
         TokenScope::Cluster { name, trust_domain, exports, imports } => {
-            issuer::not_added(&draft.state, name)?;
-            free(&draft.state, name, trust_domain)?;
-            capacity::room(&draft.state, MEMBER)?;
+            issuer::check_no_admission(&draft.state, name)?;
+            check_name_available(&draft.state, name, trust_domain)?;
+            capacity::check_capacity(&draft.state, MEMBER_OVERHEAD_BYTES)?;
             let certificate = CertificateRecord { key, not_after };
             let (id, generation) = add_cluster(draft, name, trust_domain, (exports, imports), certificate);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
-            (Joined::Cluster { id, name, trust_domain, generation }, Some(id))
+            (JoinOutcome::Cluster { id, name, trust_domain, generation }, Some(id))
         }
-        TokenScope::Server { id } if draft.state.servers.contains_key(id) => {
+        TokenScope::ServerRecord { id } if draft.state.servers.contains_key(id) => {
             return Err(Refusal::new(RefusalCode::Exists, format!("server {id} is already a member")));
         }
-        TokenScope::Server { id } => (Joined::Server { id: *id }, None),
-        TokenScope::Member { id } => return Err(readmit::needs_former_key(&draft.state, *id)),
+        TokenScope::ServerRecord { id } => (JoinOutcome::Server { id: *id }, None),
+        TokenScope::Member { id } => return Err(readmit::previous_key_required(&draft.state, *id)),
     };
-    consume(draft, &token, Consumed { key, cluster });
-    Ok(Reply::Joined(joined))
+    consume(draft, &token, TokenConsumption { key, cluster });
+    Ok(Reply::JoinOutcome(joined))
 }
 
-pub(super) fn known(state: &State, token: &Hash) -> Result<Arc<Token>, Refusal> {
+pub(super) fn find_token(state: &State, token: &Hash) -> Result<Arc<JoinTokenRecord>, Refusal> {
     state.tokens.get(token).cloned().ok_or_else(|| {
         let rule = "there is no such join token: create one with `sealane token create`";
         Refusal::new(RefusalCode::NotFound, rule)
     })
 }
 
-pub(super) fn not_expired(draft: &Draft, token: &Token) -> Result<(), Refusal> {
+pub(super) fn check_not_expired(draft: &StateDraft, token: &JoinTokenRecord) -> Result<(), Refusal> {
     if token.expires > draft.now() {
         return Ok(());
     }
@@ -55,17 +61,17 @@ pub(super) fn not_expired(draft: &Draft, token: &Token) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCode::Expired, rule))
 }
 
-pub(super) fn consume(draft: &mut Draft, token: &Token, consumed: Consumed) {
-    let consumed = Token { consumed: Some(consumed), ..token.clone() };
+pub(super) fn consume(draft: &mut StateDraft, token: &JoinTokenRecord, consumed: TokenConsumption) {
+    let consumed = JoinTokenRecord { consumed: Some(consumed), ..token.clone() };
     draft.state.tokens.insert(token.hash, Arc::new(consumed));
-    draft.dirty.insert(RecordKey::Token(token.hash));
+    draft.dirty.insert(RecordKey::JoinTokenRecord(token.hash));
 }
 
 /// Handles a retry by the token's consumer after a lost reply, and returns the same reply.
 fn retry(
-    draft: &mut Draft,
-    token: &Token,
-    consumed: &Consumed,
+    draft: &mut StateDraft,
+    token: &JoinTokenRecord,
+    consumed: &TokenConsumption,
     key: Hash,
     not_after: Millis,
 ) -> Result<Reply, Refusal> {
@@ -85,18 +91,22 @@ fn retry(
             // A superseded key must not get its successor's generation.
             let generation = current.map_or(0, |cluster| cluster.generation);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
-            Ok(Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }))
+            Ok(Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }))
         }
-        (TokenScope::Server { id }, _) => Ok(Reply::Joined(Joined::Server { id: *id })),
+        (TokenScope::ServerRecord { id }, _) => Ok(Reply::JoinOutcome(JoinOutcome::Server { id: *id })),
         (TokenScope::Cluster { name, .. }, None) => {
             Err(Refusal::new(RefusalCode::NotFound, format!("cluster {name} is not a member any more")))
         }
-        (TokenScope::Member { id }, _) => Err(readmit::needs_former_key(&draft.state, *id)),
+        (TokenScope::Member { id }, _) => Err(readmit::previous_key_required(&draft.state, *id)),
     }
 }
 
 /// Checks that a name and a trust domain are available for a new member.
-pub(super) fn free(state: &State, name: &ClusterName, trust_domain: &TrustDomain) -> Result<(), Refusal> {
+pub(super) fn check_name_available(
+    state: &State,
+    name: &ClusterName,
+    trust_domain: &TrustDomain,
+) -> Result<(), Refusal> {
     if state.by_name.contains_key(name) {
         let rule = format!(
             "cluster {name} is already a member: first remove it with `sealane cluster remove {name}`, or choose \
@@ -117,7 +127,7 @@ pub(super) fn free(state: &State, name: &ClusterName, trust_domain: &TrustDomain
 /// owner's keys then have an older generation and are rejected.
 fn first_generation(state: &State) -> u32 {
     let generation = state.meta.revision.generation;
-    if generation <= 1 || state.meta.cluster_version < ANEW {
+    if generation <= 1 || state.meta.cluster_version < RESTORE_KEY_GENERATION_VERSION {
         return 0;
     }
     u32::try_from(generation).unwrap_or(u32::MAX)
@@ -125,10 +135,10 @@ fn first_generation(state: &State) -> u32 {
 
 /// Adds a new member. Returns its id and key generation.
 pub(super) fn add_cluster(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     name: &ClusterName,
     trust_domain: &TrustDomain,
-    (exports, imports): (&Grant, &Grant),
+    (exports, imports): (&NamespaceGrant, &NamespaceGrant),
     certificate: CertificateRecord,
 ) -> (ClusterId, u32) {
     let (id, generation) = (ClusterId(draft.state.meta.next_cluster), first_generation(&draft.state));
@@ -158,7 +168,7 @@ pub(super) fn add_cluster(
 }
 
 pub(super) fn renew(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     by: Option<&Principal>,
     id: ClusterId,
     key: Hash,

@@ -1,15 +1,15 @@
 //! The parts of a catalog other than exports: profile, gateways, bundle, interest and lanes.
 
 use super::capacity;
-use super::draft::Draft;
-use super::exports::{gone, invalid};
+use super::draft::StateDraft;
+use super::exports::{invalid, not_a_member};
 use crate::apply::events::ClusterFact;
 use crate::identity::ClusterId;
 use crate::model::endpoint::{Gateway, GatewayAddress, Locality};
 use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, Namespace, NetworkName};
 use crate::reply::{Refusal, RefusalCode};
-use crate::state::{Cluster, Lane, LaneVerdict, NAME};
+use crate::state::{Cluster, Lane, LaneVerdict, NAMESPACE_OVERHEAD_BYTES};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -19,23 +19,23 @@ pub const MAX_PROBES: usize = 8;
 const MAX_ROOTS: usize = 8;
 const MAX_ROOT_BYTES: usize = 8 * 1024;
 /// How far a bundle's sequence number may be ahead of the log time, to allow for clock skew.
-const AHEAD: u64 = 86_400_000;
+const BUNDLE_CLOCK_SKEW_WINDOW_MS: u64 = 86_400_000;
 
 pub(super) fn put(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     network: &NetworkName,
     locality: &Locality,
     probes: &[GatewayAddress],
 ) -> Result<(), Refusal> {
-    let Some(cluster) = draft.cluster(id) else { return Err(gone()) };
+    let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
     if probes.len() > MAX_PROBES {
         return Err(invalid(format!(
             "there are {} probe endpoints; at most {MAX_PROBES} are allowed",
             probes.len()
         )));
     }
-    sound_addresses("probe endpoint", probes.iter())?;
+    validate_addresses("probe endpoint", probes.iter())?;
     if cluster.network != *network {
         draft.edit(id, Some(ClusterFact::Network), |cluster| cluster.network = network.clone());
     }
@@ -48,20 +48,24 @@ pub(super) fn put(
     Ok(())
 }
 
-pub(super) fn put_gateways(draft: &mut Draft, id: ClusterId, gateways: &[Gateway]) -> Result<(), Refusal> {
-    let Some(cluster) = draft.cluster(id) else { return Err(gone()) };
-    let most = draft.state.meta.limits.gateways as usize;
-    if gateways.len() > most {
-        return Err(invalid(format!("there are {} gateways; at most {most} are allowed", gateways.len())));
+pub(super) fn put_gateways(
+    draft: &mut StateDraft,
+    id: ClusterId,
+    gateways: &[Gateway],
+) -> Result<(), Refusal> {
+    let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
+    let max = draft.state.meta.limits.gateways as usize;
+    if gateways.len() > max {
+        return Err(invalid(format!("there are {} gateways; at most {max} are allowed", gateways.len())));
     }
-    sound_addresses("gateway", gateways.iter().map(|gateway| &gateway.address))?;
+    validate_addresses("gateway", gateways.iter().map(|gateway| &gateway.address))?;
     if *cluster.gateways != gateways {
         draft.edit(id, Some(ClusterFact::Gateways), |cluster| cluster.gateways = Arc::new(gateways.to_vec()));
     }
     Ok(())
 }
 
-fn sound_addresses<'a>(
+fn validate_addresses<'a>(
     what: &str,
     addresses: impl Iterator<Item = &'a GatewayAddress>,
 ) -> Result<(), Refusal> {
@@ -77,12 +81,12 @@ fn sound_addresses<'a>(
     Ok(())
 }
 
-pub(super) fn put_bundle(draft: &mut Draft, id: ClusterId, bundle: &Bundle) -> Result<(), Refusal> {
-    let Some(cluster) = draft.cluster(id) else { return Err(gone()) };
-    sound_bundle(&cluster, bundle)?;
+pub(super) fn put_bundle(draft: &mut StateDraft, id: ClusterId, bundle: &Bundle) -> Result<(), Refusal> {
+    let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
+    validate_bundle(&cluster, bundle)?;
     match cluster.bundle.as_deref() {
         Some(known) if known == bundle => Ok(()),
-        Some(known) if bars(draft, known, bundle) => Err(invalid(format!(
+        Some(known) if blocks_replacement(draft, known, bundle) => Err(invalid(format!(
             "the bundle has the sequence number {}, but {} is already published: every change needs a higher number",
             bundle.sequence, known.sequence
         ))),
@@ -96,13 +100,13 @@ pub(super) fn put_bundle(draft: &mut Draft, id: ClusterId, bundle: &Bundle) -> R
 
 /// Whether the published bundle blocks `bundle`. A sequence number is the creation time. One from a clock far in the future
 /// blocks no lower number; otherwise a cluster that lost its roots could not publish for years.
-fn bars(draft: &Draft, known: &Bundle, bundle: &Bundle) -> bool {
-    let is_ahead =
-        draft.state.meta.cluster_version >= 4 && known.sequence > draft.now().0.saturating_add(AHEAD);
+fn blocks_replacement(draft: &StateDraft, known: &Bundle, bundle: &Bundle) -> bool {
+    let is_ahead = draft.state.meta.cluster_version >= 4
+        && known.sequence > draft.now().0.saturating_add(BUNDLE_CLOCK_SKEW_WINDOW_MS);
     known.sequence == bundle.sequence || (known.sequence > bundle.sequence && !is_ahead)
 }
 
-fn sound_bundle(cluster: &Cluster, bundle: &Bundle) -> Result<(), Refusal> {
+fn validate_bundle(cluster: &Cluster, bundle: &Bundle) -> Result<(), Refusal> {
     if bundle.trust_domain != cluster.trust_domain {
         let rule = format!(
             "the bundle is of the trust domain {}, but cluster {} may publish only that of {}",
@@ -123,21 +127,18 @@ fn sound_bundle(cluster: &Cluster, bundle: &Bundle) -> Result<(), Refusal> {
 }
 
 pub(super) fn put_interest(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     namespaces: &BTreeSet<Namespace>,
 ) -> Result<(), Refusal> {
-    let Some(cluster) = draft.cluster(id) else { return Err(gone()) };
-    let most = draft.state.meta.limits.namespaces as usize;
-    if namespaces.len() > most {
-        return Err(invalid(format!(
-            "there are {} namespaces; at most {most} are allowed",
-            namespaces.len()
-        )));
+    let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
+    let max = draft.state.meta.limits.namespaces as usize;
+    if namespaces.len() > max {
+        return Err(invalid(format!("there are {} namespaces; at most {max} are allowed", namespaces.len())));
     }
     if *cluster.interest != *namespaces {
         let more = namespaces.len().saturating_sub(cluster.interest.len());
-        capacity::room(&draft.state, more as u64 * NAME)?;
+        capacity::check_capacity(&draft.state, more as u64 * NAMESPACE_OVERHEAD_BYTES)?;
         for gone in cluster.interest.difference(namespaces) {
             draft.state.interested.remove(&(gone.clone(), id));
         }
@@ -151,7 +152,7 @@ pub(super) fn put_interest(
 /// Stores lanes to members. The first lanes of a session replace all earlier ones. A lane to a non-member (often a cluster
 /// just removed) is named in the refusal, and the other lanes still apply.
 pub(super) fn put_lanes(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     id: ClusterId,
     lanes: &[(ClusterName, LaneVerdict, Option<u32>)],
 ) -> Result<(), Refusal> {
@@ -164,25 +165,25 @@ pub(super) fn put_lanes(
         let stale = targets.filter(|name| !named.contains(name)).cloned().collect();
         remove_lanes(draft, id, &stale);
     }
-    let mut strangers = BTreeSet::new();
+    let mut non_members = BTreeSet::new();
     for (name, verdict, rtt_us) in lanes {
         match draft.state.by_name.get(name).copied().filter(|target| *target != id) {
             Some(target) => put_lane(draft, id, target, *verdict, *rtt_us),
             None => {
-                strangers.insert(name.as_str());
+                non_members.insert(name.as_str());
             }
         }
     }
-    if strangers.is_empty() {
+    if non_members.is_empty() {
         return Ok(());
     }
-    let names: Vec<&str> = strangers.into_iter().collect();
+    let names: Vec<&str> = non_members.into_iter().collect();
     let rule = format!("a lane targets {}, which is not another member of this federation", names.join(", "));
     Err(Refusal::new(RefusalCode::NotFound, rule))
 }
 
 /// Removes lanes. Unknown lanes and lanes to removed clusters are ignored.
-pub(super) fn remove_lanes(draft: &mut Draft, id: ClusterId, targets: &BTreeSet<ClusterName>) {
+pub(super) fn remove_lanes(draft: &mut StateDraft, id: ClusterId, targets: &BTreeSet<ClusterName>) {
     for name in targets {
         let target = draft.state.by_name.get(name).copied();
         let known = draft.cluster(id).and_then(|cluster| target.filter(|t| cluster.lanes.contains_key(t)));
@@ -195,10 +196,16 @@ pub(super) fn remove_lanes(draft: &mut Draft, id: ClusterId, targets: &BTreeSet<
     }
 }
 
-fn put_lane(draft: &mut Draft, id: ClusterId, target: ClusterId, verdict: LaneVerdict, rtt_us: Option<u32>) {
+fn put_lane(
+    draft: &mut StateDraft,
+    id: ClusterId,
+    target: ClusterId,
+    verdict: LaneVerdict,
+    rtt_us: Option<u32>,
+) {
     let known = draft.state.clusters.get(&id).and_then(|cluster| cluster.lanes.get(&target).copied());
-    let turned = known.is_none_or(|lane| lane.verdict != verdict);
-    let since = known.filter(|_| !turned).map_or(draft.now(), |lane| lane.since);
+    let verdict_changed = known.is_none_or(|lane| lane.verdict != verdict);
+    let since = known.filter(|_| !verdict_changed).map_or(draft.now(), |lane| lane.since);
     let lane = Lane { verdict, since, rtt_us };
     if known == Some(lane) {
         return;
@@ -206,7 +213,7 @@ fn put_lane(draft: &mut Draft, id: ClusterId, target: ClusterId, verdict: LaneVe
     draft.edit(id, None, |cluster| {
         cluster.lanes.insert(target, lane);
     });
-    if turned {
+    if verdict_changed {
         draft.events.lanes.insert((id, target));
     }
 }

@@ -4,12 +4,12 @@
 //! signature. This code checks that the token is for that member and that the key is not revoked. The member keeps its id,
 //! trust domain and exports; all its previous keys are revoked.
 
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::join;
-use crate::command::FormerKey;
+use crate::command::PreviousKey;
 use crate::identity::ClusterId;
-use crate::reply::{Joined, Refusal, RefusalCode, Reply};
-use crate::state::{CertificateRecord, Cluster, Consumed, Hash, Session, State, TokenScope};
+use crate::reply::{JoinOutcome, Refusal, RefusalCode, Reply};
+use crate::state::{CertificateRecord, Cluster, Hash, Session, State, TokenConsumption, TokenScope};
 use std::sync::Arc;
 
 /// Looks up a member by id.
@@ -22,7 +22,7 @@ pub(super) fn member(state: &State, id: ClusterId) -> Result<Arc<Cluster>, Refus
 }
 
 /// The refusal for a readmission token presented without the member's previous key.
-pub(super) fn needs_former_key(state: &State, id: ClusterId) -> Refusal {
+pub(super) fn previous_key_required(state: &State, id: ClusterId) -> Refusal {
     let name = match member(state, id) {
         Ok(member) => member.name.clone(),
         Err(gone) => return gone,
@@ -36,12 +36,12 @@ pub(super) fn needs_former_key(state: &State, id: ClusterId) -> Refusal {
 }
 
 pub(super) fn readmit(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     token: &Hash,
-    former: &FormerKey,
+    previous: &PreviousKey,
     certificate: CertificateRecord,
 ) -> Result<Reply, Refusal> {
-    let token = join::known(&draft.state, token)?;
+    let token = join::find_token(&draft.state, token)?;
     let TokenScope::Member { id } = token.scope else {
         // Do not advise deleting the identity: readmission needs it, and the original join token may simply still be
         // configured.
@@ -49,7 +49,7 @@ pub(super) fn readmit(
         return Err(Refusal::new(RefusalCode::Forbidden, rule));
     };
     let member = member(&draft.state, id)?;
-    if former.cluster != id {
+    if previous.cluster != id {
         let rule = format!(
             "this join token admits cluster {} again, but this agent has the identity of another cluster: create a token for \
              that one",
@@ -70,23 +70,23 @@ pub(super) fn readmit(
             );
             return Err(Refusal::new(RefusalCode::Consumed, rule));
         }
-        None => join::not_expired(draft, &token)?,
+        None => join::check_not_expired(draft, &token)?,
     }
-    holds(&member, former.generation)?;
+    check_generation(&member, previous.generation)?;
     // A state recovered from an old disk may have a lower generation than the key.
-    let generation = member.generation.max(former.generation).saturating_add(1);
+    let generation = member.generation.max(previous.generation).saturating_add(1);
     draft.edit(id, None, |cluster| {
         cluster.certificate = certificate;
         cluster.generation = generation;
         // Close the session, because its holder uses a revoked key.
         cluster.session = cluster.session.take().map(|session| Session { closed: true, ..session });
     });
-    join::consume(draft, &token, Consumed { key: certificate.key, cluster: Some(id) });
+    join::consume(draft, &token, TokenConsumption { key: certificate.key, cluster: Some(id) });
     Ok(joined(&member, generation))
 }
 
-fn holds(member: &Cluster, generation: u32) -> Result<(), Refusal> {
-    if !member.has_ended(generation) {
+fn check_generation(member: &Cluster, generation: u32) -> Result<(), Refusal> {
+    if !member.is_generation_revoked(generation) {
         return Ok(());
     }
     let name = &member.name;
@@ -100,5 +100,5 @@ fn holds(member: &Cluster, generation: u32) -> Result<(), Refusal> {
 
 fn joined(member: &Cluster, generation: u32) -> Reply {
     let (name, trust_domain) = (member.name.clone(), member.trust_domain.clone());
-    Reply::Joined(Joined::Cluster { id: member.id, name, trust_domain, generation })
+    Reply::JoinOutcome(JoinOutcome::Cluster { id: member.id, name, trust_domain, generation })
 }

@@ -1,8 +1,8 @@
 //! Prepares a state for servers that resume from a possibly incomplete copy: a backup, or one surviving disk.
 
-use crate::command::VERSION;
+use crate::command::COMMAND_VERSION;
 use crate::identity::ServerId;
-use crate::state::{Server, State, Token, TokenScope};
+use crate::state::{JoinTokenRecord, ServerRecord, State, TokenScope};
 use crate::time::Millis;
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ impl State {
     ///
     /// Server ids continue from the generation too, because the next ones in this state may already be in use. Cluster ids
     /// are reused, with keys of this generation, so an id unknown to this state is not mistaken for a removed cluster's.
-    pub fn part(&mut self, now: Millis) {
+    pub fn start_generation(&mut self, now: Millis) {
         let meta = &mut self.meta;
         let generation = (now.0 / 1000).max(meta.revision.generation.saturating_add(1));
         meta.revision.generation = generation;
@@ -23,74 +23,83 @@ impl State {
     /// Replaces the lost servers with the one that starts from this state. Returns its id.
     ///
     /// Unused join tokens are dropped: they may have been used since the backup, and a token must not admit twice.
-    pub fn begin_anew(&mut self, now: Millis, address: String, status_address: String) -> ServerId {
-        self.part(now);
+    pub fn restore_to_new_server(
+        &mut self,
+        now: Millis,
+        address: String,
+        status_address: String,
+    ) -> ServerId {
+        self.start_generation(now);
         // No older server remains, so the newest command version is safe.
-        self.meta.cluster_version = VERSION;
+        self.meta.cluster_version = COMMAND_VERSION;
         let id = ServerId(self.meta.next_server);
         self.meta.next_server = id.0.saturating_add(1);
-        let server = Server { id, address, status_address, capacity: 0 };
+        let server = ServerRecord { id, address, status_address, capacity: 0 };
         self.servers = std::iter::once((id, Arc::new(server))).collect();
-        let kept = self.tokens.iter().filter(|(_, token)| may_be_repeated(token));
+        let kept = self.tokens.iter().filter(|(_, token)| is_retryable_join(token));
         self.tokens = kept.map(|(hash, token)| (*hash, Arc::clone(token))).collect();
         id
     }
 }
 
 /// Whether a cluster joined with this token and may still retry to get its certificate.
-fn may_be_repeated(token: &Token) -> bool {
-    token.consumed.is_some() && !matches!(token.scope, TokenScope::Server { .. })
+fn is_retryable_join(token: &JoinTokenRecord) -> bool {
+    token.consumed.is_some() && !matches!(token.scope, TokenScope::ServerRecord { .. })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::identity::ClusterId;
-    use crate::state::Consumed;
-    use crate::testing::{World, http, put};
+    use crate::state::TokenConsumption;
+    use crate::testing::{TestFederation, http, put};
     use crate::time::Revision;
 
     const NOW: Millis = Millis(1_797_000_000_000);
 
     #[test]
-    fn one_state_that_is_taken_up_twice_gives_no_id_of_a_server_twice() {
-        let backup = World::of(&["east"]).state;
-        let begun = |now| backup.clone().begin_anew(now, "a:1".to_owned(), "a:2".to_owned());
+    fn restoring_one_state_twice_never_reuses_a_server_id() {
+        let backup = TestFederation::of(&["east"]).state;
+        let begun = |now| backup.clone().restore_to_new_server(now, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!((begun(NOW), begun(NOW.plus(60_000))), (ServerId(1_797_000_000), ServerId(1_797_000_060)));
         // The same with a clock that jumped backwards.
         let mut later = backup.clone();
-        later.begin_anew(NOW, "a:1".to_owned(), "a:2".to_owned());
-        assert_eq!(later.begin_anew(Millis(5), "a:1".to_owned(), "a:2".to_owned()), ServerId(1_797_000_001));
+        later.restore_to_new_server(NOW, "a:1".to_owned(), "a:2".to_owned());
+        assert_eq!(
+            later.restore_to_new_server(Millis(5), "a:1".to_owned(), "a:2".to_owned()),
+            ServerId(1_797_000_001)
+        );
     }
 
     #[test]
-    fn members_stay_and_servers_and_unused_tokens_go() {
-        let mut world = World::of(&["east", "west"]);
+    fn restore_keeps_members_and_drops_servers_and_unused_tokens() {
+        let mut world = TestFederation::of(&["east", "west"]);
         world.put("west", vec![put("shop/cart", http())]);
         let mut before = world.state;
         before.meta.next_server = 104;
         before.meta.cluster_version = 3;
-        let consumed = Some(Consumed { key: [9; 32], cluster: Some(ClusterId(1)) });
+        let consumed = Some(TokenConsumption { key: [9; 32], cluster: Some(ClusterId(1)) });
         let member = TokenScope::Member { id: ClusterId(1) };
-        let server = TokenScope::Server { id: ServerId(103) };
+        let server = TokenScope::ServerRecord { id: ServerId(103) };
         before.tokens = [(1, &member, &consumed), (2, &member, &None), (3, &server, &consumed)]
             .into_iter()
             .map(|(n, scope, consumed)| {
                 let (hash, expires) = ([n; 32], Millis(u64::MAX));
-                let token = Token { hash, scope: scope.clone(), expires, consumed: consumed.clone() };
+                let token =
+                    JoinTokenRecord { hash, scope: scope.clone(), expires, consumed: consumed.clone() };
                 (hash, Arc::new(token))
             })
             .collect();
 
         let mut after = before.clone();
         let id = ServerId(1_797_000_000);
-        assert_eq!(after.begin_anew(NOW, "a:1".to_owned(), "a:2".to_owned()), id);
+        assert_eq!(after.restore_to_new_server(NOW, "a:1".to_owned(), "a:2".to_owned()), id);
         let (address, status_address) = ("a:1".to_owned(), "a:2".to_owned());
-        let server = Server { id, address, status_address, capacity: 0 };
+        let server = ServerRecord { id, address, status_address, capacity: 0 };
         let mut expected = before.clone();
         expected.meta.revision = Revision { generation: id.0, ..before.meta.revision };
         expected.meta.next_server = id.0 + 1;
-        expected.meta.cluster_version = VERSION;
+        expected.meta.cluster_version = COMMAND_VERSION;
         expected.servers = std::iter::once((server.id, Arc::new(server))).collect();
         expected.tokens.remove(&[2; 32]);
         expected.tokens.remove(&[3; 32]);

@@ -1,6 +1,6 @@
 //! Sessions and leases: which agent instance may write a catalog, and whether it is alive.
 
-use super::draft::Draft;
+use super::draft::StateDraft;
 use super::{authorization, issuer};
 use crate::apply::events::ClusterFact;
 use crate::identity::{ClusterId, InstanceId, Principal, SessionId};
@@ -11,10 +11,10 @@ use crate::time::Millis;
 use std::sync::Arc;
 
 /// How long a fenced agent instance must wait before it can open a session again: one lease TTL.
-pub const FENCE_MS: u64 = 5_000;
+pub const FENCE_PERIOD_MS: u64 = 5_000;
 
 pub(super) fn open(
-    draft: &mut Draft,
+    draft: &mut StateDraft,
     by: Option<&Principal>,
     id: ClusterId,
     (session, instance): (SessionId, InstanceId),
@@ -24,8 +24,8 @@ pub(super) fn open(
         return Ok(Reply::Session(Err(SessionError::NotMember)));
     };
     authorization::agent_of(by, &cluster)?;
-    if let Err(other) = issuer::same_cluster(&cluster, uid) {
-        return Ok(Reply::Session(Err(SessionError::OtherCluster(other))));
+    if let Err(other) = issuer::check_same_cluster(&cluster, uid) {
+        return Ok(Reply::Session(Err(SessionError::ClusterUidMismatch(other))));
     }
     if cluster.session.as_ref().is_some_and(|current| current.id == session) {
         return Ok(Reply::Session(Ok(())));
@@ -39,12 +39,12 @@ pub(super) fn open(
     let fenced = match fence(&cluster, instance, now) {
         Ok(fenced) => fenced,
         Err(held) => {
-            refuse(draft, id, instance);
+            record_refused_instance(draft, id, instance);
             return Ok(Reply::Session(Err(held)));
         }
     };
     let refused = cluster.session.as_ref().and_then(|current| current.refused);
-    issuer::state_uid(draft, id, uid);
+    issuer::record_uid(draft, id, uid);
     start(
         draft,
         &cluster,
@@ -77,7 +77,8 @@ fn fence(
         return Ok(current.fenced);
     }
     let held = !current.closed && matches!(cluster.lease, Lease::Live { .. });
-    let fenced = current.fenced.is_some_and(|(fenced, at)| fenced == instance && now.since(at) < FENCE_MS);
+    let fenced =
+        current.fenced.is_some_and(|(fenced, at)| fenced == instance && now.since(at) < FENCE_PERIOD_MS);
     if held || fenced {
         return Err(SessionError::Fenced { by: current.instance, since_ms: now.since(current.opened) });
     }
@@ -85,7 +86,7 @@ fn fence(
 }
 
 /// Records for the status which instance was refused and since when. Repeated attempts change nothing.
-fn refuse(draft: &mut Draft, id: ClusterId, instance: InstanceId) {
+fn record_refused_instance(draft: &mut StateDraft, id: ClusterId, instance: InstanceId) {
     let now = draft.now();
     draft.edit(id, None, |cluster| {
         if let Some(session) = cluster.session.as_mut().filter(|s| s.refused.is_none_or(|r| r.0 != instance))
@@ -95,25 +96,26 @@ fn refuse(draft: &mut Draft, id: ClusterId, instance: InstanceId) {
     });
 }
 
-fn start(draft: &mut Draft, cluster: &Cluster, session: Session) {
+fn start(draft: &mut StateDraft, cluster: &Cluster, session: Session) {
     let id = cluster.id;
     // Keep the lane reports of an agent that reconnects immediately, until it sends new ones. Otherwise a lost connection
     // would bring withdrawn clusters back.
-    let same = cluster.session.as_ref().is_some_and(|former| former.instance == session.instance);
-    let stay = same && matches!(cluster.lease, Lease::Live { .. }) && draft.state.meta.cluster_version >= 3;
-    if !stay {
+    let same = cluster.session.as_ref().is_some_and(|previous| previous.instance == session.instance);
+    let keep_lanes =
+        same && matches!(cluster.lease, Lease::Live { .. }) && draft.state.meta.cluster_version >= 3;
+    if !keep_lanes {
         draft.events.lanes.extend(cluster.lanes.keys().map(|target| (id, *target)));
     }
     draft.edit(id, None, |cluster| {
         cluster.session = Some(session);
-        if !stay {
+        if !keep_lanes {
             cluster.lanes.clear();
         }
     });
-    enliven(draft, cluster);
+    mark_lease_live(draft, cluster);
 }
 
-pub(super) fn lapse(draft: &mut Draft, id: ClusterId, session: SessionId) -> Reply {
+pub(super) fn lapse(draft: &mut StateDraft, id: ClusterId, session: SessionId) -> Reply {
     let live = current(draft, id, session).filter(|cluster| matches!(cluster.lease, Lease::Live { .. }));
     if live.is_some() {
         let since = draft.now();
@@ -122,7 +124,7 @@ pub(super) fn lapse(draft: &mut Draft, id: ClusterId, session: SessionId) -> Rep
     Reply::Done
 }
 
-pub(super) fn close(draft: &mut Draft, id: ClusterId, session: SessionId) -> Reply {
+pub(super) fn close(draft: &mut StateDraft, id: ClusterId, session: SessionId) -> Reply {
     let open = current(draft, id, session).and_then(|cluster| cluster.session.clone()).filter(|s| !s.closed);
     if let Some(session) = open {
         draft.edit(id, None, |cluster| cluster.session = Some(Session { closed: true, ..session }));
@@ -130,20 +132,20 @@ pub(super) fn close(draft: &mut Draft, id: ClusterId, session: SessionId) -> Rep
     Reply::Done
 }
 
-pub(super) fn revive(draft: &mut Draft, id: ClusterId, session: SessionId) -> Reply {
+pub(super) fn revive(draft: &mut StateDraft, id: ClusterId, session: SessionId) -> Reply {
     if let Some(cluster) = current(draft, id, session) {
-        enliven(draft, &cluster);
+        mark_lease_live(draft, &cluster);
     }
     Reply::Done
 }
 
-fn enliven(draft: &mut Draft, cluster: &Cluster) {
+fn mark_lease_live(draft: &mut StateDraft, cluster: &Cluster) {
     if !matches!(cluster.lease, Lease::Live { .. }) {
         let since = draft.now();
         draft.edit(cluster.id, Some(ClusterFact::Lease), |cluster| cluster.lease = Lease::Live { since });
     }
 }
 
-fn current(draft: &Draft, id: ClusterId, session: SessionId) -> Option<Arc<Cluster>> {
+fn current(draft: &StateDraft, id: ClusterId, session: SessionId) -> Option<Arc<Cluster>> {
     draft.cluster(id).filter(|cluster| cluster.session.as_ref().is_some_and(|current| current.id == session))
 }

@@ -7,14 +7,16 @@ mod issuer;
 mod readmission;
 mod sessions;
 
-use crate::apply::Fatal;
-use crate::apply::events::Events;
-use crate::command::{ADMIN_SKEW_MS, Action, AdminAction, CatalogChange, Command, VERSION, admin_key};
+use crate::apply::FatalApplyError;
+use crate::apply::events::StateEvents;
+use crate::command::{
+    ADMIN_CLOCK_SKEW_WINDOW_MS, Action, AdminAction, COMMAND_VERSION, CatalogChange, Command, admin_key,
+};
 use crate::identity::{ClusterId, FederationId, Principal, ServerId, SessionId};
 use crate::name::{ClusterName, ServiceAccount, TrustDomain};
 use crate::reply::{RefusalCode, Reply};
-use crate::state::{ADMIN_RESULTS, LaneVerdict, Limits, RecordKey, Server, State};
-use crate::testing::{World, admin, agent, name};
+use crate::state::{CatalogLimits, LaneVerdict, MAX_ADMIN_RESULTS, RecordKey, ServerRecord, State};
+use crate::testing::{TestFederation, admin, agent, name};
 use crate::time::{Millis, Revision};
 use std::collections::BTreeSet;
 
@@ -27,7 +29,7 @@ fn code(reply: &Reply) -> RefusalCode {
 
 fn found() -> Action {
     let trust_domain = TrustDomain::parse("fed").unwrap();
-    Action::Found { federation: FederationId([7; 16]), trust_domain, limits: Limits::default() }
+    Action::Found { federation: FederationId([7; 16]), trust_domain, limits: CatalogLimits::default() }
 }
 
 fn plain(min_version: u32, action: Action) -> Command {
@@ -35,32 +37,41 @@ fn plain(min_version: u32, action: Action) -> Command {
 }
 
 #[test]
-fn a_replica_stops_where_it_would_part_from_its_peers() {
+fn replica_stops_instead_of_diverging() {
     let remove = || Action::RemoveServer { id: ServerId(1) };
     let mut state = State::empty();
-    assert_eq!(state.apply(1, &plain(1, remove())), Err(Fatal::NotFounded { index: 1 }));
-    let newer = VERSION + 1;
-    assert_eq!(state.apply(1, &plain(newer, found())), Err(Fatal::TooNew { index: 1, needs: newer }));
+    assert_eq!(state.apply(1, &plain(1, remove())), Err(FatalApplyError::NotFounded { index: 1 }));
+    let newer = COMMAND_VERSION + 1;
+    assert_eq!(
+        state.apply(1, &plain(newer, found())),
+        Err(FatalApplyError::TooNew { index: 1, needs: newer })
+    );
     assert_eq!(state, State::empty());
     state.apply(1, &plain(1, found())).unwrap();
     let founded = state.clone();
-    assert_eq!(state.apply(2, &plain(1, found())), Err(Fatal::FoundedTwice { index: 2 }));
-    assert_eq!(state.apply(1, &plain(1, remove())), Err(Fatal::OutOfOrder { index: 1, applied: 1 }));
-    assert_eq!(state.apply(2, &plain(9, remove())), Err(Fatal::TooNew { index: 2, needs: 9 }));
+    assert_eq!(state.apply(2, &plain(1, found())), Err(FatalApplyError::FoundedTwice { index: 2 }));
+    assert_eq!(
+        state.apply(1, &plain(1, remove())),
+        Err(FatalApplyError::OutOfOrder { index: 1, applied: 1 })
+    );
+    assert_eq!(state.apply(2, &plain(9, remove())), Err(FatalApplyError::TooNew { index: 2, needs: 9 }));
     state.meta.cluster_version = 1;
     assert_eq!(state, founded);
 }
 
 #[test]
-fn what_would_stop_every_replica_does_not_fit_and_changes_nothing() {
+fn fatal_command_fails_precheck_and_changes_nothing() {
     let mut state = State::empty();
     let remove = |version| plain(version, Action::RemoveServer { id: ServerId(1) });
-    assert_eq!(state.fits(&remove(1)), Err(Fatal::NotFounded { index: 1 }));
+    assert_eq!(state.can_apply(&remove(1)), Err(FatalApplyError::NotFounded { index: 1 }));
     state.apply(1, &plain(1, found())).unwrap();
     let before = state.clone();
-    assert_eq!(state.fits(&remove(1)), Ok(()));
-    assert_eq!(state.fits(&remove(2)), Err(Fatal::AboveClusterVersion { index: 2, needs: 2, at: 1 }));
-    assert_eq!(state.fits(&plain(1, found())), Err(Fatal::FoundedTwice { index: 2 }));
+    assert_eq!(state.can_apply(&remove(1)), Ok(()));
+    assert_eq!(
+        state.can_apply(&remove(2)),
+        Err(FatalApplyError::AboveClusterVersion { index: 2, needs: 2, at: 1 })
+    );
+    assert_eq!(state.can_apply(&plain(1, found())), Err(FatalApplyError::FoundedTwice { index: 2 }));
     assert_eq!(state, before);
 }
 
@@ -69,17 +80,17 @@ fn the_version_is_raised_to_what_this_build_understands_and_never_lowered() {
     let mut state = State::empty();
     state.apply(1, &plain(1, found())).unwrap();
     let raise = |version| plain(1, Action::RaiseVersion { version });
-    let newer = VERSION + 1;
-    assert_eq!(state.apply(2, &raise(newer)), Err(Fatal::TooNew { index: 2, needs: newer }));
-    state.apply(2, &raise(VERSION)).unwrap();
-    assert_eq!(state.meta.cluster_version, VERSION);
+    let newer = COMMAND_VERSION + 1;
+    assert_eq!(state.apply(2, &raise(newer)), Err(FatalApplyError::TooNew { index: 2, needs: newer }));
+    state.apply(2, &raise(COMMAND_VERSION)).unwrap();
+    assert_eq!(state.meta.cluster_version, COMMAND_VERSION);
     state.apply(3, &raise(1)).unwrap();
-    assert_eq!(state.meta.cluster_version, VERSION);
+    assert_eq!(state.meta.cluster_version, COMMAND_VERSION);
 }
 
 /// An older server stops at a long cluster name, so none may be proposed until all servers support them.
 #[test]
-fn long_names_of_clusters_need_the_version_that_has_them() {
+fn long_cluster_names_need_command_version() {
     let needed = |length: usize| {
         let name = ClusterName::parse(&"a".repeat(length)).unwrap();
         let remove = AdminAction::RemoveCluster { name: name.clone() };
@@ -99,13 +110,16 @@ fn long_names_of_clusters_need_the_version_that_has_them() {
 }
 
 #[test]
-fn a_refusal_moves_the_revision_and_the_time_and_nothing_else() {
-    let mut world = World::of(&["east"]);
+fn refusal_advances_only_revision_and_time() {
+    let mut world = TestFederation::of(&["east"]);
     let before = world.state.clone();
     world.at = 50_000;
     let applied = world.run(agent("east"), Action::RemoveServer { id: ServerId(1) });
     assert_eq!(code(&applied.reply), RefusalCode::Forbidden);
-    assert_eq!((applied.dirty, applied.events), (BTreeSet::from([RecordKey::Meta]), Events::default()));
+    assert_eq!(
+        (applied.dirty, applied.events),
+        (BTreeSet::from([RecordKey::FederationMeta]), StateEvents::default())
+    );
     let mut expected = before;
     expected.meta.revision = Revision { generation: 1, index: world.index };
     expected.meta.now = Millis(50_000);
@@ -114,7 +128,7 @@ fn a_refusal_moves_the_revision_and_the_time_and_nothing_else() {
 
 #[test]
 fn time_never_goes_back() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     world.at = 9_000;
     world.join("east");
     world.at = 10;
@@ -131,7 +145,7 @@ fn a_server_records_its_own_address_and_nobody_elses() {
         status_address: "127.0.0.1:2".to_owned(),
     };
     let server = |id| Some(crate::identity::Principal::Server(ServerId(id)));
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     assert_eq!(world.run(server(1), put(1, "127.0.0.1:1")).reply, Reply::Done);
     assert_eq!(code(&world.run(server(2), put(1, "127.0.0.1:9")).reply), RefusalCode::Forbidden);
     assert_eq!(code(&world.run(agent("east"), put(2, "127.0.0.1:9")).reply), RefusalCode::Forbidden);
@@ -139,7 +153,7 @@ fn a_server_records_its_own_address_and_nobody_elses() {
     assert_eq!(code(&world.run(None, put(0, "a:1")).reply), RefusalCode::Invalid);
     let known = world.state.servers.values().map(|server| (**server).clone()).collect::<Vec<_>>();
     let (address, status_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
-    assert_eq!(known, [Server { id: ServerId(1), address, status_address, capacity: 0 }]);
+    assert_eq!(known, [ServerRecord { id: ServerId(1), address, status_address, capacity: 0 }]);
     assert_eq!(world.state.meta.next_server, 2);
     assert_eq!(world.run(admin(), Action::RemoveServer { id: ServerId(1) }).reply, Reply::Done);
     assert_eq!(
@@ -150,8 +164,8 @@ fn a_server_records_its_own_address_and_nobody_elses() {
 }
 
 #[test]
-fn an_administrators_command_runs_once_under_its_key() {
-    let mut world = World::of(&["east"]);
+fn admin_command_runs_once_per_idempotency_key() {
+    let mut world = TestFederation::of(&["east"]);
     let removal = |key| Action::Admin { key, action: AdminAction::RemoveCluster { name: name("east") } };
     assert_eq!(world.run(admin(), removal([200; 16])).reply, Reply::Done);
     let after = world.state.clusters.clone();
@@ -167,8 +181,8 @@ fn an_administrators_command_runs_once_under_its_key() {
 }
 
 #[test]
-fn another_administrators_key_is_another_key() {
-    let mut world = World::of(&["east", "west"]);
+fn idempotency_keys_are_scoped_per_admin() {
+    let mut world = TestFederation::of(&["east", "west"]);
     let removal =
         |of| Action::Admin { key: [200; 16], action: AdminAction::RemoveCluster { name: name(of) } };
     let other = || Some(Principal::Admin(ServiceAccount::parse("other").unwrap()));
@@ -180,7 +194,7 @@ fn another_administrators_key_is_another_key() {
 
 #[test]
 fn a_retry_that_comes_after_its_answer_was_evicted_is_not_run_again() {
-    let mut world = World::of(&["west"]);
+    let mut world = TestFederation::of(&["west"]);
     let removal = |ms, n: usize, of| {
         let mut unique = [0; 10];
         unique[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -190,7 +204,7 @@ fn a_retry_that_comes_after_its_answer_was_evicted_is_not_run_again() {
     let issued = world.at;
     assert_eq!(world.run(admin(), removal(issued, 0, "west")).reply, Reply::Done);
     world.join("west");
-    for n in 1..=ADMIN_RESULTS {
+    for n in 1..=MAX_ADMIN_RESULTS {
         world.run(admin(), removal(world.at, n, "nobody"));
     }
     let before = world.state.clone();
@@ -204,22 +218,22 @@ fn a_retry_that_comes_after_its_answer_was_evicted_is_not_run_again() {
 }
 
 #[test]
-fn a_clock_that_is_far_ahead_shuts_nobody_out_for_long() {
-    let mut world = World::new();
+fn future_clock_does_not_lock_out_admins_for_long() {
+    let mut world = TestFederation::new();
     let nobody = |key| Action::Admin { key, action: AdminAction::RemoveCluster { name: name("nobody") } };
-    for n in 0..=ADMIN_RESULTS {
+    for n in 0..=MAX_ADMIN_RESULTS {
         let unique = u16::try_from(n).unwrap().to_be_bytes();
         let mut key = [255; 16];
         key[14..].copy_from_slice(&unique);
         world.run(admin(), nobody(key));
     }
-    let late = admin_key(Millis(world.at).plus(ADMIN_SKEW_MS + 1), [0; 10]);
+    let late = admin_key(Millis(world.at).plus(ADMIN_CLOCK_SKEW_WINDOW_MS + 1), [0; 10]);
     assert_eq!(code(&world.run(admin(), nobody(late)).reply), RefusalCode::NotFound);
 }
 
 #[test]
-fn the_ring_of_results_drops_the_oldest_first() {
-    let mut world = World::new();
+fn admin_result_cache_evicts_oldest_first() {
+    let mut world = TestFederation::new();
     let key = |n: usize| {
         let mut key = [0; 16];
         key[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -227,11 +241,11 @@ fn the_ring_of_results_drops_the_oldest_first() {
     };
     let removal =
         |n| Action::Admin { key: key(n), action: AdminAction::RemoveCluster { name: name("nobody") } };
-    for n in 0..ADMIN_RESULTS {
+    for n in 0..MAX_ADMIN_RESULTS {
         world.run(admin(), removal(n));
     }
-    let applied = world.run(admin(), removal(ADMIN_RESULTS));
+    let applied = world.run(admin(), removal(MAX_ADMIN_RESULTS));
     let kept: Vec<_> = world.state.admin_results.values().map(|result| result.key).collect();
-    assert_eq!(kept, (1..=ADMIN_RESULTS).map(key).collect::<Vec<_>>());
+    assert_eq!(kept, (1..=MAX_ADMIN_RESULTS).map(key).collect::<Vec<_>>());
     assert_eq!(applied.dirty.len(), 3, "the federation's facts, the new result and the dropped one");
 }

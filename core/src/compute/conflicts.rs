@@ -1,12 +1,12 @@
 //! Detects and describes conflicts between the exports of one service (KEP-1645).
 
-use super::imports::{Voice, families};
+use super::imports::{ValidExport, families};
 use super::ports;
-use crate::model::service::{ExportSpec, IpFamily, Port, ServiceType, TRAFFIC};
+use crate::model::service::{ExportSpec, IpFamily, Port, ServiceType, TRAFFIC_POLICY_ANNOTATION};
 use crate::view::{Conflict, ConflictField};
 use std::collections::{BTreeMap, BTreeSet};
 
-const FIELDS: [ConflictField; 9] = [
+const CONFLICT_FIELDS: [ConflictField; 9] = [
     ConflictField::Port,
     ConflictField::Type,
     ConflictField::SessionAffinity,
@@ -19,28 +19,34 @@ const FIELDS: [ConflictField; 9] = [
 ];
 
 /// Returns the conflicts between the exports, which are sorted oldest first and not empty. `merged` is their merge result.
-pub(super) fn conflicts(voices: &[Voice<'_>], merged: &ExportSpec) -> Vec<Conflict> {
-    FIELDS.into_iter().filter_map(|field| conflict(voices, merged, field)).collect()
+pub(super) fn conflicts(valid_exports: &[ValidExport<'_>], merged: &ExportSpec) -> Vec<Conflict> {
+    CONFLICT_FIELDS.into_iter().filter_map(|field| conflict(valid_exports, merged, field)).collect()
 }
 
-fn conflict(voices: &[Voice<'_>], merged: &ExportSpec, field: ConflictField) -> Option<Conflict> {
-    let (oldest, first) = *voices.first()?;
-    let disagree = voices.iter().filter(|(_, spec)| !agrees(field, spec, first, merged)).count();
+fn conflict(
+    valid_exports: &[ValidExport<'_>],
+    merged: &ExportSpec,
+    field: ConflictField,
+) -> Option<Conflict> {
+    let (oldest, first) = *valid_exports.first()?;
+    let disagree = valid_exports.iter().filter(|(_, spec)| !agrees(field, spec, first, merged)).count();
     if disagree == 0 {
         return None;
     }
     let winner = match field {
-        ConflictField::IpFamily => families(voices).map_or(oldest, |(cluster, _)| cluster),
+        ConflictField::IpFamily => families(valid_exports).map_or(oldest, |(cluster, _)| cluster),
         _ => oldest,
     };
-    let ((subject, source), all) = (wording(field), voices.len());
-    let value = shorten(&shown(field, merged));
+    let ((subject, source), all) = (field_wording(field), valid_exports.len());
+    let value = shorten(&merged_value(field, merged));
     let mut message = format!(
         "Conflicting {subject}. Using \"{value}\" {source} \"{winner}\". {disagree}/{all} clusters disagree."
     );
     match field {
-        ConflictField::Port => message.extend(told(&ports::contradictions(voices, &merged.ports))),
-        ConflictField::Annotations => message.extend(told(&overruled(voices, first))),
+        ConflictField::Port => {
+            message.extend(truncated_sentences(&ports::contradictions(valid_exports, &merged.ports)))
+        }
+        ConflictField::Annotations => message.extend(truncated_sentences(&overruled(valid_exports, first))),
         _ => {}
     }
     Some(Conflict { field, message })
@@ -64,7 +70,7 @@ fn agrees(field: ConflictField, spec: &ExportSpec, first: &ExportSpec, merged: &
         ConflictField::Annotations => {
             let exported = |spec: &ExportSpec| {
                 let mut exported = spec.annotations.clone();
-                exported.remove(TRAFFIC);
+                exported.remove(TRAFFIC_POLICY_ANNOTATION);
                 exported
             };
             exported(spec) == exported(first) && !is_overruled(spec, first)
@@ -82,21 +88,23 @@ fn agrees(field: ConflictField, spec: &ExportSpec, first: &ExportSpec, merged: &
 
 /// Whether an export sets a traffic policy that differs from the oldest export's. An export without one agrees.
 fn is_overruled(spec: &ExportSpec, first: &ExportSpec) -> bool {
-    spec.annotations.get(TRAFFIC).is_some_and(|chosen| first.annotations.get(TRAFFIC) != Some(chosen))
+    spec.annotations
+        .get(TRAFFIC_POLICY_ANNOTATION)
+        .is_some_and(|chosen| first.annotations.get(TRAFFIC_POLICY_ANNOTATION) != Some(chosen))
 }
 
 /// Describes each export whose traffic policy has no effect.
-fn overruled(voices: &[Voice<'_>], first: &ExportSpec) -> Vec<String> {
-    let overruled = voices.iter().filter(|(_, spec)| is_overruled(spec, first));
-    let told = overruled.map(|(cluster, spec)| {
-        let chosen = spec.annotations.get(TRAFFIC).map_or("", String::as_str);
-        format!("{TRAFFIC}={chosen} in {cluster} has no effect: the oldest service export decides")
+fn overruled(valid_exports: &[ValidExport<'_>], first: &ExportSpec) -> Vec<String> {
+    let overruled = valid_exports.iter().filter(|(_, spec)| is_overruled(spec, first));
+    let sentences = overruled.map(|(cluster, spec)| {
+        let chosen = spec.annotations.get(TRAFFIC_POLICY_ANNOTATION).map_or("", String::as_str);
+        format!("{TRAFFIC_POLICY_ANNOTATION}={chosen} in {cluster} has no effect: the oldest service export decides")
     });
-    told.collect()
+    sentences.collect()
 }
 
 /// Formats the merged value of a field, which importers get.
-fn shown(field: ConflictField, merged: &ExportSpec) -> String {
+fn merged_value(field: ConflictField, merged: &ExportSpec) -> String {
     match field {
         ConflictField::Port => show_ports(&merged.ports),
         ConflictField::Type => merged.service_type.as_str().to_owned(),
@@ -114,7 +122,7 @@ fn shown(field: ConflictField, merged: &ExportSpec) -> String {
 
 /// Returns a field's name and the phrase for the source of its value. Merged fields do not come from the oldest export
 /// alone.
-fn wording(field: ConflictField) -> (&'static str, &'static str) {
+fn field_wording(field: ConflictField) -> (&'static str, &'static str) {
     const OLDEST: &str = "from oldest service export in";
     match field {
         ConflictField::Port => ("ports", "merged from all service exports, oldest first from the one in"),
@@ -130,7 +138,7 @@ fn wording(field: ConflictField) -> (&'static str, &'static str) {
 }
 
 /// Formats the first few sentences to append to a message, and a count of the rest.
-fn told(sentences: &[String]) -> impl Iterator<Item = String> {
+fn truncated_sentences(sentences: &[String]) -> impl Iterator<Item = String> {
     const MOST: usize = 3;
     let more = sentences.len().saturating_sub(MOST);
     let rest = (more > 0).then(|| format!(" And {more} more."));

@@ -1,143 +1,150 @@
 //! Decides for each endpoint and gateway of an exporter whether it becomes a candidate, and why.
 
-use super::candidates::{Exporter, effective};
-use super::import_relation::{Uncounted, shuns};
-use super::{Computation, gateway_weights, ports};
-use crate::compute::reachability::Access;
-use crate::compute::report::{Decision, Outcome, Rejection, Subject};
+use super::candidates::{ServiceExporter, effective_locality};
+use super::import_relation::{ExportExclusion, is_unusable_address};
+use super::{ViewComputation, gateway_weights, ports};
+use crate::compute::reachability::ClientAccess;
+use crate::compute::report::{DecisionSubject, RejectionReason, SelectionOutcome, TargetDecision};
 use crate::identity::SpiffeId;
-use crate::model::endpoint::{Endpoint, Gateway, Locality, is_of_machine};
+use crate::model::endpoint::{Endpoint, Gateway, Locality, is_host_local};
 use crate::model::service::{ExportSpec, Port, Protocol, ServiceType, SessionAffinity, Tier};
 use crate::name::{ClusterName, EndpointId, Hostname, NetworkName, PortName};
 use crate::state::{Cluster, LaneVerdict, Shard};
-use crate::view::{Answered, Candidate, Import, Path, Standing};
+use crate::view::{Candidate, CandidateRoute, Import, Standing, TlsTerminationCounts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// One endpoint or gateway of an exporter, with its outcome. Text is built only for reports.
-pub(super) struct Weighed<'a> {
+pub(super) struct TargetOutcome<'a> {
     exporter: &'a Cluster,
-    place: Place<'a>,
-    pub(super) outcome: Outcome,
+    target: ExportTarget<'a>,
+    pub(super) outcome: SelectionOutcome,
 }
 
 #[derive(Clone, Copy)]
-enum Place<'a> {
+enum ExportTarget<'a> {
     Endpoint(&'a Endpoint),
     Gateway(&'a Gateway),
 }
 
 /// The endpoints behind an exporter's gateways in one network.
 #[derive(Default)]
-struct Behind<'a> {
+struct GatewayBackends<'a> {
     counts: BTreeMap<&'a PortName, u32>,
     /// The number of endpoints without a sidecar, by port.
-    bare: BTreeMap<&'a PortName, u32>,
+    without_sidecar: BTreeMap<&'a PortName, u32>,
     identities: BTreeSet<SpiffeId>,
     endpoints: Vec<&'a Endpoint>,
 }
 
 /// Whether a target is used only while nothing is ready.
-type Draining = bool;
+type IsDraining = bool;
 
 /// The context for evaluating one exporter for one importer.
-struct Meeting<'a> {
+struct ImporterExporterPair<'a> {
     importer: &'a Cluster,
     exporter: &'a Cluster,
     tier: Tier,
-    exposed: Exposed<'a>,
+    exposed: ExposedPorts<'a>,
     /// Whether gateways skip stray endpoints.
     strict: bool,
     /// The gateways that accept connections, ready or draining, by network.
     serving: BTreeMap<&'a NetworkName, Vec<&'a Gateway>>,
     /// The ready and the draining endpoints behind the gateways, by network.
-    behind: BTreeMap<(&'a NetworkName, Draining), Behind<'a>>,
+    backends: BTreeMap<(&'a NetworkName, IsDraining), GatewayBackends<'a>>,
 }
 
 /// Evaluates every endpoint and gateway of one exporter. `merged` is `None` if the importer does not import the service.
-pub(super) fn weigh<'a>(
-    computation: &Computation<'_>,
+pub(super) fn evaluate_targets<'a>(
+    computation: &ViewComputation<'_>,
     importer: &'a Cluster,
-    exporter: &Exporter<'a>,
+    exporter: &ServiceExporter<'a>,
     merged: Option<&ExportSpec>,
-) -> Vec<Weighed<'a>> {
-    let none = |why: Rejection| judge(exporter, |_| Outcome::Rejected(why.clone()));
+) -> Vec<TargetOutcome<'a>> {
+    let none = |why: RejectionReason| map_targets(exporter, |_| SelectionOutcome::Rejected(why.clone()));
     let spec = match (&exporter.counted, &exporter.shard.export.spec) {
         (Ok(()), Ok(spec)) => spec,
-        (Err(Uncounted::NotAdmitted), _) => return none(Rejection::NotAdmitted),
-        (Err(Uncounted::Invalid(_)), _) | (_, Err(_)) => return none(Rejection::Invalid),
+        (Err(ExportExclusion::NotAdmitted), _) => return none(RejectionReason::NotAdmitted),
+        (Err(ExportExclusion::Invalid(_)), _) | (_, Err(_)) => return none(RejectionReason::Invalid),
     };
-    let Some(merged) = merged else { return none(Rejection::NotWanted) };
-    if let Some(rejection) = barred(computation, importer, exporter.cluster) {
+    let Some(merged) = merged else { return none(RejectionReason::NotWanted) };
+    if let Some(rejection) = cluster_rejection(computation, importer, exporter.cluster) {
         return none(rejection);
     }
-    let mut meeting = Meeting {
+    let mut pair = ImporterExporterPair {
         importer,
         exporter: exporter.cluster,
         tier: tier(importer, exporter.cluster),
-        exposed: Exposed::of((merged.service_type, merged.session_affinity), &merged.ports, &spec.ports),
+        exposed: ExposedPorts::of((merged.service_type, merged.session_affinity), &merged.ports, &spec.ports),
         strict: exporter.shard.strict,
         serving: serving(importer, &exporter.cluster.gateways),
-        behind: BTreeMap::new(),
+        backends: BTreeMap::new(),
     };
-    meeting.gather(exporter.shard);
-    judge(exporter, |place| match place {
-        Place::Endpoint(endpoint) => meeting.endpoint(endpoint),
-        Place::Gateway(gateway) => match meeting.gateway(gateway) {
-            Outcome::Rejected(Rejection::SameNetwork | Rejection::NoWeight)
+    pair.collect_backends(exporter.shard);
+    map_targets(exporter, |target| match target {
+        ExportTarget::Endpoint(endpoint) => pair.endpoint(endpoint),
+        ExportTarget::Gateway(gateway) => match pair.gateway(gateway) {
+            SelectionOutcome::Rejected(RejectionReason::SameNetwork | RejectionReason::NoWeight)
                 if exporter.shard.endpoints.is_empty() =>
             {
-                Outcome::Rejected(Rejection::NoEndpoint)
+                SelectionOutcome::Rejected(RejectionReason::NoEndpoint)
             }
             outcome => outcome,
         },
     })
 }
 
-fn judge<'a>(exporter: &Exporter<'a>, outcome: impl Fn(Place<'a>) -> Outcome) -> Vec<Weighed<'a>> {
-    let endpoints = exporter.shard.endpoints.values().map(|endpoint| Place::Endpoint(endpoint));
-    let gateways = exporter.cluster.gateways.iter().map(Place::Gateway);
-    let weighed = |place| Weighed { exporter: exporter.cluster, place, outcome: outcome(place) };
+fn map_targets<'a>(
+    exporter: &ServiceExporter<'a>,
+    outcome: impl Fn(ExportTarget<'a>) -> SelectionOutcome,
+) -> Vec<TargetOutcome<'a>> {
+    let endpoints = exporter.shard.endpoints.values().map(|endpoint| ExportTarget::Endpoint(endpoint));
+    let gateways = exporter.cluster.gateways.iter().map(ExportTarget::Gateway);
+    let weighed = |target| TargetOutcome { exporter: exporter.cluster, target, outcome: outcome(target) };
     endpoints.chain(gateways).map(weighed).collect()
 }
 
-impl Weighed<'_> {
+impl TargetOutcome<'_> {
     /// The exporting cluster.
     pub(super) fn cluster(&self) -> &ClusterName {
         &self.exporter.name
     }
 
     /// Builds the report entry, including which clients can reach the target.
-    pub(super) fn decision(self, access: Option<Access>) -> Decision {
+    pub(super) fn decision(self, access: Option<ClientAccess>) -> TargetDecision {
         let default = &self.exporter.locality;
-        let subject = match self.place {
-            Place::Endpoint(endpoint) => Subject::Endpoint {
+        let subject = match self.target {
+            ExportTarget::Endpoint(endpoint) => DecisionSubject::Endpoint {
                 id: endpoint.id.clone(),
                 address: endpoint.address,
-                locality: effective(&endpoint.locality, default),
+                locality: effective_locality(&endpoint.locality, default),
                 spiffe_id: endpoint.spiffe_id.clone(),
                 inbound_port: endpoint.inbound_port,
             },
-            Place::Gateway(gateway) => Subject::Gateway {
+            ExportTarget::Gateway(gateway) => DecisionSubject::Gateway {
                 address: gateway.address.to_string(),
-                locality: effective(&gateway.locality, default),
+                locality: effective_locality(&gateway.locality, default),
             },
         };
-        Decision { cluster: self.exporter.name.clone(), subject, outcome: self.outcome, access }
+        TargetDecision { cluster: self.exporter.name.clone(), subject, outcome: self.outcome, access }
     }
 }
 
 /// Why a whole cluster is unusable. An importer can always use its own endpoints.
-fn barred(computation: &Computation<'_>, importer: &Cluster, exporter: &Cluster) -> Option<Rejection> {
+fn cluster_rejection(
+    computation: &ViewComputation<'_>,
+    importer: &Cluster,
+    exporter: &Cluster,
+) -> Option<RejectionReason> {
     if importer.id == exporter.id {
         return None;
     }
     if exporter.bundle.is_none() {
-        return Some(Rejection::NoBundle);
+        return Some(RejectionReason::NoBundle);
     }
     let seen_up = importer.lanes.get(&exporter.id).is_some_and(|lane| lane.verdict == LaneVerdict::Up);
     let withdrawn = !seen_up && computation.standing(exporter.id) == Standing::Withdrawn;
-    withdrawn.then_some(Rejection::ClusterWithdrawn)
+    withdrawn.then_some(RejectionReason::ClusterWithdrawn)
 }
 
 fn tier(importer: &Cluster, exporter: &Cluster) -> Tier {
@@ -154,7 +161,8 @@ fn tier(importer: &Cluster, exporter: &Cluster) -> Tier {
 fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a NetworkName, Vec<&'a Gateway>> {
     let mut serving: BTreeMap<&NetworkName, Vec<&Gateway>> = BTreeMap::new();
     let takes = |gateway: &&Gateway| {
-        ((gateway.ready && gateway.weight > 0) || gateway.is_draining()) && !shuns(importer, &gateway.address)
+        ((gateway.ready && gateway.weight > 0) || gateway.is_draining())
+            && !is_unusable_address(importer, &gateway.address)
     };
     for gateway in gateways.iter().filter(takes) {
         serving.entry(&gateway.network).or_default().push(gateway);
@@ -165,25 +173,25 @@ fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a Netw
 
 /// The ports of a service that one exporter exposes.
 #[derive(Debug)]
-struct Exposed<'a> {
+struct ExposedPorts<'a> {
     /// The merged ports that the exporter has, keyed by its own port names.
     ports: BTreeMap<&'a PortName, &'a Port>,
     /// Whether endpoints are candidates regardless of their ports, because a headless name stands for a host.
     headless: bool,
     /// Whether session affinity applies. A gateway cannot see the client, so the caller names the endpoint.
-    kept: bool,
+    sticky: bool,
 }
 
-impl<'a> Exposed<'a> {
+impl<'a> ExposedPorts<'a> {
     fn of(
         (service_type, affinity): (ServiceType, SessionAffinity),
         merged: &'a [Port],
         own: &'a [Port],
     ) -> Self {
-        Exposed {
+        ExposedPorts {
             ports: ports::exposed(merged, own),
             headless: service_type == ServiceType::Headless,
-            kept: affinity == SessionAffinity::ClientIp,
+            sticky: affinity == SessionAffinity::ClientIp,
         }
     }
 
@@ -193,27 +201,27 @@ impl<'a> Exposed<'a> {
     }
 
     /// The names of the endpoint's ports that gateways forward (TCP only).
-    fn carried(&self, endpoint: &Endpoint) -> impl Iterator<Item = &'a PortName> {
+    fn gateway_ports(&self, endpoint: &Endpoint) -> impl Iterator<Item = &'a PortName> {
         let tcp = self.of_endpoint(endpoint).filter(|(port, _)| port.protocol == Protocol::Tcp);
         tcp.map(|(port, _)| &port.name)
     }
 
-    fn has_place_for(&self, endpoint: &Endpoint) -> bool {
+    fn has_port_for(&self, endpoint: &Endpoint) -> bool {
         self.headless || self.of_endpoint(endpoint).next().is_some()
     }
 
     /// Whether the endpoint can receive connections, at least while nothing is ready. Headless names resolve only to ready
     /// endpoints.
-    fn takes(&self, endpoint: &Endpoint) -> bool {
+    fn accepts(&self, endpoint: &Endpoint) -> bool {
         endpoint.ready || (endpoint.draining && !self.headless)
     }
 
-    fn direct(&self, endpoint: &Endpoint, locality: &Locality, strict: bool) -> Path {
-        Path::Direct {
+    fn direct(&self, endpoint: &Endpoint, locality: &Locality, strict: bool) -> CandidateRoute {
+        CandidateRoute::Direct {
             id: endpoint.id.clone(),
             address: endpoint.address,
             ports: self.of_endpoint(endpoint).map(|(port, target)| (port.name.clone(), target)).collect(),
-            locality: effective(&endpoint.locality, locality),
+            locality: effective_locality(&endpoint.locality, locality),
             spiffe_id: endpoint.spiffe_id.clone(),
             inbound_port: endpoint.inbound_port,
             hostname: endpoint.hostname.clone(),
@@ -224,7 +232,7 @@ impl<'a> Exposed<'a> {
 
 /// Computes a cluster's local candidates for an import from its own catalog, exactly as the store would. `strict` comes from
 /// the store's export status.
-pub fn at_home<'a>(
+pub fn local_candidates<'a>(
     import: &Import,
     cluster: &ClusterName,
     locality: &Locality,
@@ -232,8 +240,9 @@ pub fn at_home<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     strict: bool,
 ) -> Vec<Candidate> {
-    let exposed = Exposed::of((import.service_type, import.session_affinity), &import.ports, &export.ports);
-    let taken = endpoints.filter(|endpoint| exposed.takes(endpoint) && exposed.has_place_for(endpoint));
+    let exposed =
+        ExposedPorts::of((import.service_type, import.session_affinity), &import.ports, &export.ports);
+    let taken = endpoints.filter(|endpoint| exposed.accepts(endpoint) && exposed.has_port_for(endpoint));
     let candidate = |endpoint: &Endpoint| Candidate {
         draining: !endpoint.ready,
         cluster: cluster.clone(),
@@ -243,87 +252,88 @@ pub fn at_home<'a>(
     taken.map(candidate).collect()
 }
 
-impl<'a> Meeting<'a> {
+impl<'a> ImporterExporterPair<'a> {
     fn network(&self, endpoint: &'a Endpoint) -> &'a NetworkName {
         endpoint.network.as_ref().unwrap_or(&self.exporter.network)
     }
 
     /// Whether endpoints in a network are reached without a gateway.
-    fn near(&self, network: &NetworkName) -> bool {
+    fn is_direct(&self, network: &NetworkName) -> bool {
         self.tier == Tier::Local || *network == self.importer.network
     }
 
     /// Whether gateways skip an endpoint because it is stray.
-    fn is_shunned(&self, endpoint: &Endpoint) -> bool {
+    fn is_excluded_stray(&self, endpoint: &Endpoint) -> bool {
         self.strict && endpoint.stray
     }
 
     /// Counts the endpoints behind the gateways of each remote network.
-    fn gather(&mut self, shard: &'a Shard) {
-        let mut all: BTreeMap<(&NetworkName, Draining), Behind<'a>> = BTreeMap::new();
-        let led = |endpoint: &&Arc<Endpoint>| self.exposed.takes(endpoint) && !self.is_shunned(endpoint);
-        for endpoint in shard.endpoints.values().filter(led) {
+    fn collect_backends(&mut self, shard: &'a Shard) {
+        let mut all: BTreeMap<(&NetworkName, IsDraining), GatewayBackends<'a>> = BTreeMap::new();
+        let routable =
+            |endpoint: &&Arc<Endpoint>| self.exposed.accepts(endpoint) && !self.is_excluded_stray(endpoint);
+        for endpoint in shard.endpoints.values().filter(routable) {
             let network = self.network(endpoint);
-            let mut ports = self.exposed.carried(endpoint).peekable();
-            if !self.near(network) && ports.peek().is_some() {
+            let mut ports = self.exposed.gateway_ports(endpoint).peekable();
+            if !self.is_direct(network) && ports.peek().is_some() {
                 all.entry((network, !endpoint.ready)).or_default().add(endpoint, self.exporter, ports);
             }
         }
-        self.behind = all;
+        self.backends = all;
     }
 
     /// The endpoints behind a network's gateways: the ready ones, or else the draining ones, as the gateways themselves
     /// choose.
-    fn behind(&self, network: &'a NetworkName) -> Option<(&Behind<'a>, Draining)> {
+    fn backends(&self, network: &'a NetworkName) -> Option<(&GatewayBackends<'a>, IsDraining)> {
         [false, true]
             .into_iter()
-            .find_map(|draining| Some((self.behind.get(&(network, draining))?, draining)))
+            .find_map(|draining| Some((self.backends.get(&(network, draining))?, draining)))
     }
 
-    fn endpoint(&self, endpoint: &'a Endpoint) -> Outcome {
+    fn endpoint(&self, endpoint: &'a Endpoint) -> SelectionOutcome {
         let network = self.network(endpoint);
-        if !self.exposed.takes(endpoint) {
-            return Outcome::Rejected(Rejection::NotReady);
+        if !self.exposed.accepts(endpoint) {
+            return SelectionOutcome::Rejected(RejectionReason::NotReady);
         }
-        if !self.exposed.has_place_for(endpoint) {
-            return Outcome::Rejected(Rejection::NoPort);
+        if !self.exposed.has_port_for(endpoint) {
+            return SelectionOutcome::Rejected(RejectionReason::NoPort);
         }
-        if !self.near(network) {
-            return if self.exposed.carried(endpoint).next().is_none() {
-                Outcome::Rejected(Rejection::NotCarried)
-            } else if self.is_shunned(endpoint) {
-                Outcome::Rejected(Rejection::Stray)
-            } else if !endpoint.ready && self.behind(network).is_some_and(|(_, draining)| !draining) {
-                Outcome::Rejected(Rejection::Draining)
+        if !self.is_direct(network) {
+            return if self.exposed.gateway_ports(endpoint).next().is_none() {
+                SelectionOutcome::Rejected(RejectionReason::NotCarried)
+            } else if self.is_excluded_stray(endpoint) {
+                SelectionOutcome::Rejected(RejectionReason::Stray)
+            } else if !endpoint.ready && self.backends(network).is_some_and(|(_, draining)| !draining) {
+                SelectionOutcome::Rejected(RejectionReason::Draining)
             } else if self.serving.contains_key(network) {
-                Outcome::BehindGateway
+                SelectionOutcome::BehindGateway
             } else {
-                Outcome::Rejected(Rejection::NoGateway)
+                SelectionOutcome::Rejected(RejectionReason::NoGateway)
             };
         }
-        if self.importer.uid.is_some() && is_of_machine(endpoint.address) {
-            return Outcome::Rejected(Rejection::OwnMachine);
+        if self.importer.uid.is_some() && is_host_local(endpoint.address) {
+            return SelectionOutcome::Rejected(RejectionReason::OwnMachine);
         }
         self.choose(self.exposed.direct(endpoint, &self.exporter.locality, self.strict), !endpoint.ready)
     }
 
-    fn gateway(&self, gateway: &'a Gateway) -> Outcome {
-        if self.near(&gateway.network) {
-            return Outcome::Rejected(Rejection::SameNetwork);
+    fn gateway(&self, gateway: &'a Gateway) -> SelectionOutcome {
+        if self.is_direct(&gateway.network) {
+            return SelectionOutcome::Rejected(RejectionReason::SameNetwork);
         }
         if !gateway.ready && !gateway.is_draining() {
-            return Outcome::Rejected(Rejection::NotReady);
+            return SelectionOutcome::Rejected(RejectionReason::NotReady);
         }
-        if shuns(self.importer, &gateway.address) {
-            return Outcome::Rejected(Rejection::OwnMachine);
+        if is_unusable_address(self.importer, &gateway.address) {
+            return SelectionOutcome::Rejected(RejectionReason::OwnMachine);
         }
         let shares = self.shares(gateway);
-        let Some((behind, draining)) = self.behind(&gateway.network).filter(|_| !shares.is_empty()) else {
-            return Outcome::Rejected(Rejection::NoWeight);
+        let Some((behind, draining)) = self.backends(&gateway.network).filter(|_| !shares.is_empty()) else {
+            return SelectionOutcome::Rejected(RejectionReason::NoWeight);
         };
-        let path = Path::Gateway {
+        let path = CandidateRoute::Gateway {
             address: gateway.address.clone(),
-            locality: effective(&gateway.locality, &self.exporter.locality),
+            locality: effective_locality(&gateway.locality, &self.exporter.locality),
             weights: shares.iter().map(|(port, share)| (PortName::clone(port), share.weight)).collect(),
             milli_weights: shares
                 .iter()
@@ -331,22 +341,27 @@ impl<'a> Meeting<'a> {
                 .collect(),
             identities: behind.identities.clone(),
             answered: behind.answered(),
-            endpoints: if self.exposed.headless || self.exposed.kept { behind.named() } else { Vec::new() },
+            endpoints: if self.exposed.headless || self.exposed.sticky { behind.named() } else { Vec::new() },
         };
         self.choose(path, draining || gateway.is_draining())
     }
 
-    fn choose(&self, path: Path, draining: Draining) -> Outcome {
-        Outcome::Chosen(Candidate { draining, cluster: self.exporter.name.clone(), tier: self.tier, path })
+    fn choose(&self, path: CandidateRoute, draining: IsDraining) -> SelectionOutcome {
+        SelectionOutcome::Chosen(Candidate {
+            draining,
+            cluster: self.exporter.name.clone(),
+            tier: self.tier,
+            path,
+        })
     }
 
     /// One gateway's share of each port. Ready gateways split the endpoints by weight. Draining gateways split the same
     /// endpoints equally.
-    fn shares(&self, gateway: &'a Gateway) -> Vec<(&'a PortName, gateway_weights::Share)> {
+    fn shares(&self, gateway: &'a Gateway) -> Vec<(&'a PortName, gateway_weights::GatewayShare)> {
         let serving = self.serving.get(&gateway.network).into_iter().flatten();
         let group: Vec<_> = serving.filter(|other| other.ready == gateway.ready).collect();
         let index = group.iter().position(|other| other.address == gateway.address);
-        let (Some(index), Some((behind, _))) = (index, self.behind(&gateway.network)) else {
+        let (Some(index), Some((behind, _))) = (index, self.backends(&gateway.network)) else {
             return Vec::new();
         };
         let weights: Vec<u32> = group.iter().map(|gateway| gateway.weight.max(1)).collect();
@@ -358,18 +373,18 @@ impl<'a> Meeting<'a> {
     }
 }
 
-impl<'a> Behind<'a> {
+impl<'a> GatewayBackends<'a> {
     fn add(&mut self, endpoint: &'a Endpoint, exporter: &Cluster, ports: impl Iterator<Item = &'a PortName>) {
         // The cluster's gateway terminates TLS for an endpoint without a sidecar.
-        let is_bare = endpoint.inbound_port.is_none() || endpoint.spiffe_id.is_none();
+        let lacks_sidecar = endpoint.inbound_port.is_none() || endpoint.spiffe_id.is_none();
         for port in ports {
             *self.counts.entry(port).or_default() += 1;
-            if is_bare {
-                *self.bare.entry(port).or_default() += 1;
+            if lacks_sidecar {
+                *self.without_sidecar.entry(port).or_default() += 1;
             }
         }
         self.identities.extend(endpoint.spiffe_id.clone());
-        if is_bare {
+        if lacks_sidecar {
             self.identities.insert(SpiffeId::gateway(&exporter.trust_domain));
         }
         self.endpoints.push(endpoint);
@@ -377,14 +392,14 @@ impl<'a> Behind<'a> {
 
     /// For each port served by some sidecars, how many endpoints sidecars and the gateway terminate for. Empty if the
     /// gateway terminates for none.
-    fn answered(&self) -> BTreeMap<PortName, Answered> {
-        if self.bare.is_empty() {
+    fn answered(&self) -> BTreeMap<PortName, TlsTerminationCounts> {
+        if self.without_sidecar.is_empty() {
             return BTreeMap::new();
         }
         let answered = |(port, count): (&&PortName, &u32)| {
-            let by_gateway = self.bare.get(*port).copied().unwrap_or(0);
+            let by_gateway = self.without_sidecar.get(*port).copied().unwrap_or(0);
             let by_proxies = count.saturating_sub(by_gateway);
-            (by_proxies > 0).then(|| (PortName::clone(port), Answered { by_proxies, by_gateway }))
+            (by_proxies > 0).then(|| (PortName::clone(port), TlsTerminationCounts { by_proxies, by_gateway }))
         };
         self.counts.iter().filter_map(answered).collect()
     }

@@ -1,14 +1,14 @@
 //! Computes the status of a cluster's own export.
 
-use super::{Computation, counts, wants};
-use crate::model::service::Invalid;
+use super::{ViewComputation, check_export_visible, imports_namespace};
+use crate::model::service::InvalidExportReason;
 use crate::name::ServiceKey;
 use crate::reply::{Refusal, RefusalCode};
 use crate::state::{Cluster, Shard};
 use crate::view::ExportStatus;
 
 pub(super) fn status(
-    computation: &Computation<'_>,
+    computation: &ViewComputation<'_>,
     own: &Cluster,
     service: &ServiceKey,
 ) -> Option<ExportStatus> {
@@ -26,13 +26,17 @@ pub(super) fn status(
 }
 
 fn admits(shard: &Shard, own: &Cluster, other: &Cluster, service: &ServiceKey) -> bool {
-    other.id != own.id && wants(other, &service.namespace) && counts(shard, own.id, other).is_ok()
+    other.id != own.id
+        && imports_namespace(other, &service.namespace)
+        && check_export_visible(shard, own.id, other).is_ok()
 }
 
-fn refusal(reason: Invalid, service: &ServiceKey) -> Refusal {
+fn refusal(reason: InvalidExportReason, service: &ServiceKey) -> Refusal {
     let why = match reason {
-        Invalid::NoService => format!("there is no Service {service}, or the agent cannot read it"),
-        Invalid::InvalidServiceType => {
+        InvalidExportReason::NoService => {
+            format!("there is no Service {service}, or the agent cannot read it")
+        }
+        InvalidExportReason::InvalidServiceType => {
             format!("Service {service} has the type ExternalName, which cannot be exported")
         }
     };

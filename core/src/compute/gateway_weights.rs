@@ -1,10 +1,10 @@
 //! Splits the endpoints behind gateways into per-gateway load-balancing weights.
 
-use crate::view::MILLI;
+use crate::view::MILLI_WEIGHT;
 
 /// One gateway's share of the endpoints of one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Share {
+pub(super) struct GatewayShare {
     /// The share in whole endpoints, at least 1.
     pub(super) weight: u32,
     /// The share in thousandths of an endpoint. Set if the weight of this or another gateway was rounded up to 1.
@@ -12,10 +12,11 @@ pub(super) struct Share {
 }
 
 /// The share of the gateway at `index`. It is never 0: callers do not fail over to a gateway without a share.
-pub(super) fn share(endpoints: u32, weights: &[u32], index: usize) -> Share {
+pub(super) fn share(endpoints: u32, weights: &[u32], index: usize) -> GatewayShare {
     let whole = split(endpoints, weights);
-    let milli = whole.contains(&0).then(|| split(endpoints.saturating_mul(MILLI), weights)[index].max(1));
-    Share { weight: whole[index].max(1), milli }
+    let milli =
+        whole.contains(&0).then(|| split(endpoints.saturating_mul(MILLI_WEIGHT), weights)[index].max(1));
+    GatewayShare { weight: whole[index].max(1), milli }
 }
 
 /// Splits `total` in proportion to `weights` by the largest remainder method, so the shares sum to exactly `total`. Ties go

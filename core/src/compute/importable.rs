@@ -1,6 +1,6 @@
 //! Counts and lists imports without computing views.
 
-use super::{counts, wants};
+use super::{check_export_visible, imports_namespace};
 use crate::identity::ClusterId;
 use crate::name::{Namespace, ServiceKey};
 use crate::state::{Cluster, Shard, State};
@@ -8,34 +8,34 @@ use std::collections::BTreeMap;
 
 /// Whether the view of a cluster has an import of a service.
 pub(super) fn imports(state: &State, importer: &Cluster, service: &ServiceKey) -> bool {
-    wants(importer, &service.namespace)
+    imports_namespace(importer, &service.namespace)
         && state.shards_of(service).any(|(exporter, shard)| is_counted(exporter, shard, importer))
 }
 
 fn is_counted(exporter: ClusterId, shard: &Shard, importer: &Cluster) -> bool {
-    counts(shard, exporter, importer).is_ok()
+    check_export_visible(shard, exporter, importer).is_ok()
 }
 
 /// An index of importable services by namespace. Built once, it counts the imports of any cluster.
 #[derive(Debug)]
-pub struct Importable<'a> {
-    namespaces: BTreeMap<&'a Namespace, Services<'a>>,
+pub struct ImportCounter<'a> {
+    namespaces: BTreeMap<&'a Namespace, NamespaceServices<'a>>,
 }
 
 /// The exported services of one namespace.
 #[derive(Debug, Default)]
-struct Services<'a> {
+struct NamespaceServices<'a> {
     /// The number of services that any cluster may import.
     open: usize,
     /// The exports of each remaining service, which are invalid or restricted to certain clusters.
     others: Vec<Vec<(ClusterId, &'a Shard)>>,
 }
 
-impl<'a> Importable<'a> {
+impl<'a> ImportCounter<'a> {
     /// Builds the index from a state.
     #[must_use]
     pub fn of(state: &'a State) -> Self {
-        let mut namespaces: BTreeMap<&'a Namespace, Services<'a>> = BTreeMap::new();
+        let mut namespaces: BTreeMap<&'a Namespace, NamespaceServices<'a>> = BTreeMap::new();
         let shards: Vec<(&'a ServiceKey, ClusterId, &'a Shard)> =
             state.shards.iter().map(|((service, exporter), shard)| (service, *exporter, &**shard)).collect();
         for exports in shards.chunk_by(|one, other| one.0 == other.0) {
@@ -49,14 +49,14 @@ impl<'a> Importable<'a> {
                     .push(exports.iter().map(|(_, exporter, shard)| (*exporter, *shard)).collect());
             }
         }
-        Importable { namespaces }
+        ImportCounter { namespaces }
     }
 
     /// How many services a cluster imports.
     #[must_use]
     pub fn count(&self, importer: &Cluster) -> usize {
         let mut imports = 0;
-        for namespace in importer.interest.iter().filter(|namespace| wants(importer, namespace)) {
+        for namespace in importer.interest.iter().filter(|namespace| imports_namespace(importer, namespace)) {
             let Some(services) = self.namespaces.get(namespace) else { continue };
             let others = services.others.iter().filter(|exports| {
                 exports.iter().any(|(exporter, shard)| is_counted(*exporter, shard, importer))

@@ -3,8 +3,8 @@
 //! [`affected`] returns a superset that is cheap to compute. A publisher recomputes only those items
 //! ([`crate::compute::ViewComputation::item`]) and compares. A property test checks this against the full computation.
 
-use crate::apply::events::{ClusterFact, Events};
-use crate::compute::{Computation, counts, wants};
+use crate::apply::events::{ClusterFact, StateEvents};
+use crate::compute::{ViewComputation, check_export_visible, imports_namespace};
 use crate::identity::ClusterId;
 use crate::name::{Namespace, ServiceKey};
 use crate::state::{Cluster, Lease, State};
@@ -16,10 +16,10 @@ use std::sync::Arc;
 ///
 /// Items of removed clusters are omitted, because their whole view is dropped.
 #[must_use]
-pub fn affected(before: &State, after: &State, events: &Events) -> BTreeSet<(ClusterId, ViewKey)> {
-    let mut reach = Reach {
-        before: Computation::new(before),
-        after: Computation::new(after),
+pub fn affected(before: &State, after: &State, events: &StateEvents) -> BTreeSet<(ClusterId, ViewKey)> {
+    let mut reach = AffectedItems {
+        before: ViewComputation::new(before),
+        after: ViewComputation::new(after),
         suspects: BTreeSet::new(),
         items: BTreeSet::new(),
     };
@@ -42,15 +42,15 @@ pub fn affected(before: &State, after: &State, events: &Events) -> BTreeSet<(Clu
 #[cfg(test)]
 mod tests;
 
-struct Reach<'a> {
-    before: Computation<'a>,
-    after: Computation<'a>,
+struct AffectedItems<'a> {
+    before: ViewComputation<'a>,
+    after: ViewComputation<'a>,
     /// Clusters whose standing may have changed.
     suspects: BTreeSet<ClusterId>,
     items: BTreeSet<(ClusterId, ViewKey)>,
 }
 
-impl<'a> Reach<'a> {
+impl<'a> AffectedItems<'a> {
     fn both(&self) -> [&'a State; 2] {
         [self.before.state(), self.after.state()]
     }
@@ -67,7 +67,7 @@ impl<'a> Reach<'a> {
     /// An export was added, changed or removed.
     fn export(&mut self, service: &ServiceKey, exporter: ClusterId) {
         for cluster in self.after.state().interested_in(&service.namespace) {
-            if wants(cluster, &service.namespace) {
+            if imports_namespace(cluster, &service.namespace) {
                 self.items.insert((cluster.id, ViewKey::Import(service.clone())));
                 self.pair(cluster.id, exporter);
             }
@@ -84,13 +84,13 @@ impl<'a> Reach<'a> {
             ClusterFact::Network => {
                 self.exports_of(cluster);
                 self.imports_by(cluster);
-                self.seen_by_peers(cluster);
+                self.mark_in_peer_views(cluster);
             }
             ClusterFact::Locality => self.exports_of(cluster),
-            ClusterFact::Probes => self.seen_by_peers(cluster),
+            ClusterFact::Probes => self.mark_in_peer_views(cluster),
             ClusterFact::Gateways => {
                 self.exports_of(cluster);
-                self.seen_by_peers(cluster);
+                self.mark_in_peer_views(cluster);
             }
             ClusterFact::Bundle => self.bundle(cluster),
             ClusterFact::Interest => self.interest(cluster),
@@ -104,11 +104,11 @@ impl<'a> Reach<'a> {
         let namespaces: BTreeSet<Namespace> =
             self.either(id).flat_map(|c| c.interest.iter().cloned()).collect();
         for namespace in &namespaces {
-            self.wanted(id, namespace);
+            self.interest_changed(id, namespace);
         }
         for other in self.after.state().clusters.keys().copied().filter(|other| *other != id) {
-            self.see(other, id);
-            self.see(id, other);
+            self.mark_peer(other, id);
+            self.mark_peer(id, other);
         }
         self.lease(id);
     }
@@ -120,7 +120,7 @@ impl<'a> Reach<'a> {
         if had(before) != had(after) {
             self.exports_of(id);
         }
-        self.seen_by_peers(id);
+        self.mark_in_peer_views(id);
     }
 
     fn interest(&mut self, id: ClusterId) {
@@ -130,12 +130,12 @@ impl<'a> Reach<'a> {
         };
         let (old, new) = (interest(before), interest(after));
         for namespace in old.symmetric_difference(&new) {
-            self.wanted(id, namespace);
+            self.interest_changed(id, namespace);
         }
     }
 
     /// A cluster started or stopped importing into a namespace.
-    fn wanted(&mut self, id: ClusterId, namespace: &Namespace) {
+    fn interest_changed(&mut self, id: ClusterId, namespace: &Namespace) {
         for state in self.both() {
             for service in state.services_in(namespace) {
                 self.items.insert((id, ViewKey::Import(service.clone())));
@@ -175,15 +175,15 @@ impl<'a> Reach<'a> {
     /// A changed standing affects every cluster that imports from or exports to that cluster.
     fn verdicts(&mut self) {
         for id in std::mem::take(&mut self.suspects) {
-            if self.may_turn(id) && self.before.standing(id) != self.after.standing(id) {
+            if self.standing_may_change(id) && self.before.standing(id) != self.after.standing(id) {
                 self.exports_of(id);
-                self.seen_by_peers(id);
+                self.mark_in_peer_views(id);
             }
         }
     }
 
     /// Witnesses affect a cluster's standing only if its lease has expired.
-    fn may_turn(&self, id: ClusterId) -> bool {
+    fn standing_may_change(&self, id: ClusterId) -> bool {
         let live =
             |state: &State| matches!(state.clusters.get(&id).map(|c| c.lease), Some(Lease::Live { .. }));
         let [before, after] = self.both();
@@ -203,7 +203,9 @@ impl<'a> Reach<'a> {
         let state = self.after.state();
         let Some(shard) = state.shard(service, exporter) else { return };
         for cluster in state.interested_in(&service.namespace) {
-            if wants(cluster, &service.namespace) && counts(shard, exporter, cluster).is_ok() {
+            if imports_namespace(cluster, &service.namespace)
+                && check_export_visible(shard, exporter, cluster).is_ok()
+            {
                 self.items.insert((cluster.id, ViewKey::Import(service.clone())));
             }
         }
@@ -213,7 +215,7 @@ impl<'a> Reach<'a> {
     fn imports_by(&mut self, id: ClusterId) {
         let state = self.after.state();
         let Some(cluster) = state.clusters.get(&id) else { return };
-        for namespace in cluster.interest.iter().filter(|namespace| wants(cluster, namespace)) {
+        for namespace in cluster.interest.iter().filter(|namespace| imports_namespace(cluster, namespace)) {
             let services = state.services_in(namespace);
             self.items.extend(services.into_iter().map(|service| (id, ViewKey::Import(service))));
         }
@@ -222,7 +224,9 @@ impl<'a> Reach<'a> {
     /// Marks all imports of one cluster from another.
     fn imports_from(&mut self, importer: &Cluster, exporter: ClusterId) {
         let state = self.after.state();
-        for service in state.services_of(exporter).filter(|service| wants(importer, &service.namespace)) {
+        for service in
+            state.services_of(exporter).filter(|service| imports_namespace(importer, &service.namespace))
+        {
             self.items.insert((importer.id, ViewKey::Import(service.clone())));
         }
     }
@@ -234,10 +238,10 @@ impl<'a> Reach<'a> {
     }
 
     /// Marks the cluster's peer item in the views of related clusters.
-    fn seen_by_peers(&mut self, id: ClusterId) {
+    fn mark_in_peer_views(&mut self, id: ClusterId) {
         for other in self.after.state().clusters.keys().copied().filter(|other| *other != id) {
             if related(&self.before, id, other) || related(&self.after, id, other) {
-                self.see(other, id);
+                self.mark_peer(other, id);
             }
         }
     }
@@ -245,22 +249,22 @@ impl<'a> Reach<'a> {
     /// Marks the peer items of both clusters if their import relation changed.
     fn pair(&mut self, importer: ClusterId, exporter: ClusterId) {
         if imports(&self.before, importer, exporter) != imports(&self.after, importer, exporter) {
-            self.see(importer, exporter);
-            self.see(exporter, importer);
+            self.mark_peer(importer, exporter);
+            self.mark_peer(exporter, importer);
         }
     }
 
-    fn see(&mut self, who: ClusterId, whom: ClusterId) {
-        let names: Vec<_> = self.either(whom).map(|cluster| cluster.name.clone()).collect();
-        self.items.extend(names.into_iter().map(|name| (who, ViewKey::Peer(name))));
+    fn mark_peer(&mut self, viewer: ClusterId, peer: ClusterId) {
+        let names: Vec<_> = self.either(peer).map(|cluster| cluster.name.clone()).collect();
+        self.items.extend(names.into_iter().map(|name| (viewer, ViewKey::Peer(name))));
     }
 }
 
-fn related(computation: &Computation<'_>, a: ClusterId, b: ClusterId) -> bool {
+fn related(computation: &ViewComputation<'_>, a: ClusterId, b: ClusterId) -> bool {
     imports(computation, a, b) || imports(computation, b, a)
 }
 
-fn imports(computation: &Computation<'_>, importer: ClusterId, exporter: ClusterId) -> bool {
+fn imports(computation: &ViewComputation<'_>, importer: ClusterId, exporter: ClusterId) -> bool {
     computation
         .state()
         .clusters

@@ -28,12 +28,12 @@ pub struct Witness {
     /// The reporting cluster.
     pub cluster: ClusterName,
     /// The reported verdict and since when it holds, or why the report does not count.
-    pub says: Result<(LaneVerdict, Millis), NoWitness>,
+    pub report: Result<(LaneVerdict, Millis), WitnessExclusion>,
 }
 
 /// The reason why a cluster does not count as a witness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoWitness {
+pub enum WitnessExclusion {
     /// The witness's own lease is not live.
     NoLease,
     /// The witness has not reported on the cluster since its agent started.
@@ -49,13 +49,14 @@ pub enum NoWitness {
 pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     let lease = state.clusters.get(&cluster).map_or(Lease::Never, |cluster| cluster.lease);
     let importers = state.clusters.values().filter(|other| imports_from(state, other, cluster));
-    let mut witnesses: Vec<Witness> = importers.map(|other| hear(other, cluster)).collect();
+    let mut witnesses: Vec<Witness> = importers.map(|other| witness_report(other, cluster)).collect();
     // Sort by name for display. The state lists clusters in join order.
     witnesses.sort_by(|one, other| one.cluster.cmp(&other.cluster));
-    let says =
-        |verdict| witnesses.iter().filter(|w| matches!(w.says, Ok((said, _)) if said == verdict)).count();
-    let (up, down) = (count(says(LaneVerdict::Up)), count(says(LaneVerdict::Down)));
-    Liveness { standing: judge(lease, up, down), lease, witnesses, up, down }
+    let report = |verdict| {
+        witnesses.iter().filter(|w| matches!(w.report, Ok((reported, _)) if reported == verdict)).count()
+    };
+    let (up, down) = (count(report(LaneVerdict::Up)), count(report(LaneVerdict::Down)));
+    Liveness { standing: decide_standing(lease, up, down), lease, witnesses, up, down }
 }
 
 /// Computes only the standing, and consults witnesses only for an expired lease.
@@ -67,7 +68,7 @@ pub(crate) fn standing(state: &State, cluster: ClusterId) -> Standing {
     }
 }
 
-fn judge(lease: Lease, up: u32, down: u32) -> Standing {
+fn decide_standing(lease: Lease, up: u32, down: u32) -> Standing {
     match lease {
         Lease::Live { .. } => Standing::Live,
         Lease::Lapsed { .. } if down > 0 && down > up => Standing::Withdrawn,
@@ -76,13 +77,13 @@ fn judge(lease: Lease, up: u32, down: u32) -> Standing {
     }
 }
 
-fn hear(witness: &Cluster, on: ClusterId) -> Witness {
-    let says = match (witness.lease, witness.lanes.get(&on)) {
+fn witness_report(witness: &Cluster, on: ClusterId) -> Witness {
+    let report = match (witness.lease, witness.lanes.get(&on)) {
         (Lease::Live { .. }, Some(lane)) => Ok((lane.verdict, lane.since)),
-        (Lease::Live { .. }, None) => Err(NoWitness::NoReport),
-        (Lease::Lapsed { .. } | Lease::Never, _) => Err(NoWitness::NoLease),
+        (Lease::Live { .. }, None) => Err(WitnessExclusion::NoReport),
+        (Lease::Lapsed { .. } | Lease::Never, _) => Err(WitnessExclusion::NoLease),
     };
-    Witness { cluster: witness.name.clone(), says }
+    Witness { cluster: witness.name.clone(), report }
 }
 
 fn count(n: usize) -> u32 {

@@ -1,8 +1,8 @@
 //! Computes the peers in a cluster's view. Gateways, probe endpoints and bundles go only to clusters with an import or
 //! export relation.
 
-use super::Computation;
-use super::import_relation::shuns;
+use super::ViewComputation;
+use super::import_relation::is_unusable_address;
 use crate::name::{ClusterName, NetworkName};
 use crate::state::Cluster;
 use crate::view::{Peer, Standing};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Returns another member: in full if this cluster imports from it (and so probes it, even while withdrawn) or exports to
 /// it, otherwise by name only. The entry shows that the member was not removed; removal closes the connections to it.
-pub(super) fn peer(computation: &Computation<'_>, own: &Cluster, name: &ClusterName) -> Option<Peer> {
+pub(super) fn peer(computation: &ViewComputation<'_>, own: &Cluster, name: &ClusterName) -> Option<Peer> {
     let other = computation.state().cluster_named(name).filter(|other| other.id != own.id)?;
     let exports_to_us = computation.imports_from(own, other.id);
     let imports_from_us = computation.imports_from(other, own.id);
@@ -29,8 +29,10 @@ pub(super) fn peer(computation: &Computation<'_>, own: &Cluster, name: &ClusterN
     if !peer.is_partner() {
         return Some(peer);
     }
-    let probes = match other.probes.iter().any(|probe| shuns(own, probe)) {
-        true => Arc::new(other.probes.iter().filter(|probe| !shuns(own, probe)).cloned().collect()),
+    let probes = match other.probes.iter().any(|probe| is_unusable_address(own, probe)) {
+        true => {
+            Arc::new(other.probes.iter().filter(|probe| !is_unusable_address(own, probe)).cloned().collect())
+        }
         false => other.probes.clone(),
     };
     Some(Peer {

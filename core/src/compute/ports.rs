@@ -1,16 +1,16 @@
 //! Merges the ports of exports, and finds which merged ports an exporter has. A port is identified by protocol and number,
 //! not by name.
 
-use super::imports::Voice;
+use super::imports::ValidExport;
 use crate::model::service::{Port, Protocol};
 use crate::name::{ClusterName, PortName};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The identity of a port across clusters.
-pub(super) type Number = (Protocol, u16);
+pub(super) type ProtocolPort = (Protocol, u16);
 
 /// The protocol and number of a port.
-pub(super) fn number(port: &Port) -> Number {
+pub(super) fn number(port: &Port) -> ProtocolPort {
     (port.protocol, port.port)
 }
 
@@ -18,8 +18,8 @@ pub(super) fn number(port: &Port) -> Number {
 /// older keeps it and the newer is dropped. With several ports, an unnamed port takes a name from a newer list or gets a
 /// generated one. So does a port whose name belongs to the same number in another protocol.
 pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
-    let mut owners: BTreeMap<&PortName, Number> = BTreeMap::new();
-    let mut names: BTreeMap<Number, &PortName> = BTreeMap::new();
+    let mut owners: BTreeMap<&PortName, ProtocolPort> = BTreeMap::new();
+    let mut names: BTreeMap<ProtocolPort, &PortName> = BTreeMap::new();
     let mut numbers = BTreeSet::new();
     let mut ports: Vec<Port> = Vec::new();
     for port in lists.flatten() {
@@ -41,14 +41,15 @@ pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
         let mut taken: BTreeSet<PortName> = names.values().copied().cloned().collect();
         for port in &mut ports {
             let name = names.get(&number(port)).copied().cloned();
-            port.name = name.or_else(|| made(port, &mut taken)).unwrap_or_else(|| port.name.clone());
+            port.name =
+                name.or_else(|| generate_port_name(port, &mut taken)).unwrap_or_else(|| port.name.clone());
         }
     }
     ports
 }
 
 /// Generates a unique port name. It has no protocol prefix, because meshes read such a prefix as the application protocol.
-fn made(port: &Port, taken: &mut BTreeSet<PortName>) -> Option<PortName> {
+fn generate_port_name(port: &Port, taken: &mut BTreeSet<PortName>) -> Option<PortName> {
     let name = format!("port-{}-{}", port.port, port.protocol.as_str().to_ascii_lowercase());
     // Another port may already have this name.
     let others = (2..).map(|n: u32| format!("{name}-{n}"));
@@ -58,18 +59,19 @@ fn made(port: &Port, taken: &mut BTreeSet<PortName>) -> Option<PortName> {
 
 /// Describes the exporters' port conflicts: one port with several names or application protocols, or one name on several
 /// ports.
-pub(super) fn contradictions(voices: &[Voice<'_>], merged: &[Port]) -> Vec<String> {
-    let mut names: BTreeMap<Number, Vec<(&PortName, &ClusterName)>> = BTreeMap::new();
-    let mut owners: BTreeMap<&PortName, (Number, &ClusterName)> = BTreeMap::new();
-    let mut speaks: BTreeMap<Number, (&Option<String>, &ClusterName)> = BTreeMap::new();
-    let (mut sentences, mut spoken) = (Vec::new(), Vec::new());
-    for (cluster, spec) in voices {
+pub(super) fn contradictions(valid_exports: &[ValidExport<'_>], merged: &[Port]) -> Vec<String> {
+    let mut names: BTreeMap<ProtocolPort, Vec<(&PortName, &ClusterName)>> = BTreeMap::new();
+    let mut owners: BTreeMap<&PortName, (ProtocolPort, &ClusterName)> = BTreeMap::new();
+    let mut app_protocols: BTreeMap<ProtocolPort, (&Option<String>, &ClusterName)> = BTreeMap::new();
+    let (mut sentences, mut protocol_conflicts) = (Vec::new(), Vec::new());
+    for (cluster, spec) in valid_exports {
         for port in &spec.ports {
-            let (first, owner) = *speaks.entry(number(port)).or_insert((&port.app_protocol, cluster));
+            let (first, owner) = *app_protocols.entry(number(port)).or_insert((&port.app_protocol, cluster));
             if *first != port.app_protocol {
                 let [first, other] = [first, &port.app_protocol].map(|p| p.as_deref().unwrap_or("none"));
-                let at = shown(number(port));
-                spoken.push(format!("{at} has appProtocol {first} in {owner} and {other} in {cluster}"));
+                let at = format_port(number(port));
+                protocol_conflicts
+                    .push(format!("{at} has appProtocol {first} in {owner} and {other} in {cluster}"));
             }
             owners.entry(&port.name).or_insert((number(port), cluster));
             let names = names.entry(number(port)).or_default();
@@ -78,9 +80,9 @@ pub(super) fn contradictions(voices: &[Voice<'_>], merged: &[Port]) -> Vec<Strin
             }
         }
     }
-    let merged: BTreeSet<Number> = merged.iter().map(number).collect();
+    let merged: BTreeSet<ProtocolPort> = merged.iter().map(number).collect();
     for (number, names) in &names {
-        let at = shown(*number);
+        let at = format_port(*number);
         if names.len() > 1 {
             let called = names.iter().map(|(name, cluster)| match name.as_str() {
                 "" => format!("nothing in {cluster}"),
@@ -99,19 +101,19 @@ pub(super) fn contradictions(voices: &[Voice<'_>], merged: &[Port]) -> Vec<Strin
         } else {
             continue;
         };
-        let other = shown(*other);
+        let other = format_port(*other);
         sentences.push(format!("\"{name}\" is {other} in {owner} and {at} in {cluster}: {at} {outcome}"));
     }
-    sentences.append(&mut spoken);
+    sentences.append(&mut protocol_conflicts);
     sentences
 }
 
-fn shown((protocol, port): Number) -> String {
+fn format_port((protocol, port): ProtocolPort) -> String {
     format!("{port}/{protocol}")
 }
 
 /// The merged ports that an exporter has, keyed by its own port names.
 pub(super) fn exposed<'a>(merged: &'a [Port], own: &'a [Port]) -> BTreeMap<&'a PortName, &'a Port> {
-    let merged: BTreeMap<Number, &Port> = merged.iter().map(|port| (number(port), port)).collect();
+    let merged: BTreeMap<ProtocolPort, &Port> = merged.iter().map(|port| (number(port), port)).collect();
     own.iter().filter_map(|port| Some((&port.name, *merged.get(&number(port))?))).collect()
 }

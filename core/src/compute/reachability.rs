@@ -5,7 +5,7 @@
 use crate::identity::SpiffeId;
 use crate::model::service::{InternalTrafficPolicy, Port, Protocol, ServiceType, Tier};
 use crate::name::ClusterName;
-use crate::view::{Candidate, Import, Path, Unreached};
+use crate::view::{Candidate, CandidateRoute, Import, UnreachableReason};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The condition reason when no cluster has a ready endpoint.
@@ -13,7 +13,7 @@ pub const NO_READY_ENDPOINT: &str = "NoReadyEndpoint";
 
 /// The data plane that accepts connections at the addresses of a cluster's imports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Front {
+pub enum ImportDataplane {
     /// kube-proxy, plus sidecars for the pods that have one.
     KubeProxy,
     /// Only sidecars, as in a manifest cluster.
@@ -22,60 +22,69 @@ pub enum Front {
 
 /// The facts besides the import itself that decide its reachability.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ground {
+pub struct ReachContext {
     /// The importer's data plane.
-    pub front: Front,
+    pub dataplane: ImportDataplane,
     /// The import's clusters that have gateways, which terminate TLS for endpoints without a sidecar.
-    pub stand_ins: BTreeSet<ClusterName>,
+    pub terminating_gateways: BTreeSet<ClusterName>,
     /// Whether gateways of the importing cluster call other networks for clients without a sidecar.
-    pub doors: bool,
+    pub has_gateway_ports: bool,
 }
 
-impl Ground {
+impl ReachContext {
     /// Builds the context for an import, without gateway ports for clients that have no sidecar. `has_gateway` says whether
     /// a cluster has gateways.
     #[must_use]
-    pub fn of(import: &Import, front: Front, stands_in: impl Fn(&ClusterName) -> bool) -> Self {
-        let stand_ins = import.clusters.iter().filter(|c| stands_in(c)).cloned().collect();
-        Ground { front, stand_ins, doors: false }
+    pub fn of(
+        import: &Import,
+        dataplane: ImportDataplane,
+        has_gateway: impl Fn(&ClusterName) -> bool,
+    ) -> Self {
+        let terminating_gateways = import.clusters.iter().filter(|c| has_gateway(c)).cloned().collect();
+        ReachContext { dataplane, terminating_gateways, has_gateway_ports: false }
     }
 
     /// Sets whether the importer's gateways call other networks for clients without a sidecar. This needs kube-proxy, which
     /// forwards these calls to them.
     #[must_use]
-    pub fn with_doors(self, doors: bool) -> Self {
-        Ground { doors: doors && self.front == Front::KubeProxy, ..self }
+    pub fn with_gateway_ports(self, has_gateway_ports: bool) -> Self {
+        ReachContext {
+            has_gateway_ports: has_gateway_ports && self.dataplane == ImportDataplane::KubeProxy,
+            ..self
+        }
     }
 }
 
 /// How a sidecar reaches an endpoint in its own network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum EndpointIngress {
     /// Through the endpoint's sidecar, at this inbound port.
     Inbound(u16),
     /// Through a gateway of the endpoint's cluster, which terminates TLS for it.
-    StandIn,
+    TerminatingGateway,
 }
 
 /// Chooses how to reach an endpoint. `terminating_gateways` says whether its cluster has gateways that connect to it. On
 /// `None` a sidecar refuses its client, because it never sends plaintext.
 #[must_use]
-pub fn door(inbound_port: Option<u16>, stand_ins: bool) -> Option<Door> {
-    inbound_port.map(Door::Inbound).or(stand_ins.then_some(Door::StandIn))
+pub fn endpoint_ingress(inbound_port: Option<u16>, terminating_gateways: bool) -> Option<EndpointIngress> {
+    inbound_port
+        .map(EndpointIngress::Inbound)
+        .or(terminating_gateways.then_some(EndpointIngress::TerminatingGateway))
 }
 
 /// Which clients can reach a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Access {
+pub struct ClientAccess {
     /// Whether clients with a sidecar can connect, or the reason why not.
-    pub with_sidecar: Result<(), Unreached>,
+    pub with_sidecar: Result<(), UnreachableReason>,
     /// Clients that have no sidecar.
-    pub without: Result<(), Unreached>,
+    pub without_sidecar: Result<(), UnreachableReason>,
 }
 
 /// A group of clients in an importing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Clients {
+pub enum ClientGroup {
     /// All reasons.
     All,
     /// Clients with a sidecar.
@@ -84,120 +93,127 @@ pub enum Clients {
     WithoutSidecar,
 }
 
-impl Clients {
+impl ClientGroup {
     /// The start of a sentence that says these clients cannot reach something.
     #[must_use]
-    pub fn are_kept_from(self) -> &'static str {
+    pub fn unreachable_phrase(self) -> &'static str {
         match self {
-            Clients::All => "no client gets",
-            Clients::WithSidecar => "clients with a sidecar do not get",
-            Clients::WithoutSidecar => "clients without a sidecar do not get",
+            ClientGroup::All => "no client gets",
+            ClientGroup::WithSidecar => "clients with a sidecar do not get",
+            ClientGroup::WithoutSidecar => "clients without a sidecar do not get",
         }
     }
 }
 
-impl Access {
+impl ClientAccess {
     /// Which clients cannot reach the candidate, and why. `None` if all can.
     #[must_use]
-    pub fn gap(&self, front: Front) -> Option<(Clients, Unreached)> {
-        match (self.with_sidecar, self.without, front) {
+    pub fn gap(&self, front: ImportDataplane) -> Option<(ClientGroup, UnreachableReason)> {
+        match (self.with_sidecar, self.without_sidecar, front) {
             // In a sidecar-only cluster, every client has a sidecar.
-            (with, _, Front::Sidecars) => with.err().map(|why| (Clients::All, why)),
-            (Ok(()), without, _) => without.err().map(|why| (Clients::WithoutSidecar, why)),
-            (Err(why), Ok(()), _) => Some((Clients::WithSidecar, why)),
-            (Err(_), Err(why), _) => Some((Clients::All, why)),
+            (with, _, ImportDataplane::Sidecars) => with.err().map(|why| (ClientGroup::All, why)),
+            (Ok(()), without, _) => without.err().map(|why| (ClientGroup::WithoutSidecar, why)),
+            (Err(why), Ok(()), _) => Some((ClientGroup::WithSidecar, why)),
+            (Err(_), Err(why), _) => Some((ClientGroup::All, why)),
         }
     }
 
     /// Which clients can reach at least one of two candidates.
-    fn or(self, other: Access) -> Access {
-        let better = |a: Result<(), Unreached>, b: Result<(), Unreached>| match (a, b) {
+    fn or(self, other: ClientAccess) -> ClientAccess {
+        let better = |a: Result<(), UnreachableReason>, b: Result<(), UnreachableReason>| match (a, b) {
             (Err(a), Err(b)) => Err(a.min(b)),
             _ => Ok(()),
         };
-        Access {
+        ClientAccess {
             with_sidecar: better(self.with_sidecar, other.with_sidecar),
-            without: better(self.without, other.without),
+            without_sidecar: better(self.without_sidecar, other.without_sidecar),
         }
     }
 }
 
 /// Access for a candidate that no client can reach.
-fn nobody(why: Unreached) -> Access {
-    Access { with_sidecar: Err(why), without: Err(why) }
+fn unreachable_for_all(why: UnreachableReason) -> ClientAccess {
+    ClientAccess { with_sidecar: Err(why), without_sidecar: Err(why) }
 }
 
 /// Computes which clients can reach a candidate of an import.
 #[must_use]
-pub fn access(import: &Import, candidate: &Candidate, ground: &Ground) -> Access {
+pub fn access(import: &Import, candidate: &Candidate, context: &ReachContext) -> ClientAccess {
     let serves = |tcp: bool| {
         let named = |port: &Port| match &candidate.path {
-            Path::Direct { ports, .. } => ports.contains_key(&port.name),
-            Path::Gateway { weights, .. } => weights.contains_key(&port.name),
+            CandidateRoute::Direct { ports, .. } => ports.contains_key(&port.name),
+            CandidateRoute::Gateway { weights, .. } => weights.contains_key(&port.name),
         };
         import.ports.iter().any(|port| (port.protocol == Protocol::Tcp) == tcp && named(port))
     };
     let headless = import.service_type == ServiceType::Headless;
     let (inbound, identity, stray) = match &candidate.path {
         // Clients connect directly to the addresses from DNS, bypassing any sidecar.
-        Path::Direct { .. } if headless => return Access { with_sidecar: Ok(()), without: Ok(()) },
-        Path::Gateway { .. } => return across(import, ground, serves(true)),
-        Path::Direct { inbound_port, spiffe_id, stray, .. } => (*inbound_port, spiffe_id, *stray),
+        CandidateRoute::Direct { .. } if headless => {
+            return ClientAccess { with_sidecar: Ok(()), without_sidecar: Ok(()) };
+        }
+        CandidateRoute::Gateway { .. } => return access_via_gateway(import, context, serves(true)),
+        CandidateRoute::Direct { inbound_port, spiffe_id, stray, .. } => (*inbound_port, spiffe_id, *stray),
     };
     let local = import.internal_traffic_policy == InternalTrafficPolicy::Local;
-    let without = match ground.front {
-        Front::Sidecars => Err(Unreached::NoSidecar),
-        Front::KubeProxy if local && candidate.tier != Tier::Local => Err(Unreached::KeptLocal),
-        Front::KubeProxy => Ok(()),
-    };
-    let with_sidecar = match ground.front {
-        _ if serves(true) => {
-            by_sidecar(inbound, identity.as_ref(), stray, ground.stand_ins.contains(&candidate.cluster))
+    let without_sidecar = match context.dataplane {
+        ImportDataplane::Sidecars => Err(UnreachableReason::NoSidecar),
+        ImportDataplane::KubeProxy if local && candidate.tier != Tier::Local => {
+            Err(UnreachableReason::KeptLocal)
         }
-        Front::Sidecars => Err(Unreached::NotTcp),
-        // Sidecars capture only TCP. Other protocols behave as without a sidecar.
-        Front::KubeProxy => without,
+        ImportDataplane::KubeProxy => Ok(()),
     };
-    Access { with_sidecar, without }
+    let with_sidecar = match context.dataplane {
+        _ if serves(true) => access_from_sidecar(
+            inbound,
+            identity.as_ref(),
+            stray,
+            context.terminating_gateways.contains(&candidate.cluster),
+        ),
+        ImportDataplane::Sidecars => Err(UnreachableReason::NotTcp),
+        // Sidecars capture only TCP. Other protocols behave as without a sidecar.
+        ImportDataplane::KubeProxy => without_sidecar,
+    };
+    ClientAccess { with_sidecar, without_sidecar }
 }
 
 /// Computes which clients can reach a cluster in another network. `carried` says whether its gateways forward any port of
 /// the import.
-fn across(import: &Import, ground: &Ground, carried: bool) -> Access {
+fn access_via_gateway(import: &Import, context: &ReachContext, carried: bool) -> ClientAccess {
     let headless = import.service_type == ServiceType::Headless;
-    if headless && !ground.doors {
-        return nobody(Unreached::NoAddress);
+    if headless && !context.has_gateway_ports {
+        return unreachable_for_all(UnreachableReason::NoAddress);
     }
     if !carried {
-        return nobody(Unreached::NotTcp);
+        return unreachable_for_all(UnreachableReason::NotTcp);
     }
-    let without = match import.internal_traffic_policy {
-        _ if !ground.doors => Err(Unreached::NoSidecar),
+    let without_sidecar = match import.internal_traffic_policy {
+        _ if !context.has_gateway_ports => Err(UnreachableReason::NoSidecar),
         // The policy does not apply to a headless name, which resolves to the endpoints themselves.
-        InternalTrafficPolicy::Local if !headless => Err(Unreached::KeptLocal),
+        InternalTrafficPolicy::Local if !headless => Err(UnreachableReason::KeptLocal),
         _ => Ok(()),
     };
-    Access { with_sidecar: Ok(()), without }
+    ClientAccess { with_sidecar: Ok(()), without_sidecar }
 }
 
-fn by_sidecar(
+fn access_from_sidecar(
     inbound: Option<u16>,
     identity: Option<&SpiffeId>,
     stray: bool,
     gateway: bool,
-) -> Result<(), Unreached> {
-    match door(inbound, gateway && !stray) {
+) -> Result<(), UnreachableReason> {
+    match endpoint_ingress(inbound, gateway && !stray) {
         // An endpoint without an identity cannot be authenticated.
-        Some(Door::Inbound(_)) if identity.is_none() => Err(Unreached::NoProxy),
-        Some(Door::Inbound(_) | Door::StandIn) => Ok(()),
-        None if gateway => Err(Unreached::NotAllowed),
-        None => Err(Unreached::NoProxy),
+        Some(EndpointIngress::Inbound(_)) if identity.is_none() => Err(UnreachableReason::NoProxy),
+        Some(EndpointIngress::Inbound(_) | EndpointIngress::TerminatingGateway) => Ok(()),
+        None if gateway => Err(UnreachableReason::NotAllowed),
+        None => Err(UnreachableReason::NoProxy),
     }
 }
 
 /// Why no client can reach an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OutOfReach {
+pub struct UnreachableImport {
     /// The condition reasons, separated by commas.
     pub reason: String,
     /// For users: the clusters, the cause and the fix.
@@ -206,16 +222,16 @@ pub struct OutOfReach {
 
 /// The exporters that some clients cannot reach, although the import as a whole is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Gaps(BTreeMap<(Clients, Unreached), BTreeSet<ClusterName>>);
+pub struct ReachabilityGaps(BTreeMap<(ClientGroup, UnreachableReason), BTreeSet<ClusterName>>);
 
-impl Gaps {
+impl ReachabilityGaps {
     /// One sentence per gap, without a full stop.
     #[must_use]
     pub fn sentences(&self) -> Vec<String> {
-        let told = self.0.iter().map(|((clients, why), clusters)| {
-            format!("{} to {}: {}", clients.are_kept_from(), list(clusters), why.gap())
+        let sentences = self.0.iter().map(|((clients, why), clusters)| {
+            format!("{} to {}: {}", clients.unreachable_phrase(), list(clusters), why.partial_text())
         });
-        told.collect()
+        sentences.collect()
     }
 }
 
@@ -223,51 +239,57 @@ impl Gaps {
 ///
 /// # Errors
 /// Fails if no client can: no endpoint is ready, or no ready one is reachable from here.
-pub fn reach(import: &Import, ground: &Ground) -> Result<Gaps, OutOfReach> {
-    let helped = |why: Unreached| if ground.doors { why } else { of_headless(import, why) };
-    let unseen = import.unreached.iter().map(|(cluster, why)| (cluster, nobody(helped(*why))));
-    let mut clusters: BTreeMap<&ClusterName, Access> = unseen.collect();
+pub fn reach(import: &Import, context: &ReachContext) -> Result<ReachabilityGaps, UnreachableImport> {
+    let helped =
+        |why: UnreachableReason| if context.has_gateway_ports { why } else { of_headless(import, why) };
+    let unseen = import.unreached.iter().map(|(cluster, why)| (cluster, unreachable_for_all(helped(*why))));
+    let mut clusters: BTreeMap<&ClusterName, ClientAccess> = unseen.collect();
     for candidate in &import.candidates {
         let access = match candidate.tier {
             // An avoided candidate is tried as a last resort, but does not count as reachable.
-            Tier::Avoided => nobody(Unreached::LaneDown),
-            Tier::Local | Tier::Remote => access(import, candidate, ground),
+            Tier::Avoided => unreachable_for_all(UnreachableReason::LaneDown),
+            Tier::Local | Tier::Remote => access(import, candidate, context),
         };
         clusters.entry(&candidate.cluster).and_modify(|known| *known = known.or(access)).or_insert(access);
     }
-    let mut gaps: BTreeMap<(Clients, Unreached), BTreeSet<ClusterName>> = BTreeMap::new();
+    let mut gaps: BTreeMap<(ClientGroup, UnreachableReason), BTreeSet<ClusterName>> = BTreeMap::new();
     let mut reached = false;
     for (cluster, access) in &clusters {
-        let gap = access.gap(ground.front);
-        reached |= !matches!(gap, Some((Clients::All, _)));
+        let gap = access.gap(context.dataplane);
+        reached |= !matches!(gap, Some((ClientGroup::All, _)));
         if let Some(gap) = gap {
             gaps.entry(gap).or_default().insert(ClusterName::clone(cluster));
         }
     }
-    if reached { Ok(Gaps(gaps)) } else { Err(nowhere(import, gaps)) }
+    if reached { Ok(ReachabilityGaps(gaps)) } else { Err(unreachable_import(import, gaps)) }
 }
 
 /// For a headless import in another network, reports the root cause: without a gateway in this cluster, a remote gateway or
 /// TCP port would not help.
-fn of_headless(import: &Import, why: Unreached) -> Unreached {
+fn of_headless(import: &Import, why: UnreachableReason) -> UnreachableReason {
     match why {
-        Unreached::NoGateway | Unreached::NotTcp if import.service_type == ServiceType::Headless => {
-            Unreached::NoAddress
+        UnreachableReason::NoGateway | UnreachableReason::NotTcp
+            if import.service_type == ServiceType::Headless =>
+        {
+            UnreachableReason::NoAddress
         }
         other => other,
     }
 }
 
-fn nowhere(import: &Import, gaps: BTreeMap<(Clients, Unreached), BTreeSet<ClusterName>>) -> OutOfReach {
-    let whys: BTreeMap<Unreached, BTreeSet<ClusterName>> =
+fn unreachable_import(
+    import: &Import,
+    gaps: BTreeMap<(ClientGroup, UnreachableReason), BTreeSet<ClusterName>>,
+) -> UnreachableImport {
+    let whys: BTreeMap<UnreachableReason, BTreeSet<ClusterName>> =
         gaps.into_iter().map(|((_, why), clusters)| (why, clusters)).collect();
     if whys.is_empty() {
         let message = format!("no endpoint is ready in {}", list(&import.clusters));
-        return OutOfReach { reason: NO_READY_ENDPOINT.to_owned(), message };
+        return UnreachableImport { reason: NO_READY_ENDPOINT.to_owned(), message };
     }
     let sentences: Vec<String> =
-        whys.iter().map(|(why, clusters)| why.sentence(&list(clusters), &import.ports)).collect();
-    OutOfReach {
+        whys.iter().map(|(why, clusters)| why.message(&list(clusters), &import.ports)).collect();
+    UnreachableImport {
         reason: whys.keys().map(|why| why.reason()).collect::<Vec<_>>().join(","),
         message: format!("no ready endpoint is reached from this cluster. {}", sentences.join(". ")),
     }

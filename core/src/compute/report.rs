@@ -1,10 +1,10 @@
 //! The explanation of a view, as `explain` shows it: every endpoint and gateway, whether it was chosen, and why.
 
 use crate::compute::liveness::Liveness;
-use crate::compute::reachability::{Access, Front, Gaps, OutOfReach};
+use crate::compute::reachability::{ClientAccess, ImportDataplane, ReachabilityGaps, UnreachableImport};
 use crate::identity::SpiffeId;
 use crate::model::endpoint::Locality;
-use crate::model::service::Traffic;
+use crate::model::service::TrafficPolicy;
 use crate::name::{ClusterName, EndpointId, ServiceKey};
 use crate::time::Revision;
 use crate::view::{Candidate, Conflict};
@@ -21,34 +21,34 @@ pub struct ServiceReport {
     /// The revision of the evaluated state.
     pub revision: Revision,
     /// The reason why the cluster does not import the service, or `None` if it does.
-    pub not_imported: Option<NotImported>,
+    pub not_imported: Option<NotImportedReason>,
     /// Every exporting cluster, oldest export first.
     pub exports: Vec<ExportReport>,
     /// The conflicts between the exports.
     pub conflicts: Vec<Conflict>,
     /// The traffic policy set by the service's owner. If `None`, the importer's policy applies.
-    pub traffic: Option<Traffic>,
+    pub traffic: Option<TrafficPolicy>,
     /// Whether the import is headless, so that callers choose among all endpoints themselves.
     pub headless: bool,
     /// The importer's data plane.
-    pub front: Front,
+    pub front: ImportDataplane,
     /// Whether the importer's clients can connect. `None` if it does not import the service. The ServiceImport's `Ready`
     /// condition reports the same.
-    pub reach: Option<Result<Gaps, OutOfReach>>,
+    pub reach: Option<Result<ReachabilityGaps, UnreachableImport>>,
     /// The decision for each endpoint and gateway of every exporter.
-    pub decisions: Vec<Decision>,
+    pub decisions: Vec<TargetDecision>,
 }
 
 /// The explanation of a whole view: one report per exported service.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Report {
+pub struct ViewExplanation {
     /// The report for each service.
     pub services: BTreeMap<ServiceKey, ServiceReport>,
 }
 
 /// Why a cluster does not import a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NotImported {
+pub enum NotImportedReason {
     /// No cluster has a valid export for this importer.
     NoExport,
     /// The namespace does not exist in the importer (namespace sameness).
@@ -72,20 +72,20 @@ pub struct ExportReport {
 
 /// The decision on one endpoint or gateway.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Decision {
+pub struct TargetDecision {
     /// The exporting cluster.
     pub cluster: ClusterName,
     /// The endpoint or gateway.
-    pub subject: Subject,
+    pub subject: DecisionSubject,
     /// Whether it was chosen.
-    pub outcome: Outcome,
+    pub outcome: SelectionOutcome,
     /// Which clients can reach it, if it was chosen.
-    pub access: Option<Access>,
+    pub access: Option<ClientAccess>,
 }
 
 /// The endpoint or gateway that a decision applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum DecisionSubject {
     /// The decision applies to an endpoint.
     Endpoint {
         /// The endpoint's ID.
@@ -114,18 +114,18 @@ pub enum Subject {
     clippy::large_enum_variant,
     reason = "most endpoints are selected, and boxing would cost an allocation for each"
 )]
-pub enum Outcome {
+pub enum SelectionOutcome {
     /// The target is a candidate in the view.
     Chosen(Candidate),
     /// An endpoint that is reached through the chosen gateways of its cluster.
     BehindGateway,
     /// The target is not in the view.
-    Rejected(Rejection),
+    Rejected(RejectionReason),
 }
 
 /// Why an endpoint or gateway is not in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Rejection {
+pub enum RejectionReason {
     /// The endpoint is not ready.
     NotReady,
     /// The endpoint's pod is terminating, and its gateways have ready endpoints.
@@ -151,7 +151,7 @@ pub enum Rejection {
     Invalid,
     /// The export's importer list does not include this cluster.
     NotAdmitted,
-    /// The importer does not import into the service's namespace (see [`NotImported`]).
+    /// The importer does not import into the service's namespace (see [`NotImportedReason`]).
     NotWanted,
     /// The exporter has not published a trust bundle yet, so its endpoints cannot be verified.
     NoBundle,
@@ -160,40 +160,42 @@ pub enum Rejection {
 }
 
 /// Explains why a cluster may lack interest in a namespace, as far as the servers know, and how to fix it.
-pub const NO_NAMESPACE: &str = "if there is no such namespace, create it; if there is one, its labels exclude it \
+pub const NO_NAMESPACE_ADVICE: &str = "if there is no such namespace, create it; if there is one, its labels exclude it \
                                 (sealane.dev/import is disabled, or the agent's option --interest-selector asks for others)";
 
 /// Explains why no proxy connects to a stray endpoint, and how to fix it.
-pub const STRAY: &str = "no pod there has its address, and the agent's option --allow-endpoints does not allow it; to reach it, \
+pub const STRAY_ENDPOINT_MESSAGE: &str = "no pod there has its address, and the agent's option --allow-endpoints does not allow it; to reach it, \
                          add the address to this option there";
 
-impl Rejection {
+impl RejectionReason {
     /// The message for users.
     #[must_use]
     pub fn message(&self) -> &'static str {
         match self {
-            Rejection::NotReady => "the endpoint is not ready",
-            Rejection::Draining => "its pod is terminating, and ready endpoints are left",
-            Rejection::ClusterWithdrawn => {
+            RejectionReason::NotReady => "the endpoint is not ready",
+            RejectionReason::Draining => "its pod is terminating, and ready endpoints are left",
+            RejectionReason::ClusterWithdrawn => {
                 "its cluster is withdrawn: the lease expired, and more witnesses report the cluster as \
                  down than as up"
             }
-            Rejection::NoPort => "it has none of the import's ports",
-            Rejection::NoGateway => "it is in another network, and its cluster has no ready gateway",
-            Rejection::NoWeight => "it has no ready endpoint behind it, or its weight is zero",
-            Rejection::NoEndpoint => "the Service has no endpoint in its cluster",
-            Rejection::Invalid => "its cluster's export is not valid",
-            Rejection::NotAdmitted => {
+            RejectionReason::NoPort => "it has none of the import's ports",
+            RejectionReason::NoGateway => "it is in another network, and its cluster has no ready gateway",
+            RejectionReason::NoWeight => "it has no ready endpoint behind it, or its weight is zero",
+            RejectionReason::NoEndpoint => "the Service has no endpoint in its cluster",
+            RejectionReason::Invalid => "its cluster's export is not valid",
+            RejectionReason::NotAdmitted => {
                 "its cluster exports it only to certain clusters, and the importer is not one of them"
             }
-            Rejection::NotWanted => "the importer does not import into the namespace of this service",
-            Rejection::NoBundle => "its cluster has not published its trust bundle yet",
-            Rejection::SameNetwork => "it is not needed: the importer reaches the endpoints there directly",
-            Rejection::NotCarried => "it is in another network, and gateways carry only TCP ports",
-            Rejection::OwnMachine => {
+            RejectionReason::NotWanted => "the importer does not import into the namespace of this service",
+            RejectionReason::NoBundle => "its cluster has not published its trust bundle yet",
+            RejectionReason::SameNetwork => {
+                "it is not needed: the importer reaches the endpoints there directly"
+            }
+            RejectionReason::NotCarried => "it is in another network, and gateways carry only TCP ports",
+            RejectionReason::OwnMachine => {
                 "its address is loopback or link-local, so connections would go to the importer's own nodes"
             }
-            Rejection::Stray => {
+            RejectionReason::Stray => {
                 "it is in another network, and its cluster's gateways do not connect to it: no pod there has its address, and \
                  the agent's option --allow-endpoints does not allow it; to reach it, add the address to this option there"
             }

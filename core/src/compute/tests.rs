@@ -6,16 +6,16 @@ mod paths;
 mod standing;
 
 use crate::command::CatalogChange;
-use crate::compute::report::NotImported;
+use crate::compute::report::NotImportedReason;
 use crate::compute::{compute, compute_item};
 use crate::identity::ClusterId;
-use crate::model::service::{Export, Invalid};
+use crate::model::service::{Export, InvalidExportReason};
 use crate::reply::RefusalCode;
-use crate::testing::{World, endpoint, http, interest, key, name, put, put_endpoints};
+use crate::testing::{TestFederation, endpoint, http, interest, key, name, put, put_endpoints};
 use crate::view::{ExportStatus, View, ViewItem, ViewKey};
 use std::collections::BTreeSet;
 
-fn status(world: &World, cluster: &str, service: &str) -> ExportStatus {
+fn status(world: &TestFederation, cluster: &str, service: &str) -> ExportStatus {
     match compute_item(&world.state, world.id(cluster), &ViewKey::Export(key(service))) {
         Some(ViewItem::Export(status)) => (*status).clone(),
         other => panic!("{other:?}"),
@@ -27,8 +27,8 @@ fn names(names: &[&str]) -> BTreeSet<crate::name::ClusterName> {
 }
 
 /// A federation in which `west` exports `shop/cart` with one endpoint.
-fn cart(members: &[&str]) -> World {
-    let mut world = World::of(members);
+fn cart(members: &[&str]) -> TestFederation {
+    let mut world = TestFederation::of(members);
     world.put("west", vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("west", 1)])]);
     world
 }
@@ -48,11 +48,14 @@ fn an_import_exists_while_one_export_does() {
 
 #[test]
 fn an_invalid_export_imports_nothing_and_says_why() {
-    let mut world = World::of(&["east", "west"]);
+    let mut world = TestFederation::of(&["east", "west"]);
     for (invalid, message) in [
-        (Invalid::NoService, "NoService: there is no Service shop/cart, or the agent cannot read it"),
         (
-            Invalid::InvalidServiceType,
+            InvalidExportReason::NoService,
+            "NoService: there is no Service shop/cart, or the agent cannot read it",
+        ),
+        (
+            InvalidExportReason::InvalidServiceType,
             "InvalidServiceType: Service shop/cart has the type ExternalName, which cannot be exported",
         ),
     ] {
@@ -68,13 +71,14 @@ fn an_invalid_export_imports_nothing_and_says_why() {
 #[test]
 fn a_cluster_gets_nothing_of_a_namespace_that_it_does_not_have() {
     let mut world = cart(&["east", "west"]);
-    let report =
-        |world: &World| crate::compute::explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
+    let report = |world: &TestFederation| {
+        crate::compute::explain(&world.state, world.id("east"), &key("shop/cart")).unwrap()
+    };
     assert_eq!(report(&world).not_imported, None);
     world.put("east", vec![interest(&["bank"])]);
     assert_eq!(world.import("east", "shop/cart"), None);
     assert!(!world.peer("east", "west").unwrap().is_partner());
-    assert_eq!(report(&world).not_imported, Some(NotImported::NoNamespace));
+    assert_eq!(report(&world).not_imported, Some(NotImportedReason::NoNamespace));
     assert_eq!(
         report(&world).exports[0].counted,
         Err("cluster east does not import into the namespace shop: if there is no such namespace, create it; if there \
@@ -95,13 +99,13 @@ fn an_export_may_name_its_importers() {
     assert!(world.import("west", "shop/cart").is_some(), "its own cluster always imports it");
     assert_eq!(status(&world, "west", "shop/cart").importers, names(&["edge"]));
     let report = crate::compute::explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
-    assert_eq!(report.not_imported, Some(NotImported::NoExport));
+    assert_eq!(report.not_imported, Some(NotImportedReason::NoExport));
     let why = "cluster west exports it only to certain clusters, and east is not one of them";
     assert_eq!(report.exports[0].counted, Err(why.to_owned()));
 }
 
 #[test]
-fn bundles_go_to_partners_and_to_nobody_else() {
+fn bundles_go_only_to_importers_and_exporters() {
     let mut world = cart(&["east", "west", "idle"]);
     world.put("idle", vec![interest(&[])]);
     let bundles = |cluster: &str| {
@@ -112,7 +116,7 @@ fn bundles_go_to_partners_and_to_nobody_else() {
         });
         peers.collect::<Vec<_>>()
     };
-    let found = |all: [(&str, bool); 2]| all.map(|(name, told)| (name.to_owned(), told)).to_vec();
+    let found = |all: [(&str, bool); 2]| all.map(|(name, described)| (name.to_owned(), described)).to_vec();
     assert_eq!(bundles("east"), found([("idle", false), ("west", true)]));
     assert_eq!(bundles("west"), found([("east", true), ("idle", false)]));
     assert_eq!(bundles("idle"), found([("east", false), ("west", false)]));
@@ -123,7 +127,7 @@ fn bundles_go_to_partners_and_to_nobody_else() {
 }
 
 #[test]
-fn a_stranger_has_no_view() {
+fn non_member_has_no_view() {
     let world = cart(&["east", "west"]);
     let (view, report) = compute(&world.state, ClusterId(99));
     assert_eq!((view, report.services.len()), (View::default(), 0));

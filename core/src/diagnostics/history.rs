@@ -13,12 +13,12 @@ mod tests;
 mod withdrawals;
 
 pub use catalog::EndpointChange;
-pub use servers::{Roll, leads, started};
-pub use withdrawals::Withdrawn;
+pub use servers::{ServerHealthTracker, leader_elected, started};
+pub use withdrawals::WithdrawnClusters;
 
-use crate::apply::events::Events;
+use crate::apply::events::StateEvents;
 use crate::command::{Action, Command};
-use crate::diagnostics::problem::Subject;
+use crate::diagnostics::problem::AffectedObject;
 use crate::identity::{ClusterId, Principal};
 use crate::name::ClusterName;
 use crate::state::State;
@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// Maximum number of names listed in an entry. The rest are counted.
-const FEW: usize = 5;
+const MAX_LISTED_NAMES: usize = 5;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
@@ -126,70 +126,75 @@ impl fmt::Display for Kind {
 
 /// One change in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct HistoryChange {
     /// The kind of change.
     pub kind: Kind,
     /// The resource that changed.
-    pub subject: Subject,
+    pub subject: AffectedObject,
     /// A description of the change, without a final period.
-    pub what: String,
+    pub message: String,
 }
 
 /// The history entries for one command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Told {
+pub struct CommandChanges {
     /// The author, by the name in their certificate.
     pub by: String,
     /// The changes that the command made.
-    pub changes: Vec<Change>,
+    pub changes: Vec<HistoryChange>,
     /// Endpoint changes, which are so frequent that they are aggregated.
     pub endpoints: Vec<EndpointChange>,
     /// The clusters whose standing may have changed. [`WithdrawnClusters::update`] does the slower check.
-    pub doubtful: BTreeSet<ClusterId>,
+    pub standings_to_recheck: BTreeSet<ClusterId>,
 }
 
-impl Told {
+impl CommandChanges {
     /// Whether the command changed nothing worth recording.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.endpoints.is_empty() && self.doubtful.is_empty()
+        self.changes.is_empty() && self.endpoints.is_empty() && self.standings_to_recheck.is_empty()
     }
 
-    fn say(&mut self, kind: Kind, subject: Subject, what: String) {
-        self.changes.push(Change { kind, subject, what });
+    fn push(&mut self, kind: Kind, subject: AffectedObject, message: String) {
+        self.changes.push(HistoryChange { kind, subject, message });
     }
 
-    fn of_cluster(&mut self, kind: Kind, cluster: &ClusterName, what: String) {
-        self.say(kind, Subject::Cluster(cluster.clone()), what);
+    fn push_cluster(&mut self, kind: Kind, cluster: &ClusterName, what: String) {
+        self.push(kind, AffectedObject::Cluster(cluster.clone()), what);
     }
 }
 
 /// Describes the changes of a command that turned `before` into `after`.
 #[must_use]
-pub fn tell(before: &State, command: &Command, after: &State, events: &Events) -> Told {
-    let mut told = Told::default();
-    members::tell(&mut told, before, &command.action, after);
+pub fn describe_command(
+    before: &State,
+    command: &Command,
+    after: &State,
+    events: &StateEvents,
+) -> CommandChanges {
+    let mut described = CommandChanges::default();
+    members::describe_action(&mut described, before, &command.action, after);
     for (cluster, facts) in &events.clusters {
-        clusters::tell(&mut told, before, after, *cluster, facts);
+        clusters::describe_cluster(&mut described, before, after, *cluster, facts);
     }
-    clusters::lanes(&mut told, before, after, events);
+    clusters::lanes(&mut described, before, after, events);
     for ((service, cluster), event) in &events.shards {
-        catalog::tell(&mut told, (before, after), service, *cluster, *event);
+        catalog::describe_shard(&mut described, (before, after), service, *cluster, *event);
     }
-    told.doubtful = withdrawals::doubtful(before, after, events);
-    if !told.is_empty() {
-        told.by = author(command, after, events);
+    described.standings_to_recheck = withdrawals::standings_to_recheck(before, after, events);
+    if !described.is_empty() {
+        described.by = author(command, after, events);
     }
-    told
+    described
 }
 
 /// The author of a command. A server proposes a join for an agent that has no certificate yet, so the agent counts as the
 /// author.
-fn author(command: &Command, after: &State, events: &Events) -> String {
+fn author(command: &Command, after: &State, events: &StateEvents) -> String {
     let name = |id: &ClusterId| after.clusters.get(id).map(|cluster| &cluster.name);
     let joined = match &command.action {
         Action::Join { .. } => events.clusters.keys().find_map(name),
-        Action::Readmit { former, .. } => name(&former.cluster),
+        Action::Readmit { former: previous, .. } => name(&previous.cluster),
         Action::JoinByIssuer { proof, .. } => Some(&proof.cluster),
         _ => None,
     };
@@ -199,17 +204,17 @@ fn author(command: &Command, after: &State, events: &Events) -> String {
         (None, Some(Principal::Agent(cluster))) => agent(cluster),
         (None, Some(Principal::Admin(name) | Principal::Reader(name))) => name.to_string(),
         (None, Some(Principal::Server(id))) => format!("server {id}"),
-        (None, None) => SERVERS.to_owned(),
+        (None, None) => SERVERS_AUTHOR.to_owned(),
     }
 }
 
 /// The author of the servers' own decisions.
-pub const SERVERS: &str = "the servers";
+pub const SERVERS_AUTHOR: &str = "the servers";
 
 /// Lists the first few names and counts the rest.
-fn few<T: fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
+fn truncated_list<T: fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let shown: Vec<String> = names.by_ref().take(FEW).map(|name| name.to_string()).collect();
+    let shown: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
     let shown = shown.join(", ");
     match names.count() {
         0 => shown,

@@ -7,7 +7,7 @@ mod state;
 mod tests;
 mod view;
 
-use crate::compute::report::Report;
+use crate::compute::report::ViewExplanation;
 use crate::identity::ClusterId;
 use crate::state::State;
 use crate::view::View;
@@ -15,43 +15,48 @@ use std::fmt;
 
 /// One finding of an invariant check.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Note {
+pub struct InvariantViolation {
     /// Warning or error.
-    pub severity: Severity,
+    pub severity: ViolationSeverity,
     /// The affected object, such as `cluster west` or `shop/cart`.
     pub subject: String,
     /// A description of the violation.
-    pub sentence: String,
+    pub message: String,
 }
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Severity {
+pub enum ViolationSeverity {
     /// Unusual and worth investigating.
     Warning,
     /// An invariant is violated, which indicates a bug.
     Error,
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = match self.severity {
-            Severity::Warning => "warning",
-            Severity::Error => "error",
+            ViolationSeverity::Warning => "warning",
+            ViolationSeverity::Error => "error",
         };
-        write!(f, "{word}: {}: {}", self.subject, self.sentence)
+        write!(f, "{word}: {}: {}", self.subject, self.message)
     }
 }
 
 /// Returns the invariant violations of a state.
 #[must_use]
-pub fn check(state: &State) -> Vec<Note> {
-    state::PROPERTIES.iter().flat_map(|property| property(state)).collect()
+pub fn check(state: &State) -> Vec<InvariantViolation> {
+    state::STATE_INVARIANTS.iter().flat_map(|property| property(state)).collect()
 }
 
 /// Returns the invariant violations of a cluster's view and report, both computed from `state`.
 #[must_use]
-pub fn check_view(state: &State, cluster: ClusterId, view: &View, report: &Report) -> Vec<Note> {
+pub fn check_view(
+    state: &State,
+    cluster: ClusterId,
+    view: &View,
+    report: &ViewExplanation,
+) -> Vec<InvariantViolation> {
     let Some(own) = state.clusters.get(&cluster) else {
         return if view.items.is_empty() {
             Vec::new()
@@ -59,10 +64,14 @@ pub fn check_view(state: &State, cluster: ClusterId, view: &View, report: &Repor
             vec![error(format!("cluster {cluster}"), "a non-member has a view")]
         };
     };
-    let seen = view::Seen { state, own, view, report };
-    view::PROPERTIES.iter().flat_map(|property| property(&seen)).collect()
+    let seen = view::ViewCheckInput { state, own, view, report };
+    view::VIEW_INVARIANTS.iter().flat_map(|property| property(&seen)).collect()
 }
 
-fn error(subject: impl fmt::Display, sentence: impl Into<String>) -> Note {
-    Note { severity: Severity::Error, subject: subject.to_string(), sentence: sentence.into() }
+fn error(subject: impl fmt::Display, sentence: impl Into<String>) -> InvariantViolation {
+    InvariantViolation {
+        severity: ViolationSeverity::Error,
+        subject: subject.to_string(),
+        message: sentence.into(),
+    }
 }

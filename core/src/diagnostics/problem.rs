@@ -21,14 +21,16 @@ mod sidecars;
 mod tests;
 mod unexplained_calls;
 
-pub use calls::LASTING_MS;
+pub use calls::ONGOING_FAILURE_WINDOW_MS;
 pub use detect::find;
 pub use exports::misspelling;
-pub use manifests::{DIRECTORY, NOT_READY, REFUSED, UNREAD};
-pub use networks::Overlap;
-pub use reference::Part;
+pub use manifests::{
+    EXPORT_REFUSED_PREFIX, IMPORT_NOT_READY_PREFIX, MANIFEST_DIRECTORY_SUBJECT, MANIFEST_ERROR_PREFIX,
+};
+pub use networks::PodCidrOverlap;
+pub use reference::DocBlock;
 
-use crate::diagnostics::summary::Summary;
+use crate::diagnostics::summary::ClusterHealthSummary;
 use crate::identity::{ClusterId, ServerId};
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::State;
@@ -46,9 +48,9 @@ pub struct Problem {
     /// The problem code.
     pub code: Code,
     /// The severity.
-    pub severity: Severity,
+    pub severity: ProblemSeverity,
     /// The affected object.
-    pub subject: Subject,
+    pub subject: AffectedObject,
     /// When the problem began, if known.
     pub since: Option<Millis>,
     /// The problem's impact, as a sentence.
@@ -64,7 +66,7 @@ impl Problem {
     /// that quoted text never opens or closes a code span.
     fn resolve_quoted_backticks(&mut self) {
         let subject = match &mut self.subject {
-            Subject::Pod(_, name) | Subject::Administrator(name) => Some(name),
+            AffectedObject::Pod(_, name) | AffectedObject::Administrator(name) => Some(name),
             _ => None,
         };
         for plain in [&mut self.message, &mut self.affects].into_iter().chain(subject) {
@@ -76,7 +78,7 @@ impl Problem {
 
 /// The severity of a problem. The worst sorts greatest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Severity {
+pub enum ProblemSeverity {
     /// Nothing fails, but the result may not be what a user expects.
     Notice,
     /// Something will fail, or has lost its redundancy.
@@ -85,25 +87,25 @@ pub enum Severity {
     Error,
 }
 
-impl Severity {
+impl ProblemSeverity {
     /// The name used in API responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Severity::Notice => "notice",
-            Severity::Warning => "warning",
-            Severity::Error => "error",
+            ProblemSeverity::Notice => "notice",
+            ProblemSeverity::Warning => "warning",
+            ProblemSeverity::Error => "error",
         }
     }
 }
 
 /// The object that a problem affects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum AffectedObject {
     /// The whole federation.
     Federation,
     /// The problem affects one federation server.
-    Server(ServerId),
+    ServerObservation(ServerId),
     /// The problem affects one cluster.
     Cluster(ClusterName),
     /// A service, optionally in one cluster.
@@ -114,31 +116,31 @@ pub enum Subject {
     Administrator(String),
 }
 
-impl Subject {
+impl AffectedObject {
     /// The subject's kind, name and cluster, as in API responses.
     #[must_use]
     pub fn parts(&self) -> (&'static str, String, Option<&ClusterName>) {
         match self {
-            Subject::Federation => ("federation", String::new(), None),
-            Subject::Server(id) => ("server", id.to_string(), None),
-            Subject::Cluster(name) => ("cluster", name.to_string(), None),
-            Subject::Service(service, cluster) => ("service", service.to_string(), cluster.as_ref()),
-            Subject::Pod(cluster, pod) => ("pod", pod.clone(), Some(cluster)),
-            Subject::Administrator(name) => ("administrator", name.clone(), None),
+            AffectedObject::Federation => ("federation", String::new(), None),
+            AffectedObject::ServerObservation(id) => ("server", id.to_string(), None),
+            AffectedObject::Cluster(name) => ("cluster", name.to_string(), None),
+            AffectedObject::Service(service, cluster) => ("service", service.to_string(), cluster.as_ref()),
+            AffectedObject::Pod(cluster, pod) => ("pod", pod.clone(), Some(cluster)),
+            AffectedObject::Administrator(name) => ("administrator", name.clone(), None),
         }
     }
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for AffectedObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Subject::Federation => f.write_str("federation"),
-            Subject::Server(id) => write!(f, "server {id}"),
-            Subject::Cluster(cluster) => write!(f, "cluster {cluster}"),
-            Subject::Service(service, None) => write!(f, "service {service}"),
-            Subject::Service(service, Some(cluster)) => write!(f, "service {service} in {cluster}"),
-            Subject::Pod(cluster, pod) => write!(f, "pod {pod} in {cluster}"),
-            Subject::Administrator(name) => write!(f, "administrator {name}"),
+            AffectedObject::Federation => f.write_str("federation"),
+            AffectedObject::ServerObservation(id) => write!(f, "server {id}"),
+            AffectedObject::Cluster(cluster) => write!(f, "cluster {cluster}"),
+            AffectedObject::Service(service, None) => write!(f, "service {service}"),
+            AffectedObject::Service(service, Some(cluster)) => write!(f, "service {service} in {cluster}"),
+            AffectedObject::Pod(cluster, pod) => write!(f, "pod {pod} in {cluster}"),
+            AffectedObject::Administrator(name) => write!(f, "administrator {name}"),
         }
     }
 }
@@ -239,7 +241,7 @@ impl fmt::Display for Code {
 
 /// The input of problem diagnosis.
 #[derive(Debug, Clone)]
-pub struct Facts<'a> {
+pub struct DiagnosisInput<'a> {
     /// The replicated state.
     pub state: &'a State,
     /// The current time, as agreed by the servers' clocks.
@@ -247,20 +249,20 @@ pub struct Facts<'a> {
     /// Whether the servers have a raft leader.
     pub has_leader: bool,
     /// Since when the servers suspect their own connectivity, because most clusters went silent at once.
-    pub suspected: Option<Millis>,
+    pub self_suspicion_since: Option<Millis>,
     /// Each server's own health report, or when it was last seen.
-    pub servers: BTreeMap<ServerId, Server>,
+    pub servers: BTreeMap<ServerId, ServerObservation>,
     /// The agents' reports on their clusters.
-    pub clusters: BTreeMap<ClusterId, Seen>,
+    pub clusters: BTreeMap<ClusterId, ClusterObservation>,
     /// The requesting administrator's name and certificate expiry.
     pub administrator: Option<(String, Millis)>,
     /// Certificate expiries that are not in the state.
-    pub certificates: Certificates,
+    pub certificates: CertificateExpiries,
 }
 
 /// Certificate expiries that are not in the state. The caller supplies them, because core parses no certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Certificates {
+pub struct CertificateExpiries {
     /// The TTL of agent and server certificates in milliseconds, or 0 if unknown.
     pub valid_ms: u64,
     /// The expiry of the federation's root.
@@ -271,16 +273,16 @@ pub struct Certificates {
 
 /// The observed condition of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Server {
+pub struct ServerObservation {
     /// Milliseconds since the server was last seen. `None` if unknown.
-    pub heard_ms: Option<u64>,
+    pub last_seen_ms: Option<u64>,
     /// The server's own health report. `None` if it did not respond.
-    pub health: Option<Health>,
+    pub health: Option<ServerHealthReport>,
 }
 
 /// A server's report on its own health.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Health {
+pub struct ServerHealthReport {
     /// The server's build version.
     pub version: String,
     /// The server's clock offset from the servers' agreed time, positive if ahead. `None` while unknown.
@@ -301,14 +303,14 @@ pub struct Health {
     /// it.
     pub certificate_ttl_ms: u64,
     /// Why the server does not serve the web UI with sign-in although it is configured.
-    pub pages_closed: Option<String>,
+    pub ui_error: Option<String>,
 }
 
 /// What the servers observe of a cluster outside the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Seen {
+pub struct ClusterObservation {
     /// Milliseconds since the agent was last seen.
-    pub heard_ms: Option<u64>,
+    pub last_seen_ms: Option<u64>,
     /// The view revision that the cluster's agent applied.
     pub applied: Option<Revision>,
     /// For how many milliseconds the agent has lagged behind the view sent to it. `None` if it is current.
@@ -318,5 +320,5 @@ pub struct Seen {
     /// The agent's clock offset from the servers, positive if ahead.
     pub clock_ms: Option<i64>,
     /// The agent's latest summary, with its age in milliseconds.
-    pub summary: Option<(Arc<Summary>, u64)>,
+    pub summary: Option<(Arc<ClusterHealthSummary>, u64)>,
 }

@@ -4,8 +4,8 @@
 mod counters;
 mod metrics;
 
-pub use counters::{Failures, Tally};
-pub use metrics::Totals;
+pub use counters::{RecentFailures, TrafficTally};
+pub use metrics::ConnectionMetrics;
 
 use crate::name::{ClusterName, ServiceKey};
 use crate::net::cidr::Cidr;
@@ -13,29 +13,29 @@ use crate::time::{Millis, Revision};
 
 /// The bucket bounds of [`TrafficStats::connect_latency`] in microseconds: 0.25 ms, doubling up to 16 s. A last bucket
 /// counts everything slower.
-pub const WAITED_US: [u64; 17] = [
+pub const CONNECT_LATENCY_BUCKETS_US: [u64; 17] = [
     250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_024_000,
     2_048_000, 4_096_000, 8_192_000, 16_384_000,
 ];
 
 /// Maximum encoded size of a summary.
-pub const MAX_SUMMARY: usize = 64 * 1024;
+pub const MAX_SUMMARY_BYTES: usize = 64 * 1024;
 /// Maximum size of one text in a summary.
-pub const MAX_TEXT: usize = 500;
+pub const MAX_SUMMARY_TEXT_BYTES: usize = 500;
 
 /// Truncates a text to the summary's limit.
 #[must_use]
-pub fn short(text: &str) -> String {
-    text[..text.floor_char_boundary(MAX_TEXT)].to_owned()
+pub fn truncate_text(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_SUMMARY_TEXT_BYTES)].to_owned()
 }
 
 /// A proxy's connection stats for its agent, counted since its previous report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Experience {
+pub struct ProxyStatsReport {
     /// The failed connections.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<CallFailure>,
     /// Connection stats by service and cluster.
-    pub traffic: Vec<Traffic>,
+    pub traffic: Vec<TrafficStats>,
     /// The expiry of the proxy's certificate.
     pub not_after: Millis,
     /// The proxy's build version.
@@ -44,23 +44,23 @@ pub struct Experience {
 
 /// The health summary of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Summary {
+pub struct ClusterHealthSummary {
     /// The time when the agent sent this summary, by its own clock.
     pub now: Millis,
     /// The version of the agent's build.
     pub version: String,
     /// The proxies, unhealthy ones first.
-    pub proxies: Vec<Proxy>,
+    pub proxies: Vec<ProxySummary>,
     /// The number of unlisted proxies, all healthy.
     pub more_proxies: u32,
     /// The connection failures of the last minute.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<CallFailure>,
     /// The connection stats of the last minute by service and cluster, busiest first.
-    pub traffic: Vec<Traffic>,
+    pub traffic: Vec<TrafficStats>,
     /// Manifests and objects that the agent cannot use.
-    pub unread: Vec<Unread>,
+    pub invalid_objects: Vec<InvalidObjectReport>,
     /// Services that the cluster's clients request but that it does not import.
-    pub unknown: Vec<Unknown>,
+    pub unknown_services: Vec<UnknownServiceLookup>,
     /// The pod CIDRs in the cluster's own network. Empty if the agent does not know them.
     pub pod_ranges: Vec<Cidr>,
     /// Pods whose sidecar is missing, bypassed or disconnected.
@@ -91,7 +91,7 @@ pub enum SidecarFaultKind {
 
 /// The status of one of the cluster's proxies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proxy {
+pub struct ProxySummary {
     /// The proxy's role.
     pub role: ProxyRole,
     /// The proxy's pod as `namespace/name`, or its identity if it serves no pod.
@@ -99,7 +99,7 @@ pub struct Proxy {
     /// The build version, if the proxy reports it.
     pub version: String,
     /// For how many milliseconds the proxy has been disconnected from the agent. `None` while connected.
-    pub lost_ms: Option<u64>,
+    pub disconnected_ms: Option<u64>,
     /// The revision of the view that the proxy last applied.
     pub revision: Revision,
     /// Whether the proxy has not applied a configuration that the agent sent more than ten seconds ago.
@@ -123,7 +123,7 @@ pub enum ProxyRole {
 
 /// The end of a connection at which the reporting proxy is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Side {
+pub enum ConnectionSide {
     /// The caller's end.
     Calling,
     /// The application's end.
@@ -132,7 +132,7 @@ pub enum Side {
 
 /// Why a connection failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Reason {
+pub enum CallFailureReason {
     /// Nothing listens at the application's address.
     ApplicationRefused,
     /// The application does not accept in time, or accepts and never responds.
@@ -155,19 +155,19 @@ pub enum Reason {
 
 /// Connections that failed in the last minute for one reason at one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct CallFailure {
     /// The service whose calls failed.
     pub service: ServiceKey,
     /// The reporting side.
-    pub side: Side,
+    pub side: ConnectionSide,
     /// The cluster at the other end of the connection, if known.
     pub cluster: Option<ClusterName>,
     /// The failure reason.
-    pub reason: Reason,
+    pub reason: CallFailureReason,
     /// The address that was tried, with its pod if the called side's agent knows it. Empty if there was no address.
-    pub place: String,
+    pub address: String,
     /// The failure reason as a sentence.
-    pub said: String,
+    pub message: String,
     /// The number of failed connections.
     pub count: u64,
     /// Milliseconds since the last failure.
@@ -178,11 +178,11 @@ pub struct Failure {
 
 /// Connection stats for the last minute.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Traffic {
+pub struct TrafficStats {
     /// The service that these stats cover. `None` for the sum of all unlisted services.
     pub service: Option<ServiceKey>,
     /// The reporting side.
-    pub side: Side,
+    pub side: ConnectionSide,
     /// The cluster at the other end of the connections, if known.
     pub cluster: Option<ClusterName>,
     /// The number of established connections.
@@ -194,12 +194,12 @@ pub struct Traffic {
     /// Bytes from the application.
     pub received: u64,
     /// A histogram of connect latency: one count per bound in [`CONNECT_LATENCY_BUCKETS_US`], and one for everything slower.
-    pub waited: [u64; WAITED_US.len() + 1],
+    pub connect_latency: [u64; CONNECT_LATENCY_BUCKETS_US.len() + 1],
 }
 
 /// A manifest or object that the agent cannot use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unread {
+pub struct InvalidObjectReport {
     /// The manifest or object.
     pub subject: String,
     /// The cause and the fix.
@@ -208,7 +208,7 @@ pub struct Unread {
 
 /// A service that clients request but that their cluster does not import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unknown {
+pub struct UnknownServiceLookup {
     /// The requested service.
     pub service: ServiceKey,
     /// The number of requests in the last ten minutes.

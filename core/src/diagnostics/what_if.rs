@@ -8,12 +8,12 @@ mod facts;
 #[cfg(test)]
 mod tests;
 
-pub use compare::{Difference, Shift, compare};
-pub use facts::{Fact, Which};
+pub use compare::{TrafficShift, WhatIfDiff, compare};
+pub use facts::{AddressSelector, WhatIfAssumption};
 
-use crate::apply::events::Events;
+use crate::apply::events::StateEvents;
 use crate::command::{Action, CatalogChange, Command};
-use crate::compute::{Computation, liveness};
+use crate::compute::{ViewComputation, liveness};
 use crate::identity::{ClusterId, Principal};
 use crate::name::{ClusterName, ServiceKey};
 use crate::reply::{CatalogError, Reply};
@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// Why an assumption cannot be applied, with the valid alternatives.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum WhatIfError {
     /// The named cluster does not exist.
     #[error("there is no cluster {0}; `sealane clusters` lists all clusters")]
     NoCluster(ClusterName),
@@ -41,7 +41,7 @@ pub enum Unfit {
     },
     /// A cluster has no such gateway or endpoint.
     #[error("cluster {cluster} has no {what} at {address}; known addresses: {known}")]
-    NoPlace {
+    UnknownAddress {
         /// The cluster that the assumption names.
         cluster: ClusterName,
         /// `gateway` or `endpoint`.
@@ -63,28 +63,28 @@ pub enum Unfit {
 
 /// A copy of the state with assumptions applied.
 #[derive(Debug, Clone)]
-pub struct Supposed {
+pub struct WhatIfState {
     state: State,
-    events: Events,
+    events: StateEvents,
     down: BTreeSet<ClusterId>,
     /// The clusters that are withdrawn in the real state. They stay withdrawn even if their witnesses are assumed to be
     /// down.
     withdrawn: BTreeMap<ClusterId, Standing>,
 }
 
-impl Supposed {
+impl WhatIfState {
     /// Starts from the real state.
     #[must_use]
     pub fn new(state: &State) -> Self {
         let standings =
             state.clusters.values().map(|cluster| (cluster.id, liveness::standing(state, cluster.id)));
         let withdrawn = standings.filter(|(_, standing)| *standing == Standing::Withdrawn).collect();
-        Supposed { state: state.clone(), events: Events::default(), down: BTreeSet::new(), withdrawn }
+        WhatIfState { state: state.clone(), events: StateEvents::default(), down: BTreeSet::new(), withdrawn }
     }
 
     /// A view computation over the simulated state.
-    fn computation(&self) -> Computation<'_> {
-        Computation::with_standings(&self.state, self.withdrawn.clone())
+    fn computation(&self) -> ViewComputation<'_> {
+        ViewComputation::with_standings(&self.state, self.withdrawn.clone())
     }
 
     /// The simulated state.
@@ -97,7 +97,7 @@ impl Supposed {
     ///
     /// # Errors
     /// Fails if the assumption names something that does not exist, or the servers would refuse it.
-    pub fn suppose(&mut self, cluster: &ClusterName, fact: &Fact) -> Result<(), Unfit> {
+    pub fn assume(&mut self, cluster: &ClusterName, fact: &WhatIfAssumption) -> Result<(), WhatIfError> {
         let member = self.member(cluster)?;
         for change in facts::changes(&self.state, &member, fact)? {
             self.write(cluster, vec![change])?;
@@ -109,7 +109,7 @@ impl Supposed {
     ///
     /// # Errors
     /// Fails if a cluster does not exist.
-    pub fn take_down(&mut self, clusters: &BTreeSet<ClusterName>) -> Result<(), Unfit> {
+    pub fn take_down(&mut self, clusters: &BTreeSet<ClusterName>) -> Result<(), WhatIfError> {
         if clusters.is_empty() {
             return Ok(());
         }
@@ -127,10 +127,10 @@ impl Supposed {
         let witnesses: Vec<ClusterName> = witnesses.collect();
         let lanes: Vec<_> = clusters.iter().map(|name| (name.clone(), LaneVerdict::Down, None)).collect();
         for witness in &witnesses {
-            let mut said = self.lanes_to_repeat(witness);
-            said.retain(|(name, ..)| !clusters.contains(name));
-            said.extend(lanes.iter().cloned());
-            self.write(witness, vec![CatalogChange::PutLanes { lanes: said }])?;
+            let mut reports = self.lanes_to_repeat(witness);
+            reports.retain(|(name, ..)| !clusters.contains(name));
+            reports.extend(lanes.iter().cloned());
+            self.write(witness, vec![CatalogChange::PutLanes { lanes: reports }])?;
         }
         Ok(())
     }
@@ -146,23 +146,23 @@ impl Supposed {
         named.collect()
     }
 
-    fn member(&self, name: &ClusterName) -> Result<Arc<Cluster>, Unfit> {
-        self.state.cluster_named(name).cloned().ok_or_else(|| Unfit::NoCluster(name.clone()))
+    fn member(&self, name: &ClusterName) -> Result<Arc<Cluster>, WhatIfError> {
+        self.state.cluster_named(name).cloned().ok_or_else(|| WhatIfError::NoCluster(name.clone()))
     }
 
     /// Applies a catalog write as the cluster's agent.
-    fn write(&mut self, name: &ClusterName, changes: Vec<CatalogChange>) -> Result<(), Unfit> {
+    fn write(&mut self, name: &ClusterName, changes: Vec<CatalogChange>) -> Result<(), WhatIfError> {
         let member = self.member(name)?;
-        let session = member.session.as_ref().ok_or_else(|| Unfit::NeverConnected(name.clone()))?;
+        let session = member.session.as_ref().ok_or_else(|| WhatIfError::NeverConnected(name.clone()))?;
         let (session, sequence) = (session.id, session.sequence + 1);
         let action = Action::Catalog { cluster: member.id, session, sequence, changes };
-        let refused = |why: String| Unfit::Refused { cluster: name.clone(), why };
+        let refused = |why: String| WhatIfError::Refused { cluster: name.clone(), why };
         match self.run(name, Some(Principal::Agent(name.clone())), action)? {
             Reply::Catalog(Ok(result)) => match result.refused.into_iter().next() {
                 Some((_, refusal)) => Err(refused(refusal.message)),
                 None => Ok(()),
             },
-            Reply::Catalog(Err(CatalogError::NotMember)) => Err(Unfit::NoCluster(name.clone())),
+            Reply::Catalog(Err(CatalogError::NotMember)) => Err(WhatIfError::NoCluster(name.clone())),
             Reply::Catalog(Err(error)) => Err(refused(error.to_string())),
             Reply::Refused(refusal) => Err(refused(refusal.message)),
             _ => Ok(()),
@@ -174,11 +174,11 @@ impl Supposed {
         name: &ClusterName,
         principal: Option<Principal>,
         action: Action,
-    ) -> Result<Reply, Unfit> {
+    ) -> Result<Reply, WhatIfError> {
         let command = Command { min_version: action.version(), at: self.state.meta.now, principal, action };
         let applied = self.state.apply(self.state.meta.revision.index + 1, &command);
         let applied =
-            applied.map_err(|why| Unfit::Refused { cluster: name.clone(), why: why.to_string() })?;
+            applied.map_err(|why| WhatIfError::Refused { cluster: name.clone(), why: why.to_string() })?;
         self.events.merge(applied.events);
         Ok(applied.reply)
     }

@@ -46,7 +46,7 @@ pub struct Endpoint {
 
 /// Whether an address is loopback, link-local or unspecified, and so is meaningless on any other host.
 #[must_use]
-pub fn is_of_machine(address: IpAddr) -> bool {
+pub fn is_host_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local() || v4.is_unspecified(),
         IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unspecified(),
@@ -84,8 +84,8 @@ impl GatewayAddress {
     /// Whether the address is [local to the host that uses it](is_host_local). False for a DNS name, which is unknown until
     /// resolved.
     #[must_use]
-    pub fn is_of_machine(&self) -> bool {
-        matches!(self.host, GatewayHost::Ip(ip) if is_of_machine(ip))
+    pub fn is_host_local(&self) -> bool {
+        matches!(self.host, GatewayHost::Ip(ip) if is_host_local(ip))
     }
 }
 
@@ -129,13 +129,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_and_link_local_addresses_mean_the_machine_that_uses_them() {
+    fn loopback_and_link_local_addresses_are_host_local() {
         for own in ["127.0.0.1", "127.9.0.1", "169.254.0.1", "0.0.0.0", "::1", "fe80::1", "::ffff:127.0.0.1"]
         {
-            assert!(is_of_machine(own.parse().unwrap()), "{own}");
+            assert!(is_host_local(own.parse().unwrap()), "{own}");
         }
         for other in ["10.0.0.1", "192.0.2.1", "fd00::1", "2001:db8::1"] {
-            assert!(!is_of_machine(other.parse().unwrap()), "{other}");
+            assert!(!is_host_local(other.parse().unwrap()), "{other}");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 mod traffic;
 mod validity;
 
-pub use traffic::{TRAFFIC, Tier, Traffic, Turn};
+pub use traffic::{FailoverPriority, TRAFFIC_POLICY_ANNOTATION, Tier, TrafficPolicy};
 pub use validity::{ServiceFacts, ServiceKind, export_of};
 
 /// A transport protocol of a Service port.
@@ -147,20 +147,20 @@ impl IpFamily {
 
 /// Why a ServiceExport exports nothing (the reasons of its condition `Valid`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Invalid {
+pub enum InvalidExportReason {
     /// No Service has the name of the ServiceExport.
     NoService,
     /// The Service is of type ExternalName.
     InvalidServiceType,
 }
 
-impl Invalid {
+impl InvalidExportReason {
     /// The condition reason that the MCS API defines.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
-            Invalid::NoService => "NoService",
-            Invalid::InvalidServiceType => "InvalidServiceType",
+            InvalidExportReason::NoService => "NoService",
+            InvalidExportReason::InvalidServiceType => "InvalidServiceType",
         }
     }
 }
@@ -192,7 +192,7 @@ pub struct ExportSpec {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Export {
     /// The exported properties, or the reason why the export is invalid.
-    pub spec: Result<ExportSpec, Invalid>,
+    pub spec: Result<ExportSpec, InvalidExportReason>,
     /// The clusters allowed to import the service. `None` means every cluster.
     pub importers: Option<BTreeSet<ClusterName>>,
     /// The ServiceExport's `metadata.creationTimestamp`. For display only, because the clocks of different API servers are

@@ -42,7 +42,7 @@ impl Cidr {
     #[must_use]
     pub fn overlaps(&self, other: &Cidr) -> bool {
         let bits = self.bits.min(other.bits);
-        self.leading(bits) == other.leading(bits)
+        self.prefix(bits) == other.prefix(bits)
     }
 
     /// Whether the range contains only loopback addresses.
@@ -52,7 +52,7 @@ impl Cidr {
     }
 
     /// Returns whether the range is IPv4, and the first `bits` bits of its prefix.
-    fn leading(&self, bits: u8) -> (bool, u128) {
+    fn prefix(&self, bits: u8) -> (bool, u128) {
         let first = |number: u128, width: u32| number.checked_shr(width - u32::from(bits)).unwrap_or(0);
         match self.network {
             IpAddr::V4(network) => (true, first(u32::from(network).into(), 32)),
@@ -78,7 +78,7 @@ impl Cidr {
     /// The union of two ranges that are the halves of one larger range.
     fn joined(&self, other: &Cidr) -> Option<Cidr> {
         let bits = self.bits.checked_sub(1)?;
-        let are_halves = self.bits == other.bits && self.leading(bits) == other.leading(bits);
+        let are_halves = self.bits == other.bits && self.prefix(bits) == other.prefix(bits);
         are_halves.then(|| self.widened(bits))
     }
 }
@@ -105,7 +105,7 @@ pub fn merge(ranges: impl IntoIterator<Item = Cidr>) -> Vec<Cidr> {
 
 /// The first range covered by both lists. Both must come from [`merge`].
 #[must_use]
-pub fn shared(mut one: &[Cidr], mut other: &[Cidr]) -> Option<Cidr> {
+pub fn first_overlap(mut one: &[Cidr], mut other: &[Cidr]) -> Option<Cidr> {
     while let ([a, after_a @ ..], [b, after_b @ ..]) = (one, other) {
         if a.overlaps(b) {
             return Some(if a.bits > b.bits { *a } else { *b });
@@ -180,8 +180,8 @@ mod tests {
         #[test]
         fn two_lists_share_a_range_whichever_comes_first_if_they_share_an_address(one in near(), other in near()) {
             let (one, other) = (merge(one), merge(other));
-            let found = shared(&one, &other);
-            prop_assert_eq!(found, shared(&other, &one));
+            let found = first_overlap(&one, &other);
+            prop_assert_eq!(found, first_overlap(&other, &one));
             let both = |address: &IpAddr| has(&one, *address) && has(&other, *address);
             prop_assert_eq!(found.is_some(), addresses().any(|address| both(&address)));
             prop_assert!(found.is_none_or(|range| both(&range.network())));
@@ -192,15 +192,15 @@ mod tests {
     }
 
     #[test]
-    fn the_ranges_of_many_nodes_become_few() {
+    fn node_ranges_merge_into_few() {
         let nodes =
             ranges(&["10.244.2.0/24", "fd00:1::/64", "10.244.0.0/24", "10.244.1.9/24", "10.244.0.0/25"]);
         assert_eq!(merge(nodes), ranges(&["10.244.0.0/23", "10.244.2.0/24", "fd00:1::/64"]));
         assert_eq!(merge(ranges(&["0.0.0.0/1", "128.0.0.0/1", "::/0"])), ranges(&["0.0.0.0/0", "::/0"]));
         let (east, west) =
             (ranges(&["10.0.0.0/16", "10.244.0.0/16"]), ranges(&["10.1.0.0/16", "10.244.3.0/24"]));
-        assert_eq!(shared(&east, &west), Some(west[1]));
-        assert_eq!(shared(&east, &west[..1]), None);
+        assert_eq!(first_overlap(&east, &west), Some(west[1]));
+        assert_eq!(first_overlap(&east, &west[..1]), None);
     }
 
     #[test]

@@ -19,19 +19,19 @@ const MAX_LENGTH: usize = 253;
 
 /// A numbered slot that a gateway maps to an endpoint, for callers that do not know the endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Slot {
+pub struct EndpointSlot {
     number: u16,
     of: u16,
 }
 
-impl Slot {
+impl EndpointSlot {
     /// Maximum number of slots per service.
-    pub const MOST: u16 = 256;
+    pub const MAX_SLOTS: u16 = 256;
 
     /// Slot `number` (from 0) of `of`. `None` if out of range.
     #[must_use]
     pub fn new(number: u16, of: u16) -> Option<Self> {
-        (number < of && of <= Self::MOST).then_some(Slot { number, of })
+        (number < of && of <= Self::MAX_SLOTS).then_some(EndpointSlot { number, of })
     }
 
     /// The slot's number, starting at 0.
@@ -42,13 +42,13 @@ impl Slot {
 
     fn parse(label: &str) -> Option<Self> {
         let (number, of) = label.strip_prefix('s')?.split_once('-')?;
-        let slot = Slot::new(number.parse().ok()?, of.parse().ok()?)?;
+        let slot = EndpointSlot::new(number.parse().ok()?, of.parse().ok()?)?;
         // Accept only the canonical decimal form: no sign, no leading zero.
         (slot.to_string() == label).then_some(slot)
     }
 }
 
-impl fmt::Display for Slot {
+impl fmt::Display for EndpointSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "s{}-{}", self.number, self.of)
     }
@@ -56,20 +56,20 @@ impl fmt::Display for Slot {
 
 /// Selects the endpoints of a service that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Wanted {
+pub enum EndpointSelector {
     /// Any endpoint.
     Any,
     /// Exactly this endpoint.
     Endpoint(EndpointId),
     /// The endpoint in this slot, or another if that one is not serving.
-    Slot(Slot),
+    EndpointSlot(EndpointSlot),
 }
 
 /// The service, or single endpoint, that a client requests by SNI.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Target {
+pub struct SniTarget {
     /// Which endpoints of the service.
-    pub wanted: Wanted,
+    pub selector: EndpointSelector,
     /// The Service port (not the endpoint's target port), never 0.
     pub port: u16,
     /// The requested service.
@@ -80,17 +80,17 @@ pub struct Target {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerName {
     /// The name requests a service.
-    Service(Target),
+    Service(SniTarget),
     /// The probe endpoint of a cluster.
     Probe(ClusterName),
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for SniTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.wanted {
-            Wanted::Any => {}
-            Wanted::Endpoint(endpoint) => write!(f, "{endpoint}.")?,
-            Wanted::Slot(slot) => write!(f, "{slot}.")?,
+        match &self.selector {
+            EndpointSelector::Any => {}
+            EndpointSelector::Endpoint(endpoint) => write!(f, "{endpoint}.")?,
+            EndpointSelector::EndpointSlot(slot) => write!(f, "{slot}.")?,
         }
         let ServiceKey { namespace, name } = &self.service;
         write!(f, "p{}.{name}.{namespace}{CLUSTERSET_SUFFIX}", self.port)
@@ -113,7 +113,7 @@ impl FromStr for ServerName {
     }
 }
 
-impl FromStr for Target {
+impl FromStr for SniTarget {
     type Err = NameError;
     fn from_str(s: &str) -> Result<Self, NameError> {
         match ServerName::parse(s)? {
@@ -149,14 +149,14 @@ impl ServerName {
     }
 }
 
-fn target(rest: &str) -> Option<Target> {
+fn target(rest: &str) -> Option<SniTarget> {
     let labels: Vec<&str> = rest.split('.').collect();
-    let (wanted, [port, service, namespace]) = match labels.as_slice() {
-        [first, tail @ ..] if tail.len() == 3 => (one(first)?, <[&str; 3]>::try_from(tail).ok()?),
-        all => (Wanted::Any, <[&str; 3]>::try_from(all).ok()?),
+    let (selector, [port, service, namespace]) = match labels.as_slice() {
+        [first, tail @ ..] if tail.len() == 3 => (parse_selector(first)?, <[&str; 3]>::try_from(tail).ok()?),
+        all => (EndpointSelector::Any, <[&str; 3]>::try_from(all).ok()?),
     };
-    Some(Target {
-        wanted,
+    Some(SniTarget {
+        selector,
         port: port_label(port)?,
         service: ServiceKey {
             namespace: Namespace::parse(namespace).ok()?,
@@ -166,9 +166,9 @@ fn target(rest: &str) -> Option<Target> {
 }
 
 /// Parses the label before the port: a slot or an endpoint id.
-fn one(label: &str) -> Option<Wanted> {
-    let endpoint = || EndpointId::parse(label).ok().map(Wanted::Endpoint);
-    Slot::parse(label).map(Wanted::Slot).or_else(endpoint)
+fn parse_selector(label: &str) -> Option<EndpointSelector> {
+    let endpoint = || EndpointId::parse(label).ok().map(EndpointSelector::Endpoint);
+    EndpointSlot::parse(label).map(EndpointSelector::EndpointSlot).or_else(endpoint)
 }
 
 /// Parses `p` plus a canonical decimal port: no sign, no leading zero, never 0.
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn each_form_is_parsed_whatever_its_case() {
-        let any = Target { wanted: Wanted::Any, port: 443, service: service("shop/cart") };
+        let any = SniTarget { selector: EndpointSelector::Any, port: 443, service: service("shop/cart") };
         assert_eq!(
             ServerName::parse("p443.cart.shop.svc.clusterset.local"),
             Ok(ServerName::Service(any.clone()))
@@ -214,10 +214,11 @@ mod tests {
             ServerName::parse("P443.Cart.SHOP.svc.ClusterSet.local"),
             Ok(ServerName::Service(any.clone()))
         );
-        let endpoint = Wanted::Endpoint(EndpointId::parse("e-abcdefghij234").unwrap());
-        let one = Target { wanted: endpoint, ..any.clone() };
+        let endpoint = EndpointSelector::Endpoint(EndpointId::parse("e-abcdefghij234").unwrap());
+        let one = SniTarget { selector: endpoint, ..any.clone() };
         assert_eq!("e-ABCDEFGHIJ234.p443.cart.shop.svc.clusterset.local".parse(), Ok(one));
-        let slot = Target { wanted: Wanted::Slot(Slot::new(2, 10).unwrap()), ..any };
+        let slot =
+            SniTarget { selector: EndpointSelector::EndpointSlot(EndpointSlot::new(2, 10).unwrap()), ..any };
         assert_eq!("S2-10.p443.cart.shop.svc.clusterset.local".parse(), Ok(slot));
         let probe = ServerName::Probe(ClusterName::parse("west").unwrap());
         assert_eq!(ServerName::parse("probe.west.sealane.internal"), Ok(probe));
@@ -261,11 +262,11 @@ mod tests {
             slot in proptest::option::of((0u16..300, 0u16..300)),
             one: bool,
         ) {
-            let endpoint = || Wanted::Endpoint(EndpointId::parse("e-abcdefghij234").unwrap());
-            let slot = slot.and_then(|(number, of)| Slot::new(number, of)).map(Wanted::Slot);
-            let wanted = slot.unwrap_or_else(|| if one { endpoint() } else { Wanted::Any });
-            let target = Target { wanted, port, service: service(&format!("{namespace}/{name}")) };
-            prop_assert_eq!(target.to_string().parse::<Target>().unwrap(), target);
+            let endpoint = || EndpointSelector::Endpoint(EndpointId::parse("e-abcdefghij234").unwrap());
+            let slot = slot.and_then(|(number, of)| EndpointSlot::new(number, of)).map(EndpointSelector::EndpointSlot);
+            let wanted = slot.unwrap_or_else(|| if one { endpoint() } else { EndpointSelector::Any });
+            let target = SniTarget { selector: wanted, port, service: service(&format!("{namespace}/{name}")) };
+            prop_assert_eq!(target.to_string().parse::<SniTarget>().unwrap(), target);
         }
 
         #[test]

@@ -1,6 +1,6 @@
 //! Admissions, which let clusters join with tokens from their own issuer.
 
-use super::{Grant, Hash};
+use super::{Hash, NamespaceGrant};
 use crate::name::{ClusterName, IssuerName, Subject, TrustDomain};
 use crate::time::Millis;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub const MAX_AUTHORITIES: usize = 8;
 /// Maximum size of one CA certificate.
 pub const MAX_AUTHORITY_BYTES: usize = 8 * 1024;
 /// Allowed clock skew between issuers and servers.
-pub const TOKEN_SKEW_MS: u64 = 60_000;
+pub const TOKEN_CLOCK_SKEW_WINDOW_MS: u64 = 60_000;
 
 /// A cluster's lasting permission to join with tokens of its own issuer, initially and whenever it loses its credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,11 +26,11 @@ pub struct Admission {
     /// The trust domain that the cluster gets on joining. An existing member keeps its own.
     pub trust_domain: TrustDomain,
     /// The export grant that applies on joining.
-    pub exports: Grant,
+    pub exports: NamespaceGrant,
     /// The import grant that applies on joining.
-    pub imports: Grant,
+    pub imports: NamespaceGrant,
     /// The issuer that must sign the tokens.
-    pub issuer: Issuer,
+    pub issuer: TokenIssuer,
     /// The subject that the tokens must have.
     pub subject: Subject,
     /// The log index of the last update. A token verified against an older version is refused.
@@ -54,7 +54,7 @@ pub struct UsedToken {
 
 /// A token issuer and how its signatures are verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Issuer {
+pub enum TokenIssuer {
     /// An issuer with static public keys.
     Keys {
         /// The required `iss` claim. `None` accepts any.
@@ -93,29 +93,29 @@ pub enum SignatureAlgorithm {
     Es384,
 }
 
-impl Issuer {
+impl TokenIssuer {
     /// The required `iss` claim.
     #[must_use]
     pub fn name(&self) -> Option<&IssuerName> {
         match self {
-            Issuer::Keys { name, .. } => name.as_ref(),
-            Issuer::Discovery { url, .. } => Some(url),
+            TokenIssuer::Keys { name, .. } => name.as_ref(),
+            TokenIssuer::Discovery { url, .. } => Some(url),
         }
     }
 
     /// Why the issuer is invalid. `None` if it is valid.
     #[must_use]
-    pub fn flaw(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         match self {
-            Issuer::Keys { keys, .. } => keys_flaw(keys),
-            Issuer::Discovery { url, authorities } => {
-                url_flaw(url.as_str()).or_else(|| authorities_flaw(authorities))
+            TokenIssuer::Keys { keys, .. } => keys_error(keys),
+            TokenIssuer::Discovery { url, authorities } => {
+                url_error(url.as_str()).or_else(|| authorities_error(authorities))
             }
         }
     }
 }
 
-fn keys_flaw(keys: &[IssuerKey]) -> Option<String> {
+fn keys_error(keys: &[IssuerKey]) -> Option<String> {
     if keys.is_empty() || keys.len() > MAX_KEYS {
         return Some(format!("an issuer must have 1 to {MAX_KEYS} keys; this one has {}", keys.len()));
     }
@@ -131,10 +131,10 @@ fn keys_flaw(keys: &[IssuerKey]) -> Option<String> {
     })
 }
 
-fn url_flaw(url: &str) -> Option<String> {
+fn url_error(url: &str) -> Option<String> {
     let host = url.strip_prefix("https://").map(|rest| rest.split('/').next().unwrap_or_default());
-    let sound = host.is_some_and(|host| !host.is_empty() && !host.contains('@'));
-    if sound && !url.contains(['?', '#', '\\']) {
+    let valid = host.is_some_and(|host| !host.is_empty() && !host.contains('@'));
+    if valid && !url.contains(['?', '#', '\\']) {
         return None;
     }
     Some(format!(
@@ -142,10 +142,10 @@ fn url_flaw(url: &str) -> Option<String> {
     ))
 }
 
-fn authorities_flaw(authorities: &[Vec<u8>]) -> Option<String> {
-    let sound = authorities.len() <= MAX_AUTHORITIES
+fn authorities_error(authorities: &[Vec<u8>]) -> Option<String> {
+    let valid = authorities.len() <= MAX_AUTHORITIES
         && authorities.iter().all(|a| !a.is_empty() && a.len() <= MAX_AUTHORITY_BYTES);
-    (!sound).then(|| {
+    (!valid).then(|| {
         format!(
             "an issuer can have at most {MAX_AUTHORITIES} certificate authorities, each of 1 to {MAX_AUTHORITY_BYTES} \
              bytes"
@@ -159,7 +159,9 @@ mod tests {
 
     #[test]
     fn keys_are_fetched_from_an_https_url_only() {
-        let at = |url: &str| Issuer::Discovery { url: url.parse().unwrap(), authorities: Vec::new() }.flaw();
+        let at = |url: &str| {
+            TokenIssuer::Discovery { url: url.parse().unwrap(), authorities: Vec::new() }.validation_error()
+        };
         assert_eq!(at("https://kubernetes.default.svc"), None);
         assert_eq!(at("https://oidc.example/id/1:2"), None);
         for bad in
@@ -167,8 +169,9 @@ mod tests {
         {
             assert!(at(bad).is_some(), "{bad}");
         }
-        let many = Issuer::Discovery { url: "https://a".parse().unwrap(), authorities: vec![vec![1]; 9] };
-        assert!(many.flaw().is_some());
+        let many =
+            TokenIssuer::Discovery { url: "https://a".parse().unwrap(), authorities: vec![vec![1]; 9] };
+        assert!(many.validation_error().is_some());
     }
 
     #[test]
@@ -178,7 +181,7 @@ mod tests {
             algorithm: SignatureAlgorithm::Es256,
             key: vec![4; length],
         };
-        let of = |keys| Issuer::Keys { name: None, keys }.flaw();
+        let of = |keys| TokenIssuer::Keys { name: None, keys }.validation_error();
         assert_eq!(of(vec![key(Some("a"), 65), key(None, 65)]), None);
         for bad in [
             vec![],

@@ -6,7 +6,7 @@ use crate::model::service::Export;
 
 /// The number of a cluster's exports, and their approximate size in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Tally {
+pub struct ExportTally {
     /// The number of exported services.
     pub services: u64,
     /// The estimated size of the exports and their endpoints.
@@ -14,17 +14,17 @@ pub struct Tally {
 }
 
 /// The size of a record without its strings.
-const EXPORT: u64 = 512;
-const ENDPOINT: u64 = 384;
+const EXPORT_OVERHEAD_BYTES: u64 = 512;
+const ENDPOINT_OVERHEAD_BYTES: u64 = 384;
 /// The size of a port or a list entry, including its text.
-const ENTRY: u64 = 96;
+const LIST_ENTRY_BYTES: u64 = 96;
 
-impl Tally {
+impl ExportTally {
     /// Returns the tally after replacing one shard with another.
     #[must_use]
-    pub(crate) fn with(self, before: Option<&Shard>, after: Option<&Shard>) -> Tally {
+    pub(crate) fn with(self, before: Option<&Shard>, after: Option<&Shard>) -> ExportTally {
         let one = |shard: Option<&Shard>| u64::from(shard.is_some());
-        let export = |shard: Option<&Shard>| shard.map_or(0, |shard| of_export(&shard.export));
+        let export = |shard: Option<&Shard>| shard.map_or(0, |shard| export_bytes(&shard.export));
         let (mut more, mut less) = (export(after), export(before));
         let none = imbl::OrdMap::new();
         let endpoints =
@@ -33,29 +33,29 @@ impl Tally {
         for change in endpoints(before).diff(&endpoints(after)) {
             use imbl::ordmap::DiffItem::{Add, Remove, Update};
             match change {
-                Add(_, new) => more += of_endpoint(new),
-                Remove(_, old) => less += of_endpoint(old),
+                Add(_, new) => more += endpoint_bytes(new),
+                Remove(_, old) => less += endpoint_bytes(old),
                 Update { old, new } => {
-                    more += of_endpoint(new.1);
-                    less += of_endpoint(old.1);
+                    more += endpoint_bytes(new.1);
+                    less += endpoint_bytes(old.1);
                 }
             }
         }
-        Tally {
+        ExportTally {
             services: (self.services + one(after)).saturating_sub(one(before)),
             bytes: (self.bytes + more).saturating_sub(less),
         }
     }
 }
 
-fn of_export(export: &Export) -> u64 {
-    let importers = export.importers.as_ref().map_or(0, |names| names.len() as u64 * ENTRY);
-    let Ok(spec) = &export.spec else { return EXPORT + importers };
+fn export_bytes(export: &Export) -> u64 {
+    let importers = export.importers.as_ref().map_or(0, |names| names.len() as u64 * LIST_ENTRY_BYTES);
+    let Ok(spec) = &export.spec else { return EXPORT_OVERHEAD_BYTES + importers };
     let texts = spec.labels.iter().chain(&spec.annotations);
-    let texts: u64 = texts.map(|(key, value)| ENTRY + (key.len() + value.len()) as u64).sum();
-    EXPORT + importers + texts + spec.ports.len() as u64 * ENTRY
+    let texts: u64 = texts.map(|(key, value)| LIST_ENTRY_BYTES + (key.len() + value.len()) as u64).sum();
+    EXPORT_OVERHEAD_BYTES + importers + texts + spec.ports.len() as u64 * LIST_ENTRY_BYTES
 }
 
-fn of_endpoint(endpoint: &Endpoint) -> u64 {
-    ENDPOINT + endpoint.ports.len() as u64 * ENTRY
+fn endpoint_bytes(endpoint: &Endpoint) -> u64 {
+    ENDPOINT_OVERHEAD_BYTES + endpoint.ports.len() as u64 * LIST_ENTRY_BYTES
 }

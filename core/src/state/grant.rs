@@ -1,20 +1,20 @@
 //! Grants: which namespaces a cluster may export from and import into.
 
-use super::Grant;
+use super::NamespaceGrant;
 use crate::name::Namespace;
 use std::fmt;
 
-impl Grant {
+impl NamespaceGrant {
     /// A grant for every namespace. This is the default import grant.
     #[must_use]
     pub fn all() -> Self {
-        Grant { namespaces: vec!["*".to_owned()] }
+        NamespaceGrant { namespaces: vec!["*".to_owned()] }
     }
 
     /// The default export grant: every namespace except those of Kubernetes and Sealane.
     #[must_use]
     pub fn exports() -> Self {
-        Grant { namespaces: ["*", "!kube-*", "!sealane-system"].map(str::to_owned).to_vec() }
+        NamespaceGrant { namespaces: ["*", "!kube-*", "!sealane-system"].map(str::to_owned).to_vec() }
     }
 
     /// Whether the grant covers a namespace: at least one pattern matches, and no `!` pattern does.
@@ -37,7 +37,7 @@ impl Grant {
 
     /// Why the grant is malformed. `None` if it is valid.
     #[must_use]
-    pub fn flaw(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         if self.namespaces.len() > 256 {
             return Some("a grant can have at most 256 namespace patterns".to_owned());
         }
@@ -52,7 +52,7 @@ impl Grant {
     }
 }
 
-impl fmt::Display for Grant {
+impl fmt::Display for NamespaceGrant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.namespaces.join(", "))
     }
@@ -103,22 +103,23 @@ mod tests {
 
     #[test]
     fn what_an_exclamation_mark_excludes_is_not_covered() {
-        let covers = |namespace: &str| Grant::exports().covers(&Namespace::parse(namespace).unwrap());
+        let covers =
+            |namespace: &str| NamespaceGrant::exports().covers(&Namespace::parse(namespace).unwrap());
         let found = ["shop", "kube", "kube-system", "sealane-system", "default"].map(covers);
         assert_eq!(found, [true, true, false, false, true]);
-        assert_eq!(Grant::exports().flaw(), None);
-        let alone = Grant { namespaces: vec!["!kube-*".to_owned()] };
+        assert_eq!(NamespaceGrant::exports().validation_error(), None);
+        let alone = NamespaceGrant { namespaces: vec!["!kube-*".to_owned()] };
         assert!(!alone.covers(&Namespace::parse("shop").unwrap()), "it only takes away");
-        assert!(Grant { namespaces: vec!["!".to_owned()] }.flaw().is_some());
+        assert!(NamespaceGrant { namespaces: vec!["!".to_owned()] }.validation_error().is_some());
     }
 
     #[test]
     fn an_empty_grant_covers_nothing_and_a_malformed_one_says_so() {
         let namespace = Namespace::parse("shop").unwrap();
-        assert!(!Grant { namespaces: Vec::new() }.covers(&namespace));
-        assert!(Grant::all().covers(&namespace));
-        assert_eq!(Grant::all().flaw(), None);
-        assert!(Grant { namespaces: vec!["Shop".to_owned()] }.flaw().is_some());
+        assert!(!NamespaceGrant { namespaces: Vec::new() }.covers(&namespace));
+        assert!(NamespaceGrant::all().covers(&namespace));
+        assert_eq!(NamespaceGrant::all().validation_error(), None);
+        assert!(NamespaceGrant { namespaces: vec!["Shop".to_owned()] }.validation_error().is_some());
     }
 
     #[test]
@@ -134,7 +135,7 @@ mod tests {
             (&["shop"], false),
         ];
         for (patterns, expected) in table {
-            let grant = Grant { namespaces: patterns.iter().map(|p| (*p).to_owned()).collect() };
+            let grant = NamespaceGrant { namespaces: patterns.iter().map(|p| (*p).to_owned()).collect() };
             assert_eq!(grant.is_empty(), expected, "{grant}");
         }
     }

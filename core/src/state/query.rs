@@ -1,6 +1,6 @@
 //! Indexed queries on the state.
 
-use super::{Cluster, Shard, State, Tally};
+use super::{Cluster, ExportTally, Shard, State};
 use crate::identity::{ClusterId, ServerId};
 use crate::name::{ClusterName, Namespace, ServiceKey};
 use std::collections::BTreeSet;
@@ -8,9 +8,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Approximate size of a member without its exports and namespaces: roots, gateways and lanes.
-pub(crate) const MEMBER: u64 = 16 * 1024;
+pub(crate) const MEMBER_OVERHEAD_BYTES: u64 = 16 * 1024;
 /// Approximate size of one namespace of a member, in its record and in the index.
-pub(crate) const NAME: u64 = 256;
+pub(crate) const NAMESPACE_OVERHEAD_BYTES: u64 = 256;
 
 impl State {
     /// Whether the federation has been created.
@@ -54,34 +54,34 @@ impl State {
 
     /// The number and size of a cluster's exports.
     #[must_use]
-    pub fn tally(&self, cluster: ClusterId) -> Tally {
+    pub fn tally(&self, cluster: ClusterId) -> ExportTally {
         self.tallies.get(&cluster).copied().unwrap_or_default()
     }
 
     /// Updates the size tallies after a shard was added, replaced or removed.
-    pub(crate) fn weigh(&mut self, cluster: ClusterId, before: Option<&Shard>, after: Option<&Shard>) {
+    pub(crate) fn update_tally(&mut self, cluster: ClusterId, before: Option<&Shard>, after: Option<&Shard>) {
         let known = self.tally(cluster);
         let tally = known.with(before, after);
         match tally.services {
             0 => self.tallies.remove(&cluster),
             _ => self.tallies.insert(cluster, tally),
         };
-        self.exports_weight = self.exports_weight.saturating_sub(known.bytes) + self.tally(cluster).bytes;
+        self.exports_bytes = self.exports_bytes.saturating_sub(known.bytes) + self.tally(cluster).bytes;
     }
 
     /// The approximate memory that the state uses on each server.
     #[must_use]
-    pub fn weight(&self) -> u64 {
-        let members = self.clusters.len() as u64 * MEMBER;
-        let names = self.interested.len() as u64 * NAME;
-        self.exports_weight + members + names
+    pub fn estimated_bytes(&self) -> u64 {
+        let members = self.clusters.len() as u64 * MEMBER_OVERHEAD_BYTES;
+        let names = self.interested.len() as u64 * NAMESPACE_OVERHEAD_BYTES;
+        self.exports_bytes + members + names
     }
 
     /// The server with the smallest state capacity, and that capacity. `None` if no server reported one.
     #[must_use]
     pub fn capacity(&self) -> Option<(ServerId, u64)> {
-        let said = self.servers.values().filter(|server| server.capacity > 0);
-        said.map(|server| (server.id, server.capacity)).min_by_key(|(_, bytes)| *bytes)
+        let reporting = self.servers.values().filter(|server| server.capacity > 0);
+        reporting.map(|server| (server.id, server.capacity)).min_by_key(|(_, bytes)| *bytes)
     }
 
     /// The services that any cluster exports from one namespace.
@@ -106,7 +106,7 @@ impl State {
 impl Cluster {
     /// Whether keys of this generation are revoked, because the cluster was readmitted since.
     #[must_use]
-    pub fn has_ended(&self, generation: u32) -> bool {
+    pub fn is_generation_revoked(&self, generation: u32) -> bool {
         generation < self.generation
     }
 }

@@ -1,11 +1,12 @@
 //! The state as a set of records. Disk, snapshots and backups share this format.
 
 use super::{
-    AdminKey, AdminResult, Admission, Cluster, Hash, Meta, Record, RecordKey, Server, Shard, State, Token,
+    AdminKey, AdminResult, Admission, Cluster, FederationMeta, Hash, JoinTokenRecord, Record, RecordKey,
+    ServerRecord, Shard, State,
 };
 use crate::identity::{ClusterId, FederationId, ServerId};
 use crate::name::{ServiceKey, TrustDomain};
-use crate::state::Limits;
+use crate::state::CatalogLimits;
 use crate::time::{Millis, Revision};
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;
@@ -40,9 +41,9 @@ impl Record {
     #[must_use]
     pub fn key(&self) -> RecordKey {
         match self {
-            Record::Meta(_) => RecordKey::Meta,
-            Record::Server(server) => RecordKey::Server(server.id),
-            Record::Token(token) => RecordKey::Token(token.hash),
+            Record::FederationMeta(_) => RecordKey::FederationMeta,
+            Record::Server(server) => RecordKey::ServerRecord(server.id),
+            Record::Token(token) => RecordKey::JoinTokenRecord(token.hash),
             Record::Cluster(cluster) => RecordKey::Cluster(cluster.id),
             Record::Shard(service, cluster, _) => RecordKey::Shard(service.clone(), *cluster),
             Record::AdminResult(key, _) => RecordKey::AdminResult(*key),
@@ -56,7 +57,7 @@ impl State {
     #[must_use]
     pub fn empty() -> State {
         State {
-            meta: Meta {
+            meta: FederationMeta {
                 federation: FederationId([0; 16]),
                 trust_domain: TrustDomain::unfounded(),
                 revision: Revision::default(),
@@ -66,7 +67,7 @@ impl State {
                 next_observed: 1,
                 now: Millis(0),
                 admin_floor: Millis(0),
-                limits: Limits::default(),
+                limits: CatalogLimits::default(),
             },
             servers: OrdMap::new(),
             tokens: OrdMap::new(),
@@ -79,7 +80,7 @@ impl State {
             interested: OrdSet::new(),
             exported: OrdSet::new(),
             tallies: OrdMap::new(),
-            exports_weight: 0,
+            exports_bytes: 0,
         }
     }
 
@@ -87,9 +88,9 @@ impl State {
     #[must_use]
     pub fn record(&self, key: &RecordKey) -> Option<Record> {
         Some(match key {
-            RecordKey::Meta => Record::Meta(self.meta.clone()),
-            RecordKey::Server(id) => Record::Server(self.servers.get(id)?.clone()),
-            RecordKey::Token(hash) => Record::Token(self.tokens.get(hash)?.clone()),
+            RecordKey::FederationMeta => Record::FederationMeta(self.meta.clone()),
+            RecordKey::ServerRecord(id) => Record::Server(self.servers.get(id)?.clone()),
+            RecordKey::JoinTokenRecord(hash) => Record::Token(self.tokens.get(hash)?.clone()),
             RecordKey::Cluster(id) => Record::Cluster(self.clusters.get(id)?.clone()),
             RecordKey::Shard(service, id) => {
                 Record::Shard(service.clone(), *id, self.shards.get(&(service.clone(), *id))?.clone())
@@ -101,7 +102,7 @@ impl State {
 
     /// Every record, in the order of [`RecordKey`].
     pub fn records(&self) -> impl Iterator<Item = Record> {
-        std::iter::once(Record::Meta(self.meta.clone()))
+        std::iter::once(Record::FederationMeta(self.meta.clone()))
             .chain(self.servers.values().cloned().map(Record::Server))
             .chain(self.tokens.values().cloned().map(Record::Token))
             .chain(self.clusters.values().cloned().map(Record::Cluster))
@@ -124,8 +125,8 @@ impl State {
         let mut meta = None;
         for record in records {
             match record {
-                Record::Meta(found) if meta.is_none() => meta = Some(found),
-                Record::Meta(_) => return Err(twice(RecordKey::Meta)),
+                Record::FederationMeta(found) if meta.is_none() => meta = Some(found),
+                Record::FederationMeta(_) => return Err(twice(RecordKey::FederationMeta)),
                 other => state.load(other)?,
             }
         }
@@ -137,7 +138,7 @@ impl State {
     fn load(&mut self, record: Record) -> Result<(), RecordError> {
         let key = record.key();
         let fresh = match record {
-            Record::Meta(_) => false,
+            Record::FederationMeta(_) => false,
             Record::Server(server) => self.load_server(server),
             Record::Token(token) => self.load_token(token),
             Record::Cluster(cluster) => return self.load_cluster(cluster),
@@ -148,19 +149,19 @@ impl State {
         if fresh { Ok(()) } else { Err(twice(key)) }
     }
 
-    fn load_server(&mut self, server: Arc<Server>) -> bool {
+    fn load_server(&mut self, server: Arc<ServerRecord>) -> bool {
         let id: ServerId = server.id;
         self.servers.insert(id, server).is_none()
     }
 
-    fn load_token(&mut self, token: Arc<Token>) -> bool {
+    fn load_token(&mut self, token: Arc<JoinTokenRecord>) -> bool {
         let hash: Hash = token.hash;
         self.tokens.insert(hash, token).is_none()
     }
 
     fn load_shard(&mut self, service: ServiceKey, cluster: ClusterId, shard: Arc<Shard>) -> bool {
         self.exported.insert((cluster, service.clone()));
-        self.weigh(cluster, None, Some(&shard));
+        self.update_tally(cluster, None, Some(&shard));
         self.shards.insert((service, cluster), shard).is_none()
     }
 
@@ -206,10 +207,10 @@ fn twice(key: RecordKey) -> RecordError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{World, domain, http, key, name, put};
+    use crate::testing::{TestFederation, domain, http, key, name, put};
 
     fn world() -> State {
-        let mut world = World::of(&["east", "west"]);
+        let mut world = TestFederation::of(&["east", "west"]);
         world.put("west", vec![put("shop/cart", http())]);
         world.state
     }
@@ -232,14 +233,14 @@ mod tests {
         let but = |key: &RecordKey| all.iter().filter(|r| r.key() != *key).cloned().collect::<Vec<_>>();
         let (east, west) = (ClusterId(1), ClusterId(2));
         let mut with = all.clone();
-        with.push(Record::Meta(state.meta.clone()));
-        assert_eq!(State::from_records(with), Err(twice(RecordKey::Meta)));
-        for key in state.record_keys().filter(|key| *key != RecordKey::Meta) {
+        with.push(Record::FederationMeta(state.meta.clone()));
+        assert_eq!(State::from_records(with), Err(twice(RecordKey::FederationMeta)));
+        for key in state.record_keys().filter(|key| *key != RecordKey::FederationMeta) {
             let mut with = all.clone();
             with.push(state.record(&key).unwrap());
             assert_eq!(State::from_records(with), Err(twice(key)));
         }
-        assert_eq!(State::from_records(but(&RecordKey::Meta)), Err(RecordError::NoMeta));
+        assert_eq!(State::from_records(but(&RecordKey::FederationMeta)), Err(RecordError::NoMeta));
         let orphan = RecordError::Orphan { service: key("shop/cart"), cluster: west };
         assert_eq!(State::from_records(but(&RecordKey::Cluster(west))), Err(orphan));
         for (change, expected) in [

@@ -1,14 +1,14 @@
 //! Generates realistic random command histories: members join, sync, flap, lose leases, are removed and return.
 
 use super::{
-    World, address, admin, agent, bundle, endpoint, endpoint_id, export, gateway, instance, key, name, port,
-    scope, session, spec,
+    TestFederation, address, admin, agent, bundle, endpoint, endpoint_id, export, gateway, instance, key,
+    name, port, scope, session, spec,
 };
 use super::{added, http, interest, put, put_endpoints};
-use crate::command::{Action, AdminAction, CatalogChange, Command, FormerKey};
+use crate::command::{Action, AdminAction, CatalogChange, Command, PreviousKey};
 use crate::identity::Principal;
 use crate::model::endpoint::{Endpoint, Locality};
-use crate::model::service::{Export, Invalid, IpFamily, ServiceType, SessionAffinity};
+use crate::model::service::{Export, InvalidExportReason, IpFamily, ServiceType, SessionAffinity};
 use crate::name::{NetworkName, PortName, TopologyName};
 use crate::state::{LaneVerdict, TokenScope};
 use crate::time::Millis;
@@ -22,11 +22,11 @@ const NETWORKS: [&str; 2] = ["north", "south"];
 
 /// One step. Numbers index the short lists above, so that steps often affect the same objects.
 #[derive(Debug, Clone)]
-pub(crate) enum Step {
+pub(crate) enum HistoryStep {
     Join(usize),
     Remove(usize),
     /// Joins with an issuer token, or creates the admission first.
-    Enter(usize),
+    JoinByIssuer(usize),
     /// Readmits the member with a join token and a key of this generation.
     Readmit(usize, u32),
     Open(usize, u8),
@@ -35,16 +35,16 @@ pub(crate) enum Step {
     Close(usize),
     Renew(usize),
     /// Repeats the last command.
-    Again,
+    RepeatLast,
     /// A write from a stale session.
     Stale(usize),
-    Write(usize, Vec<Change>),
+    Write(usize, Vec<CatalogChangeSpec>),
     /// Advances the time by this many milliseconds.
     Wait(u64),
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Change {
+pub(crate) enum CatalogChangeSpec {
     Profile { network: usize, zone: bool, probes: u8 },
     Export { service: usize, flavour: u8, importers: Option<u8> },
     Unexport(usize),
@@ -58,57 +58,57 @@ pub(crate) enum Change {
     Synced(u8),
 }
 
-pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
+pub(crate) fn steps() -> impl Strategy<Value = Vec<HistoryStep>> {
     let cluster = 0..CLUSTERS.len();
     let step = prop_oneof![
-        2 => cluster.clone().prop_map(Step::Join),
-        1 => cluster.clone().prop_map(Step::Remove),
-        1 => cluster.clone().prop_map(Step::Enter),
-        1 => (cluster.clone(), 0u32..3).prop_map(|(c, generation)| Step::Readmit(c, generation)),
-        3 => (cluster.clone(), 1u8..3).prop_map(|(c, i)| Step::Open(c, i)),
-        4 => cluster.clone().prop_map(Step::Lapse),
-        2 => cluster.clone().prop_map(Step::Revive),
-        2 => cluster.clone().prop_map(Step::Close),
-        1 => cluster.clone().prop_map(Step::Renew),
-        1 => Just(Step::Again),
-        1 => cluster.clone().prop_map(Step::Stale),
-        1 => (0u64..8_000).prop_map(Step::Wait),
-        24 => (cluster, prop::collection::vec(change(), 1..4)).prop_map(|(c, changes)| Step::Write(c, changes)),
+        2 => cluster.clone().prop_map(HistoryStep::Join),
+        1 => cluster.clone().prop_map(HistoryStep::Remove),
+        1 => cluster.clone().prop_map(HistoryStep::JoinByIssuer),
+        1 => (cluster.clone(), 0u32..3).prop_map(|(c, generation)| HistoryStep::Readmit(c, generation)),
+        3 => (cluster.clone(), 1u8..3).prop_map(|(c, i)| HistoryStep::Open(c, i)),
+        4 => cluster.clone().prop_map(HistoryStep::Lapse),
+        2 => cluster.clone().prop_map(HistoryStep::Revive),
+        2 => cluster.clone().prop_map(HistoryStep::Close),
+        1 => cluster.clone().prop_map(HistoryStep::Renew),
+        1 => Just(HistoryStep::RepeatLast),
+        1 => cluster.clone().prop_map(HistoryStep::Stale),
+        1 => (0u64..8_000).prop_map(HistoryStep::Wait),
+        24 => (cluster, prop::collection::vec(change(), 1..4)).prop_map(|(c, changes)| HistoryStep::Write(c, changes)),
     ];
     prop::collection::vec(step, 1..40)
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn change() -> impl Strategy<Value = CatalogChangeSpec> {
     let service = 0..SERVICES.len();
     let lanes = prop::collection::vec((0..CLUSTERS.len(), prop::bool::weighted(0.3)), 1..4);
     prop_oneof![
         2 => (0..NETWORKS.len(), any::<bool>(), 0u8..3)
-            .prop_map(|(network, zone, probes)| Change::Profile { network, zone, probes }),
+            .prop_map(|(network, zone, probes)| CatalogChangeSpec::Profile { network, zone, probes }),
         4 => (service.clone(), 0u8..9, prop::option::weighted(0.2, 0u8..16))
-            .prop_map(|(service, flavour, importers)| Change::Export { service, flavour, importers }),
-        1 => service.clone().prop_map(Change::Unexport),
+            .prop_map(|(service, flavour, importers)| CatalogChangeSpec::Export { service, flavour, importers }),
+        1 => service.clone().prop_map(CatalogChangeSpec::Unexport),
         6 => (service.clone(), 0u8..4, prop::collection::vec(any::<u8>(), 1..3))
-            .prop_map(|(service, from, flavours)| Change::Endpoints { service, from, flavours }),
+            .prop_map(|(service, from, flavours)| CatalogChangeSpec::Endpoints { service, from, flavours }),
         1 => (service, any::<u8>(), any::<bool>())
-            .prop_map(|(service, ids, retain)| Change::Unready { service, ids, retain }),
-        3 => prop::collection::vec((0u8..4, any::<u8>()), 0..4).prop_map(Change::Gateways),
-        2 => (1u64..4).prop_map(Change::Bundle),
-        2 => (0u8..8).prop_map(Change::Interest),
-        5 => lanes.prop_map(Change::Lanes),
-        1 => (0..CLUSTERS.len()).prop_map(Change::NoLane),
-        1 => any::<u8>().prop_map(Change::Synced),
+            .prop_map(|(service, ids, retain)| CatalogChangeSpec::Unready { service, ids, retain }),
+        3 => prop::collection::vec((0u8..4, any::<u8>()), 0..4).prop_map(CatalogChangeSpec::Gateways),
+        2 => (1u64..4).prop_map(CatalogChangeSpec::Bundle),
+        2 => (0u8..8).prop_map(CatalogChangeSpec::Interest),
+        5 => lanes.prop_map(CatalogChangeSpec::Lanes),
+        1 => (0..CLUSTERS.len()).prop_map(CatalogChangeSpec::NoLane),
+        1 => any::<u8>().prop_map(CatalogChangeSpec::Synced),
     ]
 }
 
-impl World {
+impl TestFederation {
     /// Live members that export to each other, so that random steps start from a populated state.
     pub(crate) fn busy() -> Self {
-        let mut world = World::of(&CLUSTERS[..3]);
+        let mut world = TestFederation::of(&CLUSTERS[..3]);
         for (n, cluster) in (0u8..).zip(&CLUSTERS[..3]) {
-            let cart = Change::Export { service: 0, flavour: 0, importers: None };
-            let endpoints = Change::Endpoints { service: 0, from: 0, flavours: vec![0, 1] };
-            let far = Change::Profile { network: usize::from(n % 2), zone: true, probes: 1 };
-            let gateways = Change::Gateways(vec![(n % 2, 1), (2 + n % 2, 1)]);
+            let cart = CatalogChangeSpec::Export { service: 0, flavour: 0, importers: None };
+            let endpoints = CatalogChangeSpec::Endpoints { service: 0, from: 0, flavours: vec![0, 1] };
+            let far = CatalogChangeSpec::Profile { network: usize::from(n % 2), zone: true, probes: 1 };
+            let gateways = CatalogChangeSpec::Gateways(vec![(n % 2, 1), (2 + n % 2, 1)]);
             for change in [cart, endpoints, far, gateways] {
                 let change = world.change(cluster, &change);
                 world.put(cluster, vec![change]);
@@ -123,65 +123,65 @@ impl World {
     }
 
     /// The command for a step. `None` if the step does not apply in this state.
-    pub(crate) fn next(&mut self, step: &Step, last: Option<&Command>) -> Option<Command> {
+    pub(crate) fn next(&mut self, step: &HistoryStep, last: Option<&Command>) -> Option<Command> {
         let member = |at: &usize| self.state.cluster_named(&name(CLUSTERS[*at])).cloned();
         let (principal, action) = match step {
-            Step::Wait(ms) => {
+            HistoryStep::Wait(ms) => {
                 self.at += ms;
                 return None;
             }
-            Step::Again => return last.cloned(),
-            Step::Join(at) => {
+            HistoryStep::RepeatLast => return last.cloned(),
+            HistoryStep::Join(at) => {
                 if member(at).is_some() || self.state.admissions.contains_key(&name(CLUSTERS[*at])) {
                     return None;
                 }
                 let token = self.token(scope(CLUSTERS[*at]));
                 (None, Action::Join { token, key: [3; 32], not_after: Millis(1 << 40) })
             }
-            Step::Enter(at) => self.enter(CLUSTERS[*at]),
-            Step::Readmit(at, generation) => {
+            HistoryStep::JoinByIssuer(at) => self.join_by_issuer(CLUSTERS[*at]),
+            HistoryStep::Readmit(at, generation) => {
                 let member = member(at)?;
                 if self.state.admissions.contains_key(&member.name) {
                     return None;
                 }
-                let former = FormerKey { cluster: member.id, generation: *generation };
+                let previous = PreviousKey { cluster: member.id, generation: *generation };
                 let token = self.token(TokenScope::Member { id: member.id });
-                (None, Action::Readmit { token, former, key: [6; 32], not_after: Millis(1 << 40) })
+                (None, Action::Readmit { token, former: previous, key: [6; 32], not_after: Millis(1 << 40) })
             }
-            Step::Remove(at) => {
+            HistoryStep::Remove(at) => {
                 let key = self.admin_key();
                 (
                     admin(),
                     Action::Admin { key, action: AdminAction::RemoveCluster { name: name(CLUSTERS[*at]) } },
                 )
             }
-            Step::Open(at, by) => {
+            HistoryStep::Open(at, by) => {
                 let (cluster, id) = (member(at)?.id, session(self.fresh()));
                 (
                     agent(CLUSTERS[*at]),
                     Action::OpenSession { cluster, session: id, instance: instance(*by), uid: None },
                 )
             }
-            Step::Lapse(at) => {
+            HistoryStep::Lapse(at) => {
                 let member = member(at)?;
                 (None, Action::Lapse { cluster: member.id, session: member.session.as_ref()?.id })
             }
-            Step::Revive(at) => {
+            HistoryStep::Revive(at) => {
                 let member = member(at)?;
                 (None, Action::Revive { cluster: member.id, session: member.session.as_ref()?.id })
             }
-            Step::Close(at) => {
+            HistoryStep::Close(at) => {
                 let member = member(at)?;
                 (None, Action::Close { cluster: member.id, session: member.session.as_ref()?.id })
             }
-            Step::Renew(at) => {
+            HistoryStep::Renew(at) => {
                 let cluster = member(at)?.id;
                 (
                     agent(CLUSTERS[*at]),
                     Action::Renew { cluster, key: [4; 32], not_after: Millis(self.at + 1000) },
                 )
             }
-            Step::Stale(at) => {
+            HistoryStep::Stale(at) => {
                 let changes = vec![CatalogChange::Synced { services: BTreeSet::new() }];
                 let cluster = member(at)?.id;
                 (
@@ -189,7 +189,7 @@ impl World {
                     Action::Catalog { cluster, session: session(255), sequence: 1, changes },
                 )
             }
-            Step::Write(at, changes) => {
+            HistoryStep::Write(at, changes) => {
                 let member = member(at)?;
                 let current = member.session.as_ref()?;
                 let changes = changes.iter().map(|change| self.change(CLUSTERS[*at], change)).collect();
@@ -200,7 +200,7 @@ impl World {
         Some(self.command(principal, action))
     }
 
-    fn enter(&mut self, cluster: &str) -> (Option<Principal>, Action) {
+    fn join_by_issuer(&mut self, cluster: &str) -> (Option<Principal>, Action) {
         match self.state.admissions.get(&name(cluster)).map(|admission| admission.put) {
             None => (
                 admin(),
@@ -214,23 +214,25 @@ impl World {
         }
     }
 
-    fn change(&self, cluster: &str, change: &Change) -> CatalogChange {
+    fn change(&self, cluster: &str, change: &CatalogChangeSpec) -> CatalogChange {
         match change {
-            Change::Profile { network, zone, probes } => CatalogChange::PutProfile {
+            CatalogChangeSpec::Profile { network, zone, probes } => CatalogChange::PutProfile {
                 network: network_name(*network),
                 locality: zone_of(*zone),
                 probes: (0..*probes).map(address).collect(),
             },
-            Change::Export { service, flavour, importers } => CatalogChange::PutExport {
+            CatalogChangeSpec::Export { service, flavour, importers } => CatalogChange::PutExport {
                 service: key(SERVICES[*service]),
                 export: flavoured(*flavour, *importers),
             },
-            Change::Unexport(service) => CatalogChange::RemoveExport { service: key(SERVICES[*service]) },
-            Change::Endpoints { service, from, flavours } => CatalogChange::PutEndpoints {
+            CatalogChangeSpec::Unexport(service) => {
+                CatalogChange::RemoveExport { service: key(SERVICES[*service]) }
+            }
+            CatalogChangeSpec::Endpoints { service, from, flavours } => CatalogChange::PutEndpoints {
                 service: key(SERVICES[*service]),
                 endpoints: (*from..).zip(flavours).map(|(n, f)| flavoured_endpoint(cluster, n, *f)).collect(),
             },
-            Change::Unready { service, ids, retain } => {
+            CatalogChangeSpec::Unready { service, ids, retain } => {
                 let ids = (0u8..5).filter(|n| ids & (1 << n) != 0).map(endpoint_id).collect();
                 let service = key(SERVICES[*service]);
                 if *retain {
@@ -239,21 +241,25 @@ impl World {
                     CatalogChange::RemoveEndpoints { service, ids }
                 }
             }
-            Change::Gateways(gateways) => CatalogChange::PutGateways {
+            CatalogChangeSpec::Gateways(gateways) => CatalogChange::PutGateways {
                 gateways: gateways.iter().map(|(n, flavour)| flavoured_gateway(*n, *flavour)).collect(),
             },
-            Change::Bundle(sequence) => CatalogChange::PutBundle { bundle: bundle(cluster, *sequence) },
-            Change::Interest(mask) => {
+            CatalogChangeSpec::Bundle(sequence) => {
+                CatalogChange::PutBundle { bundle: bundle(cluster, *sequence) }
+            }
+            CatalogChangeSpec::Interest(mask) => {
                 let chosen = (0..3).filter(|n| mask & (1 << n) != 0).map(|n| NAMESPACES[n].parse().unwrap());
                 CatalogChange::PutInterest { namespaces: chosen.collect() }
             }
-            Change::Lanes(lanes) => {
+            CatalogChangeSpec::Lanes(lanes) => {
                 let verdict = |up: bool| if up { LaneVerdict::Up } else { LaneVerdict::Down };
                 let lanes = lanes.iter().map(|(to, up)| (name(CLUSTERS[*to]), verdict(*up), None));
                 CatalogChange::PutLanes { lanes: lanes.collect() }
             }
-            Change::NoLane(to) => CatalogChange::RemoveLanes { targets: [name(CLUSTERS[*to])].into() },
-            Change::Synced(mask) => {
+            CatalogChangeSpec::NoLane(to) => {
+                CatalogChange::RemoveLanes { targets: [name(CLUSTERS[*to])].into() }
+            }
+            CatalogChangeSpec::Synced(mask) => {
                 let kept = (0..3).filter(|n| mask & (1 << n) != 0).map(|n| key(SERVICES[n]));
                 CatalogChange::Synced { services: kept.collect() }
             }
@@ -283,7 +289,7 @@ fn flavoured(flavour: u8, importers: Option<u8>) -> Export {
     }
     let mut export = export(spec);
     if flavour == 7 {
-        export.spec = Err(Invalid::InvalidServiceType);
+        export.spec = Err(InvalidExportReason::InvalidServiceType);
     }
     export.importers =
         importers.map(|mask| (0..4).filter(|n| mask & (1 << n) != 0).map(|n| name(CLUSTERS[n])).collect());

@@ -10,7 +10,7 @@ pub const BOM: char = '\u{feff}';
 pub const DOS_EOF: char = '\u{1a}';
 
 /// Replaces bytes that are not valid in the encoding. It is a Unicode noncharacter, so no real text has it.
-const INVALID: char = '\u{fdd0}';
+const INVALID_BYTES_MARKER: char = '\u{fdd0}';
 
 /// The input has an unsupported encoding or is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -77,7 +77,7 @@ pub fn is_plain_utf8(bytes: &[u8]) -> bool {
 /// # Errors
 /// Fails with the first line that had invalid bytes.
 pub fn validate(text: &str) -> Result<(), EncodingError> {
-    match text.split_once(INVALID) {
+    match text.split_once(INVALID_BYTES_MARKER) {
         Some((before, _)) => Err(EncodingError { line: before.matches('\n').count() + 1 }),
         None => Ok(()),
     }
@@ -93,14 +93,14 @@ fn utf16_unit(bytes: &[u8]) -> Option<fn([u8; 2]) -> u16> {
 }
 
 fn chars(bytes: &[u8]) -> Box<dyn Iterator<Item = char> + '_> {
-    let invalid = |rest: &[u8]| (!rest.is_empty()).then_some(INVALID);
+    let invalid = |rest: &[u8]| (!rest.is_empty()).then_some(INVALID_BYTES_MARKER);
     let Some(unit) = utf16_unit(bytes) else {
         let chunks = bytes.utf8_chunks();
         return Box::new(chunks.flat_map(move |chunk| chunk.valid().chars().chain(invalid(chunk.invalid()))));
     };
     let (pairs, odd_byte) = bytes.as_chunks::<2>();
     let decoded = char::decode_utf16(pairs.iter().copied().map(unit));
-    Box::new(decoded.map(|c| c.unwrap_or(INVALID)).chain(invalid(odd_byte)))
+    Box::new(decoded.map(|c| c.unwrap_or(INVALID_BYTES_MARKER)).chain(invalid(odd_byte)))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ pub const REDACTED: &str = "(removed)";
 const EXAMPLE_USER_INFO: &str = "USER:PASSWORD";
 
 /// Characters at the end of a word that belong to the sentence, not to the URL.
-const PUNCTUATION: [char; 8] = ['.', ',', ':', ';', ')', '\'', '`', '>'];
+const TRAILING_PUNCTUATION: [char; 8] = ['.', ',', ':', ';', ')', '\'', '`', '>'];
 
 /// Redacts the user info, the query, and `name=value` fragments and path parameters of every URL and request path.
 #[must_use]
@@ -59,7 +59,7 @@ fn without_user_info(word: &str) -> String {
 
 fn without_query(word: String) -> String {
     let Some(path) = word.find('/') else { return word };
-    let end = word.trim_end_matches(PUNCTUATION).len();
+    let end = word.trim_end_matches(TRAILING_PUNCTUATION).len();
     let last_value = word.rfind('=').unwrap_or(0);
     let starts_query = |(at, mark): &(usize, &str)| *at > path && (*mark == "?" || *at < last_value);
     let query = word[..end].match_indices(['?', '#', ';']).find(starts_query).map(|(at, _)| at + 1);

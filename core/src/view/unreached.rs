@@ -4,7 +4,7 @@ use crate::model::service::Port;
 
 /// Why clients cannot reach an exporter's ready endpoints. If several reasons apply, the first is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Unreached {
+pub enum UnreachableReason {
     /// The endpoints are in another network, and their cluster has no ready gateway there.
     NoGateway,
     /// The endpoints serve none of the import's ports.
@@ -31,111 +31,115 @@ pub enum Unreached {
     LaneDown,
 }
 
-impl Unreached {
+impl UnreachableReason {
     /// All of them.
-    pub const ALL: [Unreached; 11] = [
-        Unreached::NoGateway,
-        Unreached::NoPort,
-        Unreached::ClusterWithdrawn,
-        Unreached::NotTcp,
-        Unreached::NoBundle,
-        Unreached::NoAddress,
-        Unreached::NoProxy,
-        Unreached::NotAllowed,
-        Unreached::NoSidecar,
-        Unreached::KeptLocal,
-        Unreached::LaneDown,
+    pub const ALL: [UnreachableReason; 11] = [
+        UnreachableReason::NoGateway,
+        UnreachableReason::NoPort,
+        UnreachableReason::ClusterWithdrawn,
+        UnreachableReason::NotTcp,
+        UnreachableReason::NoBundle,
+        UnreachableReason::NoAddress,
+        UnreachableReason::NoProxy,
+        UnreachableReason::NotAllowed,
+        UnreachableReason::NoSidecar,
+        UnreachableReason::KeptLocal,
+        UnreachableReason::LaneDown,
     ];
 
     /// The `reason` value for a Kubernetes condition.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
-            Unreached::NoGateway => "NoGateway",
-            Unreached::NoPort => "NoPort",
-            Unreached::ClusterWithdrawn => "ClusterWithdrawn",
-            Unreached::NotTcp => "NotTCP",
-            Unreached::NoBundle => "NoBundle",
-            Unreached::NoAddress => "NoAddress",
-            Unreached::NoProxy => "NoProxy",
-            Unreached::NotAllowed => "NotAllowed",
-            Unreached::NoSidecar => "NoSidecar",
-            Unreached::KeptLocal => "InternalTrafficPolicyLocal",
-            Unreached::LaneDown => "LaneDown",
+            UnreachableReason::NoGateway => "NoGateway",
+            UnreachableReason::NoPort => "NoPort",
+            UnreachableReason::ClusterWithdrawn => "ClusterWithdrawn",
+            UnreachableReason::NotTcp => "NotTCP",
+            UnreachableReason::NoBundle => "NoBundle",
+            UnreachableReason::NoAddress => "NoAddress",
+            UnreachableReason::NoProxy => "NoProxy",
+            UnreachableReason::NotAllowed => "NotAllowed",
+            UnreachableReason::NoSidecar => "NoSidecar",
+            UnreachableReason::KeptLocal => "InternalTrafficPolicyLocal",
+            UnreachableReason::LaneDown => "LaneDown",
         }
     }
 
     /// The cause, without the fix.
     #[must_use]
-    pub fn why(self) -> &'static str {
+    pub fn cause(self) -> &'static str {
         match self {
-            Unreached::NoGateway => "in another network, and without a ready gateway",
-            Unreached::NoPort => "its endpoints serve none of the import's ports",
-            Unreached::ClusterWithdrawn => {
+            UnreachableReason::NoGateway => "in another network, and without a ready gateway",
+            UnreachableReason::NoPort => "its endpoints serve none of the import's ports",
+            UnreachableReason::ClusterWithdrawn => {
                 "withdrawn, because its agent is silent and other clusters cannot reach it"
             }
-            Unreached::NotTcp => "its endpoints serve no TCP port, and proxies carry only TCP",
-            Unreached::NoBundle => "it has not yet published the trust bundle needed to verify its endpoints",
-            Unreached::NoAddress => {
+            UnreachableReason::NotTcp => "its endpoints serve no TCP port, and proxies carry only TCP",
+            UnreachableReason::NoBundle => {
+                "it has not yet published the trust bundle needed to verify its endpoints"
+            }
+            UnreachableReason::NoAddress => {
                 "in another network, where a headless name has no address for its endpoints"
             }
-            Unreached::NoProxy => {
+            UnreachableReason::NoProxy => {
                 "its endpoints have no inbound proxy, and it has no gateway that could terminate TLS for them"
             }
-            Unreached::NotAllowed => {
+            UnreachableReason::NotAllowed => {
                 "proxies do not connect to the addresses of its endpoints: no pod there has them and the agent's option \
                  --allow-endpoints does not allow them, or they are loopback or link-local addresses"
             }
-            Unreached::NoSidecar => "in another network, reached through proxies only",
-            Unreached::KeptLocal => "internalTrafficPolicy Local keeps clients in their own cluster",
-            Unreached::LaneDown => "probes from this cluster fail",
+            UnreachableReason::NoSidecar => "in another network, reached through proxies only",
+            UnreachableReason::KeptLocal => "internalTrafficPolicy Local keeps clients in their own cluster",
+            UnreachableReason::LaneDown => "probes from this cluster fail",
         }
     }
 
     /// How to fix the cause.
-    fn way_out(self) -> &'static str {
+    fn remedy(self) -> &'static str {
         match self {
-            Unreached::NoGateway => {
+            UnreachableReason::NoGateway => {
                 "give it a gateway with an address that this cluster can reach, or put both clusters in one network"
             }
-            Unreached::NoPort => {
+            UnreachableReason::NoPort => {
                 "add one of them (same protocol and number) to its Service, expose the target port on its \
                  pods, and use the same port name in the Service and its EndpointSlices"
             }
-            Unreached::ClusterWithdrawn => "its endpoints are back when it is",
-            Unreached::NotTcp => {
+            UnreachableReason::ClusterWithdrawn => "its endpoints are back when it is",
+            UnreachableReason::NotTcp => {
                 "give the Service a TCP port, or, where both are Kubernetes clusters, give them one network"
             }
-            Unreached::NoBundle => "its agent publishes one when it connects",
-            Unreached::NoAddress => {
+            UnreachableReason::NoBundle => "its agent publishes one when it connects",
+            UnreachableReason::NoAddress => {
                 "run a gateway in this cluster (on Kubernetes with the value gateway.enabled), put both \
                  clusters in one network, or give the Service a cluster IP"
             }
-            Unreached::NoProxy => "add a sidecar to its pods, or a gateway to the cluster",
-            Unreached::NotAllowed => {
+            UnreachableReason::NoProxy => "add a sidecar to its pods, or a gateway to the cluster",
+            UnreachableReason::NotAllowed => {
                 "add them to this option of its agent, unless they are loopback or link-local addresses"
             }
-            Unreached::NoSidecar => {
+            UnreachableReason::NoSidecar => {
                 "run a gateway in this cluster (gateway.enabled), give the client a sidecar, or put both \
                  clusters in one network"
             }
-            Unreached::KeptLocal => "set the Service's internalTrafficPolicy to Cluster",
-            Unreached::LaneDown => "check its gateway's address, and the firewalls between the clusters",
+            UnreachableReason::KeptLocal => "set the Service's internalTrafficPolicy to Cluster",
+            UnreachableReason::LaneDown => {
+                "check its gateway's address, and the firewalls between the clusters"
+            }
         }
     }
 
     /// The text for when only some clients are affected. It includes the fix if that is in the importing cluster.
-    pub(crate) fn gap(self) -> String {
+    pub(crate) fn partial_text(self) -> String {
         match self {
-            Unreached::NoSidecar => format!("{}; {}", self.why(), self.way_out()),
-            other => other.why().to_owned(),
+            UnreachableReason::NoSidecar => format!("{}; {}", self.cause(), self.remedy()),
+            other => other.cause().to_owned(),
         }
     }
 
     /// The full message for these clusters: cause and fix.
-    pub(crate) fn sentence(self, clusters: &str, ports: &[Port]) -> String {
-        let (mut why, way_out) = (self.why().to_owned(), self.way_out());
-        if self == Unreached::NoPort {
+    pub(crate) fn message(self, clusters: &str, ports: &[Port]) -> String {
+        let (mut why, way_out) = (self.cause().to_owned(), self.remedy());
+        if self == UnreachableReason::NoPort {
             let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
             why.push_str(&format!(" ({})", ports.join(", ")));
         }

@@ -15,52 +15,52 @@ mod disk_full;
 mod executor;
 mod snapshots;
 
-use crate::fault_injection::Fault;
-use crate::inbox::{Control, Work};
-use crate::node::{self, Effect, Input, Node, Proposal};
-use crate::replica::Shared;
-use crate::state_machine::{Fatal, StateMachine};
-use crate::status::{Progress, RaftStatus, Role};
+use crate::fault_injection::InjectedFault;
+use crate::inbox::{ControlRequest, InboxBatch};
+use crate::node::{self, NodeEffect, NodeInput, Proposal, RaftNode};
+use crate::replica::ReplicaShared;
+use crate::state_machine::{FatalReplicaError, StateMachine};
+use crate::status::{PeerProgress, RaftRole, RaftStatus};
 use crate::store::log::RaftLog;
-pub(crate) use disk_full::Room;
-use executor::Waiter;
-pub(crate) use executor::{Actor, Hands, restore};
+pub(crate) use disk_full::DiskFullState;
+use executor::PendingRequest;
+pub(crate) use executor::{EffectExecutor, EffectExecutorParts, restore};
 use raft::{ProgressState, StateRole};
 use sealane_core::identity::ServerId;
-pub(crate) use snapshots::Files;
-pub use snapshots::{Records, Snapshots};
+pub(crate) use snapshots::FileSnapshotStore;
+pub use snapshots::{SnapshotRecords, SnapshotStore};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A loop that did not tick for this long counts as stalled. It may have missed events, above all lease heartbeats.
-const STALL: Duration = Duration::from_secs(1);
+const STALL_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader that shuts down waits for another to take over.
-const HAND_OVER: Duration = Duration::from_millis(500);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Drives a raft node with real time and executes its effects.
-pub(crate) struct Driver<M: StateMachine, L: RaftLog> {
-    pub(crate) node: Node<L>,
-    pub(crate) actor: Actor<M>,
-    pub(crate) shared: Arc<Shared<M>>,
+pub(crate) struct RaftDriver<M: StateMachine, L: RaftLog> {
+    pub(crate) node: RaftNode<L>,
+    pub(crate) actor: EffectExecutor<M>,
+    pub(crate) shared: Arc<ReplicaShared<M>>,
     pub(crate) tick: Duration,
     /// Maximum number of ticks replayed after a pause. More would only trigger needless elections.
-    pub(crate) catch_up: u32,
+    pub(crate) max_catch_up_ticks: u32,
     pub(crate) status: RaftStatus,
     /// The time of the last raft tick.
     pub(crate) last_tick: Instant,
     /// The retry state while the disk is full.
-    pub(crate) room: Room,
+    pub(crate) disk_full: DiskFullState,
     /// A deliberate defect, for the simulator to find.
-    pub(crate) fault: Option<Fault>,
+    pub(crate) fault: Option<InjectedFault>,
     /// The storage directory's lock, if there is one.
     pub(crate) _lock: Option<std::fs::File>,
 }
 
-impl<M: StateMachine, L: RaftLog> Driver<M, L> {
+impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
     /// Runs until shutdown or a fatal error, and publishes the reason.
     pub(crate) fn run(mut self) {
-        let ended = catch_unwind(AssertUnwindSafe(|| self.turn()));
+        let ended = catch_unwind(AssertUnwindSafe(|| self.run_loop()));
         let clean = matches!(ended, Ok(Ok(())));
         let reason = match ended {
             Ok(Ok(())) => "it was shut down".to_owned(),
@@ -85,26 +85,26 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         shared.stopped.send_replace(Some(reason.into()));
     }
 
-    fn turn(&mut self) -> Result<(), Fatal> {
-        let mut hand_over: Option<Instant> = None;
-        self.begin()?;
+    fn run_loop(&mut self) -> Result<(), FatalReplicaError> {
+        let mut transfer_deadline: Option<Instant> = None;
+        self.campaign_if_alone()?;
         loop {
             let work = self.shared.inbox.take(self.next_tick());
-            if work.shutdown && hand_over.is_none() {
-                hand_over = Some(Instant::now() + HAND_OVER);
-                self.hand_over()?;
+            if work.shutdown && transfer_deadline.is_none() {
+                transfer_deadline = Some(Instant::now() + LEADER_TRANSFER_TIMEOUT);
+                self.transfer_leadership()?;
             }
             self.step(work, Instant::now(), &mut |_| Ok(()))?;
-            if hand_over.is_some_and(|until| !self.leads_others() || Instant::now() >= until) {
-                return self.end();
+            if transfer_deadline.is_some_and(|until| !self.leads_others() || Instant::now() >= until) {
+                return self.flush_on_shutdown();
             }
         }
     }
 
     /// The only voter campaigns at once, without waiting for an election timeout.
-    pub(crate) fn begin(&mut self) -> Result<(), Fatal> {
+    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), FatalReplicaError> {
         if self.node.applied().get_conf_state().voters == [self.status.id.0] {
-            self.round(vec![Input::Campaign])?;
+            self.round(vec![NodeInput::Campaign])?;
         }
         Ok(())
     }
@@ -118,17 +118,17 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
     /// the replica there.
     pub(crate) fn step(
         &mut self,
-        work: Work<M::Reply>,
+        work: InboxBatch<M::Reply>,
         now: Instant,
-        before: &mut impl FnMut(&Effect) -> Result<(), Fatal>,
-    ) -> Result<(), Fatal> {
+        before: &mut impl FnMut(&NodeEffect) -> Result<(), FatalReplicaError>,
+    ) -> Result<(), FatalReplicaError> {
         if self.node.waits_for_space().is_some() {
             return self.wait_for_space(work, now, before);
         }
         let mut inputs = self.inputs(work)?;
         let ticks = self.ticks(now);
-        inputs.extend((0..ticks).map(|_| Input::Tick));
-        let Driver { node, actor, .. } = self;
+        inputs.extend((0..ticks).map(|_| NodeInput::Tick));
+        let RaftDriver { node, actor, .. } = self;
         node::run(node, inputs, &mut |effect| {
             before(&effect)?;
             actor.act(effect)
@@ -137,19 +137,19 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         Ok(())
     }
 
-    fn round(&mut self, inputs: Vec<Input>) -> Result<(), Fatal> {
-        let Driver { node, actor, .. } = self;
+    fn round(&mut self, inputs: Vec<NodeInput>) -> Result<(), FatalReplicaError> {
+        let RaftDriver { node, actor, .. } = self;
         node::run(node, inputs, &mut |effect| actor.act(effect))
     }
 
-    fn end(&mut self) -> Result<(), Fatal> {
+    fn flush_on_shutdown(&mut self) -> Result<(), FatalReplicaError> {
         match self.node.last_batch() {
             Some(batch) => {
                 let log = self.node.log_mut();
                 match log.write(&batch).and_then(|()| log.sync()) {
                     // Losing the commit index is harmless: the leader knows it.
-                    Err(error) if error.lacks_space() => Ok(()),
-                    written => written.map_err(Fatal::new),
+                    Err(error) if error.is_disk_full() => Ok(()),
+                    written => written.map_err(FatalReplicaError::new),
                 }
             }
             None => Ok(()),
@@ -163,12 +163,12 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         if due == 0 {
             return 0;
         }
-        if since > STALL {
+        if since > STALL_DETECTION_TIMEOUT {
             self.status.stalls += 1;
             self.status.stalled_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
             tracing::warn!(server = %self.status.id, stalled_ms = self.status.stalled_ms, "the raft loop stalled: the disk or the machine may be overloaded");
         }
-        let ticks = due.min(self.catch_up);
+        let ticks = due.min(self.max_catch_up_ticks);
         self.last_tick = if due > ticks { now } else { self.last_tick + self.tick * ticks };
         self.status.ticked = now;
         ticks
@@ -176,32 +176,34 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
 
     /// Converts queued work to inputs. Messages come first, so that a leader's heartbeat is seen before a tick can start an
     /// election.
-    fn inputs(&mut self, work: Work<M::Reply>) -> Result<Vec<Input>, Fatal> {
-        let mut inputs = self.room.take_reports();
-        inputs.extend(work.messages.into_iter().map(|m| Input::Message(Box::new(m))));
+    fn inputs(&mut self, work: InboxBatch<M::Reply>) -> Result<Vec<NodeInput>, FatalReplicaError> {
+        let mut inputs = self.disk_full.take_reports();
+        inputs.extend(work.messages.into_iter().map(|m| NodeInput::Message(Box::new(m))));
         for control in work.controls {
             inputs.push(match control {
-                Control::Input(input) => input,
-                Control::Change(kind, server, reply) => {
-                    Input::Change(self.actor.wait(Waiter::Change(reply)), kind, server)
+                ControlRequest::Input(input) => input,
+                ControlRequest::Change(kind, server, reply) => {
+                    NodeInput::Change(self.actor.register_waiter(PendingRequest::Change(reply)), kind, server)
                 }
             });
         }
         if !work.proposals.is_empty() {
-            let proposals = work
-                .proposals
-                .into_iter()
-                .map(|w| Proposal { token: self.actor.wait(Waiter::Propose(w.reply)), command: w.command });
+            let proposals = work.proposals.into_iter().map(|w| Proposal {
+                token: self.actor.register_waiter(PendingRequest::Propose(w.reply)),
+                command: w.command,
+            });
             let proposals: Vec<Proposal> = proposals.collect();
-            if self.fault == Some(Fault::AnsweredBeforeApplied) && self.node.raft().state == StateRole::Leader
+            if self.fault == Some(InjectedFault::AnsweredBeforeApplied)
+                && self.node.raft().state == StateRole::Leader
             {
                 self.actor.answer_early(self.node.log().last().index, self.node.raft().term, &proposals)?;
             }
-            inputs.push(Input::Propose(proposals));
+            inputs.push(NodeInput::Propose(proposals));
         }
         if !work.reads.is_empty() {
-            let tokens = work.reads.into_iter().map(|reply| self.actor.wait(Waiter::Read(reply)));
-            inputs.push(Input::Read(tokens.collect()));
+            let tokens =
+                work.reads.into_iter().map(|reply| self.actor.register_waiter(PendingRequest::Read(reply)));
+            inputs.push(NodeInput::Read(tokens.collect()));
         }
         Ok(inputs)
     }
@@ -211,14 +213,14 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
     }
 
     /// Transfers leadership to the most up-to-date voter at shutdown, to avoid an election timeout.
-    fn hand_over(&mut self) -> Result<(), Fatal> {
+    fn transfer_leadership(&mut self) -> Result<(), FatalReplicaError> {
         self.publish(true);
         let others = self.status.progress.iter().filter(|(id, p)| {
             **id != self.status.id && p.active && !p.snapshot && self.status.voters.contains(id)
         });
         let best = others.max_by_key(|(_, p)| p.matched).map(|(id, _)| id.0);
         match best {
-            Some(to) if self.leads_others() => self.round(vec![Input::Transfer(to)]),
+            Some(to) if self.leads_others() => self.round(vec![NodeInput::Transfer(to)]),
             _ => Ok(()),
         }
     }
@@ -227,7 +229,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         self.refresh();
         let status = &self.status;
         self.shared.status.send_if_modified(|published| {
-            let turned = published.turned(status);
+            let turned = published.differs_notably(status);
             if turned {
                 tracing::info!(
                     server = %status.id,
@@ -236,15 +238,15 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
                     leader = status.leader.map(|l| l.0),
                     voters = ?status.voters,
                     learners = ?status.learners,
-                    full = status.full,
+                    full = status.disk_full,
                     "the raft role, leader or members changed"
                 );
             }
-            let news = turned || ticked;
-            if news {
+            let should_publish = turned || ticked;
+            if should_publish {
                 published.clone_from(status);
             }
-            news
+            should_publish
         });
     }
 
@@ -273,24 +275,24 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         let progress = raft.prs().iter().filter(|_| leads).map(|(id, p)| {
             let active = p.recent_active || *id == status.id.0;
             let snapshot = p.state == ProgressState::Snapshot;
-            (ServerId(*id), Progress { matched: p.matched, active, snapshot })
+            (ServerId(*id), PeerProgress { matched: p.matched, active, snapshot })
         });
         status.progress = progress.collect();
-        status.full = self.node.waits_for_space().map(ToOwned::to_owned);
-        if status.full.is_some() {
+        status.disk_full = self.node.waits_for_space().map(ToOwned::to_owned);
+        if status.disk_full.is_some() {
             // A server with a full disk neither leads nor follows, whatever its role was.
-            (status.role, status.leader) = (Role::Follower, None);
+            (status.role, status.leader) = (RaftRole::Follower, None);
             status.progress.clear();
         }
     }
 }
 
-fn role(state: StateRole) -> Role {
+fn role(state: StateRole) -> RaftRole {
     match state {
-        StateRole::Follower => Role::Follower,
-        StateRole::PreCandidate => Role::PreCandidate,
-        StateRole::Candidate => Role::Candidate,
-        StateRole::Leader => Role::Leader,
+        StateRole::Follower => RaftRole::Follower,
+        StateRole::PreCandidate => RaftRole::PreCandidate,
+        StateRole::Candidate => RaftRole::Candidate,
+        StateRole::Leader => RaftRole::Leader,
     }
 }
 

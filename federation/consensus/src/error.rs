@@ -33,7 +33,7 @@ pub enum ProposeError {
 
 /// Why a linearizable read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum ReadIndexError {
     /// No leader confirmed the read index in time.
     #[error("no leader confirmed in time that the state is current")]
     Expired,
@@ -47,7 +47,7 @@ pub enum ReadError {
 
 /// Why a change of membership was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
+pub enum MembershipChangeError {
     /// This server is not the leader.
     #[error("this server is not the leader")]
     NotLeader {

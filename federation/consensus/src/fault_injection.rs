@@ -4,7 +4,7 @@
 
 /// A deliberate defect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum InjectedFault {
     /// Log writes are acknowledged without an fsync.
     NoFsync,
     /// The replica replies with a vote or a new term without persisting it.
@@ -21,34 +21,34 @@ pub enum Fault {
     SnapshotWithoutConfState,
 }
 
-impl Fault {
+impl InjectedFault {
     /// All faults, with their command-line names and help texts.
-    pub const ALL: [(&'static str, Fault, &'static str); 7] = [
-        ("no-fsync", Fault::NoFsync, "The log is written, but not synced"),
+    pub const ALL: [(&'static str, InjectedFault, &'static str); 7] = [
+        ("no-fsync", InjectedFault::NoFsync, "The log is written, but not synced"),
         (
             "vote-not-persisted",
-            Fault::VoteNotPersisted,
+            InjectedFault::VoteNotPersisted,
             "The replica replies with a vote or a new term before persisting it",
         ),
         (
             "promised-before-persisted",
-            Fault::PromisedBeforePersisted,
+            InjectedFault::PromisedBeforePersisted,
             "Votes and append responses are sent before their state is persisted",
         ),
         (
             "answered-before-applied",
-            Fault::AnsweredBeforeApplied,
+            InjectedFault::AnsweredBeforeApplied,
             "A command is acknowledged before it is committed and applied",
         ),
         (
             "light-ready-dropped",
-            Fault::LightReadyDropped,
+            InjectedFault::LightReadyDropped,
             "Raft's LightReady is dropped after a batch is written",
         ),
-        ("read-unconfirmed", Fault::ReadUnconfirmed, "A read is served without quorum confirmation"),
+        ("read-unconfirmed", InjectedFault::ReadUnconfirmed, "A read is served without quorum confirmation"),
         (
             "snapshot-without-confstate",
-            Fault::SnapshotWithoutConfState,
+            InjectedFault::SnapshotWithoutConfState,
             "A snapshot does not say who the voters are",
         ),
     ];

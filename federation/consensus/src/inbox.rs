@@ -2,8 +2,8 @@
 //!
 //! When a queue is full, a proposal or read is refused, and a peer's message is dropped as a network might drop it.
 
-use crate::error::{ChangeError, ProposeError, ReadError};
-use crate::node::Input;
+use crate::error::{MembershipChangeError, ProposeError, ReadIndexError};
+use crate::node::NodeInput;
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, Message};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -27,30 +27,30 @@ const MAX_CONTROLS: usize = 1024;
 pub(crate) type ProposeReply<R> = oneshot::Sender<Result<(u64, R), ProposeError>>;
 
 /// A command and its waiting caller.
-pub(crate) struct Waiting<R> {
+pub(crate) struct QueuedProposal<R> {
     pub(crate) command: Bytes,
     pub(crate) reply: ProposeReply<R>,
 }
 
 /// A request that is not a proposal, read or message.
-pub(crate) enum Control {
+pub(crate) enum ControlRequest {
     /// Change the membership.
-    Change(ConfChangeType, u64, oneshot::Sender<Result<u64, ChangeError>>),
+    Change(ConfChangeType, u64, oneshot::Sender<Result<u64, MembershipChangeError>>),
     /// An input passed to the node unchanged.
-    Input(Input),
+    Input(NodeInput),
 }
 
 /// Everything queued since the last drain.
-pub(crate) struct Work<R> {
-    pub(crate) proposals: Vec<Waiting<R>>,
-    pub(crate) reads: Vec<oneshot::Sender<Result<u64, ReadError>>>,
+pub(crate) struct InboxBatch<R> {
+    pub(crate) proposals: Vec<QueuedProposal<R>>,
+    pub(crate) reads: Vec<oneshot::Sender<Result<u64, ReadIndexError>>>,
     pub(crate) messages: Vec<Message>,
-    pub(crate) controls: Vec<Control>,
+    pub(crate) controls: Vec<ControlRequest>,
     pub(crate) shutdown: bool,
 }
 
-struct Queues<R> {
-    work: Work<R>,
+struct InboxQueues<R> {
+    work: InboxBatch<R>,
     proposal_bytes: usize,
     message_bytes: usize,
     /// Whether the raft thread is asleep and has not been notified yet.
@@ -60,13 +60,13 @@ struct Queues<R> {
 }
 
 /// The raft thread's input queues, shared with their producers.
-pub(crate) struct Inbox<R> {
-    queues: Mutex<Queues<R>>,
+pub(crate) struct RaftInbox<R> {
+    queues: Mutex<InboxQueues<R>>,
     arrived: Condvar,
 }
 
-fn nothing<R>() -> Work<R> {
-    Work {
+fn empty_batch<R>() -> InboxBatch<R> {
+    InboxBatch {
         proposals: Vec::new(),
         reads: Vec::new(),
         messages: Vec::new(),
@@ -75,7 +75,7 @@ fn nothing<R>() -> Work<R> {
     }
 }
 
-impl<R> Work<R> {
+impl<R> InboxBatch<R> {
     fn is_empty(&self) -> bool {
         !self.shutdown
             && self.proposals.is_empty()
@@ -85,21 +85,26 @@ impl<R> Work<R> {
     }
 }
 
-impl<R> Inbox<R> {
+impl<R> RaftInbox<R> {
     pub(crate) fn new() -> Self {
-        let queues =
-            Queues { work: nothing(), proposal_bytes: 0, message_bytes: 0, asleep: false, closed: None };
-        Inbox { queues: Mutex::new(queues), arrived: Condvar::new() }
+        let queues = InboxQueues {
+            work: empty_batch(),
+            proposal_bytes: 0,
+            message_bytes: 0,
+            asleep: false,
+            closed: None,
+        };
+        RaftInbox { queues: Mutex::new(queues), arrived: Condvar::new() }
     }
 
     /// Ignores poisoning: nothing panics while holding the lock.
-    fn lock(&self) -> MutexGuard<'_, Queues<R>> {
+    fn lock(&self) -> MutexGuard<'_, InboxQueues<R>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Wakes the thread only if it sleeps. A busy thread polls by itself, and a syscall per proposal would dominate the cost
     /// of queueing.
-    fn wake(&self, mut queues: MutexGuard<'_, Queues<R>>) {
+    fn wake(&self, mut queues: MutexGuard<'_, InboxQueues<R>>) {
         let asleep = std::mem::take(&mut queues.asleep);
         drop(queues);
         if asleep {
@@ -113,29 +118,32 @@ impl<R> Inbox<R> {
     }
 
     /// Queues a proposal.
-    pub(crate) fn propose(&self, waiting: Waiting<R>) -> Result<(), ProposeError> {
+    pub(crate) fn propose(&self, proposal: QueuedProposal<R>) -> Result<(), ProposeError> {
         let mut queues = self.lock();
         if let Some(reason) = &queues.closed {
             return Err(ProposeError::Stopped(reason.to_string()));
         }
-        let bytes = queues.proposal_bytes + waiting.command.len();
+        let bytes = queues.proposal_bytes + proposal.command.len();
         if queues.work.proposals.len() >= MAX_PROPOSALS || bytes > MAX_PROPOSAL_BYTES {
             return Err(ProposeError::Busy);
         }
         queues.proposal_bytes = bytes;
-        queues.work.proposals.push(waiting);
+        queues.work.proposals.push(proposal);
         self.wake(queues);
         Ok(())
     }
 
     /// Queues a read.
-    pub(crate) fn read(&self, reply: oneshot::Sender<Result<u64, ReadError>>) -> Result<(), ReadError> {
+    pub(crate) fn read(
+        &self,
+        reply: oneshot::Sender<Result<u64, ReadIndexError>>,
+    ) -> Result<(), ReadIndexError> {
         let mut queues = self.lock();
         if let Some(reason) = &queues.closed {
-            return Err(ReadError::Stopped(reason.to_string()));
+            return Err(ReadIndexError::Stopped(reason.to_string()));
         }
         if queues.work.reads.len() >= MAX_READS {
-            return Err(ReadError::Busy);
+            return Err(ReadIndexError::Busy);
         }
         queues.work.reads.push(reply);
         self.wake(queues);
@@ -158,7 +166,7 @@ impl<R> Inbox<R> {
     }
 
     /// Queues a control request. Returns false if it was dropped.
-    pub(crate) fn control(&self, control: Control) -> bool {
+    pub(crate) fn control(&self, control: ControlRequest) -> bool {
         let mut queues = self.lock();
         if queues.closed.is_some() || queues.work.controls.len() >= MAX_CONTROLS {
             return false;
@@ -170,14 +178,14 @@ impl<R> Inbox<R> {
 
     /// Queues a report. None is dropped, because losing one could stall replication to a peer, and each kind is bounded by
     /// the number of peers. Duplicate `Unreachable` reports are merged.
-    pub(crate) fn report(&self, input: Input) {
+    pub(crate) fn report(&self, input: NodeInput) {
         let mut queues = self.lock();
         if queues.closed.is_some() {
             return;
         }
-        let said = |c: &Control| matches!((c, &input), (Control::Input(Input::Unreachable(a)), Input::Unreachable(b)) if a == b);
-        if !queues.work.controls.iter().any(said) {
-            queues.work.controls.push(Control::Input(input));
+        let is_duplicate = |c: &ControlRequest| matches!((c, &input), (ControlRequest::Input(NodeInput::Unreachable(a)), NodeInput::Unreachable(b)) if a == b);
+        if !queues.work.controls.iter().any(is_duplicate) {
+            queues.work.controls.push(ControlRequest::Input(input));
             self.wake(queues);
         }
     }
@@ -193,11 +201,11 @@ impl<R> Inbox<R> {
     pub(crate) fn close(&self, reason: &str) {
         let mut queues = self.lock();
         queues.closed.get_or_insert_with(|| reason.into());
-        queues.work = nothing();
+        queues.work = empty_batch();
     }
 
     /// Drains the queues, waiting until there is work or the deadline passes.
-    pub(crate) fn take(&self, until: Instant) -> Work<R> {
+    pub(crate) fn take(&self, until: Instant) -> InboxBatch<R> {
         let mut queues = self.lock();
         while queues.work.is_empty() {
             let left = until.saturating_duration_since(Instant::now());
@@ -209,6 +217,6 @@ impl<R> Inbox<R> {
             queues.asleep = false;
         }
         (queues.proposal_bytes, queues.message_bytes) = (0, 0);
-        std::mem::replace(&mut queues.work, nothing())
+        std::mem::replace(&mut queues.work, empty_batch())
     }
 }

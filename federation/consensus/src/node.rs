@@ -13,17 +13,17 @@ mod logger;
 mod read_index;
 mod storage;
 
-use crate::fault_injection::Fault;
-use crate::state_machine::Fatal;
-use crate::store::log::{Batch, LogError, Position, RaftLog};
+use crate::fault_injection::InjectedFault;
+use crate::state_machine::FatalReplicaError;
+use crate::store::log::{LogBatch, LogPosition, RaftLog, RaftLogError};
 use crate::wire;
 use bytes::Bytes;
-use log_retention::{CatchingUp, Reached};
+use log_retention::{CatchUpTracker, FollowerProgress};
 use raft::eraftpb::{
     ConfChangeType, ConfState, Entry, EntryType, HardState, Message, MessageType, SnapshotMetadata,
 };
 use raft::{LightReady, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
-use read_index::Reads;
+use read_index::PendingReads;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use storage::LogStore;
@@ -32,7 +32,7 @@ use storage::LogStore;
 const BUILD_RETRY_TICKS: u64 = 400;
 
 /// Identifies the caller that waits for an outcome.
-pub(crate) type Token = u64;
+pub(crate) type RequestToken = u64;
 
 /// Raft timeouts and snapshot thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl Default for NodeConfig {
 
 /// The initial state of a raft node.
 #[derive(Debug)]
-pub(crate) struct Start<L> {
+pub(crate) struct NodeStart<L> {
     pub(crate) id: u64,
     pub(crate) log: L,
     /// The applied position, and the membership at that position.
@@ -83,19 +83,19 @@ pub(crate) struct Start<L> {
     /// The random seed. It must differ in every run.
     pub(crate) seed: u64,
     /// A deliberate defect, for the simulator to find.
-    pub(crate) fault: Option<Fault>,
+    pub(crate) fault: Option<InjectedFault>,
 }
 
 /// A command to append to the raft log.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposal {
-    pub(crate) token: Token,
+    pub(crate) token: RequestToken,
     pub(crate) command: Bytes,
 }
 
 /// An input to the node.
 #[derive(Debug)]
-pub(crate) enum Input {
+pub(crate) enum NodeInput {
     /// One tick passed.
     Tick,
     /// A validated message from a peer. A snapshot message is passed only after its file is verified on disk.
@@ -103,9 +103,9 @@ pub(crate) enum Input {
     /// Commands to propose.
     Propose(Vec<Proposal>),
     /// Linearizable reads that need a read index.
-    Read(Vec<Token>),
+    Read(Vec<RequestToken>),
     /// A change of membership.
-    Change(Token, ConfChangeType, u64),
+    Change(RequestToken, ConfChangeType, u64),
     /// Transfer leadership to this server.
     Transfer(u64),
     /// Start an election now, because this is the only voter.
@@ -122,7 +122,7 @@ pub(crate) enum Input {
 
 /// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum RequestOutcome {
     /// Never appended: this node is not the leader. Holds the leader, if known.
     NotLeader(Option<u64>),
     /// Never appended: too many entries are pending.
@@ -141,58 +141,58 @@ pub(crate) enum Outcome {
 
 /// A committed log entry to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Committed {
+pub(crate) struct CommittedEntry {
     pub(crate) index: u64,
     pub(crate) term: u64,
     /// `None` for raft's internal entries.
     pub(crate) command: Option<Bytes>,
     /// The token of the proposal that waits for this entry.
-    pub(crate) token: Option<Token>,
+    pub(crate) token: Option<RequestToken>,
 }
 
 /// An action for the driver to execute, in list order.
 #[derive(Debug)]
-pub(crate) enum Effect {
+pub(crate) enum NodeEffect {
     /// Send these messages.
     Send(Vec<Message>),
     /// Make this batch durable, then step [`NodeInput::Persisted`].
-    Persist(Batch),
+    Persist(LogBatch),
     /// Replace the state machine with the contents of the snapshot file.
     Install(SnapshotMetadata),
     /// Apply these entries. The `ConfState` is the membership after them.
-    Apply(Vec<Committed>, ConfState),
+    Apply(Vec<CommittedEntry>, ConfState),
     /// Reply to a waiting caller.
-    Answer(Token, Outcome),
+    Answer(RequestToken, RequestOutcome),
     /// Write the current state machine to a snapshot file, then step [`NodeInput::SnapshotBuilt`]. Files below this
     /// truncation point of the log are obsolete.
-    BuildSnapshot(Position),
+    BuildSnapshot(LogPosition),
     /// Compact the log up to this index.
     Compact(u64),
 }
 
 /// A raft `Ready` that waits for its log batch to be persisted.
-struct InFlight {
+struct InFlightReady {
     ready: Ready,
     snapshot: Option<SnapshotMetadata>,
 }
 
 /// The raft step machine: turns inputs into effects.
-pub(crate) struct Node<L: RaftLog> {
+pub(crate) struct RaftNode<L: RaftLog> {
     raw: RawNode<LogStore<L>>,
     config: NodeConfig,
-    effects: Vec<Effect>,
-    in_flight: Option<InFlight>,
+    effects: Vec<NodeEffect>,
+    in_flight: Option<InFlightReady>,
     /// The batch that failed on a full disk, and the error text.
-    unwritten: Option<(Batch, String)>,
+    unwritten: Option<(LogBatch, String)>,
     /// A commit index that is not yet persisted. It is written with the next batch.
     unsaved: Option<HardState>,
-    applied: Position,
-    pending: BTreeMap<u64, Token>,
-    reads: Reads,
+    applied: LogPosition,
+    pending: BTreeMap<u64, RequestToken>,
+    reads: PendingReads,
     building: bool,
     /// Snapshot files cover the log up to this index.
     covered: u64,
-    catching_up: CatchingUp,
+    catching_up: CatchUpTracker,
     ticks: u64,
     /// No snapshot is requested before this tick.
     build_after: u64,
@@ -200,45 +200,45 @@ pub(crate) struct Node<L: RaftLog> {
     seed: u64,
     draws: u64,
     timeout: usize,
-    turned: (u64, StateRole),
-    fault: Option<Fault>,
+    term_and_role: (u64, StateRole),
+    fault: Option<InjectedFault>,
 }
 
 /// Steps a node and executes its effects in order. The driver and the simulator share this and differ only in `act`.
 pub(crate) fn run<L: RaftLog>(
-    node: &mut Node<L>,
-    inputs: Vec<Input>,
-    act: &mut impl FnMut(Effect) -> Result<(), Fatal>,
-) -> Result<(), Fatal> {
+    node: &mut RaftNode<L>,
+    inputs: Vec<NodeInput>,
+    act: &mut impl FnMut(NodeEffect) -> Result<(), FatalReplicaError>,
+) -> Result<(), FatalReplicaError> {
     let effects = VecDeque::from(node.step(inputs));
-    carry_out(node, effects, act)
+    execute_effects(node, effects, act)
 }
 
 /// Retries the batch that failed on a full disk, and continues from there.
 pub(crate) fn resume<L: RaftLog>(
-    node: &mut Node<L>,
-    act: &mut impl FnMut(Effect) -> Result<(), Fatal>,
-) -> Result<(), Fatal> {
+    node: &mut RaftNode<L>,
+    act: &mut impl FnMut(NodeEffect) -> Result<(), FatalReplicaError>,
+) -> Result<(), FatalReplicaError> {
     match node.unwritten.take() {
-        Some((batch, _)) => carry_out(node, VecDeque::from([Effect::Persist(batch)]), act),
+        Some((batch, _)) => execute_effects(node, VecDeque::from([NodeEffect::Persist(batch)]), act),
         None => Ok(()),
     }
 }
 
-fn carry_out<L: RaftLog>(
-    node: &mut Node<L>,
-    mut effects: VecDeque<Effect>,
-    act: &mut impl FnMut(Effect) -> Result<(), Fatal>,
-) -> Result<(), Fatal> {
+fn execute_effects<L: RaftLog>(
+    node: &mut RaftNode<L>,
+    mut effects: VecDeque<NodeEffect>,
+    act: &mut impl FnMut(NodeEffect) -> Result<(), FatalReplicaError>,
+) -> Result<(), FatalReplicaError> {
     while let Some(effect) = effects.pop_front() {
         match effect {
-            Effect::Persist(batch) => match persist(node, &batch) {
-                Ok(()) => effects.extend(node.step(vec![Input::Persisted])),
+            NodeEffect::Persist(batch) => match persist(node, &batch) {
+                Ok(()) => effects.extend(node.step(vec![NodeInput::Persisted])),
                 // `Persist` is the last effect of its list, so nothing else is pending.
-                Err(error) if error.lacks_space() => node.unwritten = Some((batch, error.to_string())),
-                Err(error) => return Err(Fatal::new(error)),
+                Err(error) if error.is_disk_full() => node.unwritten = Some((batch, error.to_string())),
+                Err(error) => return Err(FatalReplicaError::new(error)),
             },
-            Effect::Compact(index) => shorten(node, index)?,
+            NodeEffect::Compact(index) => compact_log(node, index)?,
             other => act(other)?,
         }
     }
@@ -246,29 +246,29 @@ fn carry_out<L: RaftLog>(
 }
 
 /// On a full disk, compacts the log that was kept for lagging followers. Another leader will serve them.
-pub(crate) fn make_room<L: RaftLog>(node: &mut Node<L>) -> Result<(), Fatal> {
-    node.catching_up.forget();
-    match node.forgettable() {
-        Some(index) => shorten(node, index),
+pub(crate) fn compact_for_space<L: RaftLog>(node: &mut RaftNode<L>) -> Result<(), FatalReplicaError> {
+    node.catching_up.clear();
+    match node.compactable_index() {
+        Some(index) => compact_log(node, index),
         None => Ok(()),
     }
 }
 
-fn shorten<L: RaftLog>(node: &mut Node<L>, index: u64) -> Result<(), Fatal> {
+fn compact_log<L: RaftLog>(node: &mut RaftNode<L>, index: u64) -> Result<(), FatalReplicaError> {
     match node.log_mut().compact(index) {
-        Err(error) if error.lacks_space() => {
+        Err(error) if error.is_disk_full() => {
             tracing::warn!(%error, "cannot compact the log, because the disk is full");
             Ok(())
         }
-        done => done.map_err(Fatal::new),
+        done => done.map_err(FatalReplicaError::new),
     }
 }
 
-fn persist<L: RaftLog>(node: &mut Node<L>, batch: &Batch) -> Result<(), LogError> {
-    let lies = node.fault == Some(Fault::NoFsync);
+fn persist<L: RaftLog>(node: &mut RaftNode<L>, batch: &LogBatch) -> Result<(), RaftLogError> {
+    let skip_fsync = node.fault == Some(InjectedFault::NoFsync);
     let log = node.log_mut();
     log.write(batch)?;
-    if lies { Ok(()) } else { log.sync() }
+    if skip_fsync { Ok(()) } else { log.sync() }
 }
 
 fn raft_config(id: u64, applied: u64, config: &NodeConfig) -> raft::Config {
@@ -292,10 +292,10 @@ fn raft_config(id: u64, applied: u64, config: &NodeConfig) -> raft::Config {
 
 /// An election timeout from `ticks` to below twice that. Each voter draws from its own set of ticks by rank, two apart where
 /// possible. Two simultaneous candidates would split the vote and cost another timeout.
-fn election_timeout(ticks: usize, place: Option<(usize, usize)>, drawn: u64) -> usize {
+fn election_timeout(ticks: usize, rank: Option<(usize, usize)>, drawn: u64) -> usize {
     let drawn = |below: usize| usize::try_from(drawn % below.max(1) as u64).unwrap_or(0);
     ticks
-        + match place {
+        + match rank {
             Some((at, voters)) => {
                 let apart = (ticks / voters).clamp(1, 2);
                 let laps = ticks / (apart * voters);
@@ -313,11 +313,11 @@ fn draw(seed: u64, number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-impl<L: RaftLog> Node<L> {
+impl<L: RaftLog> RaftNode<L> {
     /// Creates a node that resumes from its log and state machine.
-    pub(crate) fn new(start: Start<L>, config: NodeConfig) -> Result<Self, Fatal> {
-        let Start { id, log, applied, snapshot, seed, fault } = start;
-        let position = Position { index: applied.index, term: applied.term };
+    pub(crate) fn new(start: NodeStart<L>, config: NodeConfig) -> Result<Self, FatalReplicaError> {
+        let NodeStart { id, log, applied, snapshot, seed, fault } = start;
+        let position = LogPosition { index: applied.index, term: applied.term };
         let store = LogStore {
             log,
             conf_state: applied.get_conf_state().clone(),
@@ -326,8 +326,8 @@ impl<L: RaftLog> Node<L> {
             wanted: Cell::new(false),
         };
         let raft = raft_config(id, applied.index, &config);
-        let raw = RawNode::new(&raft, store, &logger::logger()).map_err(Fatal::new)?;
-        let mut node = Node {
+        let raw = RawNode::new(&raft, store, &logger::logger()).map_err(FatalReplicaError::new)?;
+        let mut node = RaftNode {
             raw,
             config,
             effects: Vec::new(),
@@ -336,71 +336,72 @@ impl<L: RaftLog> Node<L> {
             unsaved: None,
             applied: position,
             pending: BTreeMap::new(),
-            reads: Reads::new(id, draw(seed, u64::MAX)),
+            reads: PendingReads::new(id, draw(seed, u64::MAX)),
             building: false,
             covered: 0,
-            catching_up: CatchingUp::default(),
+            catching_up: CatchUpTracker::default(),
             ticks: 0,
             build_after: 0,
             bytes_since_snapshot: 0,
             seed: seed ^ id.wrapping_mul(0xa24b_aed4_963e_e407),
             draws: 0,
             timeout: 0,
-            turned: (0, StateRole::Follower),
+            term_and_role: (0, StateRole::Follower),
             fault,
         };
-        node.redraw();
+        node.redraw_election_timeout();
         node.fix_timeout();
         Ok(node)
     }
 
     /// Handles inputs and returns the resulting effects.
-    pub(crate) fn step(&mut self, inputs: Vec<Input>) -> Vec<Effect> {
+    pub(crate) fn step(&mut self, inputs: Vec<NodeInput>) -> Vec<NodeEffect> {
         for input in inputs {
-            self.take(input);
-            self.turn();
+            self.handle_input(input);
+            self.on_role_change();
         }
         self.advance();
-        self.call_for_snapshot();
+        self.request_snapshot_if_due();
         std::mem::take(&mut self.effects)
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: NodeInput) {
         match input {
-            Input::Tick => self.tick(),
+            NodeInput::Tick => self.tick(),
             // Drop it: raft would forward it under the requester's id, which the leader rejects from another sender. The
             // requester retries.
-            Input::Message(m) if m.get_msg_type() == MessageType::MsgReadIndex && !self.leads() => {}
-            Input::Message(message) => {
+            NodeInput::Message(m) if m.get_msg_type() == MessageType::MsgReadIndex && !self.is_leader() => {}
+            NodeInput::Message(message) => {
                 // Raft rejects messages such as those from a non-member or a stale term. That is harmless.
                 if let Err(error) = self.raw.step(*message) {
                     tracing::debug!(%error, "raft rejected a message");
                 }
             }
-            Input::Propose(proposals) => self.propose(proposals),
-            Input::Read(tokens) if self.fault == Some(Fault::ReadUnconfirmed) => {
+            NodeInput::Propose(proposals) => self.propose(proposals),
+            NodeInput::Read(tokens) if self.fault == Some(InjectedFault::ReadUnconfirmed) => {
                 let index = self.applied.index;
-                self.effects.extend(tokens.into_iter().map(|t| Effect::Answer(t, Outcome::Read(index))));
+                self.effects
+                    .extend(tokens.into_iter().map(|t| NodeEffect::Answer(t, RequestOutcome::Read(index))));
             }
-            Input::Read(tokens) => {
+            NodeInput::Read(tokens) => {
                 let context = self.reads.open(tokens);
                 self.raw.read_index(context);
             }
-            Input::Change(token, kind, server) => self.change(token, kind, server),
-            Input::Transfer(to) => self.raw.transfer_leader(to),
-            Input::Campaign => {
+            NodeInput::Change(token, kind, server) => self.change(token, kind, server),
+            NodeInput::Transfer(to) => self.raw.transfer_leader(to),
+            NodeInput::Campaign => {
                 if let Err(error) = self.raw.campaign() {
                     tracing::debug!(%error, "raft did not start an election");
                 }
             }
-            Input::Unreachable(server) => self.raw.report_unreachable(server),
-            Input::SnapshotSent(to, true) => self.raw.report_snapshot(to, SnapshotStatus::Finish),
-            Input::SnapshotSent(to, false) => {
+            NodeInput::Unreachable(server) => self.raw.report_unreachable(server),
+            NodeInput::SnapshotSent(to, true) => self.raw.report_snapshot(to, SnapshotStatus::Finish),
+            NodeInput::SnapshotSent(to, false) => {
                 self.catching_up.lost(to);
                 self.raw.report_snapshot(to, SnapshotStatus::Failure);
             }
-            Input::SnapshotBuilt(built) => self.snapshot_built(built),
-            Input::Persisted => self.persisted(),
+            NodeInput::SnapshotBuilt(built) => self.snapshot_built(built),
+            NodeInput::Persisted => self.persisted(),
         }
     }
 
@@ -408,22 +409,25 @@ impl<L: RaftLog> Node<L> {
         self.ticks += 1;
         self.raw.tick();
         let (expired, again) = self.reads.tick();
-        self.effects.extend(expired.into_iter().map(|t| Effect::Answer(t, Outcome::ReadExpired)));
+        self.effects.extend(expired.into_iter().map(|t| NodeEffect::Answer(t, RequestOutcome::ReadExpired)));
         if let Some(context) = again {
             self.raw.read_index(context);
         }
         self.leave_joint_if_stuck();
-        self.look_after_followers();
+        self.release_catch_up_log();
     }
 
     /// Compacts the log that was kept for catching-up followers once they no longer need it.
-    fn look_after_followers(&mut self) {
+    fn release_catch_up_log(&mut self) {
         // A follower has caught up once the regular log tail covers what it lacks.
         let enough = self.tail(self.config.tail_entries, self.config.tail_bytes);
         let raft = &self.raw.raft;
-        let left = self.catching_up.look(self.ticks, enough, |server| {
+        let left = self.catching_up.update(self.ticks, enough, |server| {
             let progress = raft.prs().get(server)?;
-            Some(Reached { matched: progress.matched, under_way: progress.state == ProgressState::Snapshot })
+            Some(FollowerProgress {
+                matched: progress.matched,
+                snapshot_in_flight: progress.state == ProgressState::Snapshot,
+            })
         });
         if left {
             self.compact();
@@ -446,7 +450,7 @@ impl<L: RaftLog> Node<L> {
         Some(self.raw.raft.leader_id).filter(|id| *id != raft::INVALID_ID)
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
@@ -465,9 +469,10 @@ impl<L: RaftLog> Node<L> {
         if proposals.is_empty() {
             return;
         }
-        if !self.leads() {
+        if !self.is_leader() {
             let leader = self.leader();
-            let refused = proposals.into_iter().map(|p| Effect::Answer(p.token, Outcome::NotLeader(leader)));
+            let refused =
+                proposals.into_iter().map(|p| NodeEffect::Answer(p.token, RequestOutcome::NotLeader(leader)));
             self.effects.extend(refused);
             return;
         }
@@ -475,19 +480,21 @@ impl<L: RaftLog> Node<L> {
             proposals.into_iter().map(|p| (p.token, command_entry(p.command))).unzip();
         match self.append(entries) {
             Some(first) => self.pending.extend((first..).zip(tokens)),
-            None => self.effects.extend(tokens.into_iter().map(|t| Effect::Answer(t, Outcome::Busy))),
+            None => {
+                self.effects.extend(tokens.into_iter().map(|t| NodeEffect::Answer(t, RequestOutcome::Busy)))
+            }
         }
     }
 
-    fn change(&mut self, token: Token, kind: ConfChangeType, server: u64) {
+    fn change(&mut self, token: RequestToken, kind: ConfChangeType, server: u64) {
         let raft = &self.raw.raft;
         let joint = !self.raw.store().conf_state.voters_outgoing.is_empty();
-        let outcome = if !self.leads() {
-            Outcome::NotLeader(self.leader())
+        let outcome = if !self.is_leader() {
+            RequestOutcome::NotLeader(self.leader())
         } else if joint || raft.has_pending_conf() {
-            Outcome::Busy
+            RequestOutcome::Busy
         } else if kind == ConfChangeType::RemoveNode && server == raft.id {
-            Outcome::Refused(
+            RequestOutcome::Refused(
                 "the leader cannot remove itself: transfer leadership to another server first".to_owned(),
             )
         } else {
@@ -496,37 +503,38 @@ impl<L: RaftLog> Node<L> {
                     self.pending.insert(index, token);
                     return;
                 }
-                None => Outcome::Busy,
+                None => RequestOutcome::Busy,
             }
         };
-        self.effects.push(Effect::Answer(token, outcome));
+        self.effects.push(NodeEffect::Answer(token, outcome));
     }
 
     /// Handles a change of term or role: draws the next election timeout, and fails pending proposals after losing
     /// leadership.
-    fn turn(&mut self) {
+    fn on_role_change(&mut self) {
         let now = (self.raw.raft.term, self.raw.raft.state);
-        if now != self.turned {
-            self.turned = now;
-            self.redraw();
+        if now != self.term_and_role {
+            self.term_and_role = now;
+            self.redraw_election_timeout();
             if now.1 != StateRole::Leader {
-                self.catching_up.forget();
+                self.catching_up.clear();
                 let lost = std::mem::take(&mut self.pending);
-                self.effects.extend(lost.into_values().map(|t| Effect::Answer(t, Outcome::Unknown)));
+                self.effects
+                    .extend(lost.into_values().map(|t| NodeEffect::Answer(t, RequestOutcome::Unknown)));
             }
         }
         self.fix_timeout();
     }
 
-    fn redraw(&mut self) {
+    fn redraw_election_timeout(&mut self) {
         self.draws += 1;
         let drawn = draw(self.seed, self.draws);
         let voters: BTreeSet<u64> = self.raw.raft.prs().conf().voters().ids().iter().collect();
         // Rotate the ranks by term, so that all voters agree on who campaigns first without messages.
         let turn = usize::try_from(self.raw.raft.term % voters.len().max(1) as u64).unwrap_or(0);
         let at = voters.iter().position(|id| *id == self.raw.raft.id);
-        let place = at.map(|at| ((at + turn) % voters.len(), voters.len()));
-        self.timeout = election_timeout(self.config.election_ticks, place, drawn);
+        let rank = at.map(|at| ((at + turn) % voters.len(), voters.len()));
+        self.timeout = election_timeout(self.config.election_ticks, rank, drawn);
     }
 
     /// Raft draws timeouts from the thread's RNG. Overwrite them with our seeded one.
@@ -550,17 +558,17 @@ impl<L: RaftLog> Node<L> {
                 self.unsaved = Some(hard_state.clone());
             }
             let entries = ready.take_entries();
-            let vote_alone = entries.is_empty() && self.fault == Some(Fault::VoteNotPersisted);
+            let vote_alone = entries.is_empty() && self.fault == Some(InjectedFault::VoteNotPersisted);
             let must_sync = (ready.must_sync() && !vote_alone) || snapshot.is_some();
-            if self.fault == Some(Fault::PromisedBeforePersisted) {
+            if self.fault == Some(InjectedFault::PromisedBeforePersisted) {
                 self.send(ready.take_persisted_messages());
             }
-            let flight = InFlight { ready, snapshot };
+            let flight = InFlightReady { ready, snapshot };
             if must_sync {
-                let reset = flight.snapshot.as_ref().map(|m| Position { index: m.index, term: m.term });
-                let batch = Batch { reset, entries, hard_state: self.unsaved.take() };
+                let reset = flight.snapshot.as_ref().map(|m| LogPosition { index: m.index, term: m.term });
+                let batch = LogBatch { reset, entries, hard_state: self.unsaved.take() };
                 self.in_flight = Some(flight);
-                self.effects.push(Effect::Persist(batch));
+                self.effects.push(NodeEffect::Persist(batch));
                 return;
             }
             self.finish(flight);
@@ -574,7 +582,7 @@ impl<L: RaftLog> Node<L> {
         }
     }
 
-    fn finish(&mut self, InFlight { mut ready, snapshot }: InFlight) {
+    fn finish(&mut self, InFlightReady { mut ready, snapshot }: InFlightReady) {
         if let Some(metadata) = snapshot {
             self.install(metadata);
         }
@@ -584,11 +592,11 @@ impl<L: RaftLog> Node<L> {
         let light = self.raw.advance_append(ready);
         self.finish_light(light);
         self.raw.advance_apply_to(self.applied.index);
-        self.turn();
+        self.on_role_change();
     }
 
     fn finish_light(&mut self, mut light: LightReady) {
-        if self.fault == Some(Fault::LightReadyDropped) {
+        if self.fault == Some(InjectedFault::LightReadyDropped) {
             return;
         }
         if light.commit_index().is_some() {
@@ -604,22 +612,22 @@ impl<L: RaftLog> Node<L> {
             self.catching_up.sent(message.to, message.get_snapshot().get_metadata().index, self.ticks);
         }
         if !messages.is_empty() {
-            self.effects.push(Effect::Send(messages));
+            self.effects.push(NodeEffect::Send(messages));
         }
     }
 
     fn install(&mut self, metadata: SnapshotMetadata) {
-        self.applied = Position { index: metadata.index, term: metadata.term };
+        self.applied = LogPosition { index: metadata.index, term: metadata.term };
         self.bytes_since_snapshot = 0;
         let store = self.raw.mut_store();
         store.conf_state = metadata.get_conf_state().clone();
         store.snapshot = Some(metadata.clone());
-        self.effects.push(Effect::Install(metadata));
+        self.effects.push(NodeEffect::Install(metadata));
     }
 
     fn apply(&mut self, entries: Vec<Entry>) {
         let Some(last) = entries.last() else { return };
-        self.applied = Position { index: last.index, term: last.term };
+        self.applied = LogPosition { index: last.index, term: last.term };
         let mut answers = Vec::new();
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -631,41 +639,42 @@ impl<L: RaftLog> Node<L> {
                 (Some(entry.data), token)
             } else {
                 // Raft puts an empty entry where it refuses a change of membership.
-                let outcome = if normal { Outcome::Busy } else { self.apply_change(&entry) };
-                answers.extend(token.map(|t| Effect::Answer(t, outcome)));
+                let outcome = if normal { RequestOutcome::Busy } else { self.apply_change(&entry) };
+                answers.extend(token.map(|t| NodeEffect::Answer(t, outcome)));
                 (None, None)
             };
-            committed.push(Committed { index, term, command, token });
+            committed.push(CommittedEntry { index, term, command, token });
         }
         let conf_state = self.raw.store().conf_state.clone();
-        self.effects.push(Effect::Apply(committed, conf_state));
+        self.effects.push(NodeEffect::Apply(committed, conf_state));
         self.effects.append(&mut answers);
     }
 
-    fn apply_change(&mut self, entry: &Entry) -> Outcome {
+    fn apply_change(&mut self, entry: &Entry) -> RequestOutcome {
         let change = match wire::conf_change_from_bytes(&entry.data) {
             Ok(change) => change,
-            Err(error) => return Outcome::Refused(error.to_string()),
+            Err(error) => return RequestOutcome::Refused(error.to_string()),
         };
         match self.raw.apply_conf_change(&change) {
             Ok(conf_state) => {
                 self.raw.mut_store().conf_state = conf_state;
-                Outcome::Changed(entry.index)
+                RequestOutcome::Changed(entry.index)
             }
             Err(error) => {
                 tracing::warn!(%error, index = entry.index, "a change of membership does not match the current members");
-                Outcome::Refused(error.to_string())
+                RequestOutcome::Refused(error.to_string())
             }
         }
     }
 
     fn answer_reads(&mut self) {
         let ready = self.reads.ready(self.applied.index);
-        self.effects
-            .extend(ready.into_iter().map(|(token, index)| Effect::Answer(token, Outcome::Read(index))));
+        self.effects.extend(
+            ready.into_iter().map(|(token, index)| NodeEffect::Answer(token, RequestOutcome::Read(index))),
+        );
     }
 
-    fn call_for_snapshot(&mut self) {
+    fn request_snapshot_if_due(&mut self) {
         let wanted = self.raw.store().wanted.take();
         let covered = self.raw.store().snapshot.as_ref().map_or(0, |m| m.index);
         let since = self.applied.index.saturating_sub(covered);
@@ -676,7 +685,7 @@ impl<L: RaftLog> Node<L> {
             self.building = true;
             self.bytes_since_snapshot = 0;
             let truncated = self.raw.store().log.truncated();
-            self.effects.push(Effect::BuildSnapshot(truncated));
+            self.effects.push(NodeEffect::BuildSnapshot(truncated));
         }
     }
 
@@ -696,13 +705,13 @@ impl<L: RaftLog> Node<L> {
     }
 
     fn compact(&mut self) {
-        let index = self.forgettable();
-        self.effects.extend(index.map(Effect::Compact));
+        let index = self.compactable_index();
+        self.effects.extend(index.map(NodeEffect::Compact));
     }
 
     /// The index up to which the log can be compacted, if it advanced: what snapshots cover, minus what followers may still
     /// need.
-    fn forgettable(&self) -> Option<u64> {
+    fn compactable_index(&self) -> Option<u64> {
         let config = &self.config;
         let mut to = self.covered.min(self.tail(config.tail_entries, config.tail_bytes));
         if let Some(needed) = self.catching_up.needed_after() {
@@ -721,9 +730,9 @@ impl<L: RaftLog> Node<L> {
     }
 
     /// The batch to write at a clean shutdown: a commit index that is not yet persisted.
-    pub(crate) fn last_batch(&mut self) -> Option<Batch> {
+    pub(crate) fn last_batch(&mut self) -> Option<LogBatch> {
         let hard_state = self.unsaved.take()?;
-        Some(Batch { hard_state: Some(hard_state), ..Batch::default() })
+        Some(LogBatch { hard_state: Some(hard_state), ..LogBatch::default() })
     }
 
     /// The disk-full error while the node is paused. A paused node takes no inputs.

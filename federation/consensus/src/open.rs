@@ -3,24 +3,24 @@
 mod assemble;
 mod load;
 
-use crate::driver::Files;
+use crate::driver::FileSnapshotStore;
 use crate::node::NodeConfig;
 use crate::replica::Replica;
-use crate::state_machine::{Fatal, StateMachine};
+use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::store::durable;
-use crate::store::image::StateError;
-use crate::store::image::write_behind::Deferred;
-use crate::store::log::LogError;
+use crate::store::image::RestartImageError;
+use crate::store::image::write_behind::WriteBehindImage;
+use crate::store::log::RaftLogError;
 use crate::store::log::wal::{Wal, WalConfig};
-use crate::store::marker::{Marker, MarkerError};
-use crate::store::snapshot::{Header, SnapshotError, Writer};
-use crate::transport::{Link, Transport};
-pub(crate) use assemble::Parts;
+use crate::store::marker::{MarkerError, StorageMarker};
+use crate::store::snapshot::{SnapshotError, SnapshotFileHeader, SnapshotWriter};
+use crate::transport::{RaftTransport, ReplicaLink};
+pub(crate) use assemble::ReplicaParts;
 #[doc(hidden)]
-pub use load::{Fit, Loaded, fit, load};
+pub use load::{ImageLogFit, LoadedStorage, check_image_fit, load};
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use sealane_core::identity::{FederationId, ServerId};
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file::{self, FileError};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -30,11 +30,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The subdirectory in which new storage is staged before it is renamed into place.
-const UNFINISHED: &str = "unfinished";
+const STAGING_DIR: &str = "unfinished";
 
 /// The configuration of a replica.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct ReplicaConfig {
     /// The storage directory.
     pub dir: PathBuf,
     /// This server's id.
@@ -51,14 +51,14 @@ pub struct Config {
     pub wal: WalConfig,
 }
 
-impl Config {
+impl ReplicaConfig {
     /// The default configuration, which replaces a lost leader in under a second.
     pub fn new(dir: PathBuf, id: ServerId, federation: FederationId) -> Self {
-        Config {
+        ReplicaConfig {
             dir,
             id,
             federation,
-            version: sealane_core::command::VERSION,
+            version: sealane_core::command::COMMAND_VERSION,
             tick: Duration::from_millis(25),
             node: NodeConfig::default(),
             wal: WalConfig::default(),
@@ -68,7 +68,7 @@ impl Config {
 
 /// How a replica starts, and what its directory must contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Bootstrap {
+pub enum BootstrapMode {
     /// Found a new federation from an empty directory. All initial voters start this way.
     Found {
         /// All initial voters, including this one.
@@ -82,9 +82,9 @@ pub enum Bootstrap {
 
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum OpenReplicaError {
     /// An I/O error in the directory.
-    #[error("could not {doing} {path}: {}", system(.source), path = path.display())]
+    #[error("could not {doing} {path}: {}", describe_io_error(.source), path = path.display())]
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -138,13 +138,13 @@ pub enum OpenError {
     },
     /// The log cannot be opened.
     #[error(transparent)]
-    Log(#[from] LogError),
+    Log(#[from] RaftLogError),
     /// A snapshot cannot be read or written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The restart image failed for a reason other than damage.
     #[error(transparent)]
-    State(#[from] StateError),
+    State(#[from] RestartImageError),
     /// The log lost entries that the restart image has applied.
     #[error(
         "the log ends at entry {last}, but the restart image contains entries up to {applied}: the log lost entries \
@@ -182,22 +182,22 @@ pub enum OpenError {
     },
     /// The state machine or raft failed to start.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalReplicaError),
 }
 
-pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenReplicaError {
     let path = path.to_owned();
-    move |source| OpenError::Io { doing, path, source }
+    move |source| OpenReplicaError::Io { doing, path, source }
 }
 
 /// The paths inside a storage directory.
 #[derive(Debug, Clone)]
-pub struct Layout {
+pub struct StorageLayout {
     /// The directory of the store.
     pub dir: PathBuf,
 }
 
-impl Layout {
+impl StorageLayout {
     pub(crate) fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
@@ -211,30 +211,34 @@ impl Layout {
     }
 
     /// Locks the directory for this process until the returned file is dropped.
-    pub(crate) fn lock(&self) -> Result<File, OpenError> {
+    pub(crate) fn lock(&self) -> Result<File, OpenReplicaError> {
         durable::create_dir(&self.dir).map_err(io_error("create", &self.dir))?;
         Ok(file::lock(&self.dir)?)
     }
 }
 
 /// The initial contents of new storage.
-pub(crate) struct Seed<'a, R: IntoIterator<Item = crate::state_machine::Record>> {
-    pub(crate) header: &'a Header,
+pub(crate) struct StorageSeed<'a, R: IntoIterator<Item = crate::state_machine::KeyValueRecord>> {
+    pub(crate) header: &'a SnapshotFileHeader,
     pub(crate) hard_state: &'a HardState,
     pub(crate) records: R,
 }
 
 /// Creates the log and snapshots of new storage in `at`.
-pub(crate) fn lay_out<R>(at: &Layout, wal: WalConfig, seed: Seed<'_, R>) -> Result<Wal, OpenError>
+pub(crate) fn create_storage_files<R>(
+    at: &StorageLayout,
+    wal: WalConfig,
+    seed: StorageSeed<'_, R>,
+) -> Result<Wal, OpenReplicaError>
 where
-    R: IntoIterator<Item = crate::state_machine::Record>,
+    R: IntoIterator<Item = crate::state_machine::KeyValueRecord>,
 {
     let snapshots = at.snapshots();
     durable::create_dir(&at.dir).map_err(io_error("create", &at.dir))?;
     durable::create_dir(&snapshots).map_err(io_error("create", &snapshots))?;
     let position = seed.header.position();
     if position.index > 0 {
-        let mut writer = Writer::create(&snapshots, seed.header)?;
+        let mut writer = SnapshotWriter::create(&snapshots, seed.header)?;
         for record in seed.records {
             writer.push(&record)?;
         }
@@ -257,11 +261,11 @@ pub(crate) fn founding(voters: &BTreeSet<ServerId>) -> (SnapshotMetadata, HardSt
 }
 
 fn make_storage<M: StateMachine>(
-    layout: &Layout,
-    config: &Config,
+    layout: &StorageLayout,
+    config: &ReplicaConfig,
     voters: &BTreeSet<ServerId>,
-) -> Result<(), OpenError> {
-    let unfinished = Layout { dir: layout.dir.join(UNFINISHED) };
+) -> Result<(), OpenReplicaError> {
+    let unfinished = StorageLayout { dir: layout.dir.join(STAGING_DIR) };
     if unfinished.dir.exists() {
         // Leftovers of a crash during founding or joining. Nothing in them was ever acknowledged.
         for dir in [unfinished.dir.clone(), layout.log(), layout.snapshots(), layout.state()] {
@@ -270,41 +274,44 @@ fn make_storage<M: StateMachine>(
             }
         }
     } else if layout.log().exists() {
-        return Err(OpenError::Unmarked(layout.dir.clone()));
+        return Err(OpenReplicaError::Unmarked(layout.dir.clone()));
     }
     let (metadata, hard_state) = founding(voters);
     let machine = M::restore(std::iter::empty())?;
-    let header = Header { metadata, min_version: machine.min_version(), federation: config.federation };
-    let seed = Seed { header: &header, hard_state: &hard_state, records: machine.records() };
-    drop(lay_out(&unfinished, config.wal, seed)?);
+    let header =
+        SnapshotFileHeader { metadata, min_version: machine.min_version(), federation: config.federation };
+    let seed = StorageSeed { header: &header, hard_state: &hard_state, records: machine.records() };
+    drop(create_storage_files(&unfinished, config.wal, seed)?);
     for (from, to) in [(unfinished.log(), layout.log()), (unfinished.snapshots(), layout.snapshots())] {
         durable::rename(&from, &to).map_err(io_error("rename", &from))?;
     }
-    Marker { federation: config.federation, server: config.id, storage: rand::random() }
+    StorageMarker { federation: config.federation, server: config.id, storage: rand::random() }
         .store(&layout.dir)?;
     fs::remove_dir(&unfinished.dir).map_err(io_error("remove", &unfinished.dir))
 }
 
 /// Checks who owns the directory, and creates new storage if the bootstrap mode asks for it.
 fn prepare<M: StateMachine>(
-    layout: &Layout,
-    config: &Config,
-    bootstrap: &Bootstrap,
-) -> Result<(), OpenError> {
-    let marker = Marker::load(&layout.dir)?;
+    layout: &StorageLayout,
+    config: &ReplicaConfig,
+    bootstrap: &BootstrapMode,
+) -> Result<(), OpenReplicaError> {
+    let marker = StorageMarker::load(&layout.dir)?;
     match (marker, bootstrap) {
-        (None, Bootstrap::Found { voters }) => make_storage::<M>(layout, config, voters),
-        (None, Bootstrap::Join) => make_storage::<M>(layout, config, &BTreeSet::new()),
-        (None, Bootstrap::Restart) if layout.log().exists() => Err(OpenError::Unmarked(layout.dir.clone())),
-        (None, Bootstrap::Restart) => Err(OpenError::Empty(layout.dir.clone())),
-        (Some(found), Bootstrap::Found { .. } | Bootstrap::Join) => {
-            Err(OpenError::Occupied { path: layout.dir.clone(), found: found.server })
+        (None, BootstrapMode::Found { voters }) => make_storage::<M>(layout, config, voters),
+        (None, BootstrapMode::Join) => make_storage::<M>(layout, config, &BTreeSet::new()),
+        (None, BootstrapMode::Restart) if layout.log().exists() => {
+            Err(OpenReplicaError::Unmarked(layout.dir.clone()))
         }
-        (Some(found), Bootstrap::Restart) => {
+        (None, BootstrapMode::Restart) => Err(OpenReplicaError::Empty(layout.dir.clone())),
+        (Some(found), BootstrapMode::Found { .. } | BootstrapMode::Join) => {
+            Err(OpenReplicaError::Occupied { path: layout.dir.clone(), found: found.server })
+        }
+        (Some(found), BootstrapMode::Restart) => {
             if (found.server, found.federation) == (config.id, config.federation) {
                 return Ok(());
             }
-            Err(OpenError::Foreign {
+            Err(OpenReplicaError::Foreign {
                 path: layout.dir.clone(),
                 found_server: found.server,
                 found_federation: found.federation,
@@ -319,15 +326,15 @@ fn prepare<M: StateMachine>(
 ///
 /// `connect` builds the transport from the link to which it reports.
 pub fn open<M: StateMachine>(
-    config: &Config,
-    bootstrap: &Bootstrap,
-    connect: impl FnOnce(Link) -> Arc<dyn Transport>,
-) -> Result<Replica<M>, OpenError> {
-    let layout = Layout { dir: config.dir.clone() };
+    config: &ReplicaConfig,
+    bootstrap: &BootstrapMode,
+    connect: impl FnOnce(ReplicaLink) -> Arc<dyn RaftTransport>,
+) -> Result<Replica<M>, OpenReplicaError> {
+    let layout = StorageLayout { dir: config.dir.clone() };
     let lock = layout.lock()?;
     prepare::<M>(&layout, config, bootstrap)?;
-    let Loaded { log, machine, applied, image, snapshot } = load::<M>(&layout, config)?;
-    let parts = Parts {
+    let LoadedStorage { log, machine, applied, image, snapshot } = load::<M>(&layout, config)?;
+    let parts = ReplicaParts {
         id: config.id,
         federation: config.federation,
         version: config.version,
@@ -337,10 +344,11 @@ pub fn open<M: StateMachine>(
         machine,
         applied,
         image: Box::new(
-            Deferred::start(image).map_err(io_error("start the restart image writer of", &config.dir))?,
+            WriteBehindImage::start(image)
+                .map_err(io_error("start the restart image writer of", &config.dir))?,
         ),
         snapshot,
-        snapshots: Arc::new(Files::new(&layout.snapshots())),
+        snapshots: Arc::new(FileSnapshotStore::new(&layout.snapshots())),
         dir: layout.snapshots(),
         seed: rand::random(),
         fault: None,

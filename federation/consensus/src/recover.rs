@@ -8,15 +8,15 @@
 //! Invariant: all new files are complete and synced in `recovered` before any old file moves, so running recovery again
 //! finishes an interrupted one.
 
-use crate::driver::{Files, restore};
-use crate::open::{Config, Layout, OpenError, io_error};
-use crate::restore::lay_down;
-use crate::state_machine::{Fatal, Record, StateMachine};
+use crate::driver::{FileSnapshotStore, restore};
+use crate::open::{OpenReplicaError, ReplicaConfig, StorageLayout, io_error};
+use crate::restore::write_single_voter_storage;
+use crate::state_machine::{FatalReplicaError, KeyValueRecord, StateMachine};
 use crate::store::durable;
-use crate::store::image::{Image, StateError, StateStore};
-use crate::store::log::wal::{Salvage, Wal};
-use crate::store::log::{LogError, Position};
-use crate::store::marker::Marker;
+use crate::store::image::{RestartImageError, RestartImageStore, SledRestartImage};
+use crate::store::log::wal::{SalvagedLog, Wal};
+use crate::store::log::{LogPosition, RaftLogError};
+use crate::store::marker::StorageMarker;
 use crate::store::snapshot;
 use raft::eraftpb::{Entry, EntryType, HardState, SnapshotMetadata};
 use sealane_runtime::file::parent;
@@ -25,27 +25,27 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-const NEW: &str = "recovered";
-const PARTS: [&str; 4] = ["marker", "log", "snapshots", "state"];
+const RECOVERY_STAGING_DIR: &str = "recovered";
+const STORAGE_PARTS: [&str; 4] = ["marker", "log", "snapshots", "state"];
 
 /// What a recovery kept and what it lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// The index of the base state.
-    pub base: u64,
+    pub newest_intact_state: u64,
     /// The index of the last log entry that was kept.
     pub last: u64,
     /// Descriptions of the damaged data that was skipped.
     pub damage: Vec<String>,
     /// The commands that no server can apply, and that were left out.
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SkippedCommand>,
     /// The directory that the old files were moved to.
     pub kept_in: PathBuf,
 }
 
 /// A command that recovery skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Skipped {
+pub struct SkippedCommand {
     /// The log index.
     pub index: u64,
     /// A description of the command.
@@ -58,14 +58,17 @@ pub struct Skipped {
 ///
 /// The marker need not be readable, because the ids come from `config`. An unused server id is safest: surviving servers of
 /// the old federation then cannot mistake this server for their peer.
-pub fn force_new_cluster<M: StateMachine>(config: &Config) -> Result<Recovered, OpenError> {
-    let layout = Layout { dir: config.dir.clone() };
+pub fn force_new_cluster<M: StateMachine>(
+    config: &ReplicaConfig,
+) -> Result<RecoveryReport, OpenReplicaError> {
+    let layout = StorageLayout { dir: config.dir.clone() };
     let _lock = layout.lock()?;
-    let new = Layout { dir: config.dir.join(NEW) };
+    let new = StorageLayout { dir: config.dir.join(RECOVERY_STAGING_DIR) };
     let (damage, skipped) = (Vec::new(), Vec::new());
-    let mut report = Recovered { base: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
+    let mut report =
+        RecoveryReport { newest_intact_state: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
     // The marker is written last and the number file after it, so either one proves that staging is complete.
-    let complete = Marker::load(&new.dir).ok().flatten().is_some() || new.dir.join("number").exists();
+    let complete = StorageMarker::load(&new.dir).ok().flatten().is_some() || new.dir.join("number").exists();
     if !complete {
         if new.dir.exists() {
             fs::remove_dir_all(&new.dir).map_err(io_error("remove", &new.dir))?;
@@ -77,39 +80,39 @@ pub fn force_new_cluster<M: StateMachine>(config: &Config) -> Result<Recovered, 
 }
 
 fn rebuild<M: StateMachine>(
-    old: &Layout,
-    new: &Layout,
-    config: &Config,
-    report: &mut Recovered,
-) -> Result<(), OpenError> {
+    old: &StorageLayout,
+    new: &StorageLayout,
+    config: &ReplicaConfig,
+    report: &mut RecoveryReport,
+) -> Result<(), OpenReplicaError> {
     let salvage = read_log(old, report)?;
-    let (records, metadata) = base::<M>(old, config, report)?;
-    let entries = kept(salvage.entries, &metadata);
+    let (records, metadata) = newest_intact_state::<M>(old, config, report)?;
+    let entries = entries_after_base(salvage.entries, &metadata);
     let (index, term) = entries.last().map_or((metadata.index, metadata.term), |e| (e.index, e.term));
-    let last = Position { index, term };
-    (report.base, report.last) = (metadata.index, last.index);
-    if report.base == 0 {
-        return Err(OpenError::NoState { first: salvage.truncated.index + 1 });
+    let last = LogPosition { index, term };
+    (report.newest_intact_state, report.last) = (metadata.index, last.index);
+    if report.newest_intact_state == 0 {
+        return Err(OpenReplicaError::NoState { first: salvage.truncated.index + 1 });
     }
     let mut machine = M::restore(records.into_iter().map(Ok))?;
     report.skipped = apply_all(&mut machine, &entries, config.version)?;
     // Start the generation after the replay, so that old entries give the same results as before.
-    machine.part(clock::now());
-    lay_down(new, config, &machine, last, last.term.max(salvage.hard_state.term))
+    machine.start_generation(clock::now());
+    write_single_voter_storage(new, config, &machine, last, last.term.max(salvage.hard_state.term))
 }
 
-fn read_log(old: &Layout, report: &mut Recovered) -> Result<Salvage, OpenError> {
+fn read_log(old: &StorageLayout, report: &mut RecoveryReport) -> Result<SalvagedLog, OpenReplicaError> {
     if !old.log().exists() {
         report.damage.push("the log is missing".to_owned());
-        let (hard_state, truncated) = (HardState::default(), Position::default());
-        return Ok(Salvage { hard_state, truncated, entries: Vec::new(), damage: None });
+        let (hard_state, truncated) = (HardState::default(), LogPosition::default());
+        return Ok(SalvagedLog { hard_state, truncated, entries: Vec::new(), damage: None });
     }
     let salvage = match Wal::salvage(&old.log()) {
         Ok(salvage) => salvage,
-        Err(error @ LogError::Io { .. }) => return Err(error.into()),
-        Err(error) => Salvage {
+        Err(error @ RaftLogError::Io { .. }) => return Err(error.into()),
+        Err(error) => SalvagedLog {
             hard_state: HardState::default(),
-            truncated: Position::default(),
+            truncated: LogPosition::default(),
             entries: Vec::new(),
             damage: Some(error),
         },
@@ -119,17 +122,17 @@ fn read_log(old: &Layout, report: &mut Recovered) -> Result<Salvage, OpenError> 
 }
 
 /// The newest intact state, from the restart image or a snapshot.
-fn base<M: StateMachine>(
-    old: &Layout,
-    config: &Config,
-    report: &mut Recovered,
-) -> Result<(Vec<Record>, SnapshotMetadata), OpenError> {
+fn newest_intact_state<M: StateMachine>(
+    old: &StorageLayout,
+    config: &ReplicaConfig,
+    report: &mut RecoveryReport,
+) -> Result<(Vec<KeyValueRecord>, SnapshotMetadata), OpenReplicaError> {
     let mut best = (Vec::new(), SnapshotMetadata::default());
     if old.state().exists() {
-        match Image::open(&old.state()).and_then(|image| image.load(config.version)) {
+        match SledRestartImage::open(&old.state()).and_then(|image| image.load(config.version)) {
             Ok(Some((metadata, records))) => best = (records, metadata),
             Ok(None) => {}
-            Err(error @ StateError::TooNew { .. }) => return Err(error.into()),
+            Err(error @ RestartImageError::TooNew { .. }) => return Err(error.into()),
             Err(error) => report.damage.push(error.to_string()),
         }
     }
@@ -137,7 +140,7 @@ fn base<M: StateMachine>(
     for file in files.iter().rev().take_while(|f| f.position.index > best.1.index) {
         match snapshot::verify(&file.path) {
             Ok(header) => {
-                let files = Files::new(&old.snapshots());
+                let files = FileSnapshotStore::new(&old.snapshots());
                 let machine: M = restore(&files, header.position(), config.version)?;
                 return Ok((machine.records().collect(), header.metadata));
             }
@@ -148,7 +151,7 @@ fn base<M: StateMachine>(
 }
 
 /// The entries that continue from the base. Membership changes are blanked, because this server will be the only voter.
-fn kept(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry> {
+fn entries_after_base(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry> {
     let mut kept: Vec<Entry> = Vec::new();
     let later = entries.into_iter().skip_while(|e| e.index <= base.index);
     for (next, mut entry) in (base.index + 1..).zip(later) {
@@ -170,12 +173,12 @@ fn apply_all<M: StateMachine>(
     machine: &mut M,
     entries: &[Entry],
     version: u32,
-) -> Result<Vec<Skipped>, Fatal> {
+) -> Result<Vec<SkippedCommand>, FatalReplicaError> {
     let mut skipped = Vec::new();
     for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
-        let needs = M::needs(&entry.data);
+        let needs = M::required_version(&entry.data);
         if needs > version {
-            return Err(Fatal::new(format_args!(
+            return Err(FatalReplicaError::new(format_args!(
                 "entry {} of the log needs version {needs} of the command set, and this build has {version}: recover with \
                  a newer build",
                 entry.index
@@ -191,16 +194,16 @@ fn apply_all<M: StateMachine>(
             Ok(Err(fatal)) => fatal.what,
             Err(_) => "a bug in Sealane: please report it".to_owned(),
         };
-        skipped.push(Skipped { index: entry.index, what: M::describe(&entry.data), why });
+        skipped.push(SkippedCommand { index: entry.index, what: M::describe(&entry.data), why });
     }
     Ok(skipped)
 }
 
 /// Moves the old parts aside and the new ones in; the marker leaves first and comes last.
-fn swap(layout: &Layout, new: &Layout) -> Result<PathBuf, OpenError> {
-    let kept_in = aside(layout, swap_number(layout, new)?);
+fn swap(layout: &StorageLayout, new: &StorageLayout) -> Result<PathBuf, OpenReplicaError> {
+    let kept_in = old_files_dir(layout, swap_number(layout, new)?);
     durable::create_dir(&kept_in).map_err(io_error("create", &kept_in))?;
-    for part in PARTS {
+    for part in STORAGE_PARTS {
         let (from, to) = (layout.dir.join(part), kept_in.join(part));
         // If the new part has left the staging directory, the live path already holds it.
         let is_old = part == "state" || new.dir.join(part).exists();
@@ -208,7 +211,7 @@ fn swap(layout: &Layout, new: &Layout) -> Result<PathBuf, OpenError> {
             move_durably(&from, &to)?;
         }
     }
-    for part in PARTS.into_iter().rev() {
+    for part in STORAGE_PARTS.into_iter().rev() {
         let from = new.dir.join(part);
         if from.exists() {
             move_durably(&from, &layout.dir.join(part))?;
@@ -219,7 +222,7 @@ fn swap(layout: &Layout, new: &Layout) -> Result<PathBuf, OpenError> {
 }
 
 /// The `n` of this recovery's `before-recovery-<n>`. It is saved before anything moves, so that a rerun uses the same one.
-fn swap_number(layout: &Layout, new: &Layout) -> Result<u32, OpenError> {
+fn swap_number(layout: &StorageLayout, new: &StorageLayout) -> Result<u32, OpenReplicaError> {
     let note = new.dir.join("number");
     if note.exists() {
         let text = fs::read_to_string(&note).map_err(io_error("read", &note))?;
@@ -227,16 +230,16 @@ fn swap_number(layout: &Layout, new: &Layout) -> Result<u32, OpenError> {
             return Ok(number);
         }
     }
-    let number = (1..).find(|n| !aside(layout, *n).exists()).unwrap_or(u32::MAX);
+    let number = (1..).find(|n| !old_files_dir(layout, *n).exists()).unwrap_or(u32::MAX);
     durable::write_file(&note, number.to_string().as_bytes()).map_err(io_error("write", &note))?;
     Ok(number)
 }
 
-fn aside(layout: &Layout, number: u32) -> PathBuf {
+fn old_files_dir(layout: &StorageLayout, number: u32) -> PathBuf {
     layout.dir.join(format!("before-recovery-{number}"))
 }
 
-fn move_durably(from: &Path, to: &Path) -> Result<(), OpenError> {
+fn move_durably(from: &Path, to: &Path) -> Result<(), OpenReplicaError> {
     durable::rename(from, to).map_err(io_error("move", from))?;
     durable::sync_dir(parent(from)).map_err(io_error("sync", from))
 }

@@ -9,12 +9,12 @@
 //!   read, call [`Replica::read_index`] first.
 //! - [`Replica::subscribe`] yields every applied round in order, or a lag error, after which `state()` has everything.
 
-use crate::error::{ChangeError, MAX_COMMAND_BYTES, ProposeError, ReadError};
-use crate::inbox::{Control, Inbox, Waiting};
-use crate::node::Input;
+use crate::error::{MAX_COMMAND_BYTES, MembershipChangeError, ProposeError, ReadIndexError};
+use crate::inbox::{ControlRequest, QueuedProposal, RaftInbox};
+use crate::node::NodeInput;
 use crate::state_machine::StateMachine;
-use crate::status::{Progress, RaftStatus};
-use crate::transport::Link;
+use crate::status::{PeerProgress, RaftStatus};
+use crate::transport::ReplicaLink;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
@@ -25,9 +25,9 @@ use tokio::sync::{broadcast, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// How far behind the commit index a learner may be when it becomes a voter.
-const PROMOTE_WITHIN: u64 = 64;
+const MAX_LEARNER_LAG: u64 = 64;
 /// The delay before retrying a membership change while another is in progress.
-const CHANGE_PAUSE: Duration = Duration::from_millis(50);
+const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The commands applied in one iteration of the raft loop.
 #[derive(Debug, Clone)]
@@ -45,8 +45,8 @@ pub struct AppliedRound<M: StateMachine> {
 }
 
 /// The state shared between the replica handle and the raft loop.
-pub(crate) struct Shared<M: StateMachine> {
-    pub(crate) inbox: Arc<Inbox<M::Reply>>,
+pub(crate) struct ReplicaShared<M: StateMachine> {
+    pub(crate) inbox: Arc<RaftInbox<M::Reply>>,
     pub(crate) state: ArcSwap<(u64, M)>,
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) rounds: broadcast::Sender<Arc<AppliedRound<M>>>,
@@ -56,8 +56,8 @@ pub(crate) struct Shared<M: StateMachine> {
 
 /// A handle on a replica. Cheap to clone. The replica runs until [`Replica::shutdown`] or until it must stop.
 pub struct Replica<M: StateMachine> {
-    pub(crate) shared: Arc<Shared<M>>,
-    pub(crate) link: Link,
+    pub(crate) shared: Arc<ReplicaShared<M>>,
+    pub(crate) link: ReplicaLink,
 }
 
 impl<M: StateMachine> Clone for Replica<M> {
@@ -73,11 +73,11 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The entry point for messages from peers.
-    pub fn link(&self) -> Link {
+    pub fn link(&self) -> ReplicaLink {
         self.link.clone()
     }
 
-    fn reason(&self) -> String {
+    fn stop_reason(&self) -> String {
         self.shared.inbox.closed().map_or_else(|| "it ended".to_owned(), |r| r.to_string())
     }
 
@@ -94,7 +94,7 @@ impl<M: StateMachine> Replica<M> {
     ) -> impl Future<Output = Result<(u64, M::Reply), ProposeError>> + use<M> {
         let (reply, answer) = oneshot::channel();
         let taken = match command.len() {
-            ..=MAX_COMMAND_BYTES => self.shared.inbox.propose(Waiting { command, reply }),
+            ..=MAX_COMMAND_BYTES => self.shared.inbox.propose(QueuedProposal { command, reply }),
             _ => Err(ProposeError::TooLarge),
         };
         async move {
@@ -120,23 +120,23 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Linearizable read barrier: waits until the state has every write acknowledged before this call. Returns the index.
-    pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
+    pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadIndexError> {
         let (reply, answer) = oneshot::channel();
         self.shared.inbox.read(reply)?;
         match timeout_at(deadline, answer).await {
             Ok(Ok(read)) => read,
-            Ok(Err(_)) => Err(ReadError::Stopped(self.reason())),
-            Err(_) => Err(ReadError::Expired),
+            Ok(Err(_)) => Err(ReadIndexError::Stopped(self.stop_reason())),
+            Err(_) => Err(ReadIndexError::Expired),
         }
     }
 
     /// Waits until the state has reached an index.
-    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {
+    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), ReadIndexError> {
         let mut applied = self.applied();
         match timeout_at(deadline, applied.wait_for(|at| *at >= index)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ReadError::Stopped(self.reason())),
-            Err(_) => Err(ReadError::Expired),
+            Ok(Err(_)) => Err(ReadIndexError::Stopped(self.stop_reason())),
+            Err(_) => Err(ReadIndexError::Expired),
         }
     }
 
@@ -150,29 +150,35 @@ impl<M: StateMachine> Replica<M> {
         kind: ConfChangeType,
         server: ServerId,
         deadline: Instant,
-    ) -> Result<u64, ChangeError> {
+    ) -> Result<u64, MembershipChangeError> {
         loop {
             let (reply, answer) = oneshot::channel();
-            if !self.shared.inbox.control(Control::Change(kind, server.0, reply)) {
+            if !self.shared.inbox.control(ControlRequest::Change(kind, server.0, reply)) {
                 return Err(self
                     .shared
                     .inbox
                     .closed()
-                    .map_or(ChangeError::Busy, |r| ChangeError::Stopped(r.to_string())));
+                    .map_or(MembershipChangeError::Busy, |r| MembershipChangeError::Stopped(r.to_string())));
             }
             match timeout_at(deadline, answer).await {
-                Ok(Ok(Err(ChangeError::Busy))) if Instant::now() + CHANGE_PAUSE < deadline => {
-                    tokio::time::sleep(CHANGE_PAUSE).await;
+                Ok(Ok(Err(MembershipChangeError::Busy)))
+                    if Instant::now() + MEMBERSHIP_RETRY_DELAY < deadline =>
+                {
+                    tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
                 }
                 Ok(Ok(done)) => return done,
-                Ok(Err(_)) => return Err(ChangeError::Unknown),
-                Err(_) => return Err(ChangeError::Expired),
+                Ok(Err(_)) => return Err(MembershipChangeError::Unknown),
+                Err(_) => return Err(MembershipChangeError::Expired),
             }
         }
     }
 
     /// Adds a server as a learner, unless it is a member. Only on the leader; may be repeated.
-    pub async fn add_learner(&self, server: ServerId, deadline: Instant) -> Result<(), ChangeError> {
+    pub async fn add_learner(
+        &self,
+        server: ServerId,
+        deadline: Instant,
+    ) -> Result<(), MembershipChangeError> {
         if self.shared.status.borrow().is_member(server) {
             return Ok(());
         }
@@ -180,37 +186,43 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Waits until a learner has replicated nearly all committed entries. Only on the leader.
-    pub async fn caught_up(&self, server: ServerId, deadline: Instant) -> Result<(), ChangeError> {
+    pub async fn caught_up(&self, server: ServerId, deadline: Instant) -> Result<(), MembershipChangeError> {
         let mut status = self.status();
         // Raft marks a new server as active, so only a nonzero matched index proves that it is running.
-        let near = |p: &Progress, commit| p.active && p.matched > 0 && p.matched + PROMOTE_WITHIN >= commit;
+        let near =
+            |p: &PeerProgress, commit| p.active && p.matched > 0 && p.matched + MAX_LEARNER_LAG >= commit;
         let caught_up = |s: &RaftStatus| {
             !s.is_leader()
                 || s.voters.contains(&server)
                 || s.progress.get(&server).is_some_and(|p| near(p, s.commit))
         };
         match timeout_at(deadline, status.wait_for(caught_up)).await {
-            Ok(Ok(s)) if !s.is_leader() => Err(ChangeError::NotLeader { leader: s.leader }),
+            Ok(Ok(s)) if !s.is_leader() => Err(MembershipChangeError::NotLeader { leader: s.leader }),
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Stopped(self.reason())),
-            Err(_) => Err(ChangeError::NotCaughtUp { server }),
+            Ok(Err(_)) => Err(MembershipChangeError::Stopped(self.stop_reason())),
+            Err(_) => Err(MembershipChangeError::NotCaughtUp { server }),
         }
     }
 
     /// Makes a learner a voter, unless it was removed before the entry `as_of`. Only on the leader; may be repeated.
-    pub async fn promote(&self, server: ServerId, as_of: u64, deadline: Instant) -> Result<(), ChangeError> {
+    pub async fn promote(
+        &self,
+        server: ServerId,
+        as_of: u64,
+        deadline: Instant,
+    ) -> Result<(), MembershipChangeError> {
         let mut status = self.status();
         let now = match timeout_at(deadline, status.wait_for(|s| s.applied >= as_of)).await {
             Ok(Ok(now)) => now.clone(),
-            Ok(Err(_)) => return Err(ChangeError::Stopped(self.reason())),
-            Err(_) => return Err(ChangeError::Expired),
+            Ok(Err(_)) => return Err(MembershipChangeError::Stopped(self.stop_reason())),
+            Err(_) => return Err(MembershipChangeError::Expired),
         };
         if now.voters.contains(&server) {
             return Ok(());
         }
         // Refuse, because raft would add the removed server again.
         if now.is_leader() && !now.learners.contains(&server) {
-            return Err(ChangeError::Refused(format!(
+            return Err(MembershipChangeError::Refused(format!(
                 "server {server} was removed before it became a voter"
             )));
         }
@@ -218,7 +230,11 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Removes a server. Only on the leader, which does not remove itself: transfer leadership first.
-    pub async fn remove_server(&self, server: ServerId, deadline: Instant) -> Result<(), ChangeError> {
+    pub async fn remove_server(
+        &self,
+        server: ServerId,
+        deadline: Instant,
+    ) -> Result<(), MembershipChangeError> {
         let now = self.shared.status.borrow().clone();
         if now.is_leader() && !now.is_member(server) {
             return Ok(());
@@ -227,23 +243,27 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Hands leadership to a voter that is up to date.
-    pub async fn transfer_leader(&self, to: ServerId, deadline: Instant) -> Result<(), ChangeError> {
+    pub async fn transfer_leader(
+        &self,
+        to: ServerId,
+        deadline: Instant,
+    ) -> Result<(), MembershipChangeError> {
         let mut status = self.status();
         let now = status.borrow_and_update().clone();
         if now.leader == Some(to) {
             return Ok(());
         }
         if !now.is_leader() {
-            return Err(ChangeError::NotLeader { leader: now.leader });
+            return Err(MembershipChangeError::NotLeader { leader: now.leader });
         }
         if !now.voters.contains(&to) {
-            return Err(ChangeError::Refused(format!("server {to} is not a voter")));
+            return Err(MembershipChangeError::Refused(format!("server {to} is not a voter")));
         }
-        self.shared.inbox.control(Control::Input(Input::Transfer(to.0)));
+        self.shared.inbox.control(ControlRequest::Input(NodeInput::Transfer(to.0)));
         match timeout_at(deadline, status.wait_for(|s| s.leader == Some(to))).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Stopped(self.reason())),
-            Err(_) => Err(ChangeError::Expired),
+            Ok(Err(_)) => Err(MembershipChangeError::Stopped(self.stop_reason())),
+            Err(_) => Err(MembershipChangeError::Expired),
         }
     }
 
@@ -258,7 +278,7 @@ impl<M: StateMachine> Replica<M> {
         let mut stopped = self.shared.stopped.subscribe();
         match stopped.wait_for(Option::is_some).await {
             Ok(reason) => reason.as_deref().unwrap_or_default().to_owned(),
-            Err(_) => self.reason(),
+            Err(_) => self.stop_reason(),
         }
     }
 }

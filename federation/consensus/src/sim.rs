@@ -3,23 +3,23 @@
 //! Everything else is the production code: link, inbox, driver, node and effect executor. One [`SimReplica::step`] is one
 //! round of the driver.
 
-pub use crate::driver::{Records, Snapshots};
-pub use crate::fault_injection::Fault;
+pub use crate::driver::{SnapshotRecords, SnapshotStore};
+pub use crate::fault_injection::InjectedFault;
 pub use crate::node::NodeConfig;
-pub use crate::open::{Fit, fit};
-pub use crate::store::image::{Dirty, StateError, StateStore};
-pub use crate::store::log::{Batch, LogError, Position, RaftLog};
-pub use crate::store::snapshot::{Header, SnapshotError, retention};
+pub use crate::open::{ImageLogFit, check_image_fit};
+pub use crate::store::image::{DirtyRecords, RestartImageError, RestartImageStore};
+pub use crate::store::log::{LogBatch, LogPosition, RaftLog, RaftLogError};
+pub use crate::store::snapshot::{SnapshotError, SnapshotFileHeader, retention};
 
-use crate::driver::Driver;
-use crate::error::{ProposeError, ReadError};
-use crate::inbox::{Control, Waiting};
-use crate::node::{Effect, Input};
-use crate::open::{self, Parts};
+use crate::driver::RaftDriver;
+use crate::error::{ProposeError, ReadIndexError};
+use crate::inbox::{ControlRequest, QueuedProposal};
+use crate::node::{NodeEffect, NodeInput};
+use crate::open::{self, ReplicaParts};
 use crate::replica::Replica;
-use crate::state_machine::{Fatal, StateMachine};
+use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::status::RaftStatus;
-use crate::transport::{Link, ReceiveError, Transport};
+use crate::transport::{RaftTransport, ReceiveError, ReplicaLink};
 use bytes::Bytes;
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use sealane_core::identity::{FederationId, ServerId};
@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The components of a simulated replica.
-pub struct Setup<M, L> {
+pub struct SimReplicaSetup<M, L> {
     /// This server's id.
     pub id: ServerId,
     /// The federation's id.
@@ -47,27 +47,27 @@ pub struct Setup<M, L> {
     /// The state machine's applied position.
     pub applied: SnapshotMetadata,
     /// The restart image.
-    pub image: Box<dyn StateStore>,
+    pub image: Box<dyn RestartImageStore>,
     /// The metadata of the latest snapshot.
     pub snapshot: Option<SnapshotMetadata>,
     /// The snapshot store.
-    pub snapshots: Arc<dyn Snapshots>,
+    pub snapshots: Arc<dyn SnapshotStore>,
     /// The random seed. It must differ in every run.
     pub seed: u64,
     /// The fault to inject, if any.
-    pub fault: Option<Fault>,
+    pub fault: Option<InjectedFault>,
     /// The current simulated time.
     pub now: Instant,
 }
 
 /// Receives the result of a proposal.
-pub type Proposed<R> = oneshot::Receiver<Result<(u64, R), ProposeError>>;
+pub type ProposalReceiver<R> = oneshot::Receiver<Result<(u64, R), ProposeError>>;
 /// Receives the read index.
-pub type Asked = oneshot::Receiver<Result<u64, ReadError>>;
+pub type ReadIndexReceiver = oneshot::Receiver<Result<u64, ReadIndexError>>;
 
 /// A replica that runs only when it is stepped.
-pub struct Station<M: StateMachine, L: RaftLog> {
-    driver: Driver<M, L>,
+pub struct SimReplica<M: StateMachine, L: RaftLog> {
+    driver: RaftDriver<M, L>,
     replica: Replica<M>,
 }
 
@@ -76,13 +76,16 @@ pub fn founding(voters: &BTreeSet<ServerId>) -> (SnapshotMetadata, HardState) {
     open::founding(voters)
 }
 
-impl<M: StateMachine, L: RaftLog> Station<M, L> {
+impl<M: StateMachine, L: RaftLog> SimReplica<M, L> {
     /// Creates a replica that resumes from its simulated disk.
-    pub fn new(setup: Setup<M, L>, connect: impl FnOnce(Link) -> Arc<dyn Transport>) -> Result<Self, Fatal> {
-        let parts = Parts {
+    pub fn new(
+        setup: SimReplicaSetup<M, L>,
+        connect: impl FnOnce(ReplicaLink) -> Arc<dyn RaftTransport>,
+    ) -> Result<Self, FatalReplicaError> {
+        let parts = ReplicaParts {
             id: setup.id,
             federation: setup.federation,
-            version: sealane_core::command::VERSION,
+            version: sealane_core::command::COMMAND_VERSION,
             tick: setup.tick,
             node: setup.node,
             log: setup.log,
@@ -98,7 +101,7 @@ impl<M: StateMachine, L: RaftLog> Station<M, L> {
             now: setup.now,
         };
         let (driver, replica) = parts.assemble(connect)?;
-        Ok(Station { driver, replica })
+        Ok(SimReplica { driver, replica })
     }
 
     /// Runs one round. `before` sees each effect before it is executed, and may stop the replica there. Log effects fail
@@ -106,11 +109,11 @@ impl<M: StateMachine, L: RaftLog> Station<M, L> {
     pub fn step(
         &mut self,
         now: Instant,
-        before: &mut dyn FnMut(&'static str) -> Result<(), Fatal>,
-    ) -> Result<(), Fatal> {
+        before: &mut dyn FnMut(&'static str) -> Result<(), FatalReplicaError>,
+    ) -> Result<(), FatalReplicaError> {
         // Drain without blocking: the deadline has already passed.
         let work = self.driver.shared.inbox.take(Instant::now());
-        self.driver.step(work, now, &mut |effect| before(name(effect)))
+        self.driver.step(work, now, &mut |effect| before(effect_name(effect)))
     }
 
     /// The time when the next raft tick is due.
@@ -119,14 +122,14 @@ impl<M: StateMachine, L: RaftLog> Station<M, L> {
     }
 
     /// Queues a proposal.
-    pub fn propose(&self, command: Bytes) -> Result<Proposed<M::Reply>, ProposeError> {
+    pub fn propose(&self, command: Bytes) -> Result<ProposalReceiver<M::Reply>, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        self.driver.shared.inbox.propose(Waiting { command, reply })?;
+        self.driver.shared.inbox.propose(QueuedProposal { command, reply })?;
         Ok(answer)
     }
 
     /// Requests the read index for a linearizable read.
-    pub fn read(&self) -> Result<Asked, ReadError> {
+    pub fn read(&self) -> Result<ReadIndexReceiver, ReadIndexError> {
         let (reply, answer) = oneshot::channel();
         self.driver.shared.inbox.read(reply)?;
         Ok(answer)
@@ -134,11 +137,11 @@ impl<M: StateMachine, L: RaftLog> Station<M, L> {
 
     /// Asks the leader to transfer leadership.
     pub fn transfer(&self, to: ServerId) {
-        self.driver.shared.inbox.control(Control::Input(Input::Transfer(to.0)));
+        self.driver.shared.inbox.control(ControlRequest::Input(NodeInput::Transfer(to.0)));
     }
 
     /// The link that receives peer messages and loss reports.
-    pub fn link(&self) -> &Link {
+    pub fn link(&self) -> &ReplicaLink {
         &self.replica.link
     }
 
@@ -159,14 +162,14 @@ impl<M: StateMachine, L: RaftLog> Station<M, L> {
     }
 }
 
-fn name(effect: &Effect) -> &'static str {
+fn effect_name(effect: &NodeEffect) -> &'static str {
     match effect {
-        Effect::Send(_) => "send",
-        Effect::Persist(_) => "persist",
-        Effect::Install(_) => "install",
-        Effect::Apply(..) => "apply",
-        Effect::Answer(..) => "answer",
-        Effect::BuildSnapshot(_) => "snapshot",
-        Effect::Compact(_) => "compact",
+        NodeEffect::Send(_) => "send",
+        NodeEffect::Persist(_) => "persist",
+        NodeEffect::Install(_) => "install",
+        NodeEffect::Apply(..) => "apply",
+        NodeEffect::Answer(..) => "answer",
+        NodeEffect::BuildSnapshot(_) => "snapshot",
+        NodeEffect::Compact(_) => "compact",
     }
 }

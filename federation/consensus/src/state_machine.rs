@@ -4,7 +4,7 @@ use sealane_core::time::Millis;
 use std::fmt;
 
 /// A key and its value, as stored in the restart image and in snapshots.
-pub type Record = (Vec<u8>, Vec<u8>);
+pub type KeyValueRecord = (Vec<u8>, Vec<u8>);
 
 /// A deterministic state machine that applies committed commands.
 ///
@@ -16,10 +16,15 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     type Reply: Clone + Send + Sync + 'static;
 
     /// Applies the command committed at `index`. A refusal is a `Reply`; a [`FatalReplicaError`] stops the replica.
-    fn apply(&mut self, index: u64, term: u64, command: &[u8]) -> Result<Applied<Self::Reply>, Fatal>;
+    fn apply(
+        &mut self,
+        index: u64,
+        term: u64,
+        command: &[u8],
+    ) -> Result<AppliedCommand<Self::Reply>, FatalReplicaError>;
 
     /// The command version that a command needs, as far as it can be decoded.
-    fn needs(_command: &[u8]) -> u32 {
+    fn required_version(_command: &[u8]) -> u32 {
         1
     }
 
@@ -29,23 +34,23 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     }
 
     /// All records of the state.
-    fn records(&self) -> Box<dyn Iterator<Item = Record> + Send + '_>;
+    fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_>;
 
     /// Builds the machine from exactly these records. With none, returns the initial machine.
-    fn restore<I>(records: I) -> Result<Self, Fatal>
+    fn restore<I>(records: I) -> Result<Self, FatalReplicaError>
     where
-        I: Iterator<Item = Result<Record, Fatal>>;
+        I: Iterator<Item = Result<KeyValueRecord, FatalReplicaError>>;
 
     /// The lowest version of the command set that can read this content.
     fn min_version(&self) -> u32;
 
     /// Starts a new generation at `now` after a recovery, because later revisions already sent to clients may be lost.
-    fn part(&mut self, _now: Millis) {}
+    fn start_generation(&mut self, _now: Millis) {}
 }
 
 /// The result of applying one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied<R> {
+pub struct AppliedCommand<R> {
     /// The reply to the command's proposer.
     pub reply: R,
     /// The records that changed; `None` deletes.
@@ -54,22 +59,22 @@ pub struct Applied<R> {
 
 /// Why a replica must stop: the cause and the fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}{way_out}")]
-pub struct Fatal {
+#[error("{what}{advice}")]
+pub struct FatalReplicaError {
     /// The cause.
     pub(crate) what: String,
     /// The fix, if `what` does not include it. Starts with the separating full stop.
-    way_out: &'static str,
+    advice: &'static str,
 }
 
-impl Fatal {
+impl FatalReplicaError {
     /// Creates a fatal error with the given reason.
     pub fn new(reason: impl fmt::Display) -> Self {
-        Fatal { what: reason.to_string(), way_out: "" }
+        FatalReplicaError { what: reason.to_string(), advice: "" }
     }
 
     /// A reason to stop with a separate fix, which can be omitted for a caller that is already applying it.
-    pub fn mended_by(reason: impl fmt::Display, way_out: &'static str) -> Self {
-        Fatal { what: reason.to_string(), way_out }
+    pub fn with_advice(reason: impl fmt::Display, advice: &'static str) -> Self {
+        FatalReplicaError { what: reason.to_string(), advice }
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// A replica that has not ticked for this long is stalled, and its state may be stale.
-const STALE: Duration = Duration::from_secs(1);
+const STALL_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A server's raft role in the current term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Role {
+pub enum RaftRole {
     /// Follows a leader, or waits for one.
     #[default]
     Follower,
@@ -23,7 +23,7 @@ pub enum Role {
 
 /// A server's replication progress, as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
+pub struct PeerProgress {
     /// The last log index that the peer has persisted.
     pub matched: u64,
     /// Whether the server responded since the last quorum check.
@@ -38,7 +38,7 @@ pub struct RaftStatus {
     /// This server's id.
     pub id: ServerId,
     /// This server's raft role.
-    pub role: Role,
+    pub role: RaftRole,
     /// The current raft term.
     pub term: u64,
     /// The leader of the term, if known.
@@ -58,13 +58,13 @@ pub struct RaftStatus {
     /// The non-voting members (learners).
     pub learners: Vec<ServerId>,
     /// On the leader: every server's progress.
-    pub progress: BTreeMap<ServerId, Progress>,
+    pub progress: BTreeMap<ServerId, PeerProgress>,
     /// The number of stalls longer than a second since the start.
     pub stalls: u64,
     /// The duration of the last stall in milliseconds.
     pub stalled_ms: u64,
     /// The log's error while the disk is full. The server then takes no part in consensus, but its state stays readable.
-    pub full: Option<String>,
+    pub disk_full: Option<String>,
     /// The time of the raft loop's last tick; see [`RaftStatus::is_stalled`].
     pub ticked: Instant,
 }
@@ -75,7 +75,7 @@ impl RaftStatus {
     pub fn new(id: ServerId) -> Self {
         RaftStatus {
             id,
-            role: Role::Follower,
+            role: RaftRole::Follower,
             term: 0,
             leader: None,
             commit: 0,
@@ -88,19 +88,19 @@ impl RaftStatus {
             progress: BTreeMap::new(),
             stalls: 0,
             stalled_ms: 0,
-            full: None,
+            disk_full: None,
             ticked: Instant::now(),
         }
     }
 
     /// Whether this server is the leader.
     pub fn is_leader(&self) -> bool {
-        self.role == Role::Leader
+        self.role == RaftRole::Leader
     }
 
     /// Whether the raft loop has stalled; the disk or the machine may be slow.
     pub fn is_stalled(&self) -> bool {
-        self.ticked.elapsed() > STALE
+        self.ticked.elapsed() > STALL_DETECTION_TIMEOUT
     }
 
     /// Whether a server is a voter or a learner.
@@ -109,10 +109,10 @@ impl RaftStatus {
     }
 
     /// Whether another status differs in a field that watchers wait for.
-    pub(crate) fn turned(&self, other: &Self) -> bool {
+    pub(crate) fn differs_notably(&self, other: &Self) -> bool {
         (self.role, self.term, self.leader, self.stalls)
             != (other.role, other.term, other.leader, other.stalls)
-            || self.full != other.full
+            || self.disk_full != other.disk_full
             || self.voters != other.voters
             || self.learners != other.learners
     }

@@ -7,14 +7,14 @@
 pub mod grpc;
 mod link;
 
-pub use link::{Link, ReceiveError, Receiving};
+pub use link::{ReceiveError, ReplicaLink, SnapshotReceiver};
 
 use sealane_core::identity::ServerId;
 use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 
 /// Sends raft messages to peer servers.
-pub trait Transport: Send + Sync + 'static {
+pub trait RaftTransport: Send + Sync + 'static {
     /// Queues a raft message for a peer.
     fn send(&self, to: ServerId, message: RaftMessage);
     /// Sends a snapshot message with its file, on a separate, rate-limited path.

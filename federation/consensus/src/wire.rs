@@ -18,7 +18,7 @@ const MAX_SERVERS: usize = 64;
 
 /// Why a message or a record is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WireError {
+pub enum RaftWireError {
     /// An enum or a required field has no known value.
     #[error("{0} is missing or unknown")]
     Unknown(&'static str),
@@ -40,17 +40,20 @@ pub enum WireError {
     },
 }
 
-fn out_of_range(field: &'static str, value: u64) -> WireError {
-    WireError::OutOfRange { field, value }
+fn out_of_range(field: &'static str, value: u64) -> RaftWireError {
+    RaftWireError::OutOfRange { field, value }
 }
 
-fn bounded(field: &'static str, len: usize, most: usize) -> Result<(), WireError> {
-    if len > most { Err(out_of_range(field, len as u64)) } else { Ok(()) }
+fn bounded(field: &'static str, len: usize, max: usize) -> Result<(), RaftWireError> {
+    if len > max { Err(out_of_range(field, len as u64)) } else { Ok(()) }
 }
 
 /// Decodes a Sealane protobuf message.
-pub(crate) fn decode<M: prost::Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, WireError> {
-    M::decode(bytes).map_err(|source| WireError::Decode { what, source })
+pub(crate) fn decode<M: prost::Message + Default>(
+    what: &'static str,
+    bytes: &[u8],
+) -> Result<M, RaftWireError> {
+    M::decode(bytes).map_err(|source| RaftWireError::Decode { what, source })
 }
 
 /// Converts a message to its wire form. `None` for local message types.
@@ -77,8 +80,8 @@ pub(crate) fn message_to_wire(mut m: eraftpb::Message) -> Option<pb::RaftMessage
 }
 
 /// Converts a peer's message, validated so that raft cannot panic on it.
-pub(crate) fn message_from_wire(m: pb::RaftMessage) -> Result<eraftpb::Message, WireError> {
-    let kind = pb::MessageType::try_from(m.r#type).map_err(|_| WireError::Unknown("message type"))?;
+pub(crate) fn message_from_wire(m: pb::RaftMessage) -> Result<eraftpb::Message, RaftWireError> {
+    let kind = pb::MessageType::try_from(m.r#type).map_err(|_| RaftWireError::Unknown("message type"))?;
     let msg_type = message_type_from_wire(kind)?;
     check_shape(&m, kind)?;
     let mut out = eraftpb::Message::default();
@@ -111,7 +114,7 @@ pub(crate) fn message_from_wire(m: pb::RaftMessage) -> Result<eraftpb::Message, 
 }
 
 /// Checks the preconditions that raft assumes for a message type.
-fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), WireError> {
+fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), RaftWireError> {
     use pb::MessageType as T;
     if m.from == 0 {
         return Err(out_of_range("from", 0));
@@ -153,7 +156,7 @@ fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), WireErr
         }
         _ if !m.entries.is_empty() => return Err(out_of_range("entries", m.entries.len() as u64)),
         T::Snapshot if m.snapshot.as_ref().is_none_or(|s| s.index == 0) => {
-            return Err(WireError::Unknown("snapshot"));
+            return Err(RaftWireError::Unknown("snapshot"));
         }
         _ => {}
     }
@@ -186,11 +189,11 @@ fn message_type_to_wire(kind: eraftpb::MessageType) -> Option<pb::MessageType> {
     })
 }
 
-fn message_type_from_wire(kind: pb::MessageType) -> Result<eraftpb::MessageType, WireError> {
+fn message_type_from_wire(kind: pb::MessageType) -> Result<eraftpb::MessageType, RaftWireError> {
     use eraftpb::MessageType as E;
     use pb::MessageType as T;
     Ok(match kind {
-        T::Unspecified => return Err(WireError::Unknown("message type")),
+        T::Unspecified => return Err(RaftWireError::Unknown("message type")),
         T::Append => E::MsgAppend,
         T::AppendResponse => E::MsgAppendResponse,
         T::RequestVote => E::MsgRequestVote,
@@ -218,14 +221,14 @@ pub(crate) fn entry_to_wire(e: eraftpb::Entry) -> pb::Entry {
 }
 
 /// Validates and converts an entry from a peer or the log.
-pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, WireError> {
+pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, RaftWireError> {
     let kind = match pb::EntryType::try_from(e.r#type) {
         Ok(pb::EntryType::Normal) => eraftpb::EntryType::EntryNormal,
         Ok(pb::EntryType::ConfChange) => {
             conf_change_from_bytes(&e.data)?;
             eraftpb::EntryType::EntryConfChangeV2
         }
-        Ok(pb::EntryType::Unspecified) | Err(_) => return Err(WireError::Unknown("entry type")),
+        Ok(pb::EntryType::Unspecified) | Err(_) => return Err(RaftWireError::Unknown("entry type")),
     };
     bounded("entry data", e.data.len(), MAX_ENTRY_BYTES)?;
     bounded("entry context", e.context.len(), MAX_CONTEXT_BYTES)?;
@@ -239,9 +242,9 @@ pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, WireError>
 }
 
 /// A read's context is sent as an entry that is not part of any log.
-fn read_entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, WireError> {
+fn read_entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, RaftWireError> {
     if e.r#type != i32::from(pb::EntryType::Normal) || e.index != 0 || e.term != 0 {
-        return Err(WireError::Unknown("read context"));
+        return Err(RaftWireError::Unknown("read context"));
     }
     Ok(eraft_entry(eraftpb::EntryType::EntryNormal, e))
 }
@@ -266,9 +269,11 @@ pub(crate) fn metadata_to_wire(m: &eraftpb::SnapshotMetadata) -> pb::SnapshotMet
 }
 
 /// Validates and converts snapshot metadata.
-pub(crate) fn metadata_from_wire(m: pb::SnapshotMetadata) -> Result<eraftpb::SnapshotMetadata, WireError> {
+pub(crate) fn metadata_from_wire(
+    m: pb::SnapshotMetadata,
+) -> Result<eraftpb::SnapshotMetadata, RaftWireError> {
     let mut out = eraftpb::SnapshotMetadata { index: m.index, term: m.term, ..Default::default() };
-    out.set_conf_state(conf_state_from_wire(m.conf_state.ok_or(WireError::Unknown("conf_state"))?)?);
+    out.set_conf_state(conf_state_from_wire(m.conf_state.ok_or(RaftWireError::Unknown("conf_state"))?)?);
     Ok(out)
 }
 
@@ -284,7 +289,7 @@ pub(crate) fn conf_state_to_wire(c: &eraftpb::ConfState) -> pb::ConfState {
 }
 
 /// Validates and converts the membership of a snapshot or restart image.
-pub(crate) fn conf_state_from_wire(c: pb::ConfState) -> Result<eraftpb::ConfState, WireError> {
+pub(crate) fn conf_state_from_wire(c: pb::ConfState) -> Result<eraftpb::ConfState, RaftWireError> {
     for ids in [&c.voters, &c.learners, &c.voters_outgoing, &c.learners_next] {
         bounded("servers of a configuration", ids.len(), MAX_SERVERS)?;
         if ids.contains(&0) {
@@ -311,7 +316,7 @@ pub(crate) fn hard_state_from_wire(h: &pb::HardState) -> eraftpb::HardState {
 }
 
 /// Decodes an entry's configuration change. Empty bytes mean leaving a joint configuration.
-pub(crate) fn conf_change_from_bytes(bytes: &[u8]) -> Result<eraftpb::ConfChangeV2, WireError> {
+pub(crate) fn conf_change_from_bytes(bytes: &[u8]) -> Result<eraftpb::ConfChangeV2, RaftWireError> {
     use eraftpb::{ConfChangeTransition as Transition, ConfChangeType as Kind};
     let change: pb::ConfChange = decode("configuration change", bytes)?;
     let mut out = eraftpb::ConfChangeV2::default();

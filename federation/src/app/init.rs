@@ -3,23 +3,23 @@
 //! `init` creates the storage, not `run`, so that a server that lost its storage never founds a second federation with the
 //! same id.
 
-use super::data_dir::{Directory, Identity, make_empty};
+use super::data_dir::{ServerDirectory, ServerIdentity, ensure_empty_dir};
 use crate::args::InitArgs;
-use crate::identity::pki::Pki;
+use crate::identity::pki::ServerPki;
 use crate::replication::memory_limit;
-use crate::replication::state_machine::Machine;
+use crate::replication::state_machine::FederationMachine;
 use crate::replication::writer::command;
 use anyhow::{Context, bail};
 use sealane_core::command::Action;
 use sealane_core::identity::{FederationId, Principal, ServerId};
 use sealane_core::name::ServiceAccount;
 use sealane_core::reply::Reply;
-use sealane_core::state::Limits;
-use sealane_federation_consensus::open::{Bootstrap, Config, open};
+use sealane_core::state::CatalogLimits;
+use sealane_federation_consensus::open::{BootstrapMode, ReplicaConfig, open};
 use sealane_federation_consensus::replica::Replica;
-use sealane_federation_consensus::transport::{Link, Transport};
+use sealane_federation_consensus::transport::{RaftTransport, ReplicaLink};
 use sealane_proto::peer::v1::RaftMessage;
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use sealane_trust::clock;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,9 +29,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-const FIRST: ServerId = ServerId(1);
+const FIRST_SERVER_ID: ServerId = ServerId(1);
 /// How long the only voter may take to elect itself and commit three commands.
-const PATIENCE: Duration = Duration::from_secs(30);
+const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a federation with this server as its first member.
 ///
@@ -39,22 +39,22 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Fails if a directory is not empty or cannot be written.
 pub async fn init(args: InitArgs) -> anyhow::Result<()> {
     args.addresses.check()?;
-    make_empty(&args.dir, None)?;
-    make_empty(&args.admin_out, None)?;
+    ensure_empty_dir(&args.dir, None)?;
+    ensure_empty_dir(&args.admin_out, None)?;
     let federation = FederationId(sealane_trust::random()?);
-    let pki = Pki::found(&args.dir, &args.trust_domain, FIRST)?;
-    let identity = Identity {
+    let pki = ServerPki::create(&args.dir, &args.trust_domain, FIRST_SERVER_ID)?;
+    let identity = ServerIdentity {
         federation,
         trust_domain: args.trust_domain,
-        server: FIRST,
+        server: FIRST_SERVER_ID,
         address: args.addresses.address,
         status_address: args.addresses.status_address,
         peers: BTreeMap::new(),
     };
-    let directory = Directory { path: args.dir, identity };
-    let voters = BTreeSet::from([FIRST]);
-    let replica = open_alone(&directory, Bootstrap::Found { voters }).await?;
-    let founded = timeout(PATIENCE, found(&replica, &directory.identity)).await;
+    let directory = ServerDirectory { path: args.dir, identity };
+    let voters = BTreeSet::from([FIRST_SERVER_ID]);
+    let replica = open_without_peers(&directory, BootstrapMode::Found { voters }).await?;
+    let founded = timeout(INIT_TIMEOUT, commit_founding_commands(&replica, &directory.identity)).await;
     replica.shutdown().await;
     founded.context("the new federation did not write its first command in time: the disk may be slow")??;
     write_context(&args.admin_out, &pki, &directory.identity)?;
@@ -69,29 +69,32 @@ pub async fn init(args: InitArgs) -> anyhow::Result<()> {
 }
 
 /// Opens the storage without peers.
-pub(super) async fn open_alone(
-    directory: &Directory,
-    bootstrap: Bootstrap,
-) -> anyhow::Result<Replica<Machine>> {
+pub(super) async fn open_without_peers(
+    directory: &ServerDirectory,
+    bootstrap: BootstrapMode,
+) -> anyhow::Result<Replica<FederationMachine>> {
     let me = &directory.identity;
-    let config = Config::new(directory.storage(), me.server, me.federation);
+    let config = ReplicaConfig::new(directory.storage(), me.server, me.federation);
     let opened = tokio::task::spawn_blocking(move || {
-        open::<Machine>(&config, &bootstrap, |link| Arc::new(Nobody(link)))
+        open::<FederationMachine>(&config, &bootstrap, |link| Arc::new(NullTransport(link)))
     });
     Ok(opened.await??)
 }
 
-async fn found(replica: &Replica<Machine>, me: &Identity) -> anyhow::Result<()> {
+async fn commit_founding_commands(
+    replica: &Replica<FederationMachine>,
+    me: &ServerIdentity,
+) -> anyhow::Result<()> {
     let mut status = replica.status();
     status.wait_for(|s| s.is_leader()).await.context("the replica stopped")?;
     let by = || Some(Principal::Server(me.server));
     let (federation, trust_domain) = (me.federation, me.trust_domain.clone());
-    let limits = Limits::default();
+    let limits = CatalogLimits::default();
     let (address, status_address) = (me.address.clone(), me.status_address.clone());
     for action in [
         Action::Found { federation, trust_domain, limits },
         Action::PutServer { id: me.server, address, status_address },
-        Action::PutCapacity { id: me.server, bytes: memory_limit::for_state() },
+        Action::PutCapacity { id: me.server, bytes: memory_limit::state_capacity() },
     ] {
         match replica.propose(command(clock::now(), by(), action)?).await?.1 {
             Reply::Done => {}
@@ -114,20 +117,20 @@ struct ServerAddresses {
     status: String,
 }
 
-pub(super) fn write_context(out: &Path, pki: &Pki, me: &Identity) -> anyhow::Result<()> {
+pub(super) fn write_context(out: &Path, pki: &ServerPki, me: &ServerIdentity) -> anyhow::Result<()> {
     pki.write_admin(out, &ServiceAccount::parse("root")?)?;
     let context = ContextFile {
         federation: me.federation.to_string(),
         trust_domain: me.trust_domain.to_string(),
         servers: vec![ServerAddresses { grpc: me.address.clone(), status: me.status_address.clone() }],
     };
-    Ok(file::write(&out.join("context.json"), &serde_json::to_vec_pretty(&context)?, Access::Public)?)
+    Ok(file::write(&out.join("context.json"), &serde_json::to_vec_pretty(&context)?, FileAccess::Public)?)
 }
 
 /// The transport of a replica that is opened only to write its storage.
-struct Nobody(Link);
+struct NullTransport(ReplicaLink);
 
-impl Transport for Nobody {
+impl RaftTransport for NullTransport {
     fn send(&self, to: ServerId, _: RaftMessage) {
         self.0.unreachable(to);
     }

@@ -3,17 +3,17 @@
 //! The key is saved before the token is consumed. A join that lost its reply or was interrupted can then be retried, because
 //! the federation knows which key consumed the token.
 
-use super::data_dir::{Directory, Identity, STORAGE, make_empty};
-use super::init::open_alone;
+use super::data_dir::{STORAGE_DIR, ServerDirectory, ServerIdentity, ensure_empty_dir};
+use super::init::open_without_peers;
 use crate::args::JoinArgs;
-use crate::identity::pki::Pki;
+use crate::identity::pki::ServerPki;
 use anyhow::{Context, bail};
 use sealane_core::identity::ServerId;
-use sealane_federation_consensus::open::Bootstrap;
+use sealane_federation_consensus::open::BootstrapMode;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_proto::federation::v1::{JoinReply, JoinRequest, JoinedServer, join_reply::Joined};
-use sealane_runtime::error_text::causes;
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::error_text::error_chain;
+use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_runtime::key_file;
 use sealane_trust::CertificateDer;
@@ -27,12 +27,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-const MAX_TOKEN: u64 = 16 * 1024;
+const MAX_TOKEN_BYTES: u64 = 16 * 1024;
 /// A marker file in `pki` that exists while the storage is being created. While it exists, no server has run on that
 /// storage.
-const UNFINISHED: &str = "joining";
+const JOIN_IN_PROGRESS_MARKER: &str = "joining";
 /// Timeout for the join request to one server.
-const PATIENCE: Duration = Duration::from_secs(15);
+const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Adds this server to an existing federation.
 ///
@@ -50,15 +50,15 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     if server.try_exists().with_context(|| format!("cannot read {}", args.dir.display()))? {
         bail!("{} already contains a server: start it with `run`", args.dir.display());
     }
-    let unfinished = args.dir.join("pki").join(UNFINISHED);
-    let storage = args.dir.join(STORAGE);
+    let unfinished = args.dir.join("pki").join(JOIN_IN_PROGRESS_MARKER);
+    let storage = args.dir.join(STORAGE_DIR);
     if unfinished.exists() && storage.exists() {
         std::fs::remove_dir_all(&storage).with_context(|| format!("cannot remove {}", storage.display()))?;
     }
-    make_empty(&args.dir, Some(Path::new("pki")))?;
-    let key = kept_key(&args.dir)?;
+    ensure_empty_dir(&args.dir, Some(Path::new("pki")))?;
+    let key = load_or_create_key(&args.dir)?;
     let csr = Csr::create(&key)?;
-    let reply = ask_each(&token, &csr).await?;
+    let reply = join_via_each_server(&token, &csr).await?;
     let Some(Joined::Server(joined)) = reply.joined else {
         bail!(
             "the federation did not admit this process as a server: this is a bug in Sealane, please report it"
@@ -66,13 +66,13 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     };
     let id = ServerId(joined.id);
     let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let pki = Pki::join(&args.dir, key, chain, id)?;
+    let pki = ServerPki::join(&args.dir, key, chain, id)?;
     if pki.root_hash() != token.root_hash {
         bail!(
             "the federation's root certificate does not match the one pinned in the join token: do not use this token"
         );
     }
-    let peers = known(&joined);
+    let peers = peer_addresses(&joined);
     // Only a warning: a server that lost its disk rejoins at the same address with a new id.
     if let Some((other, address)) = peers.iter().find(|(_, address)| **address == args.addresses.address) {
         tracing::warn!(
@@ -81,7 +81,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
              server its own --address"
         );
     }
-    let identity = Identity {
+    let identity = ServerIdentity {
         federation: token.federation,
         trust_domain: pki.issuer.trust_domain().clone(),
         server: id,
@@ -89,29 +89,29 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
         status_address: args.addresses.status_address,
         peers,
     };
-    let directory = Directory { path: args.dir, identity };
-    file::write(&unfinished, b"", Access::Private)?;
-    open_alone(&directory, Bootstrap::Join).await?.shutdown().await;
+    let directory = ServerDirectory { path: args.dir, identity };
+    file::write(&unfinished, b"", FileAccess::Private)?;
+    open_without_peers(&directory, BootstrapMode::Join).await?.shutdown().await;
     directory.store()?;
     std::fs::remove_file(&unfinished).with_context(|| format!("cannot remove {}", unfinished.display()))?;
     tracing::info!(server = %id, dir = %directory.path.display(), "joined the federation: start this server with `run`");
     Ok(())
 }
 
-fn known(joined: &JoinedServer) -> crate::replication::peers::Known {
+fn peer_addresses(joined: &JoinedServer) -> crate::replication::peers::ServerAddressMap {
     joined.peers.iter().map(|p| (ServerId(p.id), p.address.clone())).collect()
 }
 
 fn read_token(path: &Path) -> anyhow::Result<JoinToken> {
     let text = match path == Path::new("-") {
-        true => file::read_stdin_text(MAX_TOKEN)?,
-        false => file::read_private_text(path, MAX_TOKEN)?,
+        true => file::read_stdin_text(MAX_TOKEN_BYTES)?,
+        false => file::read_private_text(path, MAX_TOKEN_BYTES)?,
     };
     Ok(text.parse()?)
 }
 
 /// Loads the key of an earlier attempt, or creates and saves one.
-fn kept_key(dir: &Path) -> anyhow::Result<PrivateKey> {
+fn load_or_create_key(dir: &Path) -> anyhow::Result<PrivateKey> {
     let path = dir.join("pki").join("issuer.key");
     if path.exists() {
         return Ok(key_file::read(&path)?);
@@ -123,7 +123,7 @@ fn kept_key(dir: &Path) -> anyhow::Result<PrivateKey> {
 }
 
 /// Tries each server in the token. Any server can consume the token, but only one with the root key can admit a server.
-async fn ask_each(token: &JoinToken, csr: &Csr) -> anyhow::Result<JoinReply> {
+async fn join_via_each_server(token: &JoinToken, csr: &Csr) -> anyhow::Result<JoinReply> {
     let mut refusals = Vec::new();
     for endpoint in &token.endpoints {
         let policy = Arc::new(PinnedRoot::new(token.root_hash));
@@ -131,12 +131,14 @@ async fn ask_each(token: &JoinToken, csr: &Csr) -> anyhow::Result<JoinReply> {
         let channel = channel(std::slice::from_ref(endpoint), tls, &DialOptions::default())?;
         let request =
             JoinRequest { secret: token.secret().to_vec(), csr: csr.der().to_vec(), projected: None };
-        match timeout(PATIENCE, EnrollClient::new(channel).join(request)).await {
+        match timeout(JOIN_REQUEST_TIMEOUT, EnrollClient::new(channel).join(request)).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
             // A transport error already names the server.
-            Ok(Err(status)) if status.source().is_some() => refusals.push(causes(&status)),
-            Ok(Err(status)) => refusals.push(format!("{endpoint}: {}", causes(&status))),
-            Err(_) => refusals.push(format!("{endpoint}: no response within {} s", PATIENCE.as_secs())),
+            Ok(Err(status)) if status.source().is_some() => refusals.push(error_chain(&status)),
+            Ok(Err(status)) => refusals.push(format!("{endpoint}: {}", error_chain(&status))),
+            Err(_) => {
+                refusals.push(format!("{endpoint}: no response within {} s", JOIN_REQUEST_TIMEOUT.as_secs()))
+            }
         }
     }
     bail!("no server of the federation admitted this one:\n  {}", refusals.join("\n  "))

@@ -3,10 +3,10 @@
 //! Invariant: every server with a record was once a raft member. So a recorded server that is not a member was removed, and
 //! the leader deletes its record. The next leader thereby completes a half-finished removal.
 
-use super::data_dir::Identity;
-use crate::context::Serving;
+use super::data_dir::ServerIdentity;
+use crate::context::ServerContext;
 use crate::replication::memory_limit;
-use sealane_core::command::{Action, CAPACITY};
+use sealane_core::command::{Action, CAPACITY_VERSION};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::state::State;
 use sealane_proto::servers::v1::servers_client::ServersClient;
@@ -18,38 +18,42 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 
 /// The interval between membership checks.
-const PAUSE: Duration = Duration::from_millis(500);
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for one `AddServer` request. The leader replies only after this server has caught up.
-const PATIENCE: Duration = Duration::from_secs(65);
+const ADD_SERVER_TIMEOUT: Duration = Duration::from_secs(65);
 /// Timeout for asking one server whether this one is still a member.
-const ANSWER: Duration = Duration::from_secs(2);
+const MEMBERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps this server a voter with recorded addresses for as long as it runs. If the federation refuses or removes the
 /// server, sends the reason on `refused` and returns.
-pub(super) async fn settle(serving: Serving, me: Identity, refused: watch::Sender<Option<String>>) {
-    let (mut said, capacity) = (None, memory_limit::for_state());
+pub(super) async fn maintain_membership(
+    serving: ServerContext,
+    me: ServerIdentity,
+    refused: watch::Sender<Option<String>>,
+) {
+    let (mut said, capacity) = (None, memory_limit::state_capacity());
     loop {
         // Sleep first, so that the replica has loaded its disk before its status is read.
-        sleep(PAUSE).await;
+        sleep(MEMBERSHIP_POLL_INTERVAL).await;
         let status = serving.replica.status().borrow().clone();
-        let asked = match status.leader {
-            _ if !status.voters.contains(&serving.id) => ask_in(&serving, &me).await,
-            None => ask_whether_known(&serving, &me).await,
+        let reply = match status.leader {
+            _ if !status.voters.contains(&serving.id) => request_voter_status(&serving, &me).await,
+            None => check_still_member(&serving, &me).await,
             Some(leader) => {
-                let kept = keep_records(&serving, &me, capacity, leader).await;
+                let kept = reconcile_server_records(&serving, &me, capacity, leader).await;
                 kept.unwrap_or_else(|error| {
                     tracing::debug!(error, "cannot update the record of this server's addresses yet")
                 });
-                Asked::Taken
+                MembershipReply::Accepted
             }
         };
-        match asked {
-            Asked::Taken => said = None,
-            Asked::Refused(why) => {
+        match reply {
+            MembershipReply::Accepted => said = None,
+            MembershipReply::Refused(why) => {
                 refused.send_replace(Some(why));
                 return;
             }
-            Asked::NotYet(why) => {
+            MembershipReply::NotYet(why) => {
                 if said.as_ref() != Some(&why) {
                     tracing::warn!(reason = why, "this server has not been promoted to voter yet; retrying");
                     said = Some(why);
@@ -61,23 +65,23 @@ pub(super) async fn settle(serving: Serving, me: Identity, refused: watch::Sende
 
 /// Records this server's addresses and state capacity. On the leader, also deletes the records of servers that were removed,
 /// or lost before a recovery.
-async fn keep_records(
-    serving: &Serving,
-    me: &Identity,
+async fn reconcile_server_records(
+    serving: &ServerContext,
+    me: &ServerIdentity,
     capacity: u64,
     leader: ServerId,
 ) -> Result<(), String> {
-    if !recorded(&serving.state(), me) {
+    if !is_recorded(&serving.state(), me) {
         let (address, status_address) = (me.address.clone(), me.status_address.clone());
         write(serving, Action::PutServer { id: me.server, address, status_address }).await?;
     }
     let state = serving.state();
     let said = state.servers.get(&me.server).is_none_or(|server| server.capacity == capacity);
-    if !said && state.meta.cluster_version >= CAPACITY {
+    if !said && state.meta.cluster_version >= CAPACITY_VERSION {
         write(serving, Action::PutCapacity { id: me.server, bytes: capacity }).await?;
     }
     if leader == serving.id {
-        for id in serving.departed().await {
+        for id in serving.removed_but_recorded().await {
             write(serving, Action::RemoveServer { id }).await?;
             tracing::info!(server = %id, "deleted the record of a server that is no longer a member");
         }
@@ -85,72 +89,81 @@ async fn keep_records(
     Ok(())
 }
 
-async fn write(serving: &Serving, action: Action) -> Result<(), String> {
+async fn write(serving: &ServerContext, action: Action) -> Result<(), String> {
     let written = serving.writer.write(Some(Principal::Server(serving.id)), action).await;
     written.map(drop).map_err(|e| e.to_string())
 }
 
-fn recorded(state: &State, me: &Identity) -> bool {
+fn is_recorded(state: &State, me: &ServerIdentity) -> bool {
     let known = state.servers.get(&me.server);
     known.is_some_and(|s| s.address == me.address && s.status_address == me.status_address)
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Asked {
-    Taken,
+enum MembershipReply {
+    Accepted,
     Refused(String),
     NotYet(String),
 }
 
 /// The ids of all other servers that this server knows.
-fn others(serving: &Serving, me: &Identity) -> BTreeSet<ServerId> {
+fn others(serving: &ServerContext, me: &ServerIdentity) -> BTreeSet<ServerId> {
     let recorded = serving.state().servers.keys().copied().collect::<BTreeSet<ServerId>>();
     recorded.into_iter().chain(me.peers.keys().copied()).filter(|id| *id != serving.id).collect()
 }
 
 /// Asks every other server to add this one as a voter. Only the leader does.
-async fn ask_in(serving: &Serving, me: &Identity) -> Asked {
+async fn request_voter_status(serving: &ServerContext, me: &ServerIdentity) -> MembershipReply {
     let mut reason = "no other server is known".to_owned();
     for id in others(serving, me) {
         let Ok(channel) = serving.peers.channel(id) else { continue };
         let (address, status_address) = (me.address.clone(), me.status_address.clone());
         let request = AddServerRequest { address, status_address };
-        match answer(id, PATIENCE, ServersClient::new(channel).add_server(request)).await {
-            Asked::NotYet(why) => reason = why,
+        match await_membership_reply(id, ADD_SERVER_TIMEOUT, ServersClient::new(channel).add_server(request))
+            .await
+        {
+            MembershipReply::NotYet(why) => reason = why,
             decided => return decided,
         }
     }
-    Asked::NotYet(reason)
+    MembershipReply::NotYet(reason)
 }
 
 /// Checks whether a voter without a leader was removed while it was paused or partitioned. It would then receive no messages
 /// and campaign forever. Servers that know of the removal refuse all its requests.
-async fn ask_whether_known(serving: &Serving, me: &Identity) -> Asked {
+async fn check_still_member(serving: &ServerContext, me: &ServerIdentity) -> MembershipReply {
     for id in others(serving, me) {
         let Ok(channel) = serving.peers.channel(id) else { continue };
         let anything = UnderstandsRequest {};
-        if let refused @ Asked::Refused(_) =
-            answer(id, ANSWER, ServersClient::new(channel).understands(anything)).await
+        if let refused @ MembershipReply::Refused(_) = await_membership_reply(
+            id,
+            MEMBERSHIP_CHECK_TIMEOUT,
+            ServersClient::new(channel).understands(anything),
+        )
+        .await
         {
             return refused;
         }
     }
-    Asked::Taken
+    MembershipReply::Accepted
 }
 
-async fn answer<T>(
+async fn await_membership_reply<T>(
     id: ServerId,
-    patience: Duration,
-    question: impl Future<Output = Result<Response<T>, Status>>,
-) -> Asked {
-    match timeout(patience, question).await {
-        Ok(Ok(_)) => Asked::Taken,
+    deadline: Duration,
+    request: impl Future<Output = Result<Response<T>, Status>>,
+) -> MembershipReply {
+    match timeout(deadline, request).await {
+        Ok(Ok(_)) => MembershipReply::Accepted,
         Ok(Err(status)) if status.code() == Code::PermissionDenied => {
-            Asked::Refused(status.message().to_owned())
+            MembershipReply::Refused(status.message().to_owned())
         }
-        Ok(Err(status)) => {
-            Asked::NotYet(format!("server {id}: {}", sealane_runtime::error_text::causes(&status)))
+        Ok(Err(status)) => MembershipReply::NotYet(format!(
+            "server {id}: {}",
+            sealane_runtime::error_text::error_chain(&status)
+        )),
+        Err(_) => {
+            MembershipReply::NotYet(format!("server {id}: no response within {} s", deadline.as_secs()))
         }
-        Err(_) => Asked::NotYet(format!("server {id}: no response within {} s", patience.as_secs())),
     }
 }

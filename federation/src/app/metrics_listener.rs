@@ -1,6 +1,6 @@
 //! Serves metrics over plain HTTP for a scraper on the same machine.
 
-use crate::context::{Serving, scrape};
+use crate::context::{ServerContext, scrape};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -16,14 +16,14 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum concurrent connections; more wait. With [`HEADER_READ_TIMEOUT`] this bounds how long idle connections can delay a
 /// scraper.
-const CONNECTIONS: usize = 512;
+const MAX_METRICS_CONNECTIONS: usize = 512;
 /// Maximum lifetime of one connection.
-const LIFE: Duration = Duration::from_secs(60);
-const HEAD: Duration = Duration::from_secs(2);
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves metrics until `stop` is cancelled.
-pub(super) async fn serve(listener: TcpListener, serving: Serving, stop: CancellationToken) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS));
+pub(super) async fn serve(listener: TcpListener, serving: ServerContext, stop: CancellationToken) {
+    let permits = Arc::new(Semaphore::new(MAX_METRICS_CONNECTIONS));
     loop {
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
@@ -41,18 +41,18 @@ pub(super) async fn serve(listener: TcpListener, serving: Serving, stop: Cancell
         tokio::spawn(async move {
             let _permit = permit;
             let service = service_fn(move |request| {
-                let response = answer(&serving, &request);
+                let response = handle_request(&serving, &request);
                 async move { Ok::<_, Infallible>(response) }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
-            http.timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(16 * 1024);
+            http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(16 * 1024);
             // Ignore errors: the scraper reconnects.
-            let _ = timeout(LIFE, http.serve_connection(TokioIo::new(stream), service)).await;
+            let _ = timeout(MAX_CONNECTION_AGE, http.serve_connection(TokioIo::new(stream), service)).await;
         });
     }
 }
 
-fn answer(serving: &Serving, request: &Request<Incoming>) -> Response<axum::body::Body> {
+fn handle_request(serving: &ServerContext, request: &Request<Incoming>) -> Response<axum::body::Body> {
     let (status, body) = match (request.method(), request.uri().path()) {
         (&Method::GET, "/metrics") => (StatusCode::OK, scrape(serving)),
         (&Method::GET, "/livez") => (StatusCode::OK, "ok\n".to_owned()),

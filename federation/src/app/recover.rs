@@ -1,11 +1,11 @@
 //! `recover`: builds a single-server federation from the last surviving disk.
 
-use super::data_dir::Directory;
+use super::data_dir::ServerDirectory;
 use crate::args::RecoverArgs;
-use crate::replication::state_machine::Machine;
+use crate::replication::state_machine::FederationMachine;
 use anyhow::bail;
-use sealane_federation_consensus::open::Config;
-use sealane_federation_consensus::recover::{Skipped, force_new_cluster};
+use sealane_federation_consensus::open::ReplicaConfig;
+use sealane_federation_consensus::recover::{SkippedCommand, force_new_cluster};
 
 /// Recovers the federation from one server's directory.
 ///
@@ -15,14 +15,15 @@ pub async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
     if !args.force_new_cluster {
         bail!("pass --force-new-cluster to confirm that all other servers are removed from this federation");
     }
-    let directory = Directory::load(&args.dir)?;
+    let directory = ServerDirectory::load(&args.dir)?;
     let me = &directory.identity;
-    let config = Config::new(directory.storage(), me.server, me.federation);
-    let report = tokio::task::spawn_blocking(move || force_new_cluster::<Machine>(&config)).await??;
+    let config = ReplicaConfig::new(directory.storage(), me.server, me.federation);
+    let report =
+        tokio::task::spawn_blocking(move || force_new_cluster::<FederationMachine>(&config)).await??;
     for damage in &report.damage {
         tracing::warn!(damage, "skipped damaged data");
     }
-    for Skipped { index, what, why } in &report.skipped {
+    for SkippedCommand { index, what, why } in &report.skipped {
         tracing::warn!(
             entry = index,
             lost = what,
@@ -31,7 +32,7 @@ pub async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
         );
     }
     tracing::info!(
-        base = report.base,
+        base = report.newest_intact_state,
         last = report.last,
         kept_in = %report.kept_in.display(),
         "recovered the federation: start this server with `run`, and never again start another server of the old \

@@ -3,18 +3,18 @@
 //! Invariant: nothing is written until the whole backup is verified and the root key matches its federation. New revisions
 //! have a later generation than any sent before, so that agents recognize the restore.
 
-use super::data_dir::{Directory, Identity, make_empty};
+use super::data_dir::{ServerDirectory, ServerIdentity, ensure_empty_dir};
 use super::init::write_context;
 use crate::args::RestoreArgs;
-use crate::backup::Backup;
-use crate::identity::pki::{Pki, found_root};
+use crate::backup::VerifiedBackup;
+use crate::identity::pki::{ServerPki, create_root};
 use anyhow::{Context, Result};
 use sealane_core::identity::FederationId;
-use sealane_federation_consensus::open::Config;
-use sealane_federation_consensus::restore::begin_with;
+use sealane_federation_consensus::open::ReplicaConfig;
+use sealane_federation_consensus::restore::create_restored_storage;
 use sealane_runtime::{file, key_file};
 use sealane_trust::clock;
-use sealane_trust::issue::Authority;
+use sealane_trust::issue::CertificateAuthority;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -22,7 +22,7 @@ use std::path::Path;
 const MAX_CONTEXT_BYTES: u64 = 1024 * 1024;
 
 /// The warning about revocations made after the backup.
-const UNKNOWN_REVOCATIONS: &str = "the backup cannot know what was revoked after it was taken. Removed clusters, replaced \
+const UNKNOWN_REVOCATIONS_WARNING: &str = "the backup cannot know what was revoked after it was taken. Removed clusters, replaced \
     agent keys and dropped roots are revoked again when an agent that knows of them connects. If no such agent is left, they \
     count again: check `sealane clusters`, and repeat `sealane cluster remove`. No agent knows of later changes to which \
     clusters may join by their issuer's tokens: repeat those";
@@ -31,29 +31,29 @@ const UNKNOWN_REVOCATIONS: &str = "the backup cannot know what was revoked after
 ///
 /// # Errors
 /// Fails if the key does not belong to the backup's federation, or a directory is not empty or cannot be written.
-pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
+pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
     args.addresses.check()?;
-    let root = root_of(&args, &backup)?;
-    let Backup { mut machine, taken, .. } = backup;
-    make_empty(&args.dir, None)?;
+    let root = root_authority(&args, &backup)?;
+    let VerifiedBackup { mut machine, taken, .. } = backup;
+    ensure_empty_dir(&args.dir, None)?;
     // The administrator's old context usually outlives the servers. It is replaced; any other content is refused.
     if args.new_identity || !is_context_of(&args.admin_out, machine.state.meta.federation) {
-        make_empty(&args.admin_out, None)?;
+        ensure_empty_dir(&args.admin_out, None)?;
     }
     let (address, status_address) = (args.addresses.address, args.addresses.status_address);
-    let server = machine.state.begin_anew(clock::now(), address.clone(), status_address.clone());
+    let server = machine.state.restore_to_new_server(clock::now(), address.clone(), status_address.clone());
     if args.new_identity {
         machine.state.meta.federation = FederationId(sealane_trust::random()?);
     }
     let meta = &machine.state.meta;
     let (federation, trust_domain, revision) = (meta.federation, meta.trust_domain.clone(), meta.revision);
     let members = machine.state.by_name.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let pki = Pki::found_under(&args.dir, &root, server)?;
+    let pki = ServerPki::create_under_root(&args.dir, &root, server)?;
     let identity =
-        Identity { federation, trust_domain, server, address, status_address, peers: BTreeMap::new() };
-    let directory = Directory { path: args.dir, identity };
-    let config = Config::new(directory.storage(), server, federation);
-    tokio::task::spawn_blocking(move || begin_with(&config, &machine, revision.index)).await??;
+        ServerIdentity { federation, trust_domain, server, address, status_address, peers: BTreeMap::new() };
+    let directory = ServerDirectory { path: args.dir, identity };
+    let config = ReplicaConfig::new(directory.storage(), server, federation);
+    tokio::task::spawn_blocking(move || create_restored_storage(&config, &machine, revision.index)).await??;
     write_context(&args.admin_out, &pki, &directory.identity)?;
     directory.store()?;
     tracing::info!(
@@ -66,7 +66,7 @@ pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
         "restored the federation: start this server with `run`, then add more servers with `join`"
     );
     if !args.new_identity {
-        tracing::warn!(taken = clock::rfc3339(taken), members, "{UNKNOWN_REVOCATIONS}");
+        tracing::warn!(taken = clock::rfc3339(taken), members, "{UNKNOWN_REVOCATIONS_WARNING}");
     }
     Ok(())
 }
@@ -79,11 +79,11 @@ fn is_context_of(directory: &Path, federation: FederationId) -> bool {
 }
 
 /// The root CA for the new servers: the backup's own, whose key the caller must supply, or a new one for a clone.
-fn root_of(args: &RestoreArgs, backup: &Backup) -> Result<Authority> {
+fn root_authority(args: &RestoreArgs, backup: &VerifiedBackup) -> Result<CertificateAuthority> {
     let Some(path) = &args.root_key else {
-        return Ok(found_root(&backup.machine.state.meta.trust_domain)?);
+        return Ok(create_root(&backup.machine.state.meta.trust_domain)?);
     };
     let key = key_file::read(path)?;
-    Authority::new(backup.roots.clone(), key)
+    CertificateAuthority::new(backup.roots.clone(), key)
         .with_context(|| format!("{} is not the root key of the federation in this backup", path.display()))
 }

@@ -1,27 +1,27 @@
 //! Starts and stops a server's tasks and listeners.
 
-use super::data_dir::Directory;
+use super::data_dir::ServerDirectory;
 use super::{membership, metrics_listener};
-use crate::context::{self, Serving};
-use crate::history::History;
-use crate::identity::jwks::Issuers;
-use crate::identity::pki::{LEAST_BETWEEN, LOOK, MEMBER_VALIDITY, Pki};
-use crate::lease::{Leasing, LeasingParts};
-use crate::metrics::Metrics;
-use crate::publish::Publisher;
-use crate::replication::peers::Peers;
-use crate::replication::state_machine::Machine;
-use crate::replication::writer::Writer;
+use crate::context::{self, ServerContext};
+use crate::history::ChangeHistory;
+use crate::identity::jwks::JwksCache;
+use crate::identity::pki::{MEMBER_CERT_TTL, MIN_RENEWAL_INTERVAL, RENEWAL_POLL_INTERVAL, ServerPki};
+use crate::lease::{LeaseManager, LeaseManagerParts};
+use crate::metrics::ServerMetrics;
+use crate::publish::ViewPublisher;
+use crate::replication::peers::PeerChannels;
+use crate::replication::state_machine::FederationMachine;
+use crate::replication::writer::CommandWriter;
 use crate::rest;
 use crate::rpc;
-use crate::summaries::problem_cache::Found;
-use crate::summaries::{Summaries, SummariesParts};
+use crate::summaries::problem_cache::ProblemCache;
+use crate::summaries::{SummaryService, SummaryServiceParts};
 use crate::web;
 use sealane_core::identity::Principal;
 use sealane_core::state::State;
 use sealane_federation_consensus::NodeConfig;
 use sealane_federation_consensus::WalConfig;
-use sealane_federation_consensus::open::{Bootstrap, Config, open};
+use sealane_federation_consensus::open::{BootstrapMode, ReplicaConfig, open};
 use sealane_federation_consensus::replica::Replica;
 use sealane_federation_consensus::transport::grpc::GrpcTransport;
 use sealane_proto::federation::v1::admin_server::AdminServer;
@@ -31,12 +31,12 @@ use sealane_proto::federation::v1::enroll_server::EnrollServer;
 use sealane_proto::peer::v1::peer_server::PeerServer;
 use sealane_proto::servers::v1::servers_server::ServersServer;
 use sealane_runtime::acceptor::revocation::Revocations;
-use sealane_runtime::acceptor::{Acceptor, Limits};
+use sealane_runtime::acceptor::{AcceptorLimits, BoundedAcceptor};
 use sealane_runtime::grpc::{serve, serve_http};
 use sealane_trust::clock;
 use sealane_trust::svid::Svid;
-use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, ClientAuth, FederationPeers, server_config};
-use sealane_trust::verify::{Expiry, RENEW_GRACE};
+use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, ClientAuth, TrustDomainPolicy, server_config};
+use sealane_trust::verify::{ExpiryPolicy, RENEWAL_GRACE_PERIOD};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,24 +49,24 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Timeout for transferring leadership at shutdown.
-const HAND_OVER: Duration = Duration::from_secs(5);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed member's connections stay open, so that it can receive the removal error.
-pub(super) const FAREWELL: Duration = Duration::from_secs(1);
+pub(super) const REVOCATION_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A server's bound listeners.
 #[derive(Debug)]
-pub struct Listeners {
+pub struct ServerListeners {
     /// The gRPC listener for servers, agents and administrators.
-    pub grpc: TcpListener,
+    pub grpc_acceptor: TcpListener,
     /// The status API listener.
-    pub status: TcpListener,
+    pub status_acceptor: TcpListener,
     /// The plain HTTP metrics listener.
     pub metrics: TcpListener,
 }
 
 /// A handle to a running server.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningServer {
     /// The gRPC listen address.
     pub address: SocketAddr,
     /// The listen address of the status API.
@@ -76,7 +76,7 @@ pub struct Running {
     /// The listen address of the web UI with sign-in, if enabled.
     pub web_address: Option<SocketAddr>,
     /// The state shared by request handlers.
-    pub serving: Serving,
+    pub serving: ServerContext,
     tasks: TaskTracker,
     /// The reason, once the federation refuses this server.
     refused: watch::Receiver<Option<String>>,
@@ -84,7 +84,7 @@ pub struct Running {
     stop: CancellationToken,
 }
 
-impl Running {
+impl RunningServer {
     /// Waits until this server fails, and returns the reason.
     pub async fn stopped(&mut self) -> String {
         let refused = async {
@@ -103,7 +103,7 @@ impl Running {
     /// Shuts down in order: agent streams, leadership, peer streams, listeners.
     pub async fn stop(self) {
         self.serving.drain.cancel();
-        if timeout(HAND_OVER, self.serving.replica.shutdown()).await.is_err() {
+        if timeout(LEADER_TRANSFER_TIMEOUT, self.serving.replica.shutdown()).await.is_err() {
             tracing::warn!("the replica did not stop in time");
         }
         self.serving.closing.cancel();
@@ -118,13 +118,13 @@ impl Running {
 ///
 /// # Errors
 /// Fails if the keys or storage cannot be loaded, or a listener cannot be opened.
-pub async fn start(directory: Directory, listeners: Listeners) -> anyhow::Result<Running> {
-    start_with(directory, listeners, Settings::default()).await
+pub async fn start(directory: ServerDirectory, listeners: ServerListeners) -> anyhow::Result<RunningServer> {
+    start_with(directory, listeners, ServerSettings::default()).await
 }
 
 /// The operator's settings for a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct ServerSettings {
     /// Raft sizes and timeouts.
     pub node: NodeConfig,
     /// Write-ahead log sizes.
@@ -134,13 +134,13 @@ pub struct Settings {
     /// An administrator's context whose certificate this server renews.
     pub renew_admin: Option<PathBuf>,
     /// The web UI listener with sign-in.
-    pub web: Option<web::Config>,
+    pub web: Option<web::WebListenerConfig>,
 }
 
-impl Default for Settings {
+impl Default for ServerSettings {
     fn default() -> Self {
         let (node, wal) = (NodeConfig::default(), WalConfig::default());
-        Settings { node, wal, certificate_ttl: MEMBER_VALIDITY, renew_admin: None, web: None }
+        ServerSettings { node, wal, certificate_ttl: MEMBER_CERT_TTL, renew_admin: None, web: None }
     }
 }
 
@@ -149,60 +149,73 @@ impl Default for Settings {
 /// # Errors
 /// Like [`start`], with explicit settings.
 pub async fn start_with(
-    directory: Directory,
-    listeners: Listeners,
-    settings: Settings,
-) -> anyhow::Result<Running> {
+    directory: ServerDirectory,
+    listeners: ServerListeners,
+    settings: ServerSettings,
+) -> anyhow::Result<RunningServer> {
     let (renew_admin, web) = (settings.renew_admin.clone(), settings.web.clone());
     let serving = assemble(&directory, settings).await?;
-    let (address, status_address) = (listeners.grpc.local_addr()?, listeners.status.local_addr()?);
+    let (address, status_address) =
+        (listeners.grpc_acceptor.local_addr()?, listeners.status_acceptor.local_addr()?);
     let metrics_address = listeners.metrics.local_addr()?;
     let (tasks, stop, revocations) = (TaskTracker::new(), CancellationToken::new(), Revocations::none());
     let router =
         sealane_federation_ui::router(rest::ui_authenticator(serving.clone()), rest::router(serving.clone()));
     let web =
         web.map(|config| web::open(config, serving.issuers.clone(), router.clone(), &stop)).transpose()?;
-    let web_address = web.as_ref().and_then(web::Web::address);
+    let web_address = web.as_ref().and_then(web::WebListener::address);
     tasks.spawn(serving.publisher.clone().follow(serving.replica.clone(), stop.clone()));
     tasks.spawn(serving.leasing.clone().run(stop.clone()));
-    tasks.spawn(until(stop.clone(), rest::problems::keep_looking(serving.clone())));
+    tasks.spawn(run_until_cancelled(stop.clone(), rest::problems::diagnosis_loop(serving.clone())));
     tasks.spawn(serving.history.clone().follow(serving.replica.clone(), stop.clone()));
-    tasks.spawn(until(stop.clone(), context::follow_leaders(serving.clone())));
-    tasks.spawn(until(stop.clone(), keep_leaf(serving.pki.clone())));
+    tasks.spawn(run_until_cancelled(stop.clone(), context::follow_leaders(serving.clone())));
+    tasks.spawn(run_until_cancelled(stop.clone(), renew_leaf_loop(serving.pki.clone())));
     if let Some(context) = renew_admin {
-        tasks.spawn(until(stop.clone(), keep_admin(serving.pki.clone(), context)));
+        tasks.spawn(run_until_cancelled(stop.clone(), renew_admin_loop(serving.pki.clone(), context)));
     }
-    tasks.spawn(until(stop.clone(), revoke(serving.clone(), revocations.clone())));
+    tasks.spawn(run_until_cancelled(
+        stop.clone(),
+        update_revocations_loop(serving.clone(), revocations.clone()),
+    ));
     let (refusing, refused) = watch::channel(None);
-    tasks.spawn(until(stop.clone(), membership::settle(serving.clone(), directory.identity, refusing)));
+    tasks.spawn(run_until_cancelled(
+        stop.clone(),
+        membership::maintain_membership(serving.clone(), directory.identity, refusing),
+    ));
     tasks.spawn(metrics_listener::serve(listeners.metrics, serving.clone(), stop.clone()));
-    tasks.spawn(serve(grpc(&serving, listeners.grpc, &revocations, &stop), routes(&serving)));
-    tasks.spawn(serve_http(status(&serving, listeners.status, &revocations, &stop), router));
+    tasks.spawn(serve(
+        grpc_acceptor(&serving, listeners.grpc_acceptor, &revocations, &stop),
+        routes(&serving),
+    ));
+    tasks
+        .spawn(serve_http(status_acceptor(&serving, listeners.status_acceptor, &revocations, &stop), router));
     if let Some(web) = web {
         let summaries = serving.summaries.clone();
-        tasks.spawn(web.serve(move |why| summaries.pages_closed(why)));
+        tasks.spawn(web.serve(move |why| summaries.set_ui_error(why)));
     }
-    Ok(Running { address, status_address, metrics_address, web_address, serving, tasks, refused, stop })
+    Ok(RunningServer { address, status_address, metrics_address, web_address, serving, tasks, refused, stop })
 }
 
-async fn until(stop: CancellationToken, task: impl Future<Output = ()>) {
+async fn run_until_cancelled(stop: CancellationToken, task: impl Future<Output = ()>) {
     tokio::select! {
         () = stop.cancelled() => {}
         () = task => {}
     }
 }
 
-async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<Serving> {
+async fn assemble(directory: &ServerDirectory, settings: ServerSettings) -> anyhow::Result<ServerContext> {
     let me = &directory.identity;
-    let pki = Arc::new(Pki::load(&directory.path, me.server)?.issuing_for(settings.certificate_ttl)?);
-    let peers = Peers::new(pki.identity.clone(), pki.bundle.clone(), me.peers.clone());
+    let pki = Arc::new(
+        ServerPki::load(&directory.path, me.server)?.with_certificate_ttl(settings.certificate_ttl)?,
+    );
+    let peers = PeerChannels::new(pki.identity.clone(), pki.bundle.clone(), me.peers.clone());
     let replica = open_replica(directory, &settings, peers.clone()).await?;
     peers.attach(replica.clone());
-    let metrics = Metrics::new();
-    let writer = Writer::new(replica.clone(), peers.clone(), metrics.clone());
-    let parts = LeasingParts { replica: replica.clone(), writer: writer.clone(), peers: peers.clone() };
-    let leasing = Leasing::new(parts);
-    let summaries = Summaries::new(SummariesParts {
+    let metrics = ServerMetrics::new();
+    let writer = CommandWriter::new(replica.clone(), peers.clone(), metrics.clone());
+    let parts = LeaseManagerParts { replica: replica.clone(), writer: writer.clone(), peers: peers.clone() };
+    let leasing = LeaseManager::new(parts);
+    let summaries = SummaryService::new(SummaryServiceParts {
         replica: replica.clone(),
         writer: writer.clone(),
         peers: peers.clone(),
@@ -210,51 +223,52 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         pki: pki.clone(),
         storage: directory.storage(),
     });
-    Ok(Serving::new(context::Parts {
+    Ok(ServerContext::new(context::ServerComponents {
         federation: me.federation,
         trust_domain: me.trust_domain.clone(),
         id: me.server,
         pki,
-        publisher: Publisher::new(replica.state().1.clone()),
+        publisher: ViewPublisher::new(replica.state().1.clone()),
         leasing,
         summaries,
-        found: Found::default(),
+        problem_cache: ProblemCache::default(),
         replica,
         writer,
         peers,
-        history: History::new(directory.history()),
-        issuers: Issuers::default(),
+        history: ChangeHistory::new(directory.history()),
+        issuers: JwksCache::default(),
         metrics,
-        reads: Arc::new(Semaphore::new(rest::READS)),
-        backups: Arc::new(Semaphore::new(rest::BACKUPS)),
+        reads: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_READS)),
+        backups: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_BACKUPS)),
         changes: Arc::new(Semaphore::new(1)),
-        began: (clock::now(), Instant::now()),
+        started_at: (clock::now(), Instant::now()),
         drain: CancellationToken::new(),
         closing: CancellationToken::new(),
     }))
 }
 
 async fn open_replica(
-    directory: &Directory,
-    settings: &Settings,
-    peers: Arc<Peers>,
-) -> anyhow::Result<Replica<Machine>> {
+    directory: &ServerDirectory,
+    settings: &ServerSettings,
+    peers: Arc<PeerChannels>,
+) -> anyhow::Result<Replica<FederationMachine>> {
     let me = &directory.identity;
-    let Settings { node, wal, .. } = settings.clone();
-    let config = Config { node, wal, ..Config::new(directory.storage(), me.server, me.federation) };
+    let ServerSettings { node, wal, .. } = settings.clone();
+    let config =
+        ReplicaConfig { node, wal, ..ReplicaConfig::new(directory.storage(), me.server, me.federation) };
     let runtime = Handle::current();
     let dial = Arc::new(move |server| peers.channel(server).ok());
     let opened = tokio::task::spawn_blocking(move || {
-        open::<Machine>(&config, &Bootstrap::Restart, |link| {
+        open::<FederationMachine>(&config, &BootstrapMode::Restart, |link| {
             Arc::new(GrpcTransport::new(link, dial, runtime))
         })
     });
     Ok(opened.await??)
 }
 
-fn routes(serving: &Serving) -> tonic::service::Routes {
+fn routes(serving: &ServerContext) -> tonic::service::Routes {
     let s = || serving.clone();
-    let max = rpc::MAX_REQUEST;
+    let max = rpc::MAX_REQUEST_BYTES;
     tonic::service::Routes::new(
         EnrollServer::new(rpc::EnrollService::new(s())).max_decoding_message_size(64 * 1024),
     )
@@ -265,45 +279,48 @@ fn routes(serving: &Serving) -> tonic::service::Routes {
     .add_service(PeerServer::new(rpc::PeerService::new(s())).max_decoding_message_size(4 * max))
 }
 
-fn grpc(
-    serving: &Serving,
+fn grpc_acceptor(
+    serving: &ServerContext,
     listener: TcpListener,
     revocations: &Revocations,
     stop: &CancellationToken,
-) -> Acceptor {
-    let grace = Expiry::Grace(RENEW_GRACE);
-    let policy = FederationPeers::principals(serving.pki.bundle.clone(), |_| true).with_expiry(grace);
-    Acceptor {
+) -> BoundedAcceptor {
+    let grace = ExpiryPolicy::Grace(RENEWAL_GRACE_PERIOD);
+    let policy = TrustDomainPolicy::principals(serving.pki.bundle.clone(), |_| true).with_expiry(grace);
+    BoundedAcceptor {
         listener,
         tls: server_config(&serving.pki.identity, ClientAuth::Optional(Arc::new(policy)), &[ALPN_H2]),
-        limits: Limits { farewell: FAREWELL, ..Limits::default() },
+        limits: AcceptorLimits {
+            revocation_grace_period: REVOCATION_GRACE_PERIOD,
+            ..AcceptorLimits::default()
+        },
         revocations: revocations.clone(),
         shutdown: stop.clone(),
     }
 }
 
-fn status(
-    serving: &Serving,
+fn status_acceptor(
+    serving: &ServerContext,
     listener: TcpListener,
     revocations: &Revocations,
     stop: &CancellationToken,
-) -> Acceptor {
-    let policy = FederationPeers::principals(serving.pki.bundle.clone(), |_| true);
+) -> BoundedAcceptor {
+    let policy = TrustDomainPolicy::principals(serving.pki.bundle.clone(), |_| true);
     let auth = ClientAuth::Optional(Arc::new(policy));
-    Acceptor {
+    BoundedAcceptor {
         listener,
         tls: server_config(&serving.pki.identity, auth, &[ALPN_H2, ALPN_HTTP1]),
-        limits: Limits { connections: 512, streams: 64, ..Limits::default() },
+        limits: AcceptorLimits { connections: 512, streams: 64, ..AcceptorLimits::default() },
         revocations: revocations.clone(),
         shutdown: stop.clone(),
     }
 }
 
 /// Renews this server's leaf certificate at half of its lifetime.
-async fn keep_leaf(pki: Arc<Pki>) {
+async fn renew_leaf_loop(pki: Arc<ServerPki>) {
     loop {
         let left = Duration::from_millis(pki.identity.current().half_life().since(clock::now()));
-        sleep(left.clamp(LEAST_BETWEEN, LOOK)).await;
+        sleep(left.clamp(MIN_RENEWAL_INTERVAL, RENEWAL_POLL_INTERVAL)).await;
         match pki.renew(clock::now()) {
             Ok(true) => tracing::info!(
                 not_after = clock::rfc3339(pki.identity.current().not_after),
@@ -316,7 +333,7 @@ async fn keep_leaf(pki: Arc<Pki>) {
 }
 
 /// Renews an administrator context's certificate at half of its lifetime.
-async fn keep_admin(pki: Arc<Pki>, context: PathBuf) {
+async fn renew_admin_loop(pki: Arc<ServerPki>, context: PathBuf) {
     loop {
         match pki.renew_admin(&context, clock::now()) {
             Ok(true) => {
@@ -327,12 +344,12 @@ async fn keep_admin(pki: Arc<Pki>, context: PathBuf) {
                 tracing::error!(context = %context.display(), %error, "cannot renew the administrator's certificate");
             }
         }
-        sleep(LOOK).await;
+        sleep(RENEWAL_POLL_INTERVAL).await;
     }
 }
 
 /// Keeps the revocation rule up to date, which closes the connections of removed members.
-async fn revoke(serving: Serving, revocations: Revocations) {
+async fn update_revocations_loop(serving: ServerContext, revocations: Revocations) {
     // Every membership change alters at least one of these numbers, because ids are never reused.
     let shape = |s: &State| {
         let used = s.tokens.values().filter(|t| t.consumed.is_some()).count();
@@ -344,7 +361,7 @@ async fn revoke(serving: Serving, revocations: Revocations) {
     loop {
         let state = serving.state();
         if known != Some(shape(&state)) {
-            sleep(FAREWELL).await;
+            sleep(REVOCATION_GRACE_PERIOD).await;
             // Reload the state, so that a member that joined during the sleep is not treated as removed.
             let state = serving.state();
             known = Some(shape(&state));
@@ -369,7 +386,7 @@ fn is_removed(state: &State, svid: &Svid, principal: Option<Principal>) -> bool 
         Some(Principal::Agent(name)) => {
             let id = svid.cluster_id;
             match state.cluster_named(&name).filter(|member| Some(member.id) == id) {
-                Some(member) => member.has_ended(svid.generation),
+                Some(member) => member.is_generation_revoked(svid.generation),
                 // A server that lags does not know the newest members yet.
                 None => id.is_none_or(|id| id.0 < state.meta.next_cluster),
             }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// A revocation that is in a checkpoint but not in the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Revocation {
+pub(crate) enum MissingRevocation {
     /// The cluster was removed.
     Cluster(ClusterName),
     /// The cluster was admitted again: its agent keys below this generation are revoked.
@@ -46,7 +46,7 @@ pub(crate) fn missing_revocations(
     state: &State,
     checkpoint: &Checkpoint,
     bundles: &[Bundle],
-) -> Vec<Revocation> {
+) -> Vec<MissingRevocation> {
     let meta = &state.meta;
     if checkpoint.federation != meta.federation.0 || checkpoint.generation >= meta.revision.generation {
         return Vec::new();
@@ -57,11 +57,11 @@ pub(crate) fn missing_revocations(
     let is_known = |c: &&Arc<Cluster>| c.id.0 < checkpoint.next_cluster && c.joined.0 <= checkpoint.time_ms;
     for cluster in state.clusters.values().filter(is_known) {
         match members.get(&cluster.id.0) {
-            None => missing.push(Revocation::Cluster(cluster.name.clone())),
+            None => missing.push(MissingRevocation::Cluster(cluster.name.clone())),
             Some(member) if member.joined_ms == cluster.joined.0 => {
                 missing.extend(newer_roots(cluster, member, checkpoint.time_ms, bundles));
                 if member.key_generation > cluster.generation {
-                    missing.push(Revocation::AgentKeys {
+                    missing.push(MissingRevocation::AgentKeys {
                         cluster: cluster.id,
                         generation: member.key_generation,
                     });
@@ -78,7 +78,7 @@ fn newer_roots(
     member: &CheckpointMember,
     time_ms: u64,
     bundles: &[Bundle],
-) -> Option<Revocation> {
+) -> Option<MissingRevocation> {
     // An agent that opened a session since then publishes its own bundle.
     let session = cluster.session.as_ref().filter(|session| session.opened.0 <= time_ms)?;
     let bundle = bundles.iter().find(|bundle| {
@@ -86,7 +86,7 @@ fn newer_roots(
             && cluster.bundle.as_ref().is_none_or(|restored| restored.sequence < bundle.sequence)
             && member.bundle_digest == digest::bundle(Some(*bundle))
     })?;
-    Some(Revocation::Roots {
+    Some(MissingRevocation::Roots {
         cluster: cluster.name.clone(),
         id: cluster.id,
         session: session.id,

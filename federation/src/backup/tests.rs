@@ -3,27 +3,30 @@ use proptest::prelude::*;
 use sealane_core::command::{Action, Command};
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ServiceAccount, TrustDomain};
-use sealane_core::state::Limits;
+use sealane_core::state::CatalogLimits;
 use sealane_proto::Wire;
 use std::sync::LazyLock;
 use tempfile::TempDir;
 
 const TAKEN: Millis = Millis(1_797_000_000_000);
 
-struct Made {
+struct BackupFixture {
     _dir: TempDir,
-    pki: Pki,
-    machine: Machine,
+    pki: ServerPki,
+    machine: FederationMachine,
 }
 
-impl Made {
+impl BackupFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let trust_domain = TrustDomain::parse("fed.test").unwrap();
-        let pki = Pki::found(dir.path(), &trust_domain, ServerId(1)).unwrap();
-        let mut machine = Machine::restore(std::iter::empty()).unwrap();
-        let found =
-            Action::Found { federation: FederationId([7; 16]), trust_domain, limits: Limits::default() };
+        let pki = ServerPki::create(dir.path(), &trust_domain, ServerId(1)).unwrap();
+        let mut machine = FederationMachine::restore(std::iter::empty()).unwrap();
+        let found = Action::Found {
+            federation: FederationId([7; 16]),
+            trust_domain,
+            limits: CatalogLimits::default(),
+        };
         let server = |n: u64| Action::PutServer {
             id: ServerId(n),
             address: format!("s{n}.example.org:7443"),
@@ -34,7 +37,7 @@ impl Made {
             let command = Command { min_version: 1, at: Millis(1), principal, action };
             machine.apply(index, 1, &command.encode()).unwrap();
         }
-        Made { _dir: dir, pki, machine }
+        BackupFixture { _dir: dir, pki, machine }
     }
 
     fn backup(&self) -> Vec<u8> {
@@ -45,12 +48,12 @@ impl Made {
 }
 
 /// One backup shared by all property test cases.
-static BACKUP_BYTES: LazyLock<Vec<u8>> = LazyLock::new(|| Made::new().backup());
+static BACKUP_BYTES: LazyLock<Vec<u8>> = LazyLock::new(|| BackupFixture::new().backup());
 
 #[test]
 fn is_read_back_as_written() {
-    let made = Made::new();
-    let read = Backup::read(&made.backup()[..]).unwrap();
+    let made = BackupFixture::new();
+    let read = VerifiedBackup::read(&made.backup()[..]).unwrap();
     assert_eq!(read.machine.state, made.machine.state);
     assert_eq!(read.machine.state.servers.len(), 2);
     assert_eq!((read.roots, read.taken), (made.pki.bundle.roots().to_vec(), TAKEN));
@@ -59,15 +62,15 @@ fn is_read_back_as_written() {
 #[test]
 fn every_flipped_byte_and_every_truncation_is_refused() {
     let whole = &*BACKUP_BYTES;
-    Backup::read(&whole[..]).unwrap();
+    VerifiedBackup::read(&whole[..]).unwrap();
     for at in 0..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 1 << (at % 8);
-        assert!(Backup::read(&bytes[..]).is_err(), "byte {at}");
-        assert!(Backup::read(&whole[..at]).is_err(), "length {at}");
+        assert!(VerifiedBackup::read(&bytes[..]).is_err(), "byte {at}");
+        assert!(VerifiedBackup::read(&whole[..at]).is_err(), "length {at}");
     }
     let longer = [&whole[..], b"x"].concat();
-    assert!(matches!(Backup::read(&longer[..]), Err(BackupError::Damaged(_))));
+    assert!(matches!(VerifiedBackup::read(&longer[..]), Err(BackupError::Damaged(_))));
 }
 
 proptest! {
@@ -82,40 +85,40 @@ proptest! {
         let to = (from + length).min(whole.len());
         let changed = [&whole[..from], &with[..], &whole[to..]].concat();
         prop_assume!(changed != *whole);
-        prop_assert!(Backup::read(&changed[..]).is_err());
+        prop_assert!(VerifiedBackup::read(&changed[..]).is_err());
     }
 }
 
 #[test]
 fn only_servers_of_the_federation_make_backups() {
-    let (mut made, stranger) = (Made::new(), Made::new());
+    let (mut made, stranger) = (BackupFixture::new(), BackupFixture::new());
     made.pki.identity = stranger.pki.identity.clone();
-    let error = Backup::read(&made.backup()[..]).unwrap_err();
-    assert!(matches!(error, BackupError::Unproven(_)), "{error}");
+    let error = VerifiedBackup::read(&made.backup()[..]).unwrap_err();
+    assert!(matches!(error, BackupError::BadSignature(_)), "{error}");
 
-    let mut made = Made::new();
+    let mut made = BackupFixture::new();
     let out = tempfile::tempdir().unwrap();
     made.pki.write_admin(out.path(), &ServiceAccount::parse("root").unwrap()).unwrap();
     let read = |name: &str| std::fs::read(out.path().join(name)).unwrap();
     let chain = sealane_trust::pem::certificates(&read("identity.pem")).unwrap();
     let key = sealane_trust::key::PrivateKey::from_pem(&read("identity.key")).unwrap();
-    made.pki.identity = sealane_trust::tls::Identity::new(chain, &key).unwrap();
-    let error = Backup::read(&made.backup()[..]).unwrap_err();
+    made.pki.identity = sealane_trust::tls::TlsIdentity::new(chain, &key).unwrap();
+    let error = VerifiedBackup::read(&made.backup()[..]).unwrap_err();
     assert!(matches!(error, BackupError::Signer), "{error}");
 }
 
 #[test]
-fn nobody_vouches_for_a_backup_by_a_root_of_his_own_beside_the_true_one() {
-    let (made, stranger) = (Made::new(), Made::new());
+fn backup_with_extra_root_is_refused() {
+    let (made, stranger) = (BackupFixture::new(), BackupFixture::new());
     let roots = [made.pki.roots(), stranger.pki.roots()].concat();
     let mut bytes = Vec::new();
-    sealed(&made.machine, roots, &stranger.pki.identity, TAKEN, &mut bytes).unwrap();
-    let error = Backup::read(&bytes[..]).unwrap_err();
+    write_signed(&made.machine, roots, &stranger.pki.identity, TAKEN, &mut bytes).unwrap();
+    let error = VerifiedBackup::read(&bytes[..]).unwrap_err();
     assert!(matches!(error, BackupError::Damaged("it has several root certificates")), "{error}");
 }
 
 #[test]
-fn what_does_not_fit_is_refused_before_it_is_in_memory() {
-    let error = Backup::read_within(&BACKUP_BYTES[..], 10).unwrap_err();
+fn oversized_backup_is_refused_before_it_is_loaded() {
+    let error = VerifiedBackup::read_within(&BACKUP_BYTES[..], 10).unwrap_err();
     assert!(matches!(error, BackupError::TooLarge(10)), "{error}");
 }

@@ -1,20 +1,22 @@
 //! Records server starts and leader elections in the history.
 
-use super::Serving;
+use super::ServerContext;
 use crate::history;
-use sealane_core::diagnostics::history::{Change, leads, started};
+use sealane_core::diagnostics::history::{HistoryChange, leader_elected, started};
 
-impl Serving {
+impl ServerContext {
     /// Records observations in the history.
-    pub(crate) fn observe(&self, changes: impl IntoIterator<Item = Change>) {
+    pub(crate) fn observe(&self, changes: impl IntoIterator<Item = HistoryChange>) {
         let (revision, at) = (self.replica.state().1.revision(), self.writer.clock().now());
         let by = format!("server {}", self.id);
-        changes.into_iter().for_each(|change| self.history.put(history::entry(revision, at, &by, change)));
+        changes
+            .into_iter()
+            .for_each(|change| self.history.record_observation(history::entry(revision, at, &by, change)));
     }
 }
 
 /// Records this server's start, and every later leader.
-pub(crate) async fn follow_leaders(serving: Serving) {
+pub(crate) async fn follow_leaders(serving: ServerContext) {
     // Wait for the agreed time, because the local clock may be wrong.
     while !serving.writer.clock().is_agreed() {
         serving.writer.clock().agreed().await;
@@ -26,7 +28,7 @@ pub(crate) async fn follow_leaders(serving: Serving) {
         let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
         // Skip the first leader found, which may have led for a long time, unless it is this server.
         if known.replace(term).is_some() || leader == serving.id {
-            serving.observe([leads(leader, term)]);
+            serving.observe([leader_elected(leader, term)]);
         }
     }
 }

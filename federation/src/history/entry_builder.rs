@@ -2,8 +2,8 @@
 //!
 //! Invariant: every change up to the revision of a [`HistoryWatermark`] is written, or covered by a gap entry.
 
-use crate::replication::change_queue::{Missed, Note, Taken};
-use sealane_core::diagnostics::history::{Change, EndpointChange, SERVERS, Withdrawn};
+use crate::replication::change_queue::{CommandNote, DrainedNotes, DroppedNotes};
+use sealane_core::diagnostics::history::{EndpointChange, HistoryChange, SERVERS_AUTHOR, WithdrawnClusters};
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::State;
@@ -13,19 +13,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The code of an entry that marks missing changes.
-pub(super) const GAP: &str = "gap";
+pub(super) const GAP_CODE: &str = "gap";
 /// The `kind` of a history entry about a cluster.
-pub(super) const CLUSTER: &str = "cluster";
+pub(super) const CLUSTER_KIND: &str = "cluster";
 /// The `kind` of a history entry about a service.
-pub(super) const SERVICE: &str = "service";
+pub(super) const SERVICE_KIND: &str = "service";
 /// Maximum message length. Only very long port or name lists reach it.
-const LONGEST: usize = 2_000;
+const MAX_MESSAGE_BYTES: usize = 2_000;
 /// How many outage starts and ends per minute, service and cluster are recorded immediately instead of aggregated.
-const TURNS: u8 = 6;
+const MAX_OUTAGE_ENTRIES_PER_MINUTE: u8 = 6;
 
 /// One history entry, in its stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct HistoryLogEntry {
     /// The resulting revision. For an observation, the server's revision at that time.
     pub revision: String,
     /// The time of the change in milliseconds, by the servers' shared clock.
@@ -47,7 +47,7 @@ pub struct Entry {
 
 /// The position up to which the history has been written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct HistoryWatermark {
     /// Everything up to this revision is recorded.
     pub(super) revision: Revision,
     /// The log time of the watermark.
@@ -58,28 +58,28 @@ pub(super) struct Mark {
 
 /// Tracks how far the history is recorded, and the pending endpoint aggregates.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct HistoryLedger {
     server: ServerId,
     /// How far changes are recorded or pending here. `None` before the first state is known.
-    reached: Option<Mark>,
+    reached: Option<HistoryWatermark>,
     /// Whether this process has already followed a state machine.
     follows: bool,
-    withdrawn: Withdrawn,
-    doubts: Doubts,
-    sums: BTreeMap<(ServiceKey, ClusterName), Sum>,
+    withdrawn: WithdrawnClusters,
+    pending_standings: PendingStandingChecks,
+    sums: BTreeMap<(ServiceKey, ClusterName), EndpointAggregate>,
     /// The number of outage entries written immediately since the last flush.
-    turns: BTreeMap<(ServiceKey, ClusterName), u8>,
-    ready: Vec<Entry>,
-    marked: Option<Mark>,
+    outage_entries: BTreeMap<(ServiceKey, ClusterName), u8>,
+    ready: Vec<HistoryLogEntry>,
+    marked: Option<HistoryWatermark>,
 }
 
 /// The clusters whose standing may have changed. They are checked once per round, because in a mass failure every witness
 /// sends its own commands.
 #[derive(Debug, Default)]
-struct Doubts {
+struct PendingStandingChecks {
     /// From replayed commands that are already recorded.
-    told: BTreeSet<ClusterId>,
-    news: BTreeSet<ClusterId>,
+    replayed: BTreeSet<ClusterId>,
+    fresh: BTreeSet<ClusterId>,
     /// The revision of the latest command that needs a standing check.
     latest: Revision,
     /// Whether commands are missing, so that all standings must be recomputed.
@@ -88,7 +88,7 @@ struct Doubts {
 
 /// One minute's endpoint changes of a service in a cluster.
 #[derive(Debug)]
-struct Sum {
+struct EndpointAggregate {
     first: Revision,
     last: Revision,
     at: Millis,
@@ -96,45 +96,46 @@ struct Sum {
     change: EndpointChange,
 }
 
-impl Sum {
-    fn entry(self) -> Entry {
-        entry(self.last, self.at, &self.by, self.change.told())
+impl EndpointAggregate {
+    fn entry(self) -> HistoryLogEntry {
+        entry(self.last, self.at, &self.by, self.change.to_change())
     }
 }
 
-impl Ledger {
+impl HistoryLedger {
     /// Continues from the stored watermark.
-    pub(super) fn new(server: ServerId, written: Option<Mark>) -> Self {
-        Ledger {
+    pub(super) fn new(server: ServerId, written: Option<HistoryWatermark>) -> Self {
+        HistoryLedger {
             server,
             reached: written,
             follows: false,
-            withdrawn: Withdrawn::default(),
-            doubts: Doubts::default(),
+            withdrawn: WithdrawnClusters::default(),
+            pending_standings: PendingStandingChecks::default(),
             sums: BTreeMap::new(),
-            turns: BTreeMap::new(),
+            outage_entries: BTreeMap::new(),
             ready: Vec::new(),
             marked: written,
         }
     }
 
     /// Processes drained notes.
-    pub(super) fn take(&mut self, taken: Taken) {
+    pub(super) fn take(&mut self, taken: DrainedNotes) {
         if let Some(state) = &taken.begun {
             self.begin(state);
         }
         for note in taken.notes {
             self.note(note);
         }
-        if let Some(Missed { commands, to, at }) = taken.missed {
+        if let Some(DroppedNotes { commands, to, at }) = taken.missed {
             let why = format!("{commands} commands arrived faster than they could be recorded");
             self.gap(to, at, &why);
-            self.doubts = Doubts { latest: to, lost: true, ..Doubts::default() };
+            self.pending_standings =
+                PendingStandingChecks { latest: to, lost: true, ..PendingStandingChecks::default() };
         }
     }
 
     /// Adds entries that come from no command.
-    pub(super) fn add(&mut self, entries: Vec<Entry>) {
+    pub(super) fn add(&mut self, entries: Vec<HistoryLogEntry>) {
         self.ready.extend(entries);
     }
 
@@ -152,44 +153,51 @@ impl Ledger {
         match self.reached {
             // An empty previous state leaves no gap.
             Some(reached) if reached.revision.generation > 0 => self.gap(revision, at, why),
-            _ => self.reached = Some(Mark { revision, at, complete_since: at }),
+            _ => self.reached = Some(HistoryWatermark { revision, at, complete_since: at }),
         }
         self.follows = true;
-        self.withdrawn = Withdrawn::of(state);
-        self.doubts = Doubts::default();
+        self.withdrawn = WithdrawnClusters::of(state);
+        self.pending_standings = PendingStandingChecks::default();
     }
 
-    fn note(&mut self, note: Note) {
-        let Note { revision, at, told } = note;
+    fn note(&mut self, note: CommandNote) {
+        let CommandNote { revision, at, changes } = note;
         let Some(reached) = &mut self.reached else { return };
-        if !told.doubtful.is_empty() {
-            self.doubts.latest = revision;
+        if !changes.standings_to_recheck.is_empty() {
+            self.pending_standings.latest = revision;
         }
         if revision <= reached.revision {
-            self.doubts.told.extend(told.doubtful);
+            self.pending_standings.replayed.extend(changes.standings_to_recheck);
             return;
         }
-        self.doubts.news.extend(told.doubtful);
+        self.pending_standings.fresh.extend(changes.standings_to_recheck);
         (reached.revision, reached.at) = (revision, at);
         if reached.complete_since == Millis(0) {
             reached.complete_since = at;
         }
-        for change in told.changes {
-            self.ready.push(entry(revision, at, &told.by, change));
+        for change in changes.changes {
+            self.ready.push(entry(revision, at, &changes.by, change));
         }
-        for change in told.endpoints {
-            self.sum(Sum { first: revision, last: revision, at, by: told.by.clone(), change });
+        for change in changes.endpoints {
+            self.sum(EndpointAggregate {
+                first: revision,
+                last: revision,
+                at,
+                by: changes.by.clone(),
+                change,
+            });
         }
     }
 
     /// Aggregates an endpoint change. The start and end of an outage get their own entries, because operators look for them.
-    fn sum(&mut self, new: Sum) {
+    fn sum(&mut self, new: EndpointAggregate) {
         let key = (new.change.service.clone(), new.change.cluster.clone());
-        if new.change.is_turn {
-            let turns = self.turns.entry(key.clone()).or_default();
-            if *turns < TURNS {
+        if new.change.availability_changed {
+            let turns = self.outage_entries.entry(key.clone()).or_default();
+            if *turns < MAX_OUTAGE_ENTRIES_PER_MINUTE {
                 *turns += 1;
-                self.ready.extend(self.sums.remove(&key).into_iter().chain([new]).map(Sum::entry));
+                self.ready
+                    .extend(self.sums.remove(&key).into_iter().chain([new]).map(EndpointAggregate::entry));
                 return;
             }
         }
@@ -207,17 +215,17 @@ impl Ledger {
     /// Records a gap up to revision `to`.
     fn gap(&mut self, to: Revision, at: Millis, why: &str) {
         let Some(reached) = self.reached.filter(|reached| reached.revision < to) else { return };
-        self.reached = Some(Mark { revision: to, at, complete_since: at });
+        self.reached = Some(HistoryWatermark { revision: to, at, complete_since: at });
         let what = format!(
             "what changed after revision {} ({}) is missing here: {why}",
             reached.revision,
             rfc3339(reached.at)
         );
-        self.ready.push(Entry {
+        self.ready.push(HistoryLogEntry {
             revision: to.to_string(),
             at: at.0,
             by: format!("server {}", self.server),
-            code: GAP.to_owned(),
+            code: GAP_CODE.to_owned(),
             what,
             kind: "server".to_owned(),
             name: self.server.to_string(),
@@ -226,18 +234,19 @@ impl Ledger {
     }
 
     /// Advances to `state`. All notes up to it must have been processed.
-    pub(super) fn reach(&mut self, state: &State) {
+    pub(super) fn advance_to(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
         // If the notes are newer than the state, wait for the next state.
-        if self.doubts.latest <= revision {
-            let Doubts { mut told, news, lost, .. } = std::mem::take(&mut self.doubts);
+        if self.pending_standings.latest <= revision {
+            let PendingStandingChecks { mut replayed, fresh, lost, .. } =
+                std::mem::take(&mut self.pending_standings);
             if lost {
-                self.withdrawn = Withdrawn::of(state);
+                self.withdrawn = WithdrawnClusters::of(state);
             }
-            told.retain(|id| !news.contains(id));
-            self.withdrawn.turn(state, &told);
-            for change in self.withdrawn.turn(state, &news) {
-                self.ready.push(entry(revision, at, SERVERS, change));
+            replayed.retain(|id| !fresh.contains(id));
+            self.withdrawn.update(state, &replayed);
+            for change in self.withdrawn.update(state, &fresh) {
+                self.ready.push(entry(revision, at, SERVERS_AUTHOR, change));
             }
         }
         if let Some(reached) = self.reached.as_mut().filter(|reached| reached.revision < revision) {
@@ -247,18 +256,21 @@ impl Ledger {
 
     /// The number of services with changed endpoints.
     pub(super) fn sums(&self) -> usize {
-        self.sums.len().max(self.turns.len())
+        self.sums.len().max(self.outage_entries.len())
     }
 
     /// The entries to write now and their watermark. Includes the aggregates if `flush_aggregates` is set.
-    pub(super) fn lines(&mut self, is_time: bool) -> Option<(Vec<Entry>, Mark)> {
-        if is_time {
-            self.ready.extend(std::mem::take(&mut self.sums).into_values().map(Sum::entry));
-            self.turns.clear();
+    pub(super) fn lines(
+        &mut self,
+        flush_aggregates: bool,
+    ) -> Option<(Vec<HistoryLogEntry>, HistoryWatermark)> {
+        if flush_aggregates {
+            self.ready.extend(std::mem::take(&mut self.sums).into_values().map(EndpointAggregate::entry));
+            self.outage_entries.clear();
         }
         let mark = self.mark()?;
-        let is_news = is_time && self.marked != Some(mark);
-        if self.ready.is_empty() && !is_news && self.marked.is_some() {
+        let watermark_moved = flush_aggregates && self.marked != Some(mark);
+        if self.ready.is_empty() && !watermark_moved && self.marked.is_some() {
             return None;
         }
         self.marked = Some(mark);
@@ -266,21 +278,21 @@ impl Ledger {
     }
 
     /// The watermark, which stops before the oldest pending aggregate.
-    fn mark(&self) -> Option<Mark> {
+    fn mark(&self) -> Option<HistoryWatermark> {
         let mark = self.reached?;
         let waits = self.sums.values().map(|sum| sum.first).min();
         let before = |first: Revision| Revision { index: first.index.saturating_sub(1), ..first };
         let revision = waits.map_or(mark.revision, |first| before(first).min(mark.revision));
-        Some(Mark { revision, ..mark })
+        Some(HistoryWatermark { revision, ..mark })
     }
 }
 
-pub(crate) fn entry(revision: Revision, at: Millis, by: &str, change: Change) -> Entry {
+pub(crate) fn entry(revision: Revision, at: Millis, by: &str, change: HistoryChange) -> HistoryLogEntry {
     let (kind, name, cluster) = change.subject.parts();
     let (kind, cluster) = (kind.to_owned(), cluster.map(ToString::to_string));
-    let mut what = change.what;
-    what.truncate(what.floor_char_boundary(LONGEST));
-    Entry {
+    let mut what = change.message;
+    what.truncate(what.floor_char_boundary(MAX_MESSAGE_BYTES));
+    HistoryLogEntry {
         revision: revision.to_string(),
         at: at.0,
         by: by.to_owned(),

@@ -1,13 +1,13 @@
-use super::entry_builder::{Entry, GAP, Ledger, Mark};
-use super::segments::{Segments, read};
-use super::{History, Query};
-use crate::replication::change_queue::{Note, Notes, Taken};
-use crate::replication::state_machine::Machine;
+use super::entry_builder::{GAP_CODE, HistoryLedger, HistoryLogEntry, HistoryWatermark};
+use super::segments::{HistorySegments, read};
+use super::{ChangeHistory, HistoryQuery};
+use crate::replication::change_queue::{CommandNote, DrainedNotes, NoteQueue};
+use crate::replication::state_machine::FederationMachine;
 use sealane_core::command::{Action, Command};
-use sealane_core::diagnostics::history::{EndpointChange, Told};
+use sealane_core::diagnostics::history::{CommandChanges, EndpointChange};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::TrustDomain;
-use sealane_core::state::{Limits, State};
+use sealane_core::state::{CatalogLimits, State};
 use sealane_core::time::{Millis, Revision};
 use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
@@ -18,30 +18,30 @@ fn at(generation: u64, index: u64) -> Revision {
     Revision { generation, index }
 }
 
-fn founded() -> Machine {
-    let mut machine = Machine::restore(std::iter::empty()).unwrap();
+fn founded() -> FederationMachine {
+    let mut machine = FederationMachine::restore(std::iter::empty()).unwrap();
     let trust_domain = TrustDomain::parse("fed").unwrap();
-    let (federation, limits) = (FederationId([1; 16]), Limits::default());
+    let (federation, limits) = (FederationId([1; 16]), CatalogLimits::default());
     apply(&mut machine, 1, Action::Found { federation, trust_domain, limits });
     machine
 }
 
-fn apply(machine: &mut Machine, index: u64, action: Action) {
+fn apply(machine: &mut FederationMachine, index: u64, action: Action) {
     let command = Command { min_version: 1, at: Millis(1_000 + index), principal: None, action };
     machine.apply(index, 1, &command.encode()).unwrap();
 }
 
-fn server(machine: &mut Machine, index: u64) {
+fn server(machine: &mut FederationMachine, index: u64) {
     let (address, status_address) = (format!("s{index}:1"), format!("s{index}:2"));
     apply(machine, index, Action::PutServer { id: ServerId(1), address, status_address });
 }
 
-fn all() -> Query {
-    Query { since: Millis(0), cluster: None, service: None, limit: 1_000 }
+fn all() -> HistoryQuery {
+    HistoryQuery { since: Millis(0), cluster: None, service: None, limit: 1_000 }
 }
 
-fn entry(n: u64) -> Entry {
-    Entry {
+fn entry(n: u64) -> HistoryLogEntry {
+    HistoryLogEntry {
         revision: format!("1.{n}"),
         at: 1_000 + n,
         by: "ada".to_owned(),
@@ -53,96 +53,108 @@ fn entry(n: u64) -> Entry {
     }
 }
 
-fn mark(n: u64) -> Mark {
-    Mark { revision: at(1, n), at: Millis(1_000 + n), complete_since: Millis(1_001) }
+fn mark(n: u64) -> HistoryWatermark {
+    HistoryWatermark { revision: at(1, n), at: Millis(1_000 + n), complete_since: Millis(1_001) }
 }
 
 /// Feeds all of a machine's notes to a ledger, and returns the entries and the watermark.
-fn told(ledger: &mut Ledger, machine: &Machine) -> (Vec<String>, Option<Mark>) {
+fn ledger_output(
+    ledger: &mut HistoryLedger,
+    machine: &FederationMachine,
+) -> (Vec<String>, Option<HistoryWatermark>) {
     ledger.take(machine.notes().take());
-    ledger.reach(&machine.state);
+    ledger.advance_to(&machine.state);
     let (entries, mark) = ledger.lines(true).map(|(e, mark)| (e, Some(mark))).unwrap_or_default();
     (entries.into_iter().map(|entry| format!("{} {}", entry.revision, entry.code)).collect(), mark)
 }
 
 #[test]
-fn a_new_federation_is_told_from_its_beginning() {
-    let (mut machine, mut ledger) = (founded(), Ledger::new(ServerId(1), None));
+fn new_federation_is_recorded_from_its_creation() {
+    let (mut machine, mut ledger) = (founded(), HistoryLedger::new(ServerId(1), None));
     server(&mut machine, 2);
-    let (entries, written) = told(&mut ledger, &machine);
+    let (entries, written) = ledger_output(&mut ledger, &machine);
     assert_eq!(entries, ["1.1 federation-created", "1.2 server-added"]);
-    let expected = Mark { revision: at(1, 2), at: Millis(1_002), complete_since: Millis(1_001) };
+    let expected = HistoryWatermark { revision: at(1, 2), at: Millis(1_002), complete_since: Millis(1_001) };
     assert_eq!(written, Some(expected));
-    assert_eq!(told(&mut ledger, &machine), (vec![], None), "nothing happened since");
+    assert_eq!(ledger_output(&mut ledger, &machine), (vec![], None), "nothing happened since");
 }
 
 #[test]
-fn a_server_that_starts_again_tells_nothing_twice_and_names_what_it_missed() {
+fn restart_records_no_duplicates_and_marks_gaps() {
     // The machine starts from its stored state and replays the rest of the log.
-    let mut machine = Machine::restore(founded().records().map(Ok)).unwrap();
+    let mut machine = FederationMachine::restore(founded().records().map(Ok)).unwrap();
     server(&mut machine, 2);
     server(&mut machine, 3);
-    let mut ledger = Ledger::new(ServerId(1), Some(mark(2)));
-    assert_eq!(told(&mut ledger, &machine).0, ["1.3 server-moved"]);
-    let machine = Machine::restore(machine.records().map(Ok)).unwrap();
-    let mut ledger = Ledger::new(ServerId(1), Some(mark(2)));
-    let (entries, written) = told(&mut ledger, &machine);
+    let mut ledger = HistoryLedger::new(ServerId(1), Some(mark(2)));
+    assert_eq!(ledger_output(&mut ledger, &machine).0, ["1.3 server-moved"]);
+    let machine = FederationMachine::restore(machine.records().map(Ok)).unwrap();
+    let mut ledger = HistoryLedger::new(ServerId(1), Some(mark(2)));
+    let (entries, written) = ledger_output(&mut ledger, &machine);
     assert_eq!(entries, ["1.3 gap"]);
     assert_eq!(written.unwrap().complete_since, Millis(1_003));
 }
 
 #[test]
 fn a_snapshot_leaves_a_gap_that_is_named() {
-    let (mut machine, mut ledger) = (founded(), Ledger::new(ServerId(1), None));
-    told(&mut ledger, &machine);
+    let (mut machine, mut ledger) = (founded(), HistoryLedger::new(ServerId(1), None));
+    ledger_output(&mut ledger, &machine);
     server(&mut machine, 9);
-    let installed = Machine::restore(machine.records().map(Ok)).unwrap();
+    let installed = FederationMachine::restore(machine.records().map(Ok)).unwrap();
     ledger.take(installed.notes().take());
     let (entries, _) = ledger.lines(true).unwrap();
     let what = "what changed after revision 1.1 (1970-01-01T00:00:01.001Z) is missing here: this server was so far behind that \
                 it was sent the whole state";
-    assert_eq!((entries[0].code.as_str(), entries[0].what.as_str()), (GAP, what));
+    assert_eq!((entries[0].code.as_str(), entries[0].what.as_str()), (GAP_CODE, what));
 }
 
 #[test]
-fn what_finds_no_room_is_counted() {
-    let (machine, mut ledger) = (founded(), Ledger::new(ServerId(1), None));
-    let notes = Notes::new(State::empty());
+fn dropped_notes_are_counted() {
+    let (machine, mut ledger) = (founded(), HistoryLedger::new(ServerId(1), None));
+    let notes = NoteQueue::new(State::empty());
     let (mut before, mut after) = (State::empty(), machine.state.clone());
     let trust_domain = TrustDomain::parse("fed").unwrap();
-    let action = Action::Found { federation: FederationId([1; 16]), trust_domain, limits: Limits::default() };
+    let action =
+        Action::Found { federation: FederationId([1; 16]), trust_domain, limits: CatalogLimits::default() };
     let command = Command { min_version: 1, at: Millis(1), principal: None, action };
     before.meta.revision = at(1, 0);
     // Each command has one change and a weight of two.
     for index in 1..=20_000 {
         after.meta.revision = at(1, index);
-        notes.note(&before, &command, &after, &sealane_core::apply::events::Events::default());
+        notes.note(&before, &command, &after, &sealane_core::apply::events::StateEvents::default());
     }
     let taken = notes.take();
     let (kept, missed) = (taken.notes.len() as u64, taken.missed.unwrap());
     assert_eq!((kept + missed.commands, missed.to), (20_000, at(1, 20_000)));
     ledger.take(taken);
     let (entries, written) = ledger.lines(false).unwrap();
-    assert_eq!((entries.len() as u64, entries.last().unwrap().code.as_str()), (kept + 1, GAP));
+    assert_eq!((entries.len() as u64, entries.last().unwrap().code.as_str()), (kept + 1, GAP_CODE));
     assert_eq!(written.revision, at(1, 20_000));
 }
 
 #[test]
-fn an_outage_and_its_end_are_told_at_once_unless_the_service_flaps() {
-    let (machine, mut ledger) = (founded(), Ledger::new(ServerId(1), None));
-    told(&mut ledger, &machine);
+fn outage_and_recovery_are_recorded_immediately_unless_flapping() {
+    let (machine, mut ledger) = (founded(), HistoryLedger::new(ServerId(1), None));
+    ledger_output(&mut ledger, &machine);
     let (mut index, mut before) = (1, 1);
     let mut lines = |counts: &[u32], is_time: bool| {
         let note = |&ready: &u32| {
             let (service, cluster) = ("shop/cart".parse().unwrap(), "west".parse().unwrap());
-            let is_turn = (before == 0) != (ready == 0);
-            let change =
-                EndpointChange { service, cluster, added: 0, removed: 0, changed: 1, ready, all: 2, is_turn };
+            let availability_changed = (before == 0) != (ready == 0);
+            let change = EndpointChange {
+                service,
+                cluster,
+                added: 0,
+                removed: 0,
+                changed: 1,
+                ready,
+                all: 2,
+                availability_changed,
+            };
             (index, before) = (index + 1, ready);
-            let told = Told { endpoints: vec![change], ..Told::default() };
-            Note { revision: at(1, index), at: Millis(1_000 + index), told }
+            let changes = CommandChanges { endpoints: vec![change], ..CommandChanges::default() };
+            CommandNote { revision: at(1, index), at: Millis(1_000 + index), changes }
         };
-        ledger.take(Taken { begun: None, notes: counts.iter().map(note).collect(), missed: None });
+        ledger.take(DrainedNotes { begun: None, notes: counts.iter().map(note).collect(), missed: None });
         let entries = ledger.lines(is_time).map(|(entries, _)| entries).unwrap_or_default();
         entries.iter().map(|entry| entry.what.rsplit_once(": ").unwrap().1.to_owned()).collect::<Vec<_>>()
     };
@@ -155,8 +167,8 @@ fn an_outage_and_its_end_are_told_at_once_unless_the_service_flaps() {
     assert_eq!(lines(&[0], false).len(), 1, "another minute");
 }
 
-fn written(directory: &Path, range: std::ops::RangeInclusive<u64>) -> Segments {
-    let (mut segments, _) = Segments::open(directory).unwrap();
+fn written(directory: &Path, range: std::ops::RangeInclusive<u64>) -> HistorySegments {
+    let (mut segments, _) = HistorySegments::open(directory).unwrap();
     for n in range {
         segments.append(&[entry(n)], mark(n)).unwrap();
     }
@@ -170,21 +182,21 @@ fn what_was_written_is_read_again() {
     let segments = written(directory.path(), 4..=5);
     let (entries, more) = read(directory.path(), &segments.all(), &all());
     assert_eq!((entries, more), ((1..=5).map(entry).collect(), false));
-    let query = Query { cluster: Some("c2".parse().unwrap()), ..all() };
+    let query = HistoryQuery { cluster: Some("c2".parse().unwrap()), ..all() };
     assert_eq!(read(directory.path(), &segments.all(), &query), (vec![entry(2)], false));
-    let query = Query { since: Millis(1_002), limit: 2, ..all() };
+    let query = HistoryQuery { since: Millis(1_002), limit: 2, ..all() };
     assert_eq!(read(directory.path(), &segments.all(), &query), (vec![entry(4), entry(5)], true));
 }
 
 #[test]
-fn the_latest_that_a_server_saw_for_itself_is_at_hand_after_a_start() {
+fn latest_observations_are_cached_after_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let lost = |n| Entry { code: "server-lost".to_owned(), ..entry(n) };
+    let lost = |n| HistoryLogEntry { code: "server-lost".to_owned(), ..entry(n) };
     let mut segments = written(directory.path(), 1..=2);
     segments.append(&(3..=1_010).map(lost).collect::<Vec<_>>(), mark(2)).unwrap();
-    let latest: Vec<Entry> = (11..=1_010).map(lost).collect();
+    let latest: Vec<HistoryLogEntry> = (11..=1_010).map(lost).collect();
     assert_eq!(*segments.observed(), latest);
-    assert_eq!(*Segments::open(directory.path()).unwrap().0.observed(), latest);
+    assert_eq!(*HistorySegments::open(directory.path()).unwrap().0.observed(), latest);
 }
 
 #[test]
@@ -195,7 +207,7 @@ fn a_damaged_end_is_cut_off_and_the_rest_stays() {
     let bytes = fs::read(&file).unwrap();
     // Truncate the file in the middle of the last watermark.
     fs::write(&file, &bytes[..bytes.len() - 5]).unwrap();
-    let (mut segments, known) = Segments::open(directory.path()).unwrap();
+    let (mut segments, known) = HistorySegments::open(directory.path()).unwrap();
     assert_eq!(known, Some(mark(2)));
     segments.append(&[entry(4)], mark(4)).unwrap();
     let (entries, _) = read(directory.path(), &segments.all(), &all());
@@ -206,13 +218,13 @@ fn a_damaged_end_is_cut_off_and_the_rest_stays() {
 fn old_files_are_deleted() {
     const DAY: u64 = 86_400_000;
     let directory = tempfile::tempdir().unwrap();
-    let (mut segments, _) = Segments::open(directory.path()).unwrap();
+    let (mut segments, _) = HistorySegments::open(directory.path()).unwrap();
     let day = |n: u64| Millis(n * DAY + n);
     for n in 1..=20 {
-        let mark = Mark { revision: at(1, n), at: day(n), complete_since: day(1) };
-        segments.append(&[Entry { at: day(n).0, ..entry(n) }], mark).unwrap();
+        let mark = HistoryWatermark { revision: at(1, n), at: day(n), complete_since: day(1) };
+        segments.append(&[HistoryLogEntry { at: day(n).0, ..entry(n) }], mark).unwrap();
     }
-    let mark = Mark { revision: at(1, 20), at: day(20), complete_since: day(1) };
+    let mark = HistoryWatermark { revision: at(1, 20), at: day(20), complete_since: day(1) };
     let (complete, kept) = segments.since(mark);
     assert_eq!(kept, Millis(day(20).0 - 7 * DAY));
     assert_eq!(complete, kept);
@@ -230,13 +242,13 @@ fn a_file_of_a_newer_version_is_left_alone() {
 }
 
 #[test]
-fn a_disk_that_refuses_stops_the_history_alone_and_nothing_is_lost() {
+fn write_errors_pause_only_the_history_and_lose_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let home = directory.path().join("history");
     // A file where the directory should be.
     fs::write(&home, "").unwrap();
-    let history = History::new(home.clone());
-    let mut keeper = super::recorder::Keeper::new(ServerId(1), history.clone());
+    let history = ChangeHistory::new(home.clone());
+    let mut keeper = super::recorder::HistoryWriter::new(ServerId(1), history.clone());
     let machine = founded();
     keeper.round(&machine, true, false);
     assert_eq!(history.complete_since(), None);

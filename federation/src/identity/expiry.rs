@@ -1,7 +1,7 @@
 //! Warnings about expired or expiring certificates: which one, when, and what to do.
 
-use crate::identity::pki::Pki;
-use sealane_core::diagnostics::problem::{Certificates, Health, Server};
+use crate::identity::pki::ServerPki;
+use sealane_core::diagnostics::problem::{CertificateExpiries, ServerHealthReport, ServerObservation};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
 use sealane_core::state::{Cluster, State};
@@ -9,38 +9,51 @@ use sealane_core::time::Millis;
 use sealane_trust::CertificateDer;
 use sealane_trust::clock::{self, rfc3339};
 use sealane_trust::issue::Validity;
-use sealane_trust::verify::last_renewal;
+use sealane_trust::verify::renewal_deadline;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long before its expiry a server's issuer certificate gets a warning.
-const ISSUER: Duration = Duration::from_secs(90 * 24 * 3600);
+const ISSUER_EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// This server's id, and the health reports of all servers.
-type Servers<'a> = (ServerId, &'a BTreeMap<ServerId, Server>);
+type ServerObservations<'a> = (ServerId, &'a BTreeMap<ServerId, ServerObservation>);
 
 /// All current certificate warnings.
-pub(crate) fn warnings(pki: &Pki, state: &State, (me, servers): Servers<'_>, now: Millis) -> Vec<String> {
-    let late = late_of_agents(pki, servers);
+pub(crate) fn warnings(
+    pki: &ServerPki,
+    state: &State,
+    (me, servers): ServerObservations<'_>,
+    now: Millis,
+) -> Vec<String> {
+    let late = agent_warning_period(pki, servers);
     let agents = state.clusters.values().filter_map(|cluster| {
         let added = state.admissions.contains_key(&cluster.name);
-        of_agent(&cluster.name, (cluster.certificate.not_after, now, late), added)
+        agent_warning(&cluster.name, (cluster.certificate.not_after, now, late), added)
     });
-    let roots = state.clusters.values().filter_map(|cluster| of_root(&cluster.name, roots_of(cluster), now));
+    let roots = state
+        .clusters
+        .values()
+        .filter_map(|cluster| cluster_root_warning(&cluster.name, roots_of(cluster), now));
     let others = servers.iter().filter(|(id, _)| **id != me);
-    let others =
-        others.filter_map(|(id, server)| Some(of_other(*id, server.health.as_ref()?, now))).flatten();
-    of_server(pki, now).into_iter().chain(others).chain(agents).chain(roots).collect()
+    let others = others
+        .filter_map(|(id, server)| Some(peer_server_warnings(*id, server.health.as_ref()?, now)))
+        .flatten();
+    own_warnings(pki, now).into_iter().chain(others).chain(agents).chain(roots).collect()
 }
 
 /// The certificate expiries that are not in the state.
-pub(crate) fn ends_of(pki: &Pki, state: &State, servers: &BTreeMap<ServerId, Server>) -> Certificates {
+pub(crate) fn certificate_expiries(
+    pki: &ServerPki,
+    state: &State,
+    servers: &BTreeMap<ServerId, ServerObservation>,
+) -> CertificateExpiries {
     let last =
         |cluster: &Arc<Cluster>| Some((cluster.id, roots_of(cluster).map(|root| root.not_after).max()?));
-    Certificates {
-        valid_ms: clock::millis(late_of_agents(pki, servers) * 4),
+    CertificateExpiries {
+        valid_ms: clock::millis(agent_warning_period(pki, servers) * 4),
         root: pki.bundle.roots().first().and_then(Validity::of).map(|root| root.not_after),
         clusters: state.clusters.values().filter_map(last).collect(),
     }
@@ -53,54 +66,62 @@ fn roots_of(cluster: &Cluster) -> impl Iterator<Item = Validity> {
 }
 
 /// The remaining lifetime below which renewal is overdue. Certificates are renewed at half of their TTL, however short.
-fn late(pki: &Pki) -> Duration {
+fn renewal_warning_period(pki: &ServerPki) -> Duration {
     pki.ttl / 4
 }
 
 /// The warning period for agents. Any server may have issued an agent's certificate, so the shortest TTL applies.
-fn late_of_agents(pki: &Pki, servers: &BTreeMap<ServerId, Server>) -> Duration {
-    let said = servers.values().filter_map(|server| late_of(server.health.as_ref()?));
-    said.fold(late(pki), Duration::min)
+fn agent_warning_period(pki: &ServerPki, servers: &BTreeMap<ServerId, ServerObservation>) -> Duration {
+    let reported = servers.values().filter_map(|server| server_warning_period(server.health.as_ref()?));
+    reported.fold(renewal_warning_period(pki), Duration::min)
 }
 
 /// The warning period of another server. `None` for older servers, which do not report their certificate TTL.
-fn late_of(health: &Health) -> Option<Duration> {
+fn server_warning_period(health: &ServerHealthReport) -> Option<Duration> {
     Some(Duration::from_millis(health.certificate_ttl_ms) / 4).filter(|late| !late.is_zero())
 }
 
 /// Warnings about another server's certificates.
-fn of_other(id: ServerId, health: &Health, now: Millis) -> impl Iterator<Item = String> + use<> {
-    let own = ends(health.certificate, now, late_of(health).unwrap_or_default());
+fn peer_server_warnings(
+    id: ServerId,
+    health: &ServerHealthReport,
+    now: Millis,
+) -> impl Iterator<Item = String> + use<> {
+    let own = expiry_text(health.certificate, now, server_warning_period(health).unwrap_or_default());
     let own = own
         .map(|ends| format!("the certificate of server {id} {ends} and was not renewed: its log says why"));
-    let issuer = ends(health.issuer, now, ISSUER).map(|ends| {
+    let issuer = expiry_text(health.issuer, now, ISSUER_EXPIRY_WARNING_PERIOD).map(|ends| {
         format!("the issuer's certificate of server {id} {ends}: remove the server, and let it join again")
     });
     own.into_iter().chain(issuer)
 }
 
 /// Warnings about this server's certificates and the federation's root.
-pub(crate) fn of_server(pki: &Pki, now: Millis) -> Vec<String> {
+pub(crate) fn own_warnings(pki: &ServerPki, now: Millis) -> Vec<String> {
     let (leaf, issuer) = (pki.identity.current().not_after, pki.issuer.not_after());
-    let own = ends(leaf, now, late(pki));
+    let own = expiry_text(leaf, now, renewal_warning_period(pki));
     let own =
         own.map(|ends| format!("this server's certificate {ends} and was not renewed: its log says why"));
     let root = pki.bundle.roots().first().and_then(Validity::of);
-    let root = root.and_then(|root| ends(root.not_after, now, 365 * DAY)).map(|ends| {
+    let root = root.and_then(|root| expiry_text(root.not_after, now, 365 * DAY)).map(|ends| {
         format!(
             "the federation's root certificate {ends}, along with every certificate that it signed: create \
              a new federation before then"
         )
     });
-    let issuer = ends(issuer, now, ISSUER)
+    let issuer = expiry_text(issuer, now, ISSUER_EXPIRY_WARNING_PERIOD)
         .map(|ends| format!("this server's issuer certificate {ends}: remove the server and join it again"));
     own.into_iter().chain(root).chain(issuer).collect()
 }
 
 /// Warns about a cluster's root. Only the last to expire counts, because another may be in rotation.
-fn of_root(name: &ClusterName, roots: impl Iterator<Item = Validity>, now: Millis) -> Option<String> {
-    let last = roots.max_by_key(|root| root.not_after).filter(|root| root.is_ending(now))?;
-    let ends = ends(last.not_after, now, Duration::MAX)?;
+fn cluster_root_warning(
+    name: &ClusterName,
+    roots: impl Iterator<Item = Validity>,
+    now: Millis,
+) -> Option<String> {
+    let last = roots.max_by_key(|root| root.not_after).filter(|root| root.expires_soon(now))?;
+    let ends = expiry_text(last.not_after, now, Duration::MAX)?;
     Some(format!(
         "the root certificate of cluster {name} {ends}: run `sealane agent rotate-root` on its agent's \
          host, or renew the CA in the agent's --root-dir"
@@ -108,7 +129,7 @@ fn of_root(name: &ClusterName, roots: impl Iterator<Item = Validity>, now: Milli
 }
 
 /// Describes the expiry of a certificate that has expired or has less than `left` to go.
-fn ends(end: Millis, now: Millis, left: Duration) -> Option<String> {
+fn expiry_text(end: Millis, now: Millis, left: Duration) -> Option<String> {
     match u128::from(end.since(now)) {
         0 => Some(format!("expired on {}", rfc3339(end))),
         ms if ms < left.as_millis() => Some(format!("expires on {}", rfc3339(end))),
@@ -117,10 +138,14 @@ fn ends(end: Millis, now: Millis, left: Duration) -> Option<String> {
 }
 
 /// Warns about an agent's certificate. `added` means that the cluster rejoins with tokens of its issuer.
-fn of_agent(name: &ClusterName, (end, now, late): (Millis, Millis, Duration), added: bool) -> Option<String> {
-    let ends = ends(end, now, late)?;
-    let last = last_renewal(end);
-    let way_out = if end > now {
+fn agent_warning(
+    name: &ClusterName,
+    (end, now, late): (Millis, Millis, Duration),
+    added: bool,
+) -> Option<String> {
+    let ends = expiry_text(end, now, late)?;
+    let last = renewal_deadline(end);
+    let advice = if end > now {
         "its agent has not renewed it; see the agent's log for the reason".to_owned()
     } else if added {
         "its agent gets a new one by a token of the cluster's issuer, once it runs and reaches a server"
@@ -133,7 +158,7 @@ fn of_agent(name: &ClusterName, (end, now, late): (Millis, Millis, Duration), ad
              give the token to the agent as its join token; the agent must have kept its --dir (on Kubernetes, its Secrets)"
         )
     };
-    Some(format!("the certificate of cluster {name}'s agent {ends}: {way_out}"))
+    Some(format!("the certificate of cluster {name}'s agent {ends}: {advice}"))
 }
 
 #[cfg(test)]
@@ -143,87 +168,97 @@ mod tests {
     const END: Millis = Millis(1_795_219_200_000);
 
     #[test]
-    fn a_server_names_its_own_certificate_once_that_should_have_been_renewed() {
+    fn server_warns_when_its_renewal_is_overdue() {
         let dir = tempfile::tempdir().unwrap();
-        let pki = Pki::found(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
+        let pki = ServerPki::create(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
         let svid = pki.identity.current();
-        assert_eq!(of_server(&pki, svid.half_life()), Vec::<String>::new());
-        let [said] = &of_server(&pki, Millis(svid.not_after.0 - 1))[..] else { panic!("not that one alone") };
+        assert_eq!(own_warnings(&pki, svid.half_life()), Vec::<String>::new());
+        let [reported] = &own_warnings(&pki, Millis(svid.not_after.0 - 1))[..] else {
+            panic!("not that one alone")
+        };
         let end = rfc3339(svid.not_after);
         let expected =
             format!("this server's certificate expires on {end} and was not renewed: its log says why");
-        assert_eq!(*said, expected);
+        assert_eq!(*reported, expected);
     }
 
     #[test]
     fn every_answer_names_a_server_whose_certificate_was_not_renewed() {
         let hours = |hours: u64| hours * 3_600_000;
         let issuer = END.plus(hours(24 * 365));
-        let health = Health { certificate: END, issuer, certificate_ttl_ms: hours(12), ..Health::default() };
-        let said =
-            |health: &Health, left| of_other(ServerId(3), health, Millis(END.0 - left)).collect::<Vec<_>>();
-        assert_eq!(said(&health, hours(12)), Vec::<String>::new(), "it was issued just now");
+        let health = ServerHealthReport {
+            certificate: END,
+            issuer,
+            certificate_ttl_ms: hours(12),
+            ..ServerHealthReport::default()
+        };
+        let reported = |health: &ServerHealthReport, left| {
+            peer_server_warnings(ServerId(3), health, Millis(END.0 - left)).collect::<Vec<_>>()
+        };
+        assert_eq!(reported(&health, hours(12)), Vec::<String>::new(), "it was issued just now");
         assert_eq!(
-            said(&health, hours(2)),
+            reported(&health, hours(2)),
             [
                 "the certificate of server 3 expires on 2026-11-21T00:00:00Z and was not renewed: its log says why"
             ]
         );
-        let old = Health { issuer: END, certificate: issuer, ..health };
-        assert!(said(&old, hours(24))[0].starts_with("the issuer's certificate of server 3 expires on"));
+        let old = ServerHealthReport { issuer: END, certificate: issuer, ..health };
+        assert!(reported(&old, hours(24))[0].starts_with("the issuer's certificate of server 3 expires on"));
     }
 
     #[test]
-    fn a_certificate_from_a_server_with_a_shorter_time_is_not_late_at_once() {
+    fn certificate_with_shorter_ttl_is_not_overdue_immediately() {
         let dir = tempfile::tempdir().unwrap();
         // This server's certificate TTL is a week, and server 2's is half a day.
-        let pki = Pki::found(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
+        let pki = ServerPki::create(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
         let half_a_day = 12 * 3_600_000;
-        let health = Health { certificate_ttl_ms: half_a_day, ..Health::default() };
-        let other = Server { heard_ms: Some(0), health: Some(health) };
-        let said = |servers: &[(ServerId, Server)], left| {
-            let late = late_of_agents(&pki, &servers.iter().cloned().collect());
-            of_agent(&"west".parse().unwrap(), (END, Millis(END.0 - left), late), false)
+        let health = ServerHealthReport { certificate_ttl_ms: half_a_day, ..ServerHealthReport::default() };
+        let other = ServerObservation { last_seen_ms: Some(0), health: Some(health) };
+        let reported = |servers: &[(ServerId, ServerObservation)], left| {
+            let late = agent_warning_period(&pki, &servers.iter().cloned().collect());
+            agent_warning(&"west".parse().unwrap(), (END, Millis(END.0 - left), late), false)
         };
-        assert!(said(&[], half_a_day).is_some(), "this server alone would take it for late");
+        assert!(reported(&[], half_a_day).is_some(), "this server alone would take it for late");
         let both = [(ServerId(2), other)];
-        assert_eq!(said(&both, half_a_day), None);
-        assert!(said(&both, half_a_day / 5).is_some());
+        assert_eq!(reported(&both, half_a_day), None);
+        assert!(reported(&both, half_a_day / 5).is_some());
     }
 
     #[test]
-    fn a_clusters_root_is_named_while_no_later_one_is_published() {
+    fn expiring_cluster_root_warns_until_a_later_one_is_published() {
         let until = |end: Millis| Validity { not_before: Millis(0), not_after: end };
         let days = |days: u64| Millis(days * 24 * 3_600_000);
-        let said = |roots: &[Validity], now| of_root(&"west".parse().unwrap(), roots.iter().copied(), now);
+        let reported = |roots: &[Validity], now| {
+            cluster_root_warning(&"west".parse().unwrap(), roots.iter().copied(), now)
+        };
         let now = Millis(END.0 - days(89).0);
-        let warning = said(&[until(END)], now).unwrap();
+        let warning = reported(&[until(END)], now).unwrap();
         assert!(
             warning.starts_with("the root certificate of cluster west expires on 2026-11-21"),
             "{warning}"
         );
-        assert_eq!(said(&[until(END)], Millis(END.0 - days(91).0)), None);
-        assert_eq!(said(&[until(END), until(END.plus(days(400).0))], now), None);
-        assert_eq!(said(&[], now), None);
+        assert_eq!(reported(&[until(END)], Millis(END.0 - days(91).0)), None);
+        assert_eq!(reported(&[until(END), until(END.plus(days(400).0))], now), None);
+        assert_eq!(reported(&[], now), None);
     }
 
     #[test]
-    fn what_has_ended_is_called_expired_with_its_date_and_the_way_out() {
-        let said = |now, added| of_agent(&"west".parse().unwrap(), (END, now, DAY), added);
+    fn expired_certificate_warning_has_date_and_advice() {
+        let reported = |now, added| agent_warning(&"west".parse().unwrap(), (END, now, DAY), added);
         let after = |days: u64| END.plus(days * 24 * 3_600_000);
-        assert_eq!(said(Millis(END.0 - 24 * 3_600_000), false), None);
-        let soon = said(Millis(END.0 - 1), false).unwrap();
+        assert_eq!(reported(Millis(END.0 - 24 * 3_600_000), false), None);
+        let soon = reported(Millis(END.0 - 1), false).unwrap();
         assert!(soon.starts_with("the certificate of cluster west's agent expires on 2026-11-21"), "{soon}");
-        for (now, added, way_out) in [
+        for (now, added, advice) in [
             (END, false, "renews it, if it runs and reaches a server by 2026-12-21T00:00:00Z"),
             (after(29), false, "renews it, if it runs and reaches a server by 2026-12-21T00:00:00Z"),
             (after(40), false, "run `sealane token create --cluster west`"),
             (after(40), true, "by a token of the cluster's issuer"),
         ] {
-            let said = said(now, added).unwrap();
+            let reported = reported(now, added).unwrap();
             assert!(
-                said.contains("agent expired on 2026-11-21T00:00:00Z: ") && said.contains(way_out),
-                "{said}"
+                reported.contains("agent expired on 2026-11-21T00:00:00Z: ") && reported.contains(advice),
+                "{reported}"
             );
         }
     }

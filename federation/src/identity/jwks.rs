@@ -6,7 +6,7 @@
 
 mod discovery;
 
-use discovery::FetchError;
+use discovery::JwksFetchError;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use sealane_core::state::IssuerKey;
@@ -15,17 +15,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long keys are used without refetching. A key that the issuer withdrew stays trusted for this long.
-const FRESH: Duration = Duration::from_secs(300);
+const JWKS_CACHE_TTL: Duration = Duration::from_secs(300);
 /// How long stale keys are used while the issuer is unreachable.
-const KEPT: Duration = Duration::from_secs(3_600);
+const JWKS_MAX_STALE_AGE: Duration = Duration::from_secs(3_600);
 /// The minimum interval between fetches from one issuer.
-const PAUSE: Duration = Duration::from_secs(10);
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of cached issuers. The least recently fetched is evicted.
-const ISSUERS: usize = 256;
+const MAX_CACHED_ISSUERS: usize = 256;
 
 /// An issuer, and the only CAs (DER) trusted for it. With none, the system roots are used.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Source {
+pub(crate) struct JwksSource {
     /// The issuer's HTTPS URL.
     pub(crate) url: String,
     /// The CA certificates that verify the issuer.
@@ -33,22 +33,22 @@ pub(crate) struct Source {
 }
 
 /// The signing keys (JWKS) of an OIDC issuer.
-pub(crate) type Keys = Arc<Vec<IssuerKey>>;
+pub(crate) type IssuerKeySet = Arc<Vec<IssuerKey>>;
 
 /// The issuer's keys could not be fetched. The cause is only logged, because the caller is unauthenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this server cannot fetch the keys of the cluster's issuer at the moment (its log says why): try again later"
 )]
-pub(crate) struct Unavailable;
+pub(crate) struct JwksUnavailable;
 
-type Flight = Shared<BoxFuture<'static, Option<Keys>>>;
+type JwksFetchFuture = Shared<BoxFuture<'static, Option<IssuerKeySet>>>;
 
 /// The cache of issuer keys. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Issuers(Arc<Mutex<BTreeMap<Source, Entry>>>);
+pub(crate) struct JwksCache(Arc<Mutex<BTreeMap<JwksSource, JwksCacheEntry>>>);
 
-impl std::fmt::Debug for Issuers {
+impl std::fmt::Debug for JwksCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Issuers")
     }
@@ -56,65 +56,67 @@ impl std::fmt::Debug for Issuers {
 
 /// The cache entry of one issuer.
 #[derive(Clone, Default)]
-struct Entry {
-    keys: Option<(Keys, Instant)>,
-    asked: Option<Instant>,
-    flight: Option<Flight>,
+struct JwksCacheEntry {
+    keys: Option<(IssuerKeySet, Instant)>,
+    last_fetch: Option<Instant>,
+    in_flight: Option<JwksFetchFuture>,
 }
 
 /// What the cache does for a token.
-enum Step {
-    Use(Keys),
-    Wait(Flight),
-    Ask,
+enum JwksCacheAction {
+    Use(IssuerKeySet),
+    Wait(JwksFetchFuture),
+    Fetch,
     GiveUp,
 }
 
-impl Entry {
+impl JwksCacheEntry {
     /// Decides the next action. `has_key` checks whether a key set contains the token's key.
-    fn step(&self, among: impl Fn(&[IssuerKey]) -> bool, now: Instant) -> Step {
+    fn step(&self, has_key: impl Fn(&[IssuerKey]) -> bool, now: Instant) -> JwksCacheAction {
         let within = |at: Instant, span| now.saturating_duration_since(at) < span;
         let known = self.keys.as_ref();
         match known {
-            Some((keys, at)) if within(*at, FRESH) && among(keys) => return Step::Use(keys.clone()),
+            Some((keys, at)) if within(*at, JWKS_CACHE_TTL) && has_key(keys) => {
+                return JwksCacheAction::Use(keys.clone());
+            }
             _ => {}
         }
-        if let Some(flight) = &self.flight {
-            return Step::Wait(flight.clone());
+        if let Some(flight) = &self.in_flight {
+            return JwksCacheAction::Wait(flight.clone());
         }
-        if self.asked.is_none_or(|at| !within(at, PAUSE)) {
-            return Step::Ask;
+        if self.last_fetch.is_none_or(|at| !within(at, MIN_FETCH_INTERVAL)) {
+            return JwksCacheAction::Fetch;
         }
         match known {
-            Some((keys, at)) if within(*at, KEPT) => Step::Use(keys.clone()),
-            _ => Step::GiveUp,
+            Some((keys, at)) if within(*at, JWKS_MAX_STALE_AGE) => JwksCacheAction::Use(keys.clone()),
+            _ => JwksCacheAction::GiveUp,
         }
     }
 }
 
-impl Issuers {
+impl JwksCache {
     /// Returns an issuer's keys for a token. `has_key` checks whether a key set contains the token's key.
     ///
     /// # Errors
     /// Fails if the issuer is unreachable and no usable keys are cached.
     pub(crate) async fn keys(
         &self,
-        source: &Source,
-        among: impl Fn(&[IssuerKey]) -> bool,
-    ) -> Result<Keys, Unavailable> {
+        source: &JwksSource,
+        has_key: impl Fn(&[IssuerKey]) -> bool,
+    ) -> Result<IssuerKeySet, JwksUnavailable> {
         let flight = {
             let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
-            make_room(&mut entries, source);
+            evict_oldest(&mut entries, source);
             let entry = entries.entry(source.clone()).or_default();
-            match entry.step(among, now) {
-                Step::Use(keys) => return Ok(keys),
-                Step::GiveUp => return Err(Unavailable),
-                Step::Wait(flight) => flight,
-                Step::Ask => {
-                    let flight = self.ask(source.clone());
-                    entry.asked = Some(now);
-                    entry.flight = Some(flight.clone());
+            match entry.step(has_key, now) {
+                JwksCacheAction::Use(keys) => return Ok(keys),
+                JwksCacheAction::GiveUp => return Err(JwksUnavailable),
+                JwksCacheAction::Wait(flight) => flight,
+                JwksCacheAction::Fetch => {
+                    let flight = self.spawn_fetch(source.clone());
+                    entry.last_fetch = Some(now);
+                    entry.in_flight = Some(flight.clone());
                     flight
                 }
             }
@@ -124,31 +126,36 @@ impl Issuers {
         }
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = entries.get(source).and_then(|entry| entry.keys.clone());
-        kept.filter(|(_, at)| at.elapsed() < KEPT).map(|(keys, _)| keys).ok_or(Unavailable)
+        kept.filter(|(_, at)| at.elapsed() < JWKS_MAX_STALE_AGE).map(|(keys, _)| keys).ok_or(JwksUnavailable)
     }
 
     /// Creates a cache that already holds these keys.
     #[cfg(test)]
-    pub(crate) fn knowing(source: Source, keys: Vec<IssuerKey>) -> Self {
+    pub(crate) fn with_keys(source: JwksSource, keys: Vec<IssuerKey>) -> Self {
         let now = Instant::now();
-        let entry = Entry { keys: Some((Arc::new(keys), now)), asked: Some(now), flight: None };
-        Issuers(Arc::new(Mutex::new(BTreeMap::from([(source, entry)]))))
+        let entry =
+            JwksCacheEntry { keys: Some((Arc::new(keys), now)), last_fetch: Some(now), in_flight: None };
+        JwksCache(Arc::new(Mutex::new(BTreeMap::from([(source, entry)]))))
     }
 
     /// Spawns a fetch, which completes even if the caller goes away.
-    fn ask(&self, source: Source) -> Flight {
+    fn spawn_fetch(&self, source: JwksSource) -> JwksFetchFuture {
         let this = self.clone();
         let asking = tokio::spawn(async move {
             let fetched = discovery::keys(&source).await;
-            this.land(&source, fetched)
+            this.finish_fetch(&source, fetched)
         });
         asking.map(|ended| ended.ok().flatten()).boxed().shared()
     }
 
-    fn land(&self, source: &Source, fetched: Result<Vec<IssuerKey>, FetchError>) -> Option<Keys> {
+    fn finish_fetch(
+        &self,
+        source: &JwksSource,
+        fetched: Result<Vec<IssuerKey>, JwksFetchError>,
+    ) -> Option<IssuerKeySet> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = entries.entry(source.clone()).or_default();
-        entry.flight = None;
+        entry.in_flight = None;
         match fetched {
             Ok(keys) => {
                 tracing::info!(issuer = source.url, keys = keys.len(), "fetched the keys of an issuer");
@@ -164,10 +171,10 @@ impl Issuers {
     }
 }
 
-fn make_room(entries: &mut BTreeMap<Source, Entry>, wanted: &Source) {
-    while entries.len() >= ISSUERS && !entries.contains_key(wanted) {
-        let idle = entries.iter().filter(|(_, entry)| entry.flight.is_none());
-        let oldest = idle.min_by_key(|(_, entry)| entry.asked).map(|(source, _)| source.clone());
+fn evict_oldest(entries: &mut BTreeMap<JwksSource, JwksCacheEntry>, wanted: &JwksSource) {
+    while entries.len() >= MAX_CACHED_ISSUERS && !entries.contains_key(wanted) {
+        let idle = entries.iter().filter(|(_, entry)| entry.in_flight.is_none());
+        let oldest = idle.min_by_key(|(_, entry)| entry.last_fetch).map(|(source, _)| source.clone());
         // If every entry has a fetch in flight, exceed the limit until one finishes.
         let Some(oldest) = oldest else { return };
         entries.remove(&oldest);

@@ -6,30 +6,30 @@
 use sealane_core::identity::{ClusterId, Principal, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceAccount, TrustDomain};
 use sealane_core::time::Millis;
-use sealane_runtime::error_text::system;
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::error_text::describe_io_error;
+use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::{Bundle, BundleError, RootHash};
 use sealane_trust::clock;
-use sealane_trust::issue::{Authority, IssueError, Issued, Leaf, Validity};
+use sealane_trust::issue::{CertificateAuthority, IssueError, IssuedCertificate, LeafParams, Validity};
 use sealane_trust::key::{PrivateKey, PublicKey};
 use sealane_trust::pem::{self, PemError};
-use sealane_trust::tls::{Identity, IdentityError};
+use sealane_trust::tls::{IdentityError, TlsIdentity};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long the root of a federation is valid.
-pub const ROOT_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+pub const ROOT_CERT_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How long a server's issuer is valid.
-pub const ISSUER_VALIDITY: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
+pub const ISSUER_CERT_TTL: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
 /// The maximum lifetime of agent and server certificates. They are renewed after half of it.
-pub const MEMBER_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const MEMBER_CERT_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long the certificate of an administrator or a reader is valid.
-pub const ADMIN_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
+pub const ADMIN_CERT_TTL: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Maximum size of a key or certificate file.
-pub const MAX_FILE: u64 = 256 * 1024;
+pub const MAX_PEM_FILE_BYTES: u64 = 256 * 1024;
 
 /// An error creating, reading or storing keys and certificates.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub enum PkiError {
     #[error(transparent)]
     File(#[from] FileError),
     /// A directory cannot be created.
-    #[error("cannot create {path}: {}", system(.source), path = .path.display())]
+    #[error("cannot create {path}: {}", describe_io_error(.source), path = .path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
@@ -83,38 +83,42 @@ pub enum PkiError {
 
 /// A server's keys and certificates.
 #[derive(Debug)]
-pub struct Pki {
+pub struct ServerPki {
     dir: PathBuf,
     /// The federation's root certificates.
     pub bundle: Bundle,
     /// The root CA with its key, present only on the founding server.
-    pub root: Option<Authority>,
+    pub root: Option<CertificateAuthority>,
     /// This server's intermediate CA.
-    pub issuer: Authority,
+    pub issuer: CertificateAuthority,
     /// The leaf that this server presents. Renewal replaces it in place.
-    pub identity: Identity,
+    pub identity: TlsIdentity,
     /// The TTL of the certificates that this server issues to agents and itself.
     pub ttl: Duration,
     id: ServerId,
 }
 
-impl Pki {
+impl ServerPki {
     /// Creates the federation's root, and the first server's issuer and leaf certificate.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn found(dir: &Path, trust_domain: &TrustDomain, id: ServerId) -> Result<Self, PkiError> {
-        Self::found_under(dir, &found_root(trust_domain)?, id)
+    pub fn create(dir: &Path, trust_domain: &TrustDomain, id: ServerId) -> Result<Self, PkiError> {
+        Self::create_under_root(dir, &create_root(trust_domain)?, id)
     }
 
     /// Like `create`, under an existing root whose key this server then stores.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn found_under(dir: &Path, root: &Authority, id: ServerId) -> Result<Self, PkiError> {
+    pub fn create_under_root(
+        dir: &Path,
+        root: &CertificateAuthority,
+        id: ServerId,
+    ) -> Result<Self, PkiError> {
         let dir = make_dir(dir)?;
         write_key(&dir.join("root.key"), root.key())?;
-        let validity = Validity::starting(clock::now(), ISSUER_VALIDITY);
+        let validity = Validity::starting(clock::now(), ISSUER_CERT_TTL);
         let issuer = root.intermediate(new_key(&dir)?, &issuer_name(id), validity)?;
         store_issuer(&dir, &issuer)?;
         Self::load_from(dir, id)
@@ -131,7 +135,7 @@ impl Pki {
         id: ServerId,
     ) -> Result<Self, PkiError> {
         let dir = make_dir(dir)?;
-        store_issuer(&dir, &Authority::new(chain, key)?)?;
+        store_issuer(&dir, &CertificateAuthority::new(chain, key)?)?;
         Self::load_from(dir, id)
     }
 
@@ -146,27 +150,27 @@ impl Pki {
     fn load_from(dir: PathBuf, id: ServerId) -> Result<Self, PkiError> {
         let roots = read_certificates(&dir.join("root.pem"))?;
         let key = read_key(&dir.join("issuer.key"))?;
-        let issuer = Authority::new(read_certificates(&dir.join("issuer.pem"))?, key)?;
+        let issuer = CertificateAuthority::new(read_certificates(&dir.join("issuer.pem"))?, key)?;
         if !roots.contains(issuer.root_certificate()) {
             return Err(PkiError::ForeignIssuer(dir));
         }
         let root_key = dir.join("root.key");
         let root = match root_key.exists() {
-            true => Some(Authority::new(roots.clone(), read_key(&root_key)?)?),
+            true => Some(CertificateAuthority::new(roots.clone(), read_key(&root_key)?)?),
             false => None,
         };
         let bundle = Bundle::new(issuer.trust_domain().clone(), roots)?;
-        let ttl = MEMBER_VALIDITY;
+        let ttl = MEMBER_CERT_TTL;
         let (chain, key) = server_leaf(&issuer, id, ttl)?;
-        let identity = Identity::new(chain, &key)?;
-        Ok(Pki { dir, bundle, root, issuer, identity, ttl, id })
+        let identity = TlsIdentity::new(chain, &key)?;
+        Ok(ServerPki { dir, bundle, root, issuer, identity, ttl, id })
     }
 
     /// Sets the certificate TTL, and reissues this server's leaf with it.
     ///
     /// # Errors
     /// Fails if the issuer has expired.
-    pub fn issuing_for(mut self, ttl: Duration) -> Result<Self, PkiError> {
+    pub fn with_certificate_ttl(mut self, ttl: Duration) -> Result<Self, PkiError> {
         self.ttl = ttl;
         let (chain, key) = server_leaf(&self.issuer, self.id, ttl)?;
         self.identity.replace(chain, &key)?;
@@ -207,10 +211,10 @@ impl Pki {
         key: &PublicKey,
         (id, name, generation): (ClusterId, &ClusterName, u32),
         validity: Validity,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<IssuedCertificate, IssueError> {
         let spiffe_id = SpiffeId::agent(self.issuer.trust_domain(), name);
-        let leaf = Leaf { spiffe_id, cluster_id: Some(id), validity, dns_sans: Vec::new() };
-        self.issuer.issue_of(key, &leaf, generation)
+        let leaf = LeafParams { spiffe_id, cluster_id: Some(id), validity, dns_sans: Vec::new() };
+        self.issuer.issue_with_generation(key, &leaf, generation)
     }
 
     /// Issues a read-only user certificate.
@@ -222,9 +226,9 @@ impl Pki {
         key: &PublicKey,
         name: &ServiceAccount,
         validity: Validity,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<IssuedCertificate, IssueError> {
         let spiffe_id = SpiffeId::reader(self.issuer.trust_domain(), name);
-        self.issuer.issue(key, &Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() })
+        self.issuer.issue(key, &LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() })
     }
 
     /// Signs the issuer certificate of another server; `None` if this server does not have the root key.
@@ -236,7 +240,7 @@ impl Pki {
         key: &PublicKey,
         id: ServerId,
     ) -> Option<Result<Vec<CertificateDer<'static>>, IssueError>> {
-        let validity = Validity::starting(clock::now(), ISSUER_VALIDITY);
+        let validity = Validity::starting(clock::now(), ISSUER_CERT_TTL);
         self.root.as_ref().map(|root| root.certify_intermediate(key, &issuer_name(id), validity))
     }
 
@@ -257,7 +261,7 @@ impl Pki {
     pub fn renew_admin(&self, context: &Path, now: Millis) -> Result<bool, PkiError> {
         let path = context.join("identity.pem");
         let key = read_key(&context.join("identity.key"))?;
-        let svid = Identity::new(read_certificates(&path)?, &key)?.current();
+        let svid = TlsIdentity::new(read_certificates(&path)?, &key)?.current();
         if now < svid.half_life() {
             return Ok(false);
         }
@@ -266,7 +270,7 @@ impl Pki {
             return Err(PkiError::NoAdmin(path));
         };
         let issued = self.issuer.issue(key.public(), &admin_leaf(&self.issuer, &name, now))?;
-        file::write(&path, issued.chain_pem().as_bytes(), Access::Public)?;
+        file::write(&path, issued.chain_pem().as_bytes(), FileAccess::Public)?;
         Ok(true)
     }
 
@@ -281,51 +285,51 @@ impl Pki {
 ///
 /// # Errors
 /// Fails if the operating system provides no random bytes.
-pub fn found_root(trust_domain: &TrustDomain) -> Result<Authority, IssueError> {
-    let validity = Validity::starting(clock::now(), ROOT_VALIDITY);
-    Authority::root(trust_domain, "Sealane federation root", validity)
+pub fn create_root(trust_domain: &TrustDomain) -> Result<CertificateAuthority, IssueError> {
+    let validity = Validity::starting(clock::now(), ROOT_CERT_TTL);
+    CertificateAuthority::root(trust_domain, "Sealane federation root", validity)
 }
 
 /// Writes an administrator's certificate, key and the roots into a directory.
 ///
 /// # Errors
 /// Fails if the issuer has expired, or a file cannot be written.
-pub fn write_admin(issuer: &Authority, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
+pub fn write_admin(issuer: &CertificateAuthority, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
     let key = new_key(out)?;
     let issued = issuer.issue(key.public(), &admin_leaf(issuer, name, clock::now()))?;
     write_key(&out.join("identity.key"), &key)?;
-    file::write(&out.join("identity.pem"), issued.chain_pem().as_bytes(), Access::Public)?;
+    file::write(&out.join("identity.pem"), issued.chain_pem().as_bytes(), FileAccess::Public)?;
     let roots = pem::encode_certificates(&[issuer.root_certificate().clone()]);
-    Ok(file::write(&out.join("roots.pem"), roots.as_bytes(), Access::Public)?)
+    Ok(file::write(&out.join("roots.pem"), roots.as_bytes(), FileAccess::Public)?)
 }
 
 /// The leaf parameters for a read-only user of the status API.
 #[must_use]
-pub fn reader_leaf(issuer: &Authority, name: &ServiceAccount) -> Leaf {
-    person(SpiffeId::reader(issuer.trust_domain(), name), clock::now())
+pub fn reader_leaf(issuer: &CertificateAuthority, name: &ServiceAccount) -> LeafParams {
+    user_leaf(SpiffeId::reader(issuer.trust_domain(), name), clock::now())
 }
 
-fn admin_leaf(issuer: &Authority, name: &ServiceAccount, now: Millis) -> Leaf {
-    person(SpiffeId::admin(issuer.trust_domain(), name), now)
+fn admin_leaf(issuer: &CertificateAuthority, name: &ServiceAccount, now: Millis) -> LeafParams {
+    user_leaf(SpiffeId::admin(issuer.trust_domain(), name), now)
 }
 
-fn person(spiffe_id: SpiffeId, now: Millis) -> Leaf {
-    let validity = Validity::starting(now, ADMIN_VALIDITY);
-    Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() }
+fn user_leaf(spiffe_id: SpiffeId, now: Millis) -> LeafParams {
+    let validity = Validity::starting(now, ADMIN_CERT_TTL);
+    LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() }
 }
 
 /// The maximum interval between renewal checks. The wall clock may jump, or the machine may be suspended for longer than the
 /// leaf's lifetime.
-pub const LOOK: Duration = Duration::from_secs(15);
+pub const RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// The minimum interval between renewals, whatever the certificates' lifetimes.
-pub const LEAST_BETWEEN: Duration = Duration::from_millis(500);
+pub const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn issuer_name(id: ServerId) -> String {
     format!("Sealane federation server {id}")
 }
 
 fn server_leaf(
-    issuer: &Authority,
+    issuer: &CertificateAuthority,
     id: ServerId,
     ttl: Duration,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKey), PkiError> {
@@ -336,8 +340,8 @@ fn server_leaf(
     let Validity { not_after, .. } = Validity::starting(now, ttl);
     let not_before = Millis(now.0.saturating_sub(not_after.since(now) / 3));
     let validity = Validity { not_before, not_after };
-    let issued =
-        issuer.issue(key.public(), &Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() })?;
+    let issued = issuer
+        .issue(key.public(), &LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() })?;
     Ok((issued.chain, key))
 }
 
@@ -349,11 +353,11 @@ fn make_dir(dir: &Path) -> Result<PathBuf, PkiError> {
     Ok(path)
 }
 
-fn store_issuer(dir: &Path, issuer: &Authority) -> Result<(), PkiError> {
+fn store_issuer(dir: &Path, issuer: &CertificateAuthority) -> Result<(), PkiError> {
     write_key(&dir.join("issuer.key"), issuer.key())?;
-    file::write(&dir.join("issuer.pem"), issuer.chain_pem().as_bytes(), Access::Public)?;
+    file::write(&dir.join("issuer.pem"), issuer.chain_pem().as_bytes(), FileAccess::Public)?;
     let roots = pem::encode_certificates(&[issuer.root_certificate().clone()]);
-    Ok(file::write(&dir.join("root.pem"), roots.as_bytes(), Access::Public)?)
+    Ok(file::write(&dir.join("root.pem"), roots.as_bytes(), FileAccess::Public)?)
 }
 
 fn new_key(path: &Path) -> Result<PrivateKey, PkiError> {
@@ -370,7 +374,7 @@ fn read_key(path: &Path) -> Result<PrivateKey, PkiError> {
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    let text = file::read(path, MAX_FILE)?;
+    let text = file::read(path, MAX_PEM_FILE_BYTES)?;
     pem::certificates(&text).map_err(|source| PkiError::Pem { path: path.to_owned(), source })
 }
 
@@ -378,7 +382,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PkiErr
 mod tests {
     use super::*;
     use sealane_trust::csr::Csr;
-    use sealane_trust::verify::{Expiry, Usage, verify_chain};
+    use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, verify_chain};
     use std::os::unix::fs::PermissionsExt;
 
     fn domain() -> TrustDomain {
@@ -386,10 +390,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_founded_is_loaded_and_its_keys_are_private() {
+    fn created_pki_is_loaded_and_its_keys_are_private() {
         let dir = tempfile::tempdir().unwrap();
-        let made = Pki::found(dir.path(), &domain(), ServerId(1)).unwrap();
-        let loaded = Pki::load(dir.path(), ServerId(1)).unwrap();
+        let made = ServerPki::create(dir.path(), &domain(), ServerId(1)).unwrap();
+        let loaded = ServerPki::load(dir.path(), ServerId(1)).unwrap();
         assert_eq!(loaded.root_hash(), made.root_hash());
         assert_eq!(loaded.identity.current().spiffe_id.to_string(), "spiffe://fed.test/server/1");
         for key in ["root.key", "issuer.key"] {
@@ -401,16 +405,22 @@ mod tests {
     #[test]
     fn a_joined_server_issues_under_the_same_root_and_can_not_admit_servers() {
         let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let founder = Pki::found(first.path(), &domain(), ServerId(1)).unwrap();
+        let founder = ServerPki::create(first.path(), &domain(), ServerId(1)).unwrap();
         let key = PrivateKey::generate().unwrap();
         let chain = founder.certify_server(key.public(), ServerId(2)).unwrap().unwrap();
-        let joined = Pki::join(second.path(), key, chain, ServerId(2)).unwrap();
+        let joined = ServerPki::join(second.path(), key, chain, ServerId(2)).unwrap();
         let name = ClusterName::parse("east").unwrap();
         let csr = Csr::create(&PrivateKey::generate().unwrap()).unwrap();
-        let validity = Validity::starting(clock::now(), MEMBER_VALIDITY);
+        let validity = Validity::starting(clock::now(), MEMBER_CERT_TTL);
         let agent = joined.issue_agent(csr.public_key(), (ClusterId(7), &name, 0), validity).unwrap();
-        let verified =
-            verify_chain(&founder.bundle, &agent.chain, clock::now(), Usage::Client, Expiry::Strict).unwrap();
+        let verified = verify_chain(
+            &founder.bundle,
+            &agent.chain,
+            clock::now(),
+            CertificateUsage::Client,
+            ExpiryPolicy::Strict,
+        )
+        .unwrap();
         assert_eq!(verified.spiffe_id.to_string(), "spiffe://fed.test/agent/east");
         assert_eq!(verified.cluster_id, Some(ClusterId(7)));
         assert!(joined.certify_server(csr.public_key(), ServerId(3)).is_none());
@@ -419,16 +429,16 @@ mod tests {
     #[test]
     fn an_issuer_of_another_root_is_refused() {
         let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        Pki::found(a.path(), &domain(), ServerId(1)).unwrap();
-        Pki::found(b.path(), &domain(), ServerId(1)).unwrap();
+        ServerPki::create(a.path(), &domain(), ServerId(1)).unwrap();
+        ServerPki::create(b.path(), &domain(), ServerId(1)).unwrap();
         std::fs::copy(a.path().join("pki/root.pem"), b.path().join("pki/root.pem")).unwrap();
-        assert!(matches!(Pki::load(b.path(), ServerId(1)), Err(PkiError::ForeignIssuer(_))));
+        assert!(matches!(ServerPki::load(b.path(), ServerId(1)), Err(PkiError::ForeignIssuer(_))));
     }
 
     #[test]
-    fn a_leaf_is_exchanged_at_half_of_its_life() {
+    fn leaf_is_renewed_at_half_lifetime() {
         let dir = tempfile::tempdir().unwrap();
-        let pki = Pki::found(dir.path(), &domain(), ServerId(1)).unwrap();
+        let pki = ServerPki::create(dir.path(), &domain(), ServerId(1)).unwrap();
         let before = pki.identity.current();
         assert!(!pki.renew(clock::now()).unwrap());
         assert!(pki.renew(before.half_life()).unwrap());
@@ -436,15 +446,15 @@ mod tests {
     }
 
     #[test]
-    fn an_administrators_certificate_is_exchanged_at_half_of_its_life_and_its_key_stays() {
+    fn admin_certificate_is_renewed_at_half_lifetime_with_same_key() {
         let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let pki = Pki::found(dir.path(), &domain(), ServerId(1)).unwrap();
+        let pki = ServerPki::create(dir.path(), &domain(), ServerId(1)).unwrap();
         let name = ServiceAccount::parse("kubernetes").unwrap();
         // Issue it from the root, as `sealane kubernetes enter` does.
         write_admin(pki.root.as_ref().unwrap(), out.path(), &name).unwrap();
         let read = || {
             let certificates = read_certificates(&out.path().join("identity.pem")).unwrap();
-            Identity::new(certificates, &read_key(&out.path().join("identity.key")).unwrap())
+            TlsIdentity::new(certificates, &read_key(&out.path().join("identity.key")).unwrap())
                 .unwrap()
                 .current()
         };

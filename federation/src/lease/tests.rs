@@ -2,15 +2,15 @@ use super::*;
 use sealane_core::command::{Action as Do, AdminAction, Command};
 use sealane_core::identity::{FederationId, InstanceId, Principal};
 use sealane_core::name::{ClusterName, ServiceAccount, TrustDomain};
-use sealane_core::state::{Grant, Limits, TokenScope};
+use sealane_core::state::{CatalogLimits, NamespaceGrant, TokenScope};
 use sealane_core::time::Millis;
 
 /// A state with some clusters, driven by the commands that the leases propose.
-struct Bench {
+struct LeaseFixture {
     state: State,
     index: u64,
-    leases: Leases,
-    now: Instant,
+    leases: LeaseTable,
+    now: MonotonicTime,
 }
 
 fn ms(n: u64) -> Duration {
@@ -21,12 +21,13 @@ fn session(n: u64) -> SessionId {
     SessionId([u8::try_from(n).unwrap(); 16])
 }
 
-impl Bench {
+impl LeaseFixture {
     fn new(clusters: u64) -> Self {
-        let mut bench = Bench { state: State::empty(), index: 0, leases: Leases::default(), now: ms(10_000) };
+        let mut bench =
+            LeaseFixture { state: State::empty(), index: 0, leases: LeaseTable::default(), now: ms(10_000) };
         let trust_domain = TrustDomain::parse("fed").unwrap();
         let federation = FederationId([1; 16]);
-        bench.apply(None, Do::Found { federation, trust_domain, limits: Limits::default() });
+        bench.apply(None, Do::Found { federation, trust_domain, limits: CatalogLimits::default() });
         for n in 1..=clusters {
             bench.join(n);
         }
@@ -42,8 +43,8 @@ impl Bench {
         let scope = TokenScope::Cluster {
             name: name.clone(),
             trust_domain,
-            exports: Grant::all(),
-            imports: Grant::all(),
+            exports: NamespaceGrant::all(),
+            imports: NamespaceGrant::all(),
         };
         let action = AdminAction::CreateToken { hash, scope, expires: Millis(u64::MAX) };
         let admin = Principal::Admin(ServiceAccount::parse("root").unwrap());
@@ -66,14 +67,14 @@ impl Bench {
     }
 
     /// Runs for `span` in 250 ms ticks with heartbeats from the given clusters. Applies and returns the actions.
-    fn run(&mut self, span: Duration, heard: &[u64]) -> Vec<Action> {
+    fn run(&mut self, span: Duration, alive: &[u64]) -> Vec<LeaseAction> {
         let end = self.now + span;
         let mut all = Vec::new();
         while self.now < end {
             self.now += ms(250);
             let mut actions = Vec::new();
-            for n in heard {
-                actions.extend(self.leases.heard(self.now, ClusterId(*n), session(*n)));
+            for n in alive {
+                actions.extend(self.leases.on_heartbeat(self.now, ClusterId(*n), session(*n)));
             }
             actions.extend(self.leases.tick(self.now, &self.state));
             self.commit(&actions);
@@ -82,69 +83,69 @@ impl Bench {
         all
     }
 
-    fn commit(&mut self, actions: &[Action]) {
+    fn commit(&mut self, actions: &[LeaseAction]) {
         for action in actions {
             self.apply(
                 None,
                 match *action {
-                    Action::Lapse(cluster, session) => Do::Lapse { cluster, session },
-                    Action::Close(cluster, session) => Do::Close { cluster, session },
-                    Action::Revive(cluster, session) => Do::Revive { cluster, session },
+                    LeaseAction::Lapse(cluster, session) => Do::Lapse { cluster, session },
+                    LeaseAction::Close(cluster, session) => Do::Close { cluster, session },
+                    LeaseAction::Revive(cluster, session) => Do::Revive { cluster, session },
                 },
             );
         }
     }
 }
 
-fn lapse(n: u64) -> Action {
-    Action::Lapse(ClusterId(n), session(n))
+fn lapse(n: u64) -> LeaseAction {
+    LeaseAction::Lapse(ClusterId(n), session(n))
 }
 
 #[test]
 fn one_of_three_lapses_after_a_whole_ttl_and_not_before() {
-    let mut bench = Bench::new(3);
-    assert_eq!(bench.run(TTL - ms(250), &[1, 2]), []);
+    let mut bench = LeaseFixture::new(3);
+    assert_eq!(bench.run(LEASE_TTL - ms(250), &[1, 2]), []);
     assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)]);
     assert_eq!(bench.leases.suspected(), None);
-    assert_eq!(bench.run(TTL * 3, &[1, 2]), [], "it lapses once");
+    assert_eq!(bench.run(LEASE_TTL * 3, &[1, 2]), [], "it lapses once");
 }
 
 #[test]
 fn one_of_two_and_a_single_one_lapse() {
-    let mut bench = Bench::new(2);
-    assert_eq!(bench.run(TTL, &[1]), [lapse(2)]);
-    bench.run(TTL * 2, &[1]);
-    assert_eq!(bench.run(TTL, &[]), [lapse(1)], "the only live one, long after the other");
+    let mut bench = LeaseFixture::new(2);
+    assert_eq!(bench.run(LEASE_TTL, &[1]), [lapse(2)]);
+    bench.run(LEASE_TTL * 2, &[1]);
+    assert_eq!(bench.run(LEASE_TTL, &[]), [lapse(1)], "the only live one, long after the other");
 }
 
 #[test]
-fn a_lapsed_session_that_is_heard_revives_at_once_and_once() {
-    let mut bench = Bench::new(3);
-    bench.run(TTL, &[1, 2]);
-    assert_eq!(bench.run(ms(250), &[1, 2, 3]), [Action::Revive(ClusterId(3), session(3))]);
-    assert_eq!(bench.run(TTL, &[1, 2, 3]), []);
+fn heartbeat_revives_lapsed_session_immediately_and_once() {
+    let mut bench = LeaseFixture::new(3);
+    bench.run(LEASE_TTL, &[1, 2]);
+    assert_eq!(bench.run(ms(250), &[1, 2, 3]), [LeaseAction::Revive(ClusterId(3), session(3))]);
+    assert_eq!(bench.run(LEASE_TTL, &[1, 2, 3]), []);
     assert!(matches!(bench.state.clusters[&ClusterId(3)].lease, Lease::Live { .. }));
 }
 
 #[test]
-fn a_stranger_session_keeps_nothing_alive() {
-    let mut bench = Bench::new(3);
+fn heartbeat_of_unknown_session_renews_nothing() {
+    let mut bench = LeaseFixture::new(3);
     let mut actions = Vec::new();
     for _ in 0..20 {
         bench.now += ms(250);
-        assert_eq!(bench.leases.heard(bench.now, ClusterId(3), session(9)), None);
-        bench.leases.heard(bench.now, ClusterId(1), session(1));
-        bench.leases.heard(bench.now, ClusterId(2), session(2));
+        assert_eq!(bench.leases.on_heartbeat(bench.now, ClusterId(3), session(9)), None);
+        bench.leases.on_heartbeat(bench.now, ClusterId(1), session(1));
+        bench.leases.on_heartbeat(bench.now, ClusterId(2), session(2));
         actions.extend(bench.leases.tick(bench.now, &bench.state));
     }
     assert_eq!(actions, [lapse(3)]);
 }
 
 #[test]
-fn most_going_silent_at_once_is_our_own_fault_until_they_are_heard() {
-    let mut bench = Bench::new(3);
-    let close = |n| Action::Close(ClusterId(n), session(n));
-    let said = bench.run(TTL * 4, &[1]);
+fn mass_silence_triggers_self_suspicion_until_heartbeats_return() {
+    let mut bench = LeaseFixture::new(3);
+    let close = |n| LeaseAction::Close(ClusterId(n), session(n));
+    let said = bench.run(LEASE_TTL * 4, &[1]);
     assert_eq!(said, [close(2), close(3)], "two of three: suspected, nothing lapses");
     assert!(bench.leases.suspected().is_some());
     assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)], "one came back, so the other is gone indeed");
@@ -152,29 +153,29 @@ fn most_going_silent_at_once_is_our_own_fault_until_they_are_heard() {
 }
 
 #[test]
-fn phases_of_heartbeats_do_not_let_the_first_of_many_slip_through() {
-    let mut bench = Bench::new(4);
+fn staggered_heartbeats_do_not_bypass_self_suspicion() {
+    let mut bench = LeaseFixture::new(4);
     // The last heartbeats of the four clusters are up to a second apart.
     assert_eq!(bench.run(ms(250), &[1, 2, 3, 4]), []);
     assert_eq!(bench.run(ms(250), &[2, 3, 4]), []);
     assert_eq!(bench.run(ms(250), &[3, 4]), []);
     assert_eq!(bench.run(ms(500), &[4]), []);
-    let close = |n| Action::Close(ClusterId(n), session(n));
-    assert_eq!(bench.run(TTL * 2, &[]), [close(1), close(2), close(3), close(4)]);
+    let close = |n| LeaseAction::Close(ClusterId(n), session(n));
+    assert_eq!(bench.run(LEASE_TTL * 2, &[]), [close(1), close(2), close(3), close(4)]);
     assert!(bench.leases.suspected().is_some());
 }
 
 /// Servers and agents come back from the same power cut: every agent is a new process, and no lease may lapse.
 #[test]
 fn agents_restarted_together_with_the_servers_get_in_though_nothing_lapses() {
-    let mut bench = Bench::new(2);
-    let anew = |bench: &mut Bench, n: u64| {
+    let mut bench = LeaseFixture::new(2);
+    let anew = |bench: &mut LeaseFixture, n: u64| {
         let agent = Principal::Agent(ClusterName::parse(&format!("c{n}")).unwrap());
         let (session, instance) = (SessionId([99; 16]), InstanceId([9; 16]));
         bench.apply(Some(agent), Do::OpenSession { cluster: ClusterId(n), session, instance, uid: None });
         bench.state.clusters[&ClusterId(n)].session.as_ref().unwrap().instance == instance
     };
-    bench.run(TTL - ms(250), &[]);
+    bench.run(LEASE_TTL - ms(250), &[]);
     assert!(!anew(&mut bench, 1) && !anew(&mut bench, 2), "they may live yet");
     bench.run(ms(250), &[]);
     assert!(bench.leases.suspected().is_some());
@@ -184,43 +185,43 @@ fn agents_restarted_together_with_the_servers_get_in_though_nothing_lapses() {
 
 #[test]
 fn an_operator_confirms_and_the_silent_ones_lapse() {
-    let mut bench = Bench::new(3);
-    bench.run(TTL * 2, &[1]);
+    let mut bench = LeaseFixture::new(3);
+    bench.run(LEASE_TTL * 2, &[1]);
     let actions = bench.leases.confirm(bench.now);
     assert_eq!(actions, [lapse(2), lapse(3)]);
     bench.commit(&actions);
-    assert_eq!(bench.run(TTL * 2, &[1]), []);
+    assert_eq!(bench.run(LEASE_TTL * 2, &[1]), []);
     assert_eq!(bench.leases.suspected(), None);
     assert!(matches!(bench.state.clusters[&ClusterId(2)].lease, Lease::Lapsed { .. }));
 }
 
 #[test]
 fn a_stalled_loop_and_a_new_leader_grant_a_full_ttl() {
-    let mut bench = Bench::new(3);
-    bench.run(TTL - ms(500), &[1, 2]);
+    let mut bench = LeaseFixture::new(3);
+    bench.run(LEASE_TTL - ms(500), &[1, 2]);
     bench.now += ms(1_250);
     assert_eq!(bench.leases.tick(bench.now, &bench.state), [], "the loop stood still");
-    assert_eq!(bench.run(TTL - ms(250), &[1, 2]), []);
+    assert_eq!(bench.run(LEASE_TTL - ms(250), &[1, 2]), []);
     let now = bench.now;
     bench.leases.lead(now, 2, &bench.state);
-    assert_eq!(bench.run(TTL - ms(250), &[1, 2]), []);
+    assert_eq!(bench.run(LEASE_TTL - ms(250), &[1, 2]), []);
     assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)]);
 }
 
 #[test]
 fn a_new_session_and_a_removed_cluster_start_afresh() {
-    let mut bench = Bench::new(3);
-    bench.run(TTL - ms(250), &[1, 2]);
+    let mut bench = LeaseFixture::new(3);
+    bench.run(LEASE_TTL - ms(250), &[1, 2]);
     bench.open(3, session(7));
     // The next tick notices the change.
-    assert_eq!(bench.run(TTL, &[1, 2]), []);
-    assert_eq!(bench.run(ms(250), &[1, 2]), [Action::Lapse(ClusterId(3), session(7))]);
+    assert_eq!(bench.run(LEASE_TTL, &[1, 2]), []);
+    assert_eq!(bench.run(ms(250), &[1, 2]), [LeaseAction::Lapse(ClusterId(3), session(7))]);
 }
 
 #[test]
 fn a_lapse_without_effect_is_proposed_again() {
-    let mut bench = Bench::new(1);
-    bench.now += TTL / 2;
+    let mut bench = LeaseFixture::new(1);
+    bench.now += LEASE_TTL / 2;
     bench.leases.tick(bench.now, &bench.state);
     let mut proposals = 0;
     for _ in 0..32 {
@@ -232,25 +233,25 @@ fn a_lapse_without_effect_is_proposed_again() {
 
 #[test]
 fn a_follower_decides_nothing() {
-    let mut bench = Bench::new(2);
+    let mut bench = LeaseFixture::new(2);
     bench.leases.follow();
-    assert_eq!(bench.run(TTL * 2, &[]), []);
+    assert_eq!(bench.run(LEASE_TTL * 2, &[]), []);
 }
 
 #[test]
-fn what_is_read_after_the_process_stood_still_is_no_sign_of_life() {
-    let mut pulse = Pulse::default();
-    let beats = |pulse: &mut Pulse, from: u64, to: u64| {
+fn heartbeats_read_after_a_stall_are_ignored() {
+    let mut pulse = StallDetector::default();
+    let beats = |pulse: &mut StallDetector, from: u64, to: u64| {
         for at in (from..=to).step_by(250) {
-            assert!(!pulse.beat(ms(at)));
-            assert!(pulse.hears(ms(at)) && pulse.hears(ms(at + 249)), "at {at}");
+            assert!(!pulse.tick(ms(at)));
+            assert!(pulse.accepts_heartbeats(ms(at)) && pulse.accepts_heartbeats(ms(at + 249)), "at {at}");
         }
     };
     beats(&mut pulse, 250, 5_000);
-    assert!(pulse.hears(ms(6_250)), "a late beat is no stall yet");
+    assert!(pulse.accepts_heartbeats(ms(6_250)), "a late beat is no stall yet");
     // This holds whether the tick or the socket backlog comes first.
-    assert!(!pulse.hears(ms(9_000)));
-    assert!(pulse.beat(ms(9_001)));
-    assert!(!pulse.hears(ms(9_002)));
+    assert!(!pulse.accepts_heartbeats(ms(9_000)));
+    assert!(pulse.tick(ms(9_001)));
+    assert!(!pulse.accepts_heartbeats(ms(9_002)));
     beats(&mut pulse, 9_251, 12_001);
 }

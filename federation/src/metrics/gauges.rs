@@ -5,7 +5,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use sealane_core::diagnostics::problem::{Code, Health, Severity};
+use sealane_core::diagnostics::problem::{Code, ProblemSeverity, ServerHealthReport};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
@@ -16,23 +16,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of services with their own label. The others are summed under [`OVERFLOW_SERVICE_LABEL`].
-const NAMED: usize = 200;
-const OTHER: &str = "_other";
+const MAX_SERVICE_LABELS: usize = 200;
+const OVERFLOW_SERVICE_LABEL: &str = "_other";
 /// How long an administrator is tracked after their last request.
-const LATELY: Duration = Duration::from_secs(7 * 24 * 3600);
+const ADMIN_ACTIVITY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum number of tracked administrators.
-const ADMINISTRATORS: usize = 1_000;
+const MAX_TRACKED_ADMINS: usize = 1_000;
 
 /// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Watched {
-    pub(crate) problems: BTreeMap<(Code, Severity), i64>,
+pub struct FederationHealthSample {
+    pub(crate) problems: BTreeMap<(Code, ProblemSeverity), i64>,
     pub(crate) reachable: BTreeMap<ServerId, bool>,
-    pub(crate) own: Option<Health>,
+    pub(crate) own: Option<ServerHealthReport>,
     /// The number of conflicting properties of each service that has any.
     pub(crate) conflicts: BTreeMap<ServiceKey, i64>,
     /// Exported services without a serving endpoint.
-    pub(crate) empty: BTreeMap<ServiceKey, i64>,
+    pub(crate) without_endpoints: BTreeMap<ServiceKey, i64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -53,18 +53,18 @@ struct ServiceLabel {
 
 /// A gauge family whose label sets are added and removed over time.
 #[derive(Debug)]
-struct Changing<L> {
+struct DynamicGaugeFamily<L> {
     family: Family<L, Gauge>,
     known: Mutex<Vec<L>>,
 }
 
-impl<L: Clone + Eq + Hash> Default for Changing<L> {
+impl<L: Clone + Eq + Hash> Default for DynamicGaugeFamily<L> {
     fn default() -> Self {
-        Changing { family: Family::default(), known: Mutex::default() }
+        DynamicGaugeFamily { family: Family::default(), known: Mutex::default() }
     }
 }
 
-impl<L: Clone + Ord + Hash> Changing<L> {
+impl<L: Clone + Ord + Hash> DynamicGaugeFamily<L> {
     /// Sets the current series before removing stale ones, so that a concurrent scrape sees no gap.
     fn set(&self, now: &BTreeMap<L, i64>) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -80,11 +80,11 @@ impl<L: Clone + Ord + Hash> Changing<L> {
 
 /// The gauges set by the federation-wide health check.
 #[derive(Debug, Default)]
-pub(super) struct Gauges {
-    problems: Changing<ProblemLabel>,
-    reachable: Changing<ServerLabel>,
-    conflicts: Changing<ServiceLabel>,
-    empty: Changing<ServiceLabel>,
+pub(super) struct FederationGauges {
+    problems: DynamicGaugeFamily<ProblemLabel>,
+    reachable: DynamicGaugeFamily<ServerLabel>,
+    conflicts: DynamicGaugeFamily<ServiceLabel>,
+    empty: DynamicGaugeFamily<ServiceLabel>,
     disk_free: Gauge,
     disk_size: Gauge,
     clock_offset: Gauge<f64, AtomicU64>,
@@ -93,7 +93,7 @@ pub(super) struct Gauges {
     administrators: Mutex<BTreeMap<String, (Millis, Instant)>>,
 }
 
-impl Gauges {
+impl FederationGauges {
     pub(super) fn register(&self, r: &mut Registry) {
         let help = "Current problems in the federation, by code and severity";
         r.register("problems", help, self.problems.family.clone());
@@ -118,21 +118,21 @@ impl Gauges {
         );
     }
 
-    pub(super) fn set(&self, watched: &Watched) {
+    pub(super) fn set(&self, sample: &FederationHealthSample) {
         // Emit every series, so that alerts and dashboards also find the zeros.
-        let severities = [Severity::Notice, Severity::Warning, Severity::Error];
+        let severities = [ProblemSeverity::Notice, ProblemSeverity::Warning, ProblemSeverity::Error];
         let kinds = Code::ALL.iter().flat_map(|code| severities.map(|severity| (*code, severity)));
         let counted = kinds.map(|kind| {
             let label = ProblemLabel { code: kind.0.as_str(), severity: kind.1.as_str() };
-            (label, watched.problems.get(&kind).copied().unwrap_or(0))
+            (label, sample.problems.get(&kind).copied().unwrap_or(0))
         });
         self.problems.set(&counted.collect());
-        let reachable = watched.reachable.iter();
+        let reachable = sample.reachable.iter();
         self.reachable
             .set(&reachable.map(|(id, is)| (ServerLabel { server: id.0 }, i64::from(*is))).collect());
-        self.conflicts.set(&by_service(&watched.conflicts));
-        self.empty.set(&by_service(&watched.empty));
-        if let Some(own) = &watched.own {
+        self.conflicts.set(&by_service(&sample.conflicts));
+        self.empty.set(&by_service(&sample.without_endpoints));
+        if let Some(own) = &sample.own {
             let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
             self.disk_free.set(number(own.disk_free));
             self.disk_size.set(number(own.disk_size));
@@ -147,9 +147,9 @@ impl Gauges {
     }
 
     /// Records an administrator's request and certificate expiry.
-    pub(super) fn asked_by(&self, name: &str, not_after: Millis, now: Instant) {
+    pub(super) fn record_admin_request(&self, name: &str, not_after: Millis, now: Instant) {
         let mut all = self.administrators();
-        if all.len() < ADMINISTRATORS || all.contains_key(name) {
+        if all.len() < MAX_TRACKED_ADMINS || all.contains_key(name) {
             all.insert(name.to_owned(), (not_after, now));
         }
     }
@@ -157,20 +157,20 @@ impl Gauges {
     /// Updates the gauges that depend only on time.
     pub(super) fn refresh(&self, now: Instant) {
         let mut all = self.administrators();
-        all.retain(|_, (_, asked)| now.saturating_duration_since(*asked) < LATELY);
+        all.retain(|_, (_, asked)| now.saturating_duration_since(*asked) < ADMIN_ACTIVITY_WINDOW);
         let first = all.values().map(|(not_after, _)| *not_after).min();
         self.administrator_not_after.set(seconds(first.unwrap_or_default()));
     }
 }
 
-/// Labels the first [`NAMED`] services by name, and sums the rest into one series.
+/// Labels the first [`MAX_SERVICE_LABELS`] services by name, and sums the rest into one series.
 fn by_service(counts: &BTreeMap<ServiceKey, i64>) -> BTreeMap<ServiceLabel, i64> {
-    let named = counts.iter().take(NAMED);
+    let named = counts.iter().take(MAX_SERVICE_LABELS);
     let mut labelled: BTreeMap<_, _> =
         named.map(|(service, n)| (ServiceLabel { service: service.to_string() }, *n)).collect();
-    if counts.len() > NAMED {
-        let rest = counts.values().skip(NAMED).sum();
-        labelled.insert(ServiceLabel { service: OTHER.to_owned() }, rest);
+    if counts.len() > MAX_SERVICE_LABELS {
+        let rest = counts.values().skip(MAX_SERVICE_LABELS).sum();
+        labelled.insert(ServiceLabel { service: OVERFLOW_SERVICE_LABEL.to_owned() }, rest);
     }
     labelled
 }
@@ -179,28 +179,33 @@ fn by_service(counts: &BTreeMap<ServiceKey, i64>) -> BTreeMap<ServiceLabel, i64>
 mod tests {
     use super::*;
 
-    fn text(gauges: &Gauges) -> String {
+    fn text(gauges: &FederationGauges) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         gauges.register(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text
     }
 
-    fn nothing() -> Watched {
-        Watched::default()
+    fn nothing() -> FederationHealthSample {
+        FederationHealthSample::default()
     }
 
     #[test]
-    fn what_is_wrong_has_a_metric_and_what_is_over_has_none() {
-        let gauges = Gauges::default();
+    fn current_problems_have_metrics_and_resolved_ones_do_not() {
+        let gauges = FederationGauges::default();
         let service = ServiceKey::parse("shop/cart").unwrap();
-        let own = Health { disk_free: 5, disk_size: 9, clock_ms: Some(-1_500), ..Health::default() };
-        gauges.set(&Watched {
-            problems: BTreeMap::from([((Code::ServerDiskFull, Severity::Error), 2)]),
+        let own = ServerHealthReport {
+            disk_free: 5,
+            disk_size: 9,
+            clock_ms: Some(-1_500),
+            ..ServerHealthReport::default()
+        };
+        gauges.set(&FederationHealthSample {
+            problems: BTreeMap::from([((Code::ServerDiskFull, ProblemSeverity::Error), 2)]),
             reachable: BTreeMap::from([(ServerId(1), true), (ServerId(3), false)]),
             own: Some(own),
             conflicts: BTreeMap::from([(service.clone(), 3)]),
-            empty: BTreeMap::from([(service, 1)]),
+            without_endpoints: BTreeMap::from([(service, 1)]),
         });
         let said = text(&gauges);
         for line in [
@@ -224,21 +229,21 @@ mod tests {
     fn no_more_than_200_services_have_a_label() {
         let service = |n: i64| (ServiceKey::parse(&format!("shop/s{n:03}")).unwrap(), 1);
         let labelled = by_service(&(0..250).map(service).collect());
-        assert_eq!(labelled.len(), NAMED + 1);
-        assert_eq!(labelled[&ServiceLabel { service: OTHER.to_owned() }], 50);
+        assert_eq!(labelled.len(), MAX_SERVICE_LABELS + 1);
+        assert_eq!(labelled[&ServiceLabel { service: OVERFLOW_SERVICE_LABEL.to_owned() }], 50);
     }
 
     #[test]
-    fn the_first_end_of_an_administrators_certificate_counts_for_as_long_as_they_ask() {
-        let (gauges, now) = (Gauges::default(), Instant::now());
+    fn earliest_certificate_expiry_of_active_admins_is_exported() {
+        let (gauges, now) = (FederationGauges::default(), Instant::now());
         let end = |at: Instant| {
             gauges.refresh(at);
             gauges.administrator_not_after.get()
         };
         assert!(end(now) < 1.0, "nobody asked");
-        gauges.asked_by("ann", Millis(5_000), now);
-        gauges.asked_by("bob", Millis(9_000), now + LATELY / 2);
-        assert!((end(now + LATELY / 2) - 5.0).abs() < 0.1);
-        assert!((end(now + LATELY) - 9.0).abs() < 0.1);
+        gauges.record_admin_request("ann", Millis(5_000), now);
+        gauges.record_admin_request("bob", Millis(9_000), now + ADMIN_ACTIVITY_WINDOW / 2);
+        assert!((end(now + ADMIN_ACTIVITY_WINDOW / 2) - 5.0).abs() < 0.1);
+        assert!((end(now + ADMIN_ACTIVITY_WINDOW) - 9.0).abs() < 0.1);
     }
 }

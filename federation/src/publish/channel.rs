@@ -6,7 +6,7 @@
 
 mod item_cache;
 
-pub use item_cache::{Digest, Encoded, Encodings, Round};
+pub use item_cache::{EncodedViewItem, EncodingBatch, EncodingInterner, ViewItemDigest};
 
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
@@ -18,49 +18,49 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Maximum number of tombstones, which bounds how many deletions a resume can span.
-const TOMBSTONES: usize = 8_192;
+const MAX_TOMBSTONES: usize = 8_192;
 /// Maximum item bytes per delta. A larger item is sent alone.
-const CHUNK_BYTES: usize = 256 * 1024;
+const MAX_DELTA_BYTES: usize = 256 * 1024;
 /// Maximum upserts and deletions per delta.
-const CHUNK_ITEMS: usize = 1_000;
+const MAX_DELTA_ITEMS: usize = 1_000;
 
 /// A position in the change order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Place {
+struct ChangePosition {
     revision: Revision,
     n: u32,
 }
 
-impl Place {
+impl ChangePosition {
     fn end_of(revision: Revision) -> Self {
-        Place { revision, n: u32::MAX }
+        ChangePosition { revision, n: u32::MAX }
     }
 }
 
 #[derive(Debug)]
-struct Slot {
-    place: Place,
+struct ViewItemSlot {
+    position: ChangePosition,
     /// The encoded view item; `None` is a tombstone.
-    value: Option<Arc<Encoded>>,
+    value: Option<Arc<EncodedViewItem>>,
 }
 
 /// The items of one cluster's view.
 #[derive(Debug)]
-pub struct Channel {
-    slots: BTreeMap<ViewKey, Slot>,
-    order: BTreeMap<Place, ViewKey>,
+pub struct ViewChannel {
+    slots: BTreeMap<ViewKey, ViewItemSlot>,
+    order: BTreeMap<ChangePosition, ViewKey>,
     /// The positions of the tombstones.
-    dead: BTreeSet<Place>,
+    tombstones: BTreeSet<ChangePosition>,
     floor: Revision,
     head: Revision,
 }
 
-impl Channel {
+impl ViewChannel {
     /// Creates an empty channel at a revision.
     #[must_use]
     pub fn new(at: Revision) -> Self {
-        let (slots, order, dead) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Channel { slots, order, dead, floor: at, head: at }
+        let (slots, order, tombstones) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        ViewChannel { slots, order, tombstones, floor: at, head: at }
     }
 
     /// The revision up to which the channel is complete.
@@ -80,7 +80,7 @@ impl Channel {
     }
 
     /// Sets or deletes an item at a revision. Returns whether it changed.
-    pub fn put(&mut self, at: Revision, key: &ViewKey, value: Option<Arc<Encoded>>) -> bool {
+    pub fn put(&mut self, at: Revision, key: &ViewKey, value: Option<Arc<EncodedViewItem>>) -> bool {
         let known = self.slots.get(key);
         let same = match (known.and_then(|k| k.value.as_deref()), &value) {
             (None, None) => true,
@@ -91,29 +91,29 @@ impl Channel {
             return false;
         }
         if let Some(old) = known {
-            self.dead.remove(&old.place);
-            self.order.remove(&old.place);
+            self.tombstones.remove(&old.position);
+            self.order.remove(&old.position);
         }
-        let n = self.order.range(..=Place::end_of(at)).next_back().filter(|(p, _)| p.revision == at);
-        let place = Place { revision: at, n: n.map_or(0, |(p, _)| p.n + 1) };
+        let n = self.order.range(..=ChangePosition::end_of(at)).next_back().filter(|(p, _)| p.revision == at);
+        let position = ChangePosition { revision: at, n: n.map_or(0, |(p, _)| p.n + 1) };
         if value.is_none() {
-            self.dead.insert(place);
+            self.tombstones.insert(position);
         }
-        self.order.insert(place, key.clone());
-        self.slots.insert(key.clone(), Slot { place, value });
-        self.forget();
+        self.order.insert(position, key.clone());
+        self.slots.insert(key.clone(), ViewItemSlot { position, value });
+        self.prune_tombstones();
         true
     }
 
     /// Prunes the oldest tombstones without scanning live items.
-    fn forget(&mut self) {
-        while self.dead.len() > TOMBSTONES
-            && let Some(place) = self.dead.pop_first()
+    fn prune_tombstones(&mut self) {
+        while self.tombstones.len() > MAX_TOMBSTONES
+            && let Some(position) = self.tombstones.pop_first()
         {
-            if let Some(key) = self.order.remove(&place) {
+            if let Some(key) = self.order.remove(&position) {
                 self.slots.remove(&key);
             }
-            self.floor = self.floor.max(place.revision);
+            self.floor = self.floor.max(position.revision);
         }
     }
 }
@@ -147,40 +147,40 @@ pub enum ResumeError {
 
 /// One watcher's position in a channel.
 #[derive(Debug)]
-pub struct Cursor {
-    sent: Place,
+pub struct ViewCursor {
+    sent: ChangePosition,
     /// The revision that the current series of deltas leads to.
     target: Option<Revision>,
     /// During a full sync: the sorted positions of the items whose digests matched. An item that changes later gets a later
     /// position.
-    held: Option<Vec<Place>>,
+    held: Option<Vec<ChangePosition>>,
     /// Deletions still to send, for items that the watcher holds but that no longer exist.
     deletes: Vec<types::ViewKey>,
     /// Set while the watcher awaits its `Synced`. True for a full sync.
     syncing: Option<bool>,
-    told: Revision,
+    announced: Revision,
 }
 
-impl Cursor {
+impl ViewCursor {
     /// Starts a full sync that skips the items whose digests match. The digests themselves are not kept.
     #[must_use]
-    pub fn full(channel: &Channel, held: BTreeMap<ViewKey, Digest>) -> Self {
+    pub fn full(channel: &ViewChannel, held: BTreeMap<ViewKey, ViewItemDigest>) -> Self {
         let (mut same, mut deletes) = (Vec::new(), Vec::new());
         for (key, digest) in held {
-            match channel.slots.get(&key).map(|slot| (slot.place, slot.value.as_deref())) {
-                Some((place, Some(value))) if value.digest == digest => same.push(place),
+            match channel.slots.get(&key).map(|slot| (slot.position, slot.value.as_deref())) {
+                Some((position, Some(value))) if value.digest == digest => same.push(position),
                 Some((_, Some(_))) => {}
                 Some((_, None)) | None => deletes.push(key.to_wire()),
             }
         }
         same.sort_unstable();
-        Cursor {
-            sent: Place::default(),
+        ViewCursor {
+            sent: ChangePosition::default(),
             target: Some(channel.head),
             held: Some(same),
             deletes,
             syncing: Some(true),
-            told: Revision::default(),
+            announced: Revision::default(),
         }
     }
 
@@ -188,24 +188,31 @@ impl Cursor {
     ///
     /// # Errors
     /// Fails if the revision is too old or too new for this channel.
-    pub fn resume(channel: &Channel, after: Revision) -> Result<Self, ResumeError> {
+    pub fn resume(channel: &ViewChannel, after: Revision) -> Result<Self, ResumeError> {
         if after < channel.floor {
             return Err(ResumeError::Compacted { asked: after, oldest: channel.floor });
         }
         if after > channel.head {
             return Err(ResumeError::Ahead { asked: after, head: channel.head });
         }
-        let sent = Place::end_of(after);
-        Ok(Cursor { sent, target: None, held: None, deletes: Vec::new(), syncing: Some(false), told: after })
+        let sent = ChangePosition::end_of(after);
+        Ok(ViewCursor {
+            sent,
+            target: None,
+            held: None,
+            deletes: Vec::new(),
+            syncing: Some(false),
+            announced: after,
+        })
     }
 
     /// The next message for the watcher; `None` if the watcher is up to date.
     ///
     /// # Errors
     /// Fails if the watcher was so slow that unsent deletions were pruned.
-    pub fn next(&mut self, channel: &Channel) -> Result<Option<pb::watch_reply::Kind>, ResumeError> {
-        while self.target.is_some() || self.sent < Place::end_of(channel.head) {
-            if self.held.is_none() && self.sent < Place::end_of(channel.floor) {
+    pub fn next(&mut self, channel: &ViewChannel) -> Result<Option<pb::watch_reply::Kind>, ResumeError> {
+        while self.target.is_some() || self.sent < ChangePosition::end_of(channel.head) {
+            if self.held.is_none() && self.sent < ChangePosition::end_of(channel.floor) {
                 return Err(ResumeError::Compacted { asked: self.sent.revision, oldest: channel.floor });
             }
             let target = *self.target.get_or_insert(channel.head);
@@ -215,42 +222,42 @@ impl Cursor {
                 self.target = None;
                 self.held = None;
                 self.deletes = Vec::new();
-                self.sent = Place::end_of(target);
+                self.sent = ChangePosition::end_of(target);
             }
             if !delta.upserts.is_empty() || !delta.deletes.is_empty() {
                 if !delta.more {
-                    self.told = target;
+                    self.announced = target;
                 }
                 return Ok(Some(pb::watch_reply::Kind::Delta(delta)));
             }
         }
-        Ok(self.syncing.take().map(|full| self.tell(full)))
+        Ok(self.syncing.take().map(|full| self.synced_message(full)))
     }
 
     /// A progress message for an idle watcher, if its revision advanced.
     pub fn progress(&mut self) -> Option<pb::watch_reply::Kind> {
-        let news = self.target.is_none() && self.syncing.is_none() && self.told < self.sent.revision;
-        news.then(|| self.tell(false))
+        let advanced = self.target.is_none() && self.syncing.is_none() && self.announced < self.sent.revision;
+        advanced.then(|| self.synced_message(false))
     }
 
-    fn tell(&mut self, full: bool) -> pb::watch_reply::Kind {
-        self.told = self.sent.revision;
-        pb::watch_reply::Kind::Synced(pb::Synced { revision: Some(self.told.to_wire()), full })
+    fn synced_message(&mut self, full: bool) -> pb::watch_reply::Kind {
+        self.announced = self.sent.revision;
+        pb::watch_reply::Kind::Synced(pb::Synced { revision: Some(self.announced.to_wire()), full })
     }
 
     /// Fills a delta. Returns whether all changes up to `target` are in this delta or an earlier one.
-    fn fill(&mut self, channel: &Channel, target: Revision, delta: &mut pb::ViewDelta) -> bool {
-        let now = self.deletes.len().min(CHUNK_ITEMS);
+    fn fill(&mut self, channel: &ViewChannel, target: Revision, delta: &mut pb::ViewDelta) -> bool {
+        let now = self.deletes.len().min(MAX_DELTA_ITEMS);
         delta.deletes.extend(self.deletes.drain(..now));
         let mut bytes = 0;
-        let range = (Bound::Excluded(self.sent), Bound::Included(Place::end_of(target)));
-        for (place, key) in channel.order.range(range) {
-            if delta.upserts.len() + delta.deletes.len() >= CHUNK_ITEMS {
+        let range = (Bound::Excluded(self.sent), Bound::Included(ChangePosition::end_of(target)));
+        for (position, key) in channel.order.range(range) {
+            if delta.upserts.len() + delta.deletes.len() >= MAX_DELTA_ITEMS {
                 return false;
             }
             match channel.slots.get(key).and_then(|s| s.value.as_deref()) {
-                Some(_) if self.holds(place) => {}
-                Some(value) if bytes > 0 && bytes + value.bytes.len() > CHUNK_BYTES => return false,
+                Some(_) if self.holds(position) => {}
+                Some(value) if bytes > 0 && bytes + value.bytes.len() > MAX_DELTA_BYTES => return false,
                 Some(value) => {
                     bytes += value.bytes.len();
                     delta.upserts.push(value.bytes.clone());
@@ -259,13 +266,13 @@ impl Cursor {
                 None if self.held.is_some() => {}
                 None => delta.deletes.push(key.to_wire()),
             }
-            self.sent = *place;
+            self.sent = *position;
         }
         self.deletes.is_empty()
     }
 
-    fn holds(&self, place: &Place) -> bool {
-        self.held.as_ref().is_some_and(|held| held.binary_search(place).is_ok())
+    fn holds(&self, position: &ChangePosition) -> bool {
+        self.held.as_ref().is_some_and(|held| held.binary_search(position).is_ok())
     }
 }
 

@@ -2,9 +2,9 @@ use super::*;
 use sealane_core::command::{Action, AdminAction, CatalogChange, Command};
 use sealane_core::compute::compute;
 use sealane_core::identity::{FederationId, InstanceId, Principal, SessionId};
-use sealane_core::model::service::{Export, Invalid};
+use sealane_core::model::service::{Export, InvalidExportReason};
 use sealane_core::name::{ClusterName, Namespace, ServiceAccount, ServiceKey, TrustDomain};
-use sealane_core::state::{Grant, Limits, TokenScope};
+use sealane_core::state::{CatalogLimits, NamespaceGrant, TokenScope};
 use sealane_core::time::Millis;
 use sealane_core::view::ViewItem;
 use sealane_federation_consensus::state_machine::StateMachine;
@@ -12,22 +12,26 @@ use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 
 /// A test fixture: a state machine driven by commands, and its view publisher.
-struct Bench {
-    machine: Machine,
-    publisher: Publisher,
+struct PublisherFixture {
+    machine: FederationMachine,
+    publisher: ViewPublisher,
     index: u64,
     sequences: BTreeMap<u64, u64>,
 }
 
-impl Bench {
+impl PublisherFixture {
     fn new(clusters: u64) -> Self {
-        let machine = Machine::restore(std::iter::empty()).unwrap();
-        let publisher = Publisher::new(machine.clone());
-        let mut bench = Bench { machine, publisher, index: 0, sequences: BTreeMap::new() };
+        let machine = FederationMachine::restore(std::iter::empty()).unwrap();
+        let publisher = ViewPublisher::new(machine.clone());
+        let mut bench = PublisherFixture { machine, publisher, index: 0, sequences: BTreeMap::new() };
         let trust_domain = TrustDomain::parse("fed").unwrap();
         bench.apply(
             None,
-            Action::Found { federation: FederationId([1; 16]), trust_domain, limits: Limits::default() },
+            Action::Found {
+                federation: FederationId([1; 16]),
+                trust_domain,
+                limits: CatalogLimits::default(),
+            },
         );
         (1..=clusters).for_each(|n| bench.join(n));
         bench.publish();
@@ -54,8 +58,8 @@ impl Bench {
         let scope = TokenScope::Cluster {
             name: Self::name(n),
             trust_domain,
-            exports: Grant::all(),
-            imports: Grant::all(),
+            exports: NamespaceGrant::all(),
+            imports: NamespaceGrant::all(),
         };
         let action = AdminAction::CreateToken { hash: [byte; 32], scope, expires: Millis(u64::MAX) };
         self.admin(byte, action);
@@ -82,18 +86,19 @@ impl Bench {
     }
 
     fn export(&mut self, n: u64, service: &str) {
-        let export = Export { spec: Err(Invalid::NoService), importers: None, created: Millis(0) };
+        let export =
+            Export { spec: Err(InvalidExportReason::NoService), importers: None, created: Millis(0) };
         let service = ServiceKey::parse(service).unwrap();
         self.write(n, CatalogChange::PutExport { service, export });
     }
 
-    fn truth(&self, n: u64) -> BTreeMap<ViewKey, ViewItem> {
+    fn computed_view(&self, n: u64) -> BTreeMap<ViewKey, ViewItem> {
         compute(&self.machine.state, ClusterId(n)).0.items
     }
 }
 
 /// Applies all pending messages of a watcher to its items.
-fn drain(watcher: &mut Watcher, items: &mut BTreeMap<ViewKey, ViewItem>) {
+fn drain(watcher: &mut ViewSubscription, items: &mut BTreeMap<ViewKey, ViewItem>) {
     while let Some(kind) = watcher.pull().unwrap() {
         let Kind::Delta(delta) = kind else { continue };
         for key in delta.deletes {
@@ -112,8 +117,8 @@ fn drain(watcher: &mut Watcher, items: &mut BTreeMap<ViewKey, ViewItem>) {
 }
 
 #[test]
-fn a_watcher_holds_what_compute_says_after_every_change_and_after_a_gap() {
-    let mut bench = Bench::new(3);
+fn watcher_matches_compute_after_every_change_and_gap() {
+    let mut bench = PublisherFixture::new(3);
     let mut watcher = bench.publisher.watch(ClusterId(1)).unwrap();
     watcher.restart(BTreeMap::new()).unwrap();
     let mut items = BTreeMap::new();
@@ -121,21 +126,21 @@ fn a_watcher_holds_what_compute_says_after_every_change_and_after_a_gap() {
         bench.export(1 + step % 3, &format!("shop/s{}", step / 2));
         bench.publish();
         drain(&mut watcher, &mut items);
-        assert_eq!(items, bench.truth(1), "step {step}");
+        assert_eq!(items, bench.computed_view(1), "step {step}");
     }
     // Replace the machine as a snapshot would, so that its journal lacks the intermediate changes.
     bench.export(1, "shop/late");
-    bench.machine = Machine::restore(bench.machine.records().map(Ok)).unwrap();
-    bench.admin(99, AdminAction::RemoveCluster { name: Bench::name(2) });
+    bench.machine = FederationMachine::restore(bench.machine.records().map(Ok)).unwrap();
+    bench.admin(99, AdminAction::RemoveCluster { name: PublisherFixture::name(2) });
     bench.publish();
     drain(&mut watcher, &mut items);
-    assert_eq!(items, bench.truth(1));
+    assert_eq!(items, bench.computed_view(1));
     assert!(items.contains_key(&ViewKey::Export(ServiceKey::parse("shop/late").unwrap())));
 }
 
 #[tokio::test]
 async fn a_watcher_wakes_for_its_own_view_only_and_ends_with_its_cluster() {
-    let mut bench = Bench::new(2);
+    let mut bench = PublisherFixture::new(2);
     let (mut one, mut two) =
         (bench.publisher.watch(ClusterId(1)).unwrap(), bench.publisher.watch(ClusterId(2)).unwrap());
     for watcher in [&mut one, &mut two] {
@@ -147,36 +152,36 @@ async fn a_watcher_wakes_for_its_own_view_only_and_ends_with_its_cluster() {
     one.changed().await.unwrap();
     assert!(!two.changed.has_changed().unwrap(), "an export that it does not import is none of its business");
     assert_eq!(bench.publisher.counts().watchers, 2);
-    bench.admin(99, AdminAction::RemoveCluster { name: Bench::name(2) });
+    bench.admin(99, AdminAction::RemoveCluster { name: PublisherFixture::name(2) });
     bench.publish();
-    assert_eq!(two.changed().await, Err(NotMember));
-    assert_eq!(two.pull(), Err(PullError::NotMember(NotMember)));
-    assert_eq!(bench.publisher.watch(ClusterId(2)).err(), Some(NotMember));
+    assert_eq!(two.changed().await, Err(NotMemberError));
+    assert_eq!(two.pull(), Err(PullError::NotMemberError(NotMemberError)));
+    assert_eq!(bench.publisher.watch(ClusterId(2)).err(), Some(NotMemberError));
     drop(two);
     assert_eq!(bench.publisher.counts().watchers, 1);
 }
 
 #[test]
-fn who_watches_does_not_wait_for_who_computes() {
-    let bench = Bench::new(2);
+fn watchers_do_not_block_on_computation() {
+    let bench = PublisherFixture::new(2);
     let mut watcher = bench.publisher.watch(ClusterId(1)).unwrap();
     watcher.restart(BTreeMap::new()).unwrap();
     // Simulate a long computation.
-    let _computing = bench.publisher.computing();
+    let _computing = bench.publisher.lock_encodings();
     assert!(watcher.pull().unwrap().is_some());
     assert!(bench.publisher.watch(ClusterId(1)).is_ok());
 }
 
 #[test]
-fn who_waits_for_a_computation_holds_no_thread() {
-    let bench = Bench::new(8);
+fn waiting_for_a_computation_holds_no_thread() {
+    let bench = PublisherFixture::new(8);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.max_blocking_threads(2).enable_time().build().unwrap();
-    let computing = bench.publisher.computing();
+    let computing = bench.publisher.lock_encodings();
     let begun = runtime.block_on(async {
         let begin = |n| {
             let publisher = bench.publisher.clone();
-            tokio::spawn(async move { publisher.begin(ClusterId(n)).await })
+            tokio::spawn(async move { publisher.watch_async(ClusterId(n)).await })
         };
         let begun: Vec<_> = (1..=8).map(begin).collect();
         tokio::task::yield_now().await;
@@ -191,39 +196,39 @@ fn who_waits_for_a_computation_holds_no_thread() {
 }
 
 #[test]
-fn an_idle_watcher_is_told_of_its_own_clusters_writes_and_seldom_of_others() {
-    let mut bench = Bench::new(2);
+fn idle_watcher_gets_progress_for_own_writes_and_rarely_for_others() {
+    let mut bench = PublisherFixture::new(2);
     let mut watcher = bench.publisher.watch(ClusterId(1)).unwrap();
     watcher.restart(BTreeMap::new()).unwrap();
     drain(&mut watcher, &mut BTreeMap::new());
-    let synced = |bench: &Bench| {
+    let synced = |bench: &PublisherFixture| {
         let revision = Some(bench.machine.revision().to_wire());
         Some(Kind::Synced(pb::Synced { revision, full: false }))
     };
     bench.export(2, "other/x");
     bench.publish();
-    assert_eq!(watcher.progress(News::Own).unwrap(), None);
+    assert_eq!(watcher.progress(ProgressTrigger::Own).unwrap(), None);
     // This write does not change the view, but the agent waits for a view that covers it.
     bench.write(1, CatalogChange::Synced { services: BTreeSet::new() });
     bench.publish();
-    assert_eq!(watcher.progress(News::Own).unwrap(), synced(&bench));
+    assert_eq!(watcher.progress(ProgressTrigger::Own).unwrap(), synced(&bench));
     bench.export(2, "other/y");
     bench.publish();
-    assert_eq!(watcher.progress(News::Own).unwrap(), None);
-    assert_eq!(watcher.progress(News::Any).unwrap(), synced(&bench));
-    assert_eq!(watcher.progress(News::Any).unwrap(), None);
+    assert_eq!(watcher.progress(ProgressTrigger::Own).unwrap(), None);
+    assert_eq!(watcher.progress(ProgressTrigger::Any).unwrap(), synced(&bench));
+    assert_eq!(watcher.progress(ProgressTrigger::Any).unwrap(), None);
 
     bench.export(1, "other/z");
     bench.publish();
     assert!(matches!(watcher.pull().unwrap(), Some(Kind::Delta(_))), "the status of its export");
     bench.export(2, "other/z2");
     bench.publish();
-    assert_eq!(watcher.progress(News::Own).unwrap(), None, "the delta said it");
+    assert_eq!(watcher.progress(ProgressTrigger::Own).unwrap(), None, "the delta said it");
 }
 
 #[test]
-fn who_comes_from_another_server_goes_on_where_its_view_did_not_change_since() {
-    let mut bench = Bench::new(2);
+fn watcher_from_another_server_resumes_if_view_is_unchanged() {
+    let mut bench = PublisherFixture::new(2);
     let _other = bench.publisher.watch(ClusterId(2)).unwrap();
     bench.export(1, "shop/a");
     bench.publish();
@@ -242,8 +247,8 @@ fn who_comes_from_another_server_goes_on_where_its_view_did_not_change_since() {
 }
 
 #[test]
-fn who_holds_what_a_view_was_between_two_rounds_does_not_go_on_from_there() {
-    let mut bench = Bench::new(2);
+fn resume_from_skipped_revision_is_refused() {
+    let mut bench = PublisherFixture::new(2);
     let mut watcher = bench.publisher.watch(ClusterId(1)).unwrap();
     bench.export(1, "shop/a");
     bench.publish();

@@ -1,8 +1,8 @@
 //! The queue from the state machine to the history. It never blocks: on overflow, commands are only counted.
 
-use sealane_core::apply::events::Events;
+use sealane_core::apply::events::StateEvents;
 use sealane_core::command::Command;
-use sealane_core::diagnostics::history::{Told, tell};
+use sealane_core::diagnostics::history::{CommandChanges, describe_command};
 use sealane_core::state::State;
 use sealane_core::time::{Millis, Revision};
 use std::collections::VecDeque;
@@ -10,34 +10,34 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum queued changes, about 10 MB. A catalog of 10,000 services arrives in writes of 1,000 changes.
-const MOST: usize = 32_768;
+const MAX_QUEUED_CHANGES: usize = 32_768;
 
 /// The queued notes of one state machine.
 #[derive(Debug)]
-pub(crate) struct Notes(Mutex<Kept>);
+pub(crate) struct NoteQueue(Mutex<NoteQueueState>);
 
 #[derive(Debug)]
-struct Kept {
+struct NoteQueueState {
     begun: Option<State>,
-    notes: VecDeque<Note>,
+    notes: VecDeque<CommandNote>,
     weight: usize,
-    missed: Option<Missed>,
+    missed: Option<DroppedNotes>,
 }
 
 /// The changes made by one command.
 #[derive(Debug, Clone)]
-pub(crate) struct Note {
+pub(crate) struct CommandNote {
     /// The revision after the command.
     pub(crate) revision: Revision,
     /// The log time of the command.
     pub(crate) at: Millis,
     /// The changes that the command made.
-    pub(crate) told: Told,
+    pub(crate) changes: CommandChanges,
 }
 
 /// Commands whose notes were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Missed {
+pub(crate) struct DroppedNotes {
     /// The number of commands.
     pub(crate) commands: u64,
     /// The revision after the last dropped command.
@@ -48,54 +48,60 @@ pub(crate) struct Missed {
 
 /// The notes since the last drain.
 #[derive(Debug, Default)]
-pub(crate) struct Taken {
+pub(crate) struct DrainedNotes {
     /// The machine's initial state. Returned only once.
     pub(crate) begun: Option<State>,
     /// The notes, in order.
-    pub(crate) notes: Vec<Note>,
+    pub(crate) notes: Vec<CommandNote>,
     /// The commands after these notes that were dropped.
-    pub(crate) missed: Option<Missed>,
+    pub(crate) missed: Option<DroppedNotes>,
 }
 
-impl Notes {
+impl NoteQueue {
     /// Creates the queue for a machine with this initial state.
     pub(crate) fn new(begun: State) -> Self {
-        Notes(Mutex::new(Kept { begun: Some(begun), notes: VecDeque::new(), weight: 0, missed: None }))
+        NoteQueue(Mutex::new(NoteQueueState {
+            begun: Some(begun),
+            notes: VecDeque::new(),
+            weight: 0,
+            missed: None,
+        }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, NoteQueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues what a command changed. Catches panics, because a bug here must not stop the replica.
-    pub(crate) fn note(&self, before: &State, command: &Command, after: &State, events: &Events) {
+    pub(crate) fn note(&self, before: &State, command: &Command, after: &State, events: &StateEvents) {
         let (revision, at) = (after.meta.revision, after.meta.now);
-        let told = catch_unwind(AssertUnwindSafe(|| tell(before, command, after, events))).ok();
-        if told.as_ref().is_some_and(Told::is_empty) {
+        let changes =
+            catch_unwind(AssertUnwindSafe(|| describe_command(before, command, after, events))).ok();
+        if changes.as_ref().is_some_and(CommandChanges::is_empty) {
             return;
         }
-        let mut kept = self.lock();
-        match told.filter(|_| kept.missed.is_none() && kept.weight < MOST) {
-            Some(told) => {
-                kept.weight += 1 + told.changes.len() + told.endpoints.len();
-                kept.notes.push_back(Note { revision, at, told });
+        let mut queue = self.lock();
+        match changes.filter(|_| queue.missed.is_none() && queue.weight < MAX_QUEUED_CHANGES) {
+            Some(changes) => {
+                queue.weight += 1 + changes.changes.len() + changes.endpoints.len();
+                queue.notes.push_back(CommandNote { revision, at, changes });
             }
             // Drop everything until the next drain, so that there is one gap instead of many.
             None => {
-                let commands = kept.missed.map_or(0, |missed| missed.commands) + 1;
-                kept.missed = Some(Missed { commands, to: revision, at });
+                let commands = queue.missed.map_or(0, |missed| missed.commands) + 1;
+                queue.missed = Some(DroppedNotes { commands, to: revision, at });
             }
         }
     }
 
     /// Drains the queue.
-    pub(crate) fn take(&self) -> Taken {
-        let mut kept = self.lock();
-        kept.weight = 0;
-        Taken {
-            begun: kept.begun.take(),
-            notes: std::mem::take(&mut kept.notes).into(),
-            missed: kept.missed.take(),
+    pub(crate) fn take(&self) -> DrainedNotes {
+        let mut queue = self.lock();
+        queue.weight = 0;
+        DrainedNotes {
+            begun: queue.begun.take(),
+            notes: std::mem::take(&mut queue.notes).into(),
+            missed: queue.missed.take(),
         }
     }
 }

@@ -3,11 +3,11 @@
 //! Invariant: commands keep their order up to the leader's log, because a session's writes are numbered and reordered ones
 //! are refused. Errors distinguish a command that was never sent from one that may still be applied.
 
-use crate::replication::writer::{WriteError, Written};
+use crate::replication::writer::{CommittedWrite, WriteError};
 use bytes::Bytes;
 use sealane_core::identity::ServerId;
 use sealane_core::reply::Reply;
-use sealane_federation_consensus::transport::grpc::Dial;
+use sealane_federation_consensus::transport::grpc::PeerDialer;
 use sealane_proto::Wire;
 use sealane_proto::peer::v1 as pb;
 use sealane_proto::peer::v1::forwarded::Kind;
@@ -22,27 +22,27 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 /// Maximum queued commands per stream. Beyond that, writers get `Busy`.
-const QUEUE: usize = 1024;
+const FORWARD_QUEUE_CAPACITY: usize = 1024;
 /// Maximum unanswered commands per stream.
-const UNDER_WAY: usize = 4096;
+const MAX_IN_FLIGHT_COMMANDS: usize = 4096;
 /// Maximum commands per batch.
-const BATCH: usize = 128;
+const MAX_BATCH_COMMANDS: usize = 128;
 /// Maximum command bytes per batch, to stay below the server's decoding limit.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Maximum batches buffered per connection.
-const IN_FLIGHT: usize = 4;
+const MAX_IN_FLIGHT_BATCHES: usize = 4;
 /// How often a full stream checks for writers that gave up.
-const LOOK: Duration = Duration::from_secs(1);
+const ABANDONED_WRITE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-type Outcome = Result<Written, WriteError>;
+type ForwardResult = Result<CommittedWrite, WriteError>;
 
 /// A command and its waiting writer.
-struct Passed {
+struct ForwardedCommand {
     command: Bytes,
-    answer: oneshot::Sender<Outcome>,
+    answer: oneshot::Sender<ForwardResult>,
 }
 
-impl Passed {
+impl ForwardedCommand {
     /// Fails a command that was never sent.
     fn refuse(self) {
         // Ignore send errors, here and below, if the writer has stopped waiting.
@@ -51,56 +51,56 @@ impl Passed {
 }
 
 /// Holds the forwarding streams to the other servers.
-pub(crate) struct Forwarder {
-    dial: Dial,
-    streams: Mutex<BTreeMap<ServerId, mpsc::Sender<Passed>>>,
+pub(crate) struct LeaderForwarder {
+    dial: PeerDialer,
+    streams: Mutex<BTreeMap<ServerId, mpsc::Sender<ForwardedCommand>>>,
 }
 
-impl Forwarder {
+impl LeaderForwarder {
     /// Creates a forwarder without streams.
-    pub(crate) fn new(dial: Dial) -> Self {
-        Forwarder { dial, streams: Mutex::default() }
+    pub(crate) fn new(dial: PeerDialer) -> Self {
+        LeaderForwarder { dial, streams: Mutex::default() }
     }
 
     /// Forwards a command for the leader to commit. The command is ordered at the first poll.
-    pub(crate) async fn forward(&self, leader: ServerId, command: Bytes) -> Outcome {
+    pub(crate) async fn forward(&self, leader: ServerId, command: Bytes) -> ForwardResult {
         let (answer, outcome) = oneshot::channel();
-        self.hand_over(leader, Passed { command, answer })?;
+        self.enqueue(leader, ForwardedCommand { command, answer })?;
         // The stream may end after the command is sent and before its reply arrives.
         outcome.await.unwrap_or(Err(WriteError::Unknown))
     }
 
-    fn hand_over(&self, leader: ServerId, mut passed: Passed) -> Result<(), WriteError> {
+    fn enqueue(&self, leader: ServerId, mut forwarded: ForwardedCommand) -> Result<(), WriteError> {
         use mpsc::error::TrySendError;
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = streams.get(&leader) {
-            match queue.try_send(passed) {
+            match queue.try_send(forwarded) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Full(_)) => return Err(WriteError::Busy),
-                Err(TrySendError::Closed(back)) => passed = back,
+                Err(TrySendError::Closed(back)) => forwarded = back,
             }
         }
         let channel = (self.dial)(leader).ok_or(WriteError::NoLeader)?;
-        let (queue, commands) = mpsc::channel(QUEUE);
+        let (queue, commands) = mpsc::channel(FORWARD_QUEUE_CAPACITY);
         // The queue is empty, so the send cannot fail.
-        let _ = queue.try_send(passed);
-        tokio::spawn(carry(leader, channel, commands));
+        let _ = queue.try_send(forwarded);
+        tokio::spawn(run_stream(leader, channel, commands));
         streams.insert(leader, queue);
         Ok(())
     }
 }
 
-impl fmt::Debug for Forwarder {
+impl fmt::Debug for LeaderForwarder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Forwarder").finish_non_exhaustive()
     }
 }
 
 /// Runs one stream until it breaks or all senders are gone.
-async fn carry(leader: ServerId, channel: Channel, mut commands: mpsc::Receiver<Passed>) {
+async fn run_stream(leader: ServerId, channel: Channel, mut commands: mpsc::Receiver<ForwardedCommand>) {
     let reason = match exchange(channel, &mut commands).await {
         Ok(()) => None,
-        Err(status) => Some(sealane_runtime::error_text::causes(&status)),
+        Err(status) => Some(sealane_runtime::error_text::error_chain(&status)),
     };
     tracing::debug!(%leader, reason, "the stream of commands to the leader ended");
     // Drain after closing, so that a command being queued right now is refused too.
@@ -110,13 +110,16 @@ async fn carry(leader: ServerId, channel: Channel, mut commands: mpsc::Receiver<
     }
 }
 
-async fn exchange(channel: Channel, commands: &mut mpsc::Receiver<Passed>) -> Result<(), tonic::Status> {
-    let (batches, stream) = mpsc::channel(IN_FLIGHT);
+async fn exchange(
+    channel: Channel,
+    commands: &mut mpsc::Receiver<ForwardedCommand>,
+) -> Result<(), tonic::Status> {
+    let (batches, stream) = mpsc::channel(MAX_IN_FLIGHT_BATCHES);
     let mut client = PeerClient::new(channel);
     let mut outcomes = client.forward(ReceiverStream::new(stream)).await?.into_inner();
-    let mut sent = Sent::default();
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut sent = InFlightCommands::default();
+    let mut poll = tokio::time::interval(ABANDONED_WRITE_POLL_INTERVAL);
+    poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Reserve before dequeuing, so that a command still in the queue is known to be unsent.
     let mut permit = None;
     loop {
@@ -125,7 +128,7 @@ async fn exchange(channel: Channel, commands: &mut mpsc::Receiver<Passed>) -> Re
                 Some(answered) => answered.outcomes.into_iter().for_each(|o| sent.answer(o)),
                 None => return Ok(()),
             },
-            free = batches.reserve(), if permit.is_none() && sent.has_room() => match free {
+            free = batches.reserve(), if permit.is_none() && sent.has_capacity() => match free {
                 Ok(free) => permit = Some(free),
                 Err(_) => return Ok(()),
             },
@@ -134,38 +137,42 @@ async fn exchange(channel: Channel, commands: &mut mpsc::Receiver<Passed>) -> Re
                 permit.send(pb::ForwardBatch { commands: sent.batch(first, commands) });
             }
             // Writers that timed out free their slots even if no reply comes.
-            _ = looks.tick(), if !sent.has_room() => {}
+            _ = poll.tick(), if !sent.has_capacity() => {}
         }
     }
 }
 
 /// The sent, unanswered commands, by number.
 #[derive(Default)]
-struct Sent {
-    waiting: HashMap<u64, oneshot::Sender<Outcome>>,
+struct InFlightCommands {
+    waiting: HashMap<u64, oneshot::Sender<ForwardResult>>,
     last: u64,
 }
 
-impl Sent {
+impl InFlightCommands {
     /// Whether another command may be sent. Abandoned commands are dropped only when a slot is needed.
-    fn has_room(&mut self) -> bool {
-        if self.waiting.len() >= UNDER_WAY {
+    fn has_capacity(&mut self) -> bool {
+        if self.waiting.len() >= MAX_IN_FLIGHT_COMMANDS {
             self.waiting.retain(|_, answer| !answer.is_closed());
         }
-        self.waiting.len() < UNDER_WAY
+        self.waiting.len() < MAX_IN_FLIGHT_COMMANDS
     }
 
     /// Builds one batch from the queued commands.
-    fn batch(&mut self, first: Passed, commands: &mut mpsc::Receiver<Passed>) -> Vec<pb::Forward> {
+    fn batch(
+        &mut self,
+        first: ForwardedCommand,
+        commands: &mut mpsc::Receiver<ForwardedCommand>,
+    ) -> Vec<pb::Forward> {
         let mut bytes = 0;
         let mut batch = Vec::new();
         let mut next = Some(first);
-        while let Some(Passed { command, answer }) = next {
+        while let Some(ForwardedCommand { command, answer }) = next {
             self.last += 1;
             bytes += command.len();
             self.waiting.insert(self.last, answer);
             batch.push(pb::Forward { number: self.last, command });
-            let room = batch.len() < BATCH && bytes < BATCH_BYTES;
+            let room = batch.len() < MAX_BATCH_COMMANDS && bytes < MAX_BATCH_BYTES;
             next = if room { commands.try_recv().ok() } else { None };
         }
         batch
@@ -175,7 +182,7 @@ impl Sent {
         let Some(writer) = self.waiting.remove(&outcome.number) else { return };
         let _ = writer.send(match outcome.kind {
             Some(Kind::Committed(done)) => Reply::decode(&done.reply)
-                .map(|reply| Written { index: done.index, reply })
+                .map(|reply| CommittedWrite { index: done.index, reply })
                 .map_err(|_| WriteError::Unknown),
             Some(Kind::NotLeader(_)) => Err(WriteError::NoLeader),
             Some(Kind::Busy(_)) => Err(WriteError::Busy),

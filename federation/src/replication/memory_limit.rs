@@ -4,17 +4,19 @@ use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
 /// The state may use a third of the memory: a restart briefly holds it twice, and the connected clusters' views come on top.
-const PART: u64 = 3;
+const MEMORY_TO_STATE_RATIO: u64 = 3;
 /// The assumed memory if the kernel does not report it.
-const UNKNOWN: u64 = 2 << 30;
+const DEFAULT_MEMORY_BYTES: u64 = 2 << 30;
 
 /// The state capacity in bytes.
-pub(crate) fn for_state() -> u64 {
-    let said = |path: &Path| read_to_string(path).ok();
-    let machine = said(Path::new("/proc/meminfo")).and_then(|text| total(&text)).unwrap_or(UNKNOWN);
-    let groups = said(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let limits = limits(&groups).into_iter().filter_map(|file| said(&file)?.trim().parse::<u64>().ok());
-    limits.fold(machine, u64::min) / PART
+pub(crate) fn state_capacity() -> u64 {
+    let read = |path: &Path| read_to_string(path).ok();
+    let machine =
+        read(Path::new("/proc/meminfo")).and_then(|text| total(&text)).unwrap_or(DEFAULT_MEMORY_BYTES);
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let limits =
+        cgroup_limit_files(&groups).into_iter().filter_map(|file| read(&file)?.trim().parse::<u64>().ok());
+    limits.fold(machine, u64::min) / MEMORY_TO_STATE_RATIO
 }
 
 /// Parses the total memory from `/proc/meminfo`.
@@ -25,7 +27,7 @@ fn total(text: &str) -> Option<u64> {
 
 /// The memory limit files of a process's cgroups, own group first, from `/proc/self/cgroup`. In a container the root of the
 /// tree is the container's own group.
-fn limits(groups: &str) -> Vec<PathBuf> {
+fn cgroup_limit_files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -48,9 +50,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limits_of_all_groups_above_count() {
+    fn limits_of_all_ancestor_cgroups_apply() {
         let paths = |groups: &str| -> Vec<String> {
-            limits(groups).iter().map(|path| path.to_string_lossy().into_owned()).collect()
+            cgroup_limit_files(groups).iter().map(|path| path.to_string_lossy().into_owned()).collect()
         };
         assert_eq!(
             paths("0::/system.slice/sealane.service\n"),
@@ -76,6 +78,6 @@ mod tests {
     fn a_server_can_hold_a_part_of_what_the_machine_has() {
         assert_eq!(total("MemTotal:       8000000 kB\nMemFree: 1 kB\n"), Some(8_192_000_000));
         assert_eq!(total("nothing"), None);
-        assert!(for_state() > 0);
+        assert!(state_capacity() > 0);
     }
 }

@@ -1,13 +1,13 @@
 //! mTLS channels to the other servers, each pinned to that server's identity.
 
-use crate::replication::state_machine::Machine;
+use crate::replication::state_machine::FederationMachine;
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::time::Millis;
 use sealane_federation_consensus::replica::Replica;
-use sealane_runtime::grpc::{ChannelError, DialOptions, channel, time_of};
+use sealane_runtime::grpc::{ChannelError, DialOptions, channel, fetch_server_time};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::tls::{ALPN_H2, FederationPeers, Identity, client_config};
-use sealane_trust::verify::Expiry;
+use sealane_trust::tls::{ALPN_H2, TlsIdentity, TrustDomainPolicy, client_config};
+use sealane_trust::verify::ExpiryPolicy;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 /// An error creating a channel to another server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PeerError {
+pub enum PeerChannelError {
     /// The server's address is not known yet.
     #[error("this server does not know the address of server {0}")]
     Unknown(ServerId),
@@ -26,27 +26,27 @@ pub enum PeerError {
 }
 
 /// Server addresses from outside the state, because a joining server has no state yet.
-pub type Known = BTreeMap<ServerId, String>;
+pub type ServerAddressMap = BTreeMap<ServerId, String>;
 
 /// Channels to the other servers, created on demand and cached.
-pub struct Peers {
-    identity: Identity,
+pub struct PeerChannels {
+    identity: TlsIdentity,
     bundle: Bundle,
-    known: Known,
-    replica: std::sync::OnceLock<Replica<Machine>>,
+    known: ServerAddressMap,
+    replica: std::sync::OnceLock<Replica<FederationMachine>>,
     channels: Mutex<BTreeMap<ServerId, (String, Channel)>>,
 }
 
-impl Peers {
+impl PeerChannels {
     /// Creates an empty channel cache.
     #[must_use]
-    pub fn new(identity: Identity, bundle: Bundle, known: Known) -> Arc<Self> {
+    pub fn new(identity: TlsIdentity, bundle: Bundle, known: ServerAddressMap) -> Arc<Self> {
         let (replica, channels) = (std::sync::OnceLock::new(), Mutex::default());
-        Arc::new(Peers { identity, bundle, known, replica, channels })
+        Arc::new(PeerChannels { identity, bundle, known, replica, channels })
     }
 
     /// Makes the replicated state the source of server addresses.
-    pub fn attach(&self, replica: Replica<Machine>) {
+    pub fn attach(&self, replica: Replica<FederationMachine>) {
         // A second call has no effect: each process has one replica.
         let _ = self.replica.set(replica);
     }
@@ -63,14 +63,14 @@ impl Peers {
     ///
     /// # Errors
     /// Fails if the server's address is unknown or unusable.
-    pub fn channel(&self, server: ServerId) -> Result<Channel, PeerError> {
-        let address = self.address(server).ok_or(PeerError::Unknown(server))?;
+    pub fn channel(&self, server: ServerId) -> Result<Channel, PeerChannelError> {
+        let address = self.address(server).ok_or(PeerChannelError::Unknown(server))?;
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, channel)) = channels.get(&server).filter(|(known, _)| *known == address) {
             return Ok(channel.clone());
         }
         let only = move |p: &Principal| *p == Principal::Server(server);
-        let policy = Arc::new(FederationPeers::principals(self.bundle.clone(), only));
+        let policy = Arc::new(TrustDomainPolicy::principals(self.bundle.clone(), only));
         let tls = client_config(Some(&self.identity), policy, &[ALPN_H2]);
         let options = DialOptions { connect_timeout: Duration::from_secs(1), ..DialOptions::default() };
         let made = channel(std::slice::from_ref(&address), tls, &options)?;
@@ -85,14 +85,15 @@ impl Peers {
     /// Fails if the server's address is unknown or the server does not respond.
     pub async fn time_of(&self, server: ServerId) -> std::io::Result<Millis> {
         let address =
-            self.address(server).ok_or(PeerError::Unknown(server)).map_err(std::io::Error::other)?;
+            self.address(server).ok_or(PeerChannelError::Unknown(server)).map_err(std::io::Error::other)?;
         let only = move |p: &Principal| *p == Principal::Server(server);
-        let policy = FederationPeers::principals(self.bundle.clone(), only).with_expiry(Expiry::Ignored);
-        time_of(&address, client_config(None, Arc::new(policy), &[ALPN_H2])).await
+        let policy =
+            TrustDomainPolicy::principals(self.bundle.clone(), only).with_expiry(ExpiryPolicy::Ignored);
+        fetch_server_time(&address, client_config(None, Arc::new(policy), &[ALPN_H2])).await
     }
 }
 
-impl fmt::Debug for Peers {
+impl fmt::Debug for PeerChannels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peers").field("known", &self.known).finish_non_exhaustive()
     }

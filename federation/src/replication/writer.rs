@@ -6,19 +6,19 @@
 
 pub mod clock;
 
-use crate::metrics::{Metrics, Outcome};
-use crate::replication::forward::Forwarder;
-use crate::replication::peers::Peers;
-use crate::replication::state_machine::Machine;
+use crate::metrics::{ServerMetrics, WriteOutcome};
+use crate::replication::forward::LeaderForwarder;
+use crate::replication::peers::PeerChannels;
+use crate::replication::state_machine::FederationMachine;
 use bytes::Bytes;
-use clock::Clock;
+use clock::AgreedClock;
 use sealane_core::command::{Action, Command};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::reply::Reply;
 use sealane_core::time::{Millis, Revision};
 use sealane_federation_consensus::error::ProposeError;
 use sealane_federation_consensus::replica::Replica;
-use sealane_federation_consensus::transport::grpc::Dial;
+use sealane_federation_consensus::transport::grpc::PeerDialer;
 use sealane_proto::Wire;
 use sealane_runtime::backoff::{Backoff, Jitter};
 use std::sync::Arc;
@@ -26,14 +26,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// How long a write is retried while there is no leader.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial backoff between attempts. It doubles after each attempt.
-const PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_millis(320);
+const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_RETRY_BACKOFF: Duration = Duration::from_millis(320);
 /// The timeout for a forwarded write while the leader does not change.
-const HOP: Duration = Duration::from_secs(4);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for in-flight replies from the previous leader after a new one is elected.
-const LAST_WORDS: Duration = Duration::from_millis(20);
+const OLD_LEADER_GRACE_PERIOD: Duration = Duration::from_millis(20);
 
 /// The reason why a write failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +63,7 @@ pub enum WriteError {
 impl WriteError {
     /// Whether a retry may succeed.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(self, WriteError::NoLeader | WriteError::Unknown | WriteError::Busy | WriteError::Full)
     }
 }
@@ -84,7 +84,7 @@ impl From<WriteError> for tonic::Status {
 
 /// The result of a write that was committed and applied.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Written {
+pub struct CommittedWrite {
     /// The log index of the command.
     pub index: u64,
     /// The state machine's reply to the command.
@@ -93,16 +93,16 @@ pub struct Written {
 
 /// Writes commands to the Raft log. Clones share the same state.
 #[derive(Debug, Clone)]
-pub struct Writer {
+pub struct CommandWriter {
     replica: ReplicaHandle,
-    forwarder: Arc<Forwarder>,
-    metrics: Arc<Metrics>,
-    clock: Arc<Clock>,
+    forwarder: Arc<LeaderForwarder>,
+    metrics: Arc<ServerMetrics>,
+    clock: Arc<AgreedClock>,
 }
 
 /// Wraps the replica to give it a `Debug` implementation.
 #[derive(Clone)]
-struct ReplicaHandle(Replica<Machine>);
+struct ReplicaHandle(Replica<FederationMachine>);
 
 impl std::fmt::Debug for ReplicaHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -120,22 +120,30 @@ pub fn command(at: Millis, principal: Option<Principal>, action: Action) -> Resu
     command.encode_checked().map(Bytes::from).map_err(|e| WriteError::Refused(e.to_string()))
 }
 
-impl Writer {
+impl CommandWriter {
     /// Creates a writer that writes through `replica`.
     #[must_use]
-    pub fn new(replica: Replica<Machine>, peers: Arc<Peers>, metrics: Arc<Metrics>) -> Self {
-        Self::dialling(Arc::new(move |leader| peers.channel(leader).ok()), replica, metrics)
+    pub fn new(
+        replica: Replica<FederationMachine>,
+        peers: Arc<PeerChannels>,
+        metrics: Arc<ServerMetrics>,
+    ) -> Self {
+        Self::with_dialer(Arc::new(move |leader| peers.channel(leader).ok()), replica, metrics)
     }
 
     /// Like `new`, with a custom dialer for the other servers.
-    pub(crate) fn dialling(dial: Dial, replica: Replica<Machine>, metrics: Arc<Metrics>) -> Self {
-        let (forwarder, clock) = (Arc::new(Forwarder::new(dial)), Arc::default());
-        Writer { replica: ReplicaHandle(replica), forwarder, metrics, clock }
+    pub(crate) fn with_dialer(
+        dial: PeerDialer,
+        replica: Replica<FederationMachine>,
+        metrics: Arc<ServerMetrics>,
+    ) -> Self {
+        let (forwarder, clock) = (Arc::new(LeaderForwarder::new(dial)), Arc::default());
+        CommandWriter { replica: ReplicaHandle(replica), forwarder, metrics, clock }
     }
 
     /// The clock that the servers agree on.
     #[must_use]
-    pub fn clock(&self) -> &Clock {
+    pub fn clock(&self) -> &AgreedClock {
         &self.clock
     }
 
@@ -145,8 +153,8 @@ impl Writer {
     /// Fails if the command is invalid, if some servers could not apply it, or if the servers' clocks have not been compared
     /// yet. A clock that is years ahead would advance the log's time, which never goes back.
     pub fn command(&self, principal: Option<Principal>, action: Action) -> Result<Bytes, WriteError> {
-        self.understood(&action)?;
-        command(self.clock.common().ok_or(WriteError::NoLeader)?, principal, action)
+        self.check_command_version(&action)?;
+        command(self.clock.agreed_now().ok_or(WriteError::NoLeader)?, principal, action)
     }
 
     /// Returns the revision of a log index in this server's generation.
@@ -160,13 +168,17 @@ impl Writer {
     ///
     /// # Errors
     /// Fails if the command is rejected before it reaches the log, or if no leader is elected in time.
-    pub async fn write(&self, principal: Option<Principal>, action: Action) -> Result<Written, WriteError> {
+    pub async fn write(
+        &self,
+        principal: Option<Principal>,
+        action: Action,
+    ) -> Result<CommittedWrite, WriteError> {
         self.clock.agreed().await;
         self.retry(self.command(principal, action)?).await
     }
 
     /// Checks that the federation's command version supports the action.
-    fn understood(&self, action: &Action) -> Result<(), WriteError> {
+    fn check_command_version(&self, action: &Action) -> Result<(), WriteError> {
         let (needs, at) = (action.version(), self.replica.0.state().1.state.meta.cluster_version);
         // Version 0 means that this server has not yet applied the federation's initialization. The leader has.
         if at == 0 || needs <= at {
@@ -182,16 +194,16 @@ impl Writer {
     ///
     /// # Errors
     /// Fails in the same cases as `write`.
-    pub async fn retry(&self, command: Bytes) -> Result<Written, WriteError> {
-        let end = Instant::now() + PATIENCE;
-        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE).with_jitter(Jitter::None);
+    pub async fn retry(&self, command: Bytes) -> Result<CommittedWrite, WriteError> {
+        let deadline = Instant::now() + WRITE_RETRY_TIMEOUT;
+        let mut backoff = Backoff::new(INITIAL_RETRY_BACKOFF, MAX_RETRY_BACKOFF).with_jitter(Jitter::None);
         let mut may_be_done = false;
         loop {
-            let pause = backoff.pause();
+            let pause = backoff.next_delay();
             match self.attempt(command.clone()).await {
-                Err(error) if error.may_pass() && Instant::now() + pause < end => {
+                Err(error) if error.is_retryable() && Instant::now() + pause < deadline => {
                     may_be_done |= error == WriteError::Unknown;
-                    self.leader_or(Instant::now() + pause).await;
+                    self.wait_for_leader_change_until(Instant::now() + pause).await;
                 }
                 // A leader replicates a command before it finds that its own disk is full.
                 Err(WriteError::Full) if may_be_done => return Err(WriteError::Unknown),
@@ -204,28 +216,28 @@ impl Writer {
     ///
     /// # Errors
     /// Fails if neither this server nor the known leader could commit the command.
-    pub async fn attempt(&self, command: Bytes) -> Result<Written, WriteError> {
+    pub async fn attempt(&self, command: Bytes) -> Result<CommittedWrite, WriteError> {
         let started = Instant::now();
-        let (replica, end) = (&self.replica.0, started + HOP);
+        let (replica, deadline) = (&self.replica.0, started + FORWARD_TIMEOUT);
         let result = match replica.leader().filter(|leader| *leader != replica.id()) {
             Some(leader) => tokio::select! {
                 biased;
-                outcome = timeout_at(end, self.forwarder.forward(leader, command)) => {
+                outcome = timeout_at(deadline, self.forwarder.forward(leader, command)) => {
                     outcome.unwrap_or(Err(WriteError::Unknown))
                 }
-                () = self.succeeded(leader) => Err(WriteError::Unknown),
+                () = self.wait_for_new_leader(leader) => Err(WriteError::Unknown),
             },
             None => match replica.propose(command).await {
-                Ok((index, reply)) => Ok(Written { index, reply }),
-                Err(error) => Err(local(&error)),
+                Ok((index, reply)) => Ok(CommittedWrite { index, reply }),
+                Err(error) => Err(from_propose_error(&error)),
             },
         };
         let outcome = match result.as_ref().err() {
-            None => Outcome::Applied,
-            Some(WriteError::NoLeader | WriteError::Full | WriteError::Stopped(_)) => Outcome::NoLeader,
-            Some(WriteError::Unknown) => Outcome::Unknown,
-            Some(WriteError::Busy) => Outcome::Busy,
-            Some(WriteError::Refused(_)) => Outcome::Refused,
+            None => WriteOutcome::Applied,
+            Some(WriteError::NoLeader | WriteError::Full | WriteError::Stopped(_)) => WriteOutcome::NoLeader,
+            Some(WriteError::Unknown) => WriteOutcome::Unknown,
+            Some(WriteError::Busy) => WriteOutcome::Busy,
+            Some(WriteError::Refused(_)) => WriteOutcome::Refused,
         };
         self.metrics.proposal(outcome, started.elapsed());
         result
@@ -233,15 +245,15 @@ impl Writer {
 
     /// Waits until another server is leader and the old leader's replies have had time to arrive. A leader that vanishes
     /// never replies, and its connection breaks long after its successor is elected.
-    async fn succeeded(&self, leader: ServerId) {
+    async fn wait_for_new_leader(&self, leader: ServerId) {
         let mut status = self.replica.0.status();
         // If the replica has stopped, there is no new leader to wait for.
         let _ = status.wait_for(|s| s.leader.is_some_and(|now| now != leader)).await;
-        sleep(LAST_WORDS).await;
+        sleep(OLD_LEADER_GRACE_PERIOD).await;
     }
 
     /// Waits until the known leader changes, or until `until`.
-    async fn leader_or(&self, until: Instant) {
+    async fn wait_for_leader_change_until(&self, until: Instant) {
         let mut status = self.replica.0.status();
         let before = status.borrow_and_update().leader;
         let changed = status.wait_for(|s| s.leader.is_some() && s.leader != before);
@@ -251,7 +263,7 @@ impl Writer {
     }
 }
 
-fn local(error: &ProposeError) -> WriteError {
+fn from_propose_error(error: &ProposeError) -> WriteError {
     match error {
         ProposeError::NotLeader { .. } => WriteError::NoLeader,
         ProposeError::Unknown => WriteError::Unknown,

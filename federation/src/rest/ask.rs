@@ -1,10 +1,10 @@
 //! `/ask`: sends a diagnostic query to a cluster. Only administrators may, because it makes proxies connect and logs reveal
 //! user activity.
 
-use super::Refused;
+use super::ApiErrorResponse;
 use super::auth::Administrator;
-use crate::context::Serving;
-use crate::summaries::AskError;
+use crate::context::ServerContext;
+use crate::summaries::AgentQueryError;
 use axum::body::Body;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{Path, State};
@@ -16,11 +16,11 @@ use futures::StreamExt;
 use sealane_api as api;
 use sealane_api::ErrorCode;
 use sealane_api::ask::{AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestedCall};
-use sealane_core::diagnostics::summary::Summary;
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use sealane_core::state::Lease;
-use sealane_core::text::visible;
+use sealane_core::text::escape_control;
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as pb;
 use sealane_proto::summary::v1::answer::Kind as Said;
@@ -35,15 +35,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// Timeout for a cluster's response. The agent times out earlier.
-const LONGEST: Duration = Duration::from_secs(45);
+const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(45);
 /// The program name that selects the logs of the agent and all its proxies.
-const ALL: &str = "*";
+const ALL_PROGRAMS: &str = "*";
 /// Maximum number of proxies on other agent replicas whose logs are requested.
-const MOST: usize = 48;
+const MAX_EXTRA_PROXY_LOGS: usize = 48;
 /// Response parts buffered for a slow client.
-const WAITING: usize = 4;
+const RESPONSE_BUFFER_PARTS: usize = 4;
 /// Points the sender of an invalid query to the valid kinds.
-const SEE: &str = "see /api/v1/openapi.json";
+const OPENAPI_HINT: &str = "see /api/v1/openapi.json";
 
 /// Sends a diagnostic query to a cluster: test a call from one of its proxies, or read logs. The response has one JSON
 /// object per line.
@@ -54,39 +54,40 @@ const SEE: &str = "see /api/v1/openapi.json";
               (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn ask(
     Administrator(by): Administrator,
-    State(serving): State<Serving>,
+    State(serving): State<ServerContext>,
     Path(cluster): Path<String>,
     headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiErrorResponse> {
     // Refuse browsers: they present the client certificate for cross-site requests too.
     if headers.contains_key("sec-fetch-site") {
         let message = "browsers may not query clusters: use `sealane check` or `sealane diagnose`".to_owned();
-        return Err(Refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message));
+        return Err(ApiErrorResponse(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message));
     }
-    let body = body.map_err(|error| Refused::invalid(error.to_string()))?;
-    let question = serde_json::from_slice(&body)
-        .map_err(|error| Refused::invalid(format!("invalid diagnostic query: {error}; {SEE}")))?;
-    let kind = to_wire(question).map_err(|error| Refused::invalid(error.to_string()))?;
+    let body = body.map_err(|error| ApiErrorResponse::invalid(error.to_string()))?;
+    let question = serde_json::from_slice(&body).map_err(|error| {
+        ApiErrorResponse::invalid(format!("invalid diagnostic query: {error}; {OPENAPI_HINT}"))
+    })?;
+    let kind = to_wire(question).map_err(|error| ApiErrorResponse::invalid(error.to_string()))?;
     let name: ClusterName =
-        cluster.parse().map_err(|error: NameError| Refused::invalid(error.to_string()))?;
+        cluster.parse().map_err(|error: NameError| ApiErrorResponse::invalid(error.to_string()))?;
     let found = serving.state().cluster_named(&name).map(|cluster| (cluster.id, cluster.lease));
     let Some((id, lease)) = found else {
-        return Err(Refused::not_found(format!(
+        return Err(ApiErrorResponse::not_found(format!(
             "there is no cluster {name}; `sealane clusters` lists all clusters"
         )));
     };
-    tracing::info!(admin = by, cluster = %name, question = about(&kind), "an administrator is querying a cluster");
+    tracing::info!(admin = by, cluster = %name, question = describe_query(&kind), "an administrator is querying a cluster");
     let ask = pb::Ask { number: 0, by, kind: Some(kind) };
     let answers = serving.summaries.ask(id, ask.clone()).await.map_err(|error| {
-        let why = unasked(&name, (lease, serving.replica.leader().is_some()), &error);
-        Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, why)
+        let why = query_error_message(&name, (lease, serving.replica.leader().is_some()), &error);
+        ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, why)
     })?;
-    let (to, parts) = mpsc::channel(WAITING);
+    let (to, parts) = mpsc::channel(RESPONSE_BUFFER_PARTS);
     tokio::spawn(async move {
         // Ignore the error if the client has disconnected.
-        if timeout(LONGEST, pass_on(&serving, id, &ask, answers, &to)).await.is_err() {
-            let why = format!("the response was not complete after {} s", LONGEST.as_secs());
+        if timeout(CLUSTER_QUERY_TIMEOUT, stream_response(&serving, id, &ask, answers, &to)).await.is_err() {
+            let why = format!("the response was not complete after {} s", CLUSTER_QUERY_TIMEOUT.as_secs());
             let _ = to.try_send(Ok(line(&AnswerPart::Refused(why))));
         }
     });
@@ -95,13 +96,17 @@ pub(super) async fn ask(
 }
 
 /// Explains why a query could not be sent, given the cluster's lease and whether there is a leader.
-fn unasked(cluster: &ClusterName, (lease, has_leader): (Lease, bool), error: &AskError) -> String {
+fn query_error_message(
+    cluster: &ClusterName,
+    (lease, has_leader): (Lease, bool),
+    error: &AgentQueryError,
+) -> String {
     match (error, lease) {
-        (AskError::NoAgent, _) if !has_leader => format!(
+        (AgentQueryError::NoAgent, _) if !has_leader => format!(
             "the servers have no leader, so they cannot query the agent of {cluster}. Calls between \
              clusters are not affected. `sealane status` lists the missing servers"
         ),
-        (AskError::NoAgent, Lease::Lapsed { since }) => format!(
+        (AgentQueryError::NoAgent, Lease::Lapsed { since }) => format!(
             "cluster {cluster} is gone: the servers have not heard its agent since {}; `sealane status` says what to do",
             rfc3339(since)
         ),
@@ -110,24 +115,24 @@ fn unasked(cluster: &ClusterName, (lease, has_leader): (Lease, bool), error: &As
 }
 
 /// Sends response parts to the HTTP client.
-type Client = mpsc::Sender<Result<Bytes, Infallible>>;
+type ResponsePartSender = mpsc::Sender<Result<Bytes, Infallible>>;
 
 /// Streams the agent's response. If all logs are requested, also fetches those of proxies on other agent replicas.
-async fn pass_on(
-    serving: &Serving,
+async fn stream_response(
+    serving: &ServerContext,
     cluster: ClusterId,
     ask: &pb::Ask,
     answers: ReceiverStream<Result<pb::Answer, Status>>,
-    to: &Client,
+    to: &ResponsePartSender,
 ) -> Option<()> {
     let Some(Asked::Logs(logs)) = &ask.kind else { return relay(answers, None, to).await.map(drop) };
-    if logs.program != ALL {
+    if logs.program != ALL_PROGRAMS {
         return relay(answers, Some(&logs.program), to).await.map(drop);
     }
-    let heard = relay(answers, None, to).await?;
+    let received = relay(answers, None, to).await?;
     let collected = serving.summaries.collect().await;
-    let summary = collected.clusters.get(&cluster).and_then(|seen| seen.summary.as_ref());
-    for proxy in summary.map(|(summary, _)| unheard(summary, &heard)).unwrap_or_default() {
+    let summary = collected.clusters.get(&cluster).and_then(|observation| observation.summary.as_ref());
+    for proxy in summary.map(|(summary, _)| proxies_without_logs(summary, &received)).unwrap_or_default() {
         let question = pb::Logs { program: proxy.clone(), lines: logs.lines };
         let ask = pb::Ask { kind: Some(Asked::Logs(question)), ..ask.clone() };
         match serving.summaries.ask(cluster, ask).await {
@@ -143,24 +148,29 @@ async fn pass_on(
 }
 
 /// The connected proxies whose logs are missing from the response.
-fn unheard(summary: &Summary, heard: &BTreeSet<String>) -> Vec<String> {
+fn proxies_without_logs(summary: &ClusterHealthSummary, received: &BTreeSet<String>) -> Vec<String> {
     let is_heard = |pod: &str| {
         // The name of a proxy without a pod is followed by its address.
-        heard.iter().any(|name| {
+        received.iter().any(|name| {
             name.strip_prefix(pod).is_some_and(|rest| rest.is_empty() || rest.starts_with(" at "))
         })
     };
-    let connected = summary.proxies.iter().filter(|proxy| proxy.lost_ms.is_none());
-    connected.map(|proxy| &proxy.pod).filter(|pod| !is_heard(pod)).take(MOST).cloned().collect()
+    let connected = summary.proxies.iter().filter(|proxy| proxy.disconnected_ms.is_none());
+    connected
+        .map(|proxy| &proxy.pod)
+        .filter(|pod| !is_heard(pod))
+        .take(MAX_EXTRA_PROXY_LOGS)
+        .cloned()
+        .collect()
 }
 
 /// Relays one response and returns the program names in it. `None` if the client has disconnected.
 async fn relay(
     mut answers: ReceiverStream<Result<pb::Answer, Status>>,
     program: Option<&str>,
-    to: &Client,
+    to: &ResponsePartSender,
 ) -> Option<BTreeSet<String>> {
-    let mut heard = BTreeSet::new();
+    let mut received = BTreeSet::new();
     while let Some(answer) = answers.next().await {
         let mut part = match answer {
             Ok(answer) => answer.kind.map_or_else(unknown, from_wire),
@@ -170,11 +180,11 @@ async fn relay(
             if let Some(program) = program {
                 program.clone_into(&mut log.program);
             }
-            heard.insert(log.program.clone());
+            received.insert(log.program.clone());
         }
         to.send(Ok(line(&part))).await.ok()?;
     }
-    Some(heard)
+    Some(received)
 }
 
 /// The placeholder for a response kind unknown to this version.
@@ -187,7 +197,7 @@ fn unknown() -> AnswerPart {
 /// Encodes one response part as a line of JSON.
 fn line(part: &AnswerPart) -> Bytes {
     match serde_json::to_string(part) {
-        Ok(text) => Bytes::from(visible(text) + "\n"),
+        Ok(text) => Bytes::from(escape_control(text) + "\n"),
         Err(error) => {
             tracing::error!(%error, "cannot encode a response");
             Bytes::new()
@@ -213,7 +223,7 @@ fn to_wire(question: Question) -> Result<Asked, NameError> {
 }
 
 /// Describes a query for the log.
-fn about(kind: &Asked) -> String {
+fn describe_query(kind: &Asked) -> String {
     match kind {
         Asked::Call(call) => {
             let service = call.service.as_ref().map(|s| format!("{}/{}", s.namespace, s.name));
@@ -223,9 +233,9 @@ fn about(kind: &Asked) -> String {
     }
 }
 
-fn from_wire(said: Said) -> AnswerPart {
+fn from_wire(reply: Said) -> AnswerPart {
     let stated = |text: String| Some(text).filter(|text| !text.is_empty());
-    match said {
+    match reply {
         Said::Hops(pb::Hops { proxy, hops }) => {
             let hop = |hop: pb::Hop| Hop {
                 name: hop.name,
@@ -245,7 +255,7 @@ fn from_wire(said: Said) -> AnswerPart {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::diagnostics::summary::{Proxy, ProxyRole};
+    use sealane_core::diagnostics::summary::{ProxyRole, ProxySummary};
     use sealane_core::time::{Millis, Revision};
 
     fn question(text: &str) -> Result<Asked, String> {
@@ -254,11 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_understood_whole_or_refused() {
+    fn query_is_parsed_strictly() {
         let call = question(r#"{"call":{"service":"shop/pay","cluster":"west","port":80}}"#).unwrap();
-        assert_eq!(about(&call), "call shop/pay");
+        assert_eq!(describe_query(&call), "call shop/pay");
         assert!(matches!(&call, Asked::Call(call) if call.port == Some(80) && call.http_path.is_none()));
-        assert_eq!(about(&question(r#"{"logs":{"program":"*","lines":5}}"#).unwrap()), "logs of *");
+        assert_eq!(describe_query(&question(r#"{"logs":{"program":"*","lines":5}}"#).unwrap()), "logs of *");
         for bad in [
             "",
             "{}",
@@ -273,27 +283,30 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_is_gone_is_called_that() {
+    fn query_error_names_gone_cluster() {
         let west = "west".parse().unwrap();
-        let why = |lease, error| unasked(&west, (lease, true), &error);
+        let why = |lease, error| query_error_message(&west, (lease, true), &error);
         let (gone, live) = (Lease::Lapsed { since: Millis(0) }, Lease::Live { since: Millis(0) });
-        let said = why(gone, AskError::NoAgent);
+        let reply = why(gone, AgentQueryError::NoAgent);
         assert!(
-            said.starts_with("cluster west is gone: ") && said.contains("since 1970-01-01T00:00:00Z"),
-            "{said}"
+            reply.starts_with("cluster west is gone: ") && reply.contains("since 1970-01-01T00:00:00Z"),
+            "{reply}"
         );
-        assert_eq!(why(live, AskError::NoAgent), AskError::NoAgent.to_string());
-        assert_eq!(why(gone, AskError::Busy), AskError::Busy.to_string());
-        assert!(unasked(&west, (live, false), &AskError::NoAgent).starts_with("the servers have no leader"));
+        assert_eq!(why(live, AgentQueryError::NoAgent), AgentQueryError::NoAgent.to_string());
+        assert_eq!(why(gone, AgentQueryError::Busy), AgentQueryError::Busy.to_string());
+        assert!(
+            query_error_message(&west, (live, false), &AgentQueryError::NoAgent)
+                .starts_with("the servers have no leader")
+        );
     }
 
     #[test]
-    fn the_proxies_of_another_replica_are_known_by_what_is_missing() {
-        let proxy = |pod: &str, lost_ms| Proxy {
+    fn proxies_of_other_replicas_are_found_by_missing_logs() {
+        let proxy = |pod: &str, disconnected_ms| ProxySummary {
             role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
             version: String::new(),
-            lost_ms,
+            disconnected_ms,
             revision: Revision::default(),
             behind: false,
             not_after: Millis(0),
@@ -306,19 +319,25 @@ mod tests {
             proxy("shop/gone", Some(5)),
             proxy(gateway, None),
         ];
-        let heard =
+        let received =
             ["agent", "shop/web-10", &format!("{gateway} at 10.0.0.1:15443")].map(str::to_owned).into();
-        assert_eq!(unheard(&Summary { proxies, ..Summary::default() }, &heard), ["shop/web-1"]);
+        assert_eq!(
+            proxies_without_logs(
+                &ClusterHealthSummary { proxies, ..ClusterHealthSummary::default() },
+                &received
+            ),
+            ["shop/web-1"]
+        );
     }
 
     #[test]
-    fn each_part_is_one_line_that_a_terminal_only_shows() {
+    fn each_part_is_one_line_without_control_characters() {
         let hop =
             pb::Hop { name: "view".to_owned(), failed: "a\u{1b}[2J\nb".to_owned(), ..pb::Hop::default() };
-        let said = from_wire(Said::Hops(pb::Hops { proxy: "p".to_owned(), hops: vec![hop] }));
-        let text = line(&said);
+        let reply = from_wire(Said::Hops(pb::Hops { proxy: "p".to_owned(), hops: vec![hop] }));
+        let text = line(&reply);
         assert_eq!(text.iter().filter(|byte| **byte == b'\n').count(), 1);
         assert!(!text.contains(&0x1b));
-        assert_eq!(serde_json::from_slice::<AnswerPart>(&text).unwrap(), said, "it keeps its value");
+        assert_eq!(serde_json::from_slice::<AnswerPart>(&text).unwrap(), reply, "it keeps its value");
     }
 }

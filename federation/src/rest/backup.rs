@@ -1,6 +1,6 @@
 //! `/backup`: streams the replicated state as one backup file, generated while it is sent.
 
-use super::{Reading, Refused};
+use super::{ApiErrorResponse, ReadContext};
 use crate::backup;
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -19,37 +19,38 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The size of one response chunk.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Chunks buffered for a slow client. Generation pauses while the buffer is full.
-const WAITING: usize = 4;
+const RESPONSE_BUFFER_CHUNKS: usize = 4;
 /// The timeout for a client that has stopped reading the backup.
-const STALLED: Duration = Duration::from_secs(60);
+const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The total timeout of a download: 1 GiB at 1.2 MB a second.
-const LONGEST: Duration = Duration::from_secs(15 * 60);
+const BACKUP_DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Maximum concurrent backups. They have their own limit, because each lasts as long as its client needs.
-pub const BACKUPS: usize = 2;
+pub const MAX_CONCURRENT_BACKUPS: usize = 2;
 
 /// A backup for `sealane restore`. Its trailing checksum proves that it is complete.
-#[utoipa::path(get, path = "/api/v1/backup", params(super::openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/backup", params(super::openapi::ConsistentParam),
     responses((status = 200, description = "The backup, as bytes"), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
-pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
-    if !reading.facts.is_founded() {
+pub(super) async fn backup(reading: ReadContext) -> Result<Response, ApiErrorResponse> {
+    if !reading.state.is_founded() {
         let message = "this server has not received the state of the federation yet".to_owned();
-        return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, message));
+        return Err(ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, message));
     }
     // Drop the read context, because it holds a read permit.
     let serving = reading.serving.clone();
     drop(reading);
-    let Ok(turn) = Arc::clone(&serving.backups).try_acquire_owned() else {
-        let message = format!("it serves {BACKUPS} backups at a time: retry when one has finished");
-        return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message));
+    let Ok(permit) = Arc::clone(&serving.backups).try_acquire_owned() else {
+        let message =
+            format!("it serves {MAX_CONCURRENT_BACKUPS} backups at a time: retry when one has finished");
+        return Err(ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message));
     };
-    let (to, body) = mpsc::channel(WAITING);
-    let until = Instant::now() + LONGEST;
-    let mut pieces = Pieces { runtime: Handle::current(), to, gathered: Vec::new(), until };
+    let (to, body) = mpsc::channel(RESPONSE_BUFFER_CHUNKS);
+    let deadline = Instant::now() + BACKUP_DOWNLOAD_TIMEOUT;
+    let mut pieces = ChunkedBodyWriter { runtime: Handle::current(), to, buffer: Vec::new(), deadline };
     tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _turn = permit;
         let state = serving.replica.state();
         if let Err(error) = backup::write(&state.1, &serving.pki, clock::now(), &mut pieces) {
             tracing::warn!(%error, "a backup ended before it was complete");
@@ -62,29 +63,29 @@ pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
 }
 
 /// Writes the response body from the blocking thread that generates it.
-struct Pieces {
+struct ChunkedBodyWriter {
     runtime: Handle,
     to: mpsc::Sender<io::Result<Bytes>>,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     /// The deadline of the whole download.
-    until: Instant,
+    deadline: Instant,
 }
 
-impl Write for Pieces {
+impl Write for ChunkedBodyWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.gathered.extend_from_slice(bytes);
-        if self.gathered.len() >= PIECE {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let piece = Bytes::from(std::mem::take(&mut self.gathered));
+        let piece = Bytes::from(std::mem::take(&mut self.buffer));
         if piece.is_empty() {
             return Ok(());
         }
-        let end = self.until.min(Instant::now() + STALLED);
+        let end = self.deadline.min(Instant::now() + CLIENT_STALL_TIMEOUT);
         match self.runtime.block_on(async { timeout_at(end, self.to.send(Ok(piece))).await }) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
@@ -98,17 +99,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_client_that_is_still_awaited_at_the_end_is_cut_off() {
+    async fn slow_client_is_cut_off_at_the_deadline() {
         let (to, mut body) = mpsc::channel(1);
-        let (runtime, until) = (Handle::current(), Instant::now());
-        let mut pieces = Pieces { runtime, to, gathered: Vec::new(), until };
+        let (runtime, deadline) = (Handle::current(), Instant::now());
+        let mut pieces = ChunkedBodyWriter { runtime, to, buffer: Vec::new(), deadline };
         let made = tokio::task::spawn_blocking(move || {
             // The first chunk fits the buffer.
-            pieces.write_all(&vec![1; PIECE])?;
-            pieces.write_all(&vec![2; PIECE])
+            pieces.write_all(&vec![1; CHUNK_BYTES])?;
+            pieces.write_all(&vec![2; CHUNK_BYTES])
         });
         assert_eq!(made.await.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert_eq!(body.recv().await.unwrap().unwrap(), vec![1; PIECE]);
+        assert_eq!(body.recv().await.unwrap().unwrap(), vec![1; CHUNK_BYTES]);
         assert!(body.recv().await.is_none());
     }
 }

@@ -1,21 +1,21 @@
 //! `/clusters`: lists clusters, or returns one cluster.
 
-use super::Json;
-use super::pagination::{Asked, OneOf, Paging};
-use super::{Reading, Refused, count, locality};
-use crate::lease::{Contact, Contacts};
-use crate::summaries::Collected;
+use super::ApiJson;
+use super::pagination::{PaginationQuery, QueryParams, ValueFilter};
+use super::{ApiErrorResponse, ReadContext, count, locality};
+use crate::lease::{AgentContacts, LastAgentContact};
+use crate::summaries::CollectedObservations;
 use axum::extract::Path;
 use sealane_api as api;
 use sealane_api::{LaneVerdict, LeaseState, WitnessSays};
-use sealane_core::compute::Importable;
-use sealane_core::compute::liveness::{self, Liveness, NoWitness};
-use sealane_core::diagnostics::problem::Seen;
-use sealane_core::diagnostics::summary::{Failure, Reason};
+use sealane_core::compute::ImportCounter;
+use sealane_core::compute::liveness::{self, Liveness, WitnessExclusion};
+use sealane_core::diagnostics::problem::ClusterObservation;
+use sealane_core::diagnostics::summary::{CallFailure, CallFailureReason};
 use sealane_core::identity::{ClusterId, InstanceId};
 use sealane_core::model::endpoint::Gateway;
 use sealane_core::name::ClusterName;
-use sealane_core::state::{self, Admission, Cluster, Issuer, Lease, Session};
+use sealane_core::state::{self, Admission, Cluster, Lease, Session, TokenIssuer};
 use sealane_core::time::Millis;
 use sealane_core::view::Standing;
 use sealane_proto::service_errors;
@@ -27,7 +27,7 @@ use std::time::Instant;
 /// Filters for the cluster list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Which {
+pub(super) struct ClusterFilter {
     /// Only clusters with these names, separated by commas.
     name: Option<String>,
     /// Only clusters with these standings, separated by commas: `joining`, `live`, `suspect`, `withdrawn`.
@@ -35,44 +35,46 @@ pub(super) struct Which {
 }
 
 /// Lists the clusters, sorted by name.
-#[utoipa::path(get, path = "/api/v1/clusters", params(Which, Paging, super::openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/clusters", params(ClusterFilter, PaginationQuery, super::openapi::ConsistentParam),
     responses((status = 200, body = api::Clusters), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn clusters(
-    reading: Reading,
-    Asked(which): Asked<Which>,
-    Asked(paging): Asked<Paging>,
-) -> Result<Json<api::Clusters>, Refused> {
+    reading: ReadContext,
+    QueryParams(filter): QueryParams<ClusterFilter>,
+    QueryParams(paging): QueryParams<PaginationQuery>,
+) -> Result<ApiJson<api::Clusters>, ApiErrorResponse> {
     let page = paging.page::<ClusterName>()?;
-    let names = OneOf::<ClusterName>::of("name", which.name.as_deref())?;
-    let standings = OneOf::<api::Standing>::of("standing", which.standing.as_deref())?;
+    let names = ValueFilter::<ClusterName>::of("name", filter.name.as_deref())?;
+    let standings = ValueFilter::<api::Standing>::of("standing", filter.standing.as_deref())?;
     let collected = reading.serving.summaries.collect().await;
     let all = reading.compute(move |reading| {
-        let (state, known) = (&reading.facts, Known::of(reading, &collected));
+        let (state, context) = (&reading.state, ClusterListContext::of(reading, &collected));
         let listed = |(name, id): (&ClusterName, &ClusterId)| {
             let fits = names.admits(|| name.clone())
                 && standings.admits(|| standing(&liveness::verdict(state, *id)));
             (fits && state.clusters.contains_key(id)).then(|| name.clone())
         };
-        let part = page.cut(state.by_name.iter().filter_map(listed));
+        let part = page.select(state.by_name.iter().filter_map(listed));
         // A cluster that has not joined has no standing.
         let is_added = |name: &ClusterName| {
             let fits = standings.is_all() || part.keys.binary_search(name).is_ok();
             fits && part.spans(name) && names.admits(|| name.clone())
         };
         let named = part.keys.iter().filter_map(|name| state.cluster_named(name));
-        let clusters = named.map(|c| cluster_of(reading, c, &known)).collect();
+        let clusters = named.map(|c| cluster_of(reading, c, &context)).collect();
         let admissions = state.admissions.values().filter(|admission| is_added(&admission.cluster));
-        (clusters, admissions.map(|admission| added(state, admission)).collect(), part.next())
+        (clusters, admissions.map(|admission| added(state, admission)).collect(), part.continue_token())
     });
     let ((clusters, added, next), freshness) = all.await?;
-    Ok(Json(api::Clusters { clusters, added, next, freshness }))
+    Ok(ApiJson(api::Clusters { clusters, added, next, freshness }))
 }
 
 fn added(state: &state::State, admission: &Admission) -> api::Added {
     let keys = match &admission.issuer {
-        Issuer::Keys { keys, .. } => keys.iter().map(|key| key.kid.clone().unwrap_or_default()).collect(),
-        Issuer::Discovery { .. } => Vec::new(),
+        TokenIssuer::Keys { keys, .. } => {
+            keys.iter().map(|key| key.kid.clone().unwrap_or_default()).collect()
+        }
+        TokenIssuer::Discovery { .. } => Vec::new(),
     };
     api::Added {
         name: admission.cluster.to_string(),
@@ -81,7 +83,7 @@ fn added(state: &state::State, admission: &Admission) -> api::Added {
         exports: admission.exports.namespaces.clone(),
         imports: admission.imports.namespaces.clone(),
         issuer: admission.issuer.name().map(ToString::to_string),
-        fetched: matches!(admission.issuer, Issuer::Discovery { .. }),
+        fetched: matches!(admission.issuer, TokenIssuer::Discovery { .. }),
         keys,
         subject: admission.subject.to_string(),
         last_joined: admission.last_joined.map(rfc3339),
@@ -91,26 +93,30 @@ fn added(state: &state::State, admission: &Admission) -> api::Added {
 
 /// Returns one cluster.
 #[utoipa::path(get, path = "/api/v1/clusters/{name}",
-    params(("name" = String, Path, description = "The cluster's name"), super::openapi::Consistent),
+    params(("name" = String, Path, description = "The cluster's name"), super::openapi::ConsistentParam),
     responses((status = 200, body = api::OneCluster), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn cluster(
-    reading: Reading,
+    reading: ReadContext,
     Path(name): Path<String>,
-) -> Result<Json<api::OneCluster>, Refused> {
-    let cluster = named(&reading, &name)?;
+) -> Result<ApiJson<api::OneCluster>, ApiErrorResponse> {
+    let cluster = find_cluster(&reading, &name)?;
     let collected = reading.serving.summaries.collect().await;
-    let one = reading.compute(move |reading| cluster_of(reading, &cluster, &Known::of(reading, &collected)));
+    let one = reading
+        .compute(move |reading| cluster_of(reading, &cluster, &ClusterListContext::of(reading, &collected)));
     let (cluster, freshness) = one.await?;
-    Ok(Json(api::OneCluster { cluster, freshness }))
+    Ok(ApiJson(api::OneCluster { cluster, freshness }))
 }
 
 /// Looks up a cluster by a name from the request.
-pub(super) fn named(reading: &Reading, name: &str) -> Result<std::sync::Arc<Cluster>, Refused> {
-    let parsed = name.parse().map_err(|e| Refused::invalid(format!("{e}")))?;
-    let cluster = reading.facts.cluster_named(&parsed).cloned();
+pub(super) fn find_cluster(
+    reading: &ReadContext,
+    name: &str,
+) -> Result<std::sync::Arc<Cluster>, ApiErrorResponse> {
+    let parsed = name.parse().map_err(|e| ApiErrorResponse::invalid(format!("{e}")))?;
+    let cluster = reading.state.cluster_named(&parsed).cloned();
     cluster.ok_or_else(|| {
-        Refused::not_found(match reading.facts.admissions.contains_key(&parsed) {
+        ApiErrorResponse::not_found(match reading.state.admissions.contains_key(&parsed) {
             true => format!("cluster {name} was added, but has not joined yet"),
             false => format!("there is no cluster {name}; `sealane clusters` lists all clusters"),
         })
@@ -118,54 +124,59 @@ pub(super) fn named(reading: &Reading, name: &str) -> Result<std::sync::Arc<Clus
 }
 
 /// Data shared by the entries of all clusters in a response.
-struct Known<'a> {
-    contacts: Contacts,
-    importable: Importable<'a>,
-    failing: Failing,
-    collected: &'a Collected,
+struct ClusterListContext<'a> {
+    contacts: AgentContacts,
+    importable: ImportCounter<'a>,
+    failing: FailingCallersByAddress,
+    collected: &'a CollectedObservations,
 }
 
-impl<'a> Known<'a> {
-    fn of(reading: &'a Reading, collected: &'a Collected) -> Self {
-        Known {
+impl<'a> ClusterListContext<'a> {
+    fn of(reading: &'a ReadContext, collected: &'a CollectedObservations) -> Self {
+        ClusterListContext {
             contacts: reading.serving.leasing.contacts(),
-            importable: Importable::of(&reading.facts),
-            failing: failing(&reading.facts, collected),
+            importable: ImportCounter::of(&reading.state),
+            failing: failing(&reading.state, collected),
             collected,
         }
     }
 }
 
 /// Fewer failed calls do not count against a gateway: packets get lost, and gateways are replaced.
-const SEVERAL: u64 = 3;
+const MIN_GATEWAY_FAILURES: u64 = 3;
 
 /// How many clusters must fail to reach a gateway before it counts as down. A single one may lie or have blocked egress.
-const WITNESSES: usize = 2;
+const MIN_DOWN_WITNESSES: usize = 2;
 
 /// The clusters that repeatedly failed to reach an address in the last minute, by target cluster and address.
-type Failing = BTreeMap<(ClusterName, String), BTreeSet<ClusterName>>;
+type FailingCallersByAddress = BTreeMap<(ClusterName, String), BTreeSet<ClusterName>>;
 
-fn failing(state: &state::State, collected: &Collected) -> Failing {
-    let mut all = Failing::new();
-    for (id, seen) in &collected.clusters {
-        let (Some(caller), Some((summary, _))) = (state.clusters.get(id), &seen.summary) else { continue };
-        let is_missed = |f: &&Failure| f.reason == Reason::PlaceUnreachable && f.count >= SEVERAL;
+fn failing(state: &state::State, collected: &CollectedObservations) -> FailingCallersByAddress {
+    let mut all = FailingCallersByAddress::new();
+    for (id, observation) in &collected.clusters {
+        let (Some(caller), Some((summary, _))) = (state.clusters.get(id), &observation.summary) else {
+            continue;
+        };
+        let is_missed = |f: &&CallFailure| {
+            f.reason == CallFailureReason::PlaceUnreachable && f.count >= MIN_GATEWAY_FAILURES
+        };
         for failure in summary.failures.iter().filter(is_missed) {
             if let Some(called) = &failure.cluster {
-                let place = (called.clone(), failure.place.clone());
-                all.entry(place).or_default().insert(caller.name.clone());
+                let address = (called.clone(), failure.address.clone());
+                all.entry(address).or_default().insert(caller.name.clone());
             }
         }
     }
     all
 }
 
-fn cluster_of(reading: &Reading, c: &Cluster, known: &Known<'_>) -> api::Cluster {
+fn cluster_of(reading: &ReadContext, c: &Cluster, context: &ClusterListContext<'_>) -> api::Cluster {
     let now = reading.now();
-    let state = &reading.facts;
+    let state = &reading.state;
     let liveness = liveness::verdict(state, c.id);
-    let contact = known.contacts.get(&c.id);
-    let pod_ranges = known.collected.clusters.get(&c.id).map(Seen::pod_ranges).unwrap_or_default();
+    let contact = context.contacts.get(&c.id);
+    let pod_ranges =
+        context.collected.clusters.get(&c.id).map(ClusterObservation::pod_ranges).unwrap_or_default();
     api::Cluster {
         name: c.name.to_string(),
         id: c.id.0,
@@ -174,7 +185,7 @@ fn cluster_of(reading: &Reading, c: &Cluster, known: &Known<'_>) -> api::Cluster
         standing: standing(&liveness),
         lease: lease(c.lease, now),
         last_heard_ms: contact
-            .and_then(|c| c.heard)
+            .and_then(|c| c.last_heartbeat)
             .map(|at| clock::millis(Instant::now().saturating_duration_since(at))),
         joined: rfc3339(c.joined),
         certificate_not_after: rfc3339(c.certificate.not_after),
@@ -183,19 +194,19 @@ fn cluster_of(reading: &Reading, c: &Cluster, known: &Known<'_>) -> api::Cluster
         network: c.network.to_string(),
         pod_ranges: pod_ranges.iter().map(ToString::to_string).collect(),
         locality: locality(&c.locality),
-        gateways: c.gateways.iter().map(|g| gateway(g, &c.name, &liveness, &known.failing)).collect(),
+        gateways: c.gateways.iter().map(|g| gateway(g, &c.name, &liveness, &context.failing)).collect(),
         probes: c.probes.iter().map(ToString::to_string).collect(),
         interest: c.interest.iter().map(ToString::to_string).collect(),
         bundle_sequence: c.bundle.as_ref().map(|b| b.sequence),
         exports: count(state.services_of(c.id).count()),
-        imports: count(known.importable.count(c)),
+        imports: count(context.importable.count(c)),
         lanes: lanes(state, c),
         witnesses: witnesses(&liveness),
         view: contact.and_then(applied),
     }
 }
 
-fn applied(contact: &Contact) -> Option<api::AppliedView> {
+fn applied(contact: &LastAgentContact) -> Option<api::AppliedView> {
     let (revision, error) = contact.applied.as_ref()?;
     Some(api::AppliedView {
         revision: revision.to_string(),
@@ -226,13 +237,13 @@ pub(super) fn lease(lease: Lease, now: Millis) -> api::Lease {
 
 pub(super) fn witnesses(liveness: &Liveness) -> Vec<api::Witness> {
     let one = |w: &liveness::Witness| {
-        let (says, since) = match w.says {
+        let (reporting, since) = match w.report {
             Ok((state::LaneVerdict::Up, since)) => (WitnessSays::Up, Some(rfc3339(since))),
             Ok((state::LaneVerdict::Down, since)) => (WitnessSays::Down, Some(rfc3339(since))),
-            Err(NoWitness::NoLease) => (WitnessSays::NoLease, None),
-            Err(NoWitness::NoReport) => (WitnessSays::NoReport, None),
+            Err(WitnessExclusion::NoLease) => (WitnessSays::NoLease, None),
+            Err(WitnessExclusion::NoReport) => (WitnessSays::NoReport, None),
         };
-        api::Witness { cluster: w.cluster.to_string(), says, since }
+        api::Witness { cluster: w.cluster.to_string(), says: reporting, since }
     };
     liveness.witnesses.iter().map(one).collect()
 }
@@ -256,16 +267,21 @@ fn session(session: &Session) -> api::Session {
 
 /// Derives a gateway's readiness from other clusters too, because a stopped gateway and its stopped agent cannot report it.
 /// A single cluster's report is shown but decides nothing.
-fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &Failing) -> api::Gateway {
-    let says = |verdict| {
+fn gateway(
+    gateway: &Gateway,
+    of: &ClusterName,
+    liveness: &Liveness,
+    failing: &FailingCallersByAddress,
+) -> api::Gateway {
+    let reporting = |verdict| {
         let witnesses = liveness.witnesses.iter();
-        witnesses.filter(move |w| matches!(w.says, Ok((said, _)) if said == verdict)).map(|w| &w.cluster)
+        witnesses.filter(move |w| matches!(w.report, Ok((said, _)) if said == verdict)).map(|w| &w.cluster)
     };
     let failing = failing.get(&(of.clone(), gateway.address.to_string())).into_iter().flatten();
-    let unreached: BTreeSet<&ClusterName> = says(state::LaneVerdict::Down).chain(failing).collect();
+    let unreached: BTreeSet<&ClusterName> = reporting(state::LaneVerdict::Down).chain(failing).collect();
     let reached: Vec<&ClusterName> =
-        says(state::LaneVerdict::Up).filter(|cluster| !unreached.contains(cluster)).collect();
-    let is_reached = unreached.len() < WITNESSES || !reached.is_empty();
+        reporting(state::LaneVerdict::Up).filter(|cluster| !unreached.contains(cluster)).collect();
+    let is_reached = unreached.len() < MIN_DOWN_WITNESSES || !reached.is_empty();
     api::Gateway {
         address: gateway.address.to_string(),
         network: gateway.network.to_string(),
@@ -314,13 +330,14 @@ mod tests {
         let told = |lanes: &[(&str, state::LaneVerdict)], failing: &[&str], standing| {
             let witness = |(cluster, verdict): &(&str, _)| Witness {
                 cluster: name(cluster),
-                says: Ok((*verdict, Millis(1))),
+                report: Ok((*verdict, Millis(1))),
             };
             let witnesses = lanes.iter().map(witness).collect();
             let liveness =
                 Liveness { standing, lease: Lease::Live { since: Millis(1) }, witnesses, up: 0, down: 0 };
             let failing = failing.iter().map(|cluster| name(cluster)).collect();
-            let failing = Failing::from([((name("west"), "192.0.2.7:8443".to_owned()), failing)]);
+            let failing =
+                FailingCallersByAddress::from([((name("west"), "192.0.2.7:8443".to_owned()), failing)]);
             let told = gateway(&said, &name("west"), &liveness, &failing);
             (told.ready, told.reached_from.join(" "), told.unreached_from.join(" "))
         };

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use sha2::{Digest, Sha256};
 
 /// Browsers may cache a response but must revalidate it. Shared caches must not store it.
-pub(super) const KEPT: &str = "private, no-cache";
+pub(super) const CACHE_CONTROL_VALUE: &str = "private, no-cache";
 
 /// The weak ETag of a JSON response. It ignores the revision and all `_ms` ages, which change even when nothing else does.
 pub(super) fn of(answer: &str) -> String {
@@ -25,24 +25,26 @@ pub(super) fn of(answer: &str) -> String {
 }
 
 /// Responds with 304 if the client already has this response.
-pub(super) async fn unless_held(request: Request, next: Next) -> Response {
+pub(super) async fn conditional_get(request: Request, next: Next) -> Response {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    let held: Vec<HeaderValue> = request.headers().get_all(IF_NONE_MATCH).iter().cloned().collect();
+    let if_none_match: Vec<HeaderValue> = request.headers().get_all(IF_NONE_MATCH).iter().cloned().collect();
     let response = next.run(request).await;
     match response.headers().get(ETAG) {
-        Some(tag) if reads && response.status() == StatusCode::OK && is_among(tag, &held) => {
-            (StatusCode::NOT_MODIFIED, [(ETAG, tag.clone())], [(CACHE_CONTROL, KEPT)]).into_response()
+        Some(tag) if reads && response.status() == StatusCode::OK && matches_any(tag, &if_none_match) => {
+            (StatusCode::NOT_MODIFIED, [(ETAG, tag.clone())], [(CACHE_CONTROL, CACHE_CONTROL_VALUE)])
+                .into_response()
         }
         _ => response,
     }
 }
 
-fn is_among(tag: &HeaderValue, held: &[HeaderValue]) -> bool {
+fn matches_any(tag: &HeaderValue, if_none_match: &[HeaderValue]) -> bool {
     // Compare weakly, because a proxy may have added or removed the `W/` prefix.
     let bare = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();
     let Ok(tag) = tag.to_str().map(bare) else { return false };
-    let held = held.iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
-    held.map(bare).any(|held| held == "*" || held == tag)
+    let if_none_match =
+        if_none_match.iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    if_none_match.map(bare).any(|if_none_match| if_none_match == "*" || if_none_match == tag)
 }
 
 #[cfg(test)]
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_is_another_when_more_than_ages_changed() {
+    fn etag_ignores_revision_and_ages() {
         let answer = |revision: &str, age: &str, name: &str| {
             of(&format!(
                 "{{\"revision\":\"{revision}\",\"age_ms\":{age},\"leader\":1,\"name\":\"{name}\",\"view\":{{\"revision\":\"1.2\"}}}}"
@@ -66,13 +68,13 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_is_found_in_any_list() {
+    fn etag_matches_in_any_header_list() {
         let line = HeaderValue::from_static;
         let tag = line("W/\"a\"");
-        for held in ["W/\"a\"", "\"a\"", "\"b\", W/\"a\"", "*"] {
-            assert!(is_among(&tag, &[line("\"c\""), line(held)]), "{held}");
+        for if_none_match in ["W/\"a\"", "\"a\"", "\"b\", W/\"a\"", "*"] {
+            assert!(matches_any(&tag, &[line("\"c\""), line(if_none_match)]), "{if_none_match}");
         }
-        assert!(!is_among(&tag, &[line("\"b\""), line("a")]));
-        assert!(!is_among(&tag, &[]));
+        assert!(!matches_any(&tag, &[line("\"b\""), line("a")]));
+        assert!(!matches_any(&tag, &[]));
     }
 }

@@ -1,6 +1,6 @@
 //! The OpenAPI document, generated from the types and handlers. Security schemes and response examples are added here.
 
-use super::Json;
+use super::ApiJson;
 use super::{
     ask, backup, cluster, events, explain, history, introspection, problems, service, status, traffic, trust,
     what_if,
@@ -13,16 +13,16 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement
 use utoipa::openapi::{OpenApi as Document, RefOr};
 
 /// The prefix of all paths except the liveness and readiness probes.
-pub(super) const BASE: &str = "/api/v1";
+pub(super) const API_BASE_PATH: &str = "/api/v1";
 
 /// An example response for each JSON route. Tests validate them against the types.
-const EXAMPLES: &str = include_str!("openapi/examples.json");
+const RESPONSE_EXAMPLES: &str = include_str!("openapi/examples.json");
 
 /// The query parameter that selects read consistency.
 #[derive(Debug, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code)] // documented here, parsed by `ReadContext`
-pub(super) struct Consistent {
+pub(super) struct ConsistentParam {
     /// Confirm with the leader first, so that the response includes every write acknowledged before the request.
     consistent: Option<bool>,
 }
@@ -55,20 +55,20 @@ pub(super) struct Consistent {
     ),
     components(schemas(api::NewRevision, api::FoundProblems, api::NewTraffic))
 )]
-struct Api;
+struct OpenApiSpec;
 
 /// Builds the OpenAPI document.
 #[must_use]
 pub fn document() -> Document {
-    let mut document = Api::openapi();
+    let mut document = OpenApiSpec::openapi();
     document.info.description = Some(include_str!("openapi/about.md").to_owned());
-    secure(&mut document);
-    illustrate(&mut document);
+    add_security_schemes(&mut document);
+    add_examples(&mut document);
     document
 }
 
 /// Adds the authentication schemes.
-fn secure(document: &mut Document) {
+fn add_security_schemes(document: &mut Document) {
     let certificate = "The client certificate of an administrator or a reader, from their context";
     let token = "A token from the OIDC issuer that the servers are configured with; accepted only on the web listener";
     let components = document.components.get_or_insert_default();
@@ -83,8 +83,8 @@ fn secure(document: &mut Document) {
 }
 
 /// Adds each example to its route.
-fn illustrate(document: &mut Document) {
-    let mut examples: BTreeMap<String, Value> = serde_json::from_str(EXAMPLES).unwrap_or_default();
+fn add_examples(document: &mut Document) {
+    let mut examples: BTreeMap<String, Value> = serde_json::from_str(RESPONSE_EXAMPLES).unwrap_or_default();
     for (path, item) in &mut document.paths.paths {
         let answers = item.get.as_mut().map(|get| &mut get.responses.responses);
         let Some(RefOr::T(answer)) = answers.and_then(|answers| answers.get_mut("200")) else { continue };
@@ -94,6 +94,6 @@ fn illustrate(document: &mut Document) {
     }
 }
 
-pub(super) async fn openapi() -> Json<Document> {
-    Json(document())
+pub(super) async fn openapi() -> ApiJson<Document> {
+    ApiJson(document())
 }

@@ -3,7 +3,7 @@
 //! Invariant: a page starts after the last key of the previous page, not at an offset. So concurrent changes never skip or
 //! repeat other entries, and any server can serve the next page. Without `limit`, the whole list is returned.
 
-use super::Refused;
+use super::ApiErrorResponse;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use serde::Deserialize;
@@ -14,23 +14,23 @@ use std::str::FromStr;
 
 /// Extracts query parameters, all as optional strings.
 #[derive(Debug)]
-pub(super) struct Asked<T>(pub(super) T);
+pub(super) struct QueryParams<T>(pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Asked<T> {
-    type Rejection = Refused;
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParams<T> {
+    type Rejection = ApiErrorResponse;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Refused> {
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiErrorResponse> {
         // A duplicate is the only way that parsing optional strings can fail.
         let twice = "a parameter is repeated: pass it once, with comma-separated values";
-        let Query(asked) = Query::try_from_uri(&parts.uri).map_err(|_| Refused::invalid(twice))?;
-        Ok(Asked(asked))
+        let Query(params) = Query::try_from_uri(&parts.uri).map_err(|_| ApiErrorResponse::invalid(twice))?;
+        Ok(QueryParams(params))
     }
 }
 
 /// The pagination parameters.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Paging {
+pub(super) struct PaginationQuery {
     /// The maximum number of entries. Without it, all are returned.
     #[param(value_type = Option<u32>)]
     limit: Option<String>,
@@ -39,32 +39,32 @@ pub(super) struct Paging {
     after: Option<String>,
 }
 
-impl Paging {
+impl PaginationQuery {
     /// Parses the parameters.
-    pub(super) fn page<K: FromStr>(&self) -> Result<Page<K>, Refused> {
+    pub(super) fn page<K: FromStr>(&self) -> Result<PageRequest<K>, ApiErrorResponse> {
         let limit = self.limit.as_deref().map(|limit| match limit.parse::<usize>() {
             Ok(limit) if limit > 0 => Ok(limit),
-            _ => Err(Refused::invalid("limit: must be a whole number above 0")),
+            _ => Err(ApiErrorResponse::invalid("limit: must be a whole number above 0")),
         });
         let after = self.after.as_deref().map(|after| {
             let unknown =
                 "continue: this value was not returned by this list; omit it to start from the first page";
-            after.parse::<K>().map_err(|_| Refused::invalid(unknown))
+            after.parse::<K>().map_err(|_| ApiErrorResponse::invalid(unknown))
         });
-        Ok(Page { limit: limit.transpose()?, after: after.transpose()? })
+        Ok(PageRequest { limit: limit.transpose()?, after: after.transpose()? })
     }
 }
 
 /// A requested page of a list sorted by `K`.
 #[derive(Debug)]
-pub(super) struct Page<K> {
+pub(super) struct PageRequest<K> {
     limit: Option<usize>,
     after: Option<K>,
 }
 
 /// The keys of one page.
 #[derive(Debug)]
-pub(super) struct Part<K> {
+pub(super) struct PageKeys<K> {
     /// The keys of the page, in order.
     pub(super) keys: Vec<K>,
     after: Option<K>,
@@ -72,20 +72,20 @@ pub(super) struct Part<K> {
     last: Option<K>,
 }
 
-impl<K: Ord + Clone> Page<K> {
+impl<K: Ord + Clone> PageRequest<K> {
     /// Selects the page from the sorted list of all keys.
-    pub(super) fn cut(self, all: impl Iterator<Item = K>) -> Part<K> {
-        let Page { limit, after } = self;
+    pub(super) fn select(self, all: impl Iterator<Item = K>) -> PageKeys<K> {
+        let PageRequest { limit, after } = self;
         let mut rest = all.skip_while(|key| after.as_ref().is_some_and(|after| key <= after));
         let keys: Vec<K> = rest.by_ref().take(limit.unwrap_or(usize::MAX)).collect();
         let is_more = rest.next().is_some();
         drop(rest);
         let last = keys.last().filter(|_| is_more).cloned();
-        Part { keys, after, last }
+        PageKeys { keys, after, last }
     }
 }
 
-impl<K: Ord + Display> Part<K> {
+impl<K: Ord + Display> PageKeys<K> {
     /// Whether a key falls in this page's range, so that a second list in the same response is cut at the same keys.
     pub(super) fn spans(&self, key: &K) -> bool {
         self.after.as_ref().is_none_or(|after| key > after)
@@ -93,22 +93,25 @@ impl<K: Ord + Display> Part<K> {
     }
 
     /// The `continue` token for the next page. `None` on the last page.
-    pub(super) fn next(&self) -> Option<String> {
+    pub(super) fn continue_token(&self) -> Option<String> {
         self.last.as_ref().map(ToString::to_string)
     }
 }
 
 /// The values that a filter accepts. All values if the parameter is absent.
 #[derive(Debug)]
-pub(super) struct OneOf<T>(Option<BTreeSet<T>>);
+pub(super) struct ValueFilter<T>(Option<BTreeSet<T>>);
 
-impl<T: FromStr<Err: Display> + Ord> OneOf<T> {
+impl<T: FromStr<Err: Display> + Ord> ValueFilter<T> {
     /// Parses a comma-separated parameter.
-    pub(super) fn of(parameter: &str, given: Option<&str>) -> Result<Self, Refused> {
+    pub(super) fn of(parameter: &str, given: Option<&str>) -> Result<Self, ApiErrorResponse> {
         let one = |value: &str| {
-            value.trim().parse::<T>().map_err(|error| Refused::invalid(format!("{parameter}: {error}")))
+            value
+                .trim()
+                .parse::<T>()
+                .map_err(|error| ApiErrorResponse::invalid(format!("{parameter}: {error}")))
         };
-        Ok(OneOf(given.map(|given| given.split(',').map(one).collect()).transpose()?))
+        Ok(ValueFilter(given.map(|given| given.split(',').map(one).collect()).transpose()?))
     }
 
     /// Whether the filter accepts every value.
@@ -127,18 +130,18 @@ mod tests {
     use super::*;
     use sealane_core::name::ClusterName;
 
-    fn paging(limit: Option<&str>, after: Option<&str>) -> Paging {
-        Paging { limit: limit.map(str::to_owned), after: after.map(str::to_owned) }
+    fn paging(limit: Option<&str>, after: Option<&str>) -> PaginationQuery {
+        PaginationQuery { limit: limit.map(str::to_owned), after: after.map(str::to_owned) }
     }
 
     fn cut(all: &[&str], limit: Option<&str>, after: Option<&str>) -> (Vec<String>, Option<String>) {
         let page = paging(limit, after).page::<ClusterName>().unwrap();
-        let part = page.cut(all.iter().map(|name| ClusterName::parse(name).unwrap()));
-        (part.keys.iter().map(ToString::to_string).collect(), part.next())
+        let part = page.select(all.iter().map(|name| ClusterName::parse(name).unwrap()));
+        (part.keys.iter().map(ToString::to_string).collect(), part.continue_token())
     }
 
     #[test]
-    fn parts_make_the_whole_list_though_it_changes_meanwhile() {
+    fn pages_cover_the_list_despite_concurrent_changes() {
         let all = ["a", "b", "c", "d"];
         assert_eq!(cut(&all, None, None), (all.map(str::to_owned).to_vec(), None));
         let (first, next) = cut(&all, Some("2"), None);
@@ -150,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn a_second_list_is_cut_at_the_same_places() {
+    fn second_list_is_cut_at_the_same_keys() {
         let name = |name: &str| ClusterName::parse(name).unwrap();
         let part =
-            |limit, after| paging(limit, after).page().unwrap().cut(["b", "d", "f"].into_iter().map(name));
+            |limit, after| paging(limit, after).page().unwrap().select(["b", "d", "f"].into_iter().map(name));
         let parts = [part(Some("1"), None), part(Some("1"), Some("b")), part(Some("1"), Some("d"))];
         for key in ["a", "b", "c", "d", "e", "f", "g"] {
             assert_eq!(parts.iter().filter(|part| part.spans(&name(key))).count(), 1, "{key}");
@@ -161,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_understood_is_refused() {
+    fn invalid_parameters_are_refused() {
         for (limit, after) in
             [(Some("0"), None), (Some("-1"), None), (Some("many"), None), (None, Some("A/"))]
         {
             assert!(paging(limit, after).page::<ClusterName>().is_err(), "{limit:?} {after:?}");
         }
-        assert!(OneOf::<ClusterName>::of("name", Some("east,WEST")).is_err());
-        let some = OneOf::<ClusterName>::of("name", Some("east, west")).unwrap();
+        assert!(ValueFilter::<ClusterName>::of("name", Some("east,WEST")).is_err());
+        let some = ValueFilter::<ClusterName>::of("name", Some("east, west")).unwrap();
         let admits = |name: &str| some.admits(|| ClusterName::parse(name).unwrap());
         assert_eq!((admits("west"), admits("north"), some.is_all()), (true, false, false));
     }

@@ -4,15 +4,17 @@
 
 mod gauges;
 
-use super::{Json, Reading, Who, openapi};
-use crate::context::Serving;
+use super::{ApiCaller, ApiJson, ReadContext, openapi};
+use crate::context::ServerContext;
 use crate::identity::expiry;
-use crate::metrics::Watched;
-use crate::summaries::Collected;
-use crate::summaries::problem_cache::Latest;
+use crate::metrics::FederationHealthSample;
+use crate::summaries::CollectedObservations;
+use crate::summaries::problem_cache::CachedProblems;
 use sealane_api as api;
-use sealane_core::diagnostics::history::Roll;
-use sealane_core::diagnostics::problem::{Certificates, Facts, Problem, Severity, Subject, find};
+use sealane_core::diagnostics::history::ServerHealthTracker;
+use sealane_core::diagnostics::problem::{
+    AffectedObject, CertificateExpiries, DiagnosisInput, Problem, ProblemSeverity, find,
+};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_trust::clock::{self, rfc3339};
@@ -23,43 +25,48 @@ use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
 /// How often a server runs the diagnosis on its own, for its metrics and to date problems.
-const LOOK: Duration = Duration::from_secs(5);
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
 /// A synchronized clock is within this of the others, including network delay.
-pub(super) const CLOCK_OFF_MS: u64 = 10_000;
+pub(super) const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
 /// An administrator's name and certificate expiry.
-type Administrator = (String, Millis);
+type AdminCertificateInfo = (String, Millis);
 
 /// The current problems, worst first. The result is cached for at most a second.
 ///
 /// `administrator` is the caller's name and certificate expiry.
-pub(crate) async fn all(serving: &Serving, administrator: Option<Administrator>) -> Vec<Problem> {
-    found(serving, administrator).await.0
+pub(crate) async fn all(
+    serving: &ServerContext,
+    administrator: Option<AdminCertificateInfo>,
+) -> Vec<Problem> {
+    problems_with_input(serving, administrator).await.0
 }
 
 /// The current problems, with the observations they came from.
-pub(super) async fn found(
-    serving: &Serving,
-    administrator: Option<Administrator>,
-) -> (Vec<Problem>, Arc<Collected>) {
+pub(super) async fn problems_with_input(
+    serving: &ServerContext,
+    administrator: Option<AdminCertificateInfo>,
+) -> (Vec<Problem>, Arc<CollectedObservations>) {
     let collected = serving.summaries.collect().await;
-    let mut problems = common(serving, &collected).await;
-    if let Some(own) = administrator.and_then(|administrator| own(serving, &collected, administrator)) {
-        let place = problems.partition_point(|problem| problem.severity >= own.severity);
-        problems.insert(place, own);
+    let mut problems = shared_problems(serving, &collected).await;
+    if let Some(own) =
+        administrator.and_then(|administrator| admin_certificate_problem(serving, &collected, administrator))
+    {
+        let index = problems.partition_point(|problem| problem.severity >= own.severity);
+        problems.insert(index, own);
     }
     (problems, collected)
 }
 
 /// The problems common to all callers. One caller runs the diagnosis while the others wait.
-async fn common(serving: &Serving, collected: &Arc<Collected>) -> Vec<Problem> {
-    let mut latest = serving.found.latest.lock().await;
+async fn shared_problems(serving: &ServerContext, collected: &Arc<CollectedObservations>) -> Vec<Problem> {
+    let mut latest = serving.problem_cache.latest.lock().await;
     if Arc::ptr_eq(&latest.from, collected) {
         return latest.problems.clone();
     }
-    let (looking, from) = (serving.clone(), collected.clone());
+    let (serving_clone, from) = (serving.clone(), collected.clone());
     // Use a blocking thread, because there may be many services and clusters.
-    let problems = match tokio::task::spawn_blocking(move || look(&looking, &from)).await {
+    let problems = match tokio::task::spawn_blocking(move || diagnose(&serving_clone, &from)).await {
         Ok(problems) => problems,
         // Propagate a panic: reporting no problems would be worse than no response.
         Err(error) => match error.try_into_panic() {
@@ -68,109 +75,113 @@ async fn common(serving: &Serving, collected: &Arc<Collected>) -> Vec<Problem> {
             Err(_) => std::future::pending().await,
         },
     };
-    *latest = Latest { from: collected.clone(), problems: problems.clone() };
+    *latest = CachedProblems { from: collected.clone(), problems: problems.clone() };
     problems
 }
 
-fn look(serving: &Serving, collected: &Collected) -> Vec<Problem> {
+fn diagnose(serving: &ServerContext, collected: &CollectedObservations) -> Vec<Problem> {
     let (state, raft) = (serving.state(), serving.replica.status().borrow().clone());
-    let now = now(serving, clock_off(serving, collected));
+    let now = now(serving, clock_offset(serving, collected));
     let ago = |at: Instant| Millis(now.0.saturating_sub(clock::millis(at.elapsed())));
-    let facts = Facts {
+    let facts = DiagnosisInput {
         state: &state,
         now,
         has_leader: raft.leader.is_some(),
-        suspected: serving.leasing.suspected().map(ago),
+        self_suspicion_since: serving.leasing.suspected().map(ago),
         servers: collected.servers.clone(),
         clusters: collected.clusters.clone(),
         administrator: None,
-        certificates: expiry::ends_of(&serving.pki, &state, &collected.servers),
+        certificates: expiry::certificate_expiries(&serving.pki, &state, &collected.servers),
     };
     let mut problems = find(&facts);
-    serving.found.since().look(Instant::now(), now, &mut problems);
+    serving.problem_cache.since().update(Instant::now(), now, &mut problems);
     problems
 }
 
 /// The problem with the caller's own certificate, shown only to that caller.
-fn own(serving: &Serving, collected: &Collected, administrator: Administrator) -> Option<Problem> {
-    let (nothing, now) = (State::empty(), now(serving, clock_off(serving, collected)));
-    let facts = Facts {
+fn admin_certificate_problem(
+    serving: &ServerContext,
+    collected: &CollectedObservations,
+    administrator: AdminCertificateInfo,
+) -> Option<Problem> {
+    let (nothing, now) = (State::empty(), now(serving, clock_offset(serving, collected)));
+    let facts = DiagnosisInput {
         state: &nothing,
         now,
         has_leader: true,
-        suspected: None,
+        self_suspicion_since: None,
         servers: BTreeMap::new(),
         clusters: BTreeMap::new(),
         administrator: Some(administrator),
-        certificates: Certificates::default(),
+        certificates: CertificateExpiries::default(),
     };
     let mut problems = find(&facts);
-    serving.found.since().fill(Instant::now(), now, &mut problems);
+    serving.problem_cache.since().fill(Instant::now(), now, &mut problems);
     problems.pop()
 }
 
 /// How far this server's clock is ahead of the others'.
-pub(super) fn clock_off(serving: &Serving, collected: &Collected) -> Option<i64> {
+pub(super) fn clock_offset(serving: &ServerContext, collected: &CollectedObservations) -> Option<i64> {
     collected.servers.get(&serving.id)?.health.as_ref()?.clock_ms
 }
 
 /// The time agreed among the servers.
-fn now(serving: &Serving, off: Option<i64>) -> Millis {
+fn now(serving: &ServerContext, off: Option<i64>) -> Millis {
     let own = || {
         let (own, off) = (clock::now(), off.unwrap_or(0));
         if off > 0 { Millis(own.0.saturating_sub(off.unsigned_abs())) } else { own.plus(off.unsigned_abs()) }
     };
-    serving.writer.clock().common().unwrap_or_else(own)
+    serving.writer.clock().agreed_now().unwrap_or_else(own)
 }
 
 /// Runs the diagnosis every five seconds, for the metrics, the history and the problems' start times.
-pub(crate) async fn keep_looking(serving: Serving) {
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut roll = Roll::default();
+pub(crate) async fn diagnosis_loop(serving: ServerContext) {
+    let mut ticks = tokio::time::interval(DIAGNOSIS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut server_health = ServerHealthTracker::default();
     loop {
-        looks.tick().await;
-        let (problems, collected) = found(&serving, None).await;
+        ticks.tick().await;
+        let (problems, collected) = problems_with_input(&serving, None).await;
         // A server that has never seen a leader has no agreed time, and cannot tell whether it is the one that is cut off.
         if serving.writer.clock().is_agreed() {
-            serving.observe(roll.call(&collected.servers, &collected.silent));
+            serving.observe(server_health.record_poll(&collected.servers, &collected.unresponsive));
         }
-        let looking = serving.clone();
-        let watched = tokio::task::spawn_blocking(move || {
-            Watched::of(looking.id, &looking.state(), &problems, &collected)
+        let serving_clone = serving.clone();
+        let sample = tokio::task::spawn_blocking(move || {
+            FederationHealthSample::of(serving_clone.id, &serving_clone.state(), &problems, &collected)
         });
-        match watched.await {
-            Ok(watched) => serving.metrics.watched(watched),
+        match sample.await {
+            Ok(sample) => serving.metrics.set_federation_health(sample),
             Err(error) => tracing::error!(%error, "cannot count the federation's problems"),
         }
     }
 }
 
 /// Lists the federation's problems, most severe first.
-#[utoipa::path(get, path = "/api/v1/problems", params(openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/problems", params(openapi::ConsistentParam),
     responses((status = 200, body = api::Problems), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
-pub(super) async fn problems(who: Who, reading: Reading) -> Json<api::Problems> {
-    let (problems, collected) = found(&reading.serving, who.certificate()).await;
-    Json(api::Problems {
+pub(super) async fn problems(who: ApiCaller, reading: ReadContext) -> ApiJson<api::Problems> {
+    let (problems, collected) = problems_with_input(&reading.serving, who.certificate()).await;
+    ApiJson(api::Problems {
         freshness: reading.freshness,
-        problems: problems.iter().map(told).collect(),
+        problems: problems.iter().map(to_api_problem).collect(),
         unanswered: unanswered(&collected),
     })
 }
 
-pub(super) fn unanswered(collected: &Collected) -> Vec<u64> {
-    collected.silent.iter().map(|id| id.0).collect()
+pub(super) fn unanswered(collected: &CollectedObservations) -> Vec<u64> {
+    collected.unresponsive.iter().map(|id| id.0).collect()
 }
 
 /// Converts a problem for the API.
-pub(crate) fn told(problem: &Problem) -> api::Problem {
+pub(crate) fn to_api_problem(problem: &Problem) -> api::Problem {
     api::Problem {
         code: problem.code.to_string(),
         severity: match problem.severity {
-            Severity::Notice => api::Severity::Notice,
-            Severity::Warning => api::Severity::Warning,
-            Severity::Error => api::Severity::Error,
+            ProblemSeverity::Notice => api::Severity::Notice,
+            ProblemSeverity::Warning => api::Severity::Warning,
+            ProblemSeverity::Error => api::Severity::Error,
         },
         subject: subject(&problem.subject),
         since: problem.since.map(rfc3339),
@@ -181,7 +192,7 @@ pub(crate) fn told(problem: &Problem) -> api::Problem {
     }
 }
 
-fn subject(subject: &Subject) -> api::ProblemSubject {
+fn subject(subject: &AffectedObject) -> api::ProblemSubject {
     let (kind, name, cluster) = subject.parts();
     api::ProblemSubject { kind: kind.to_owned(), name, cluster: cluster.map(ToString::to_string) }
 }
@@ -193,17 +204,17 @@ mod tests {
     use sealane_core::name::ClusterName;
 
     #[test]
-    fn a_problem_is_told_with_its_code_its_subject_and_where_it_is_explained() {
+    fn api_problem_has_code_subject_and_docs_link() {
         let problem = Problem {
             code: Code::ProxyOutdated,
-            severity: Severity::Warning,
-            subject: Subject::Pod(ClusterName::parse("west").unwrap(), "shop/cart-1".to_owned()),
+            severity: ProblemSeverity::Warning,
+            subject: AffectedObject::Pod(ClusterName::parse("west").unwrap(), "shop/cart-1".to_owned()),
             since: Some(Millis(1_795_219_200_000)),
             affects: "calls".to_owned(),
             message: "it is lost".to_owned(),
             next_step: "look".to_owned(),
         };
-        let said = serde_json::to_value(told(&problem)).unwrap();
+        let said = serde_json::to_value(to_api_problem(&problem)).unwrap();
         let expected = serde_json::json!({
             "code": "proxy-outdated",
             "severity": "warning",

@@ -1,13 +1,13 @@
 //! `/services`: exported services, and the endpoints that an importing cluster receives.
 
-use super::cluster::named;
+use super::cluster::find_cluster;
 use super::explain::in_use;
-use super::pagination::{Asked, OneOf, Paging};
-use super::{Json, Reading, Refused, count, locality};
+use super::pagination::{PaginationQuery, QueryParams, ValueFilter};
+use super::{ApiErrorResponse, ApiJson, ReadContext, count, locality};
 use axum::extract::{Path, Query};
 use sealane_api as api;
 use sealane_api::{CandidatePath, Tier};
-use sealane_core::compute::{Computation, Merged, explain as weigh, merge};
+use sealane_core::compute::{MergedExport, ViewComputation, explain as weigh, merge};
 use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{self, Export};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey, ServiceName};
@@ -19,14 +19,14 @@ use std::collections::BTreeSet;
 /// The importer that a request is about.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct From {
+pub(super) struct ImporterQuery {
     /// The importing cluster.
     pub(super) from: Option<String>,
 }
 
-impl From {
-    pub(super) fn cluster(&self) -> Result<&str, Refused> {
-        let missing = || Refused::invalid("from: specify the importing cluster, as in ?from=east");
+impl ImporterQuery {
+    pub(super) fn cluster(&self) -> Result<&str, ApiErrorResponse> {
+        let missing = || ApiErrorResponse::invalid("from: specify the importing cluster, as in ?from=east");
         self.from.as_deref().filter(|f| !f.is_empty()).ok_or_else(missing)
     }
 }
@@ -34,7 +34,7 @@ impl From {
 /// Filters for the service list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Which {
+pub(super) struct ServiceFilterQuery {
     /// Only services in these namespaces, separated by commas.
     namespace: Option<String>,
     /// Only services with these names in any namespace, separated by commas.
@@ -46,31 +46,31 @@ pub(super) struct Which {
 }
 
 /// The parsed service filter.
-struct Chosen {
-    namespaces: OneOf<Namespace>,
-    names: OneOf<ServiceName>,
+struct ServiceFilter {
+    namespaces: ValueFilter<Namespace>,
+    names: ValueFilter<ServiceName>,
     exporters: Option<BTreeSet<ClusterId>>,
     importers: Option<BTreeSet<ClusterId>>,
 }
 
-impl Which {
-    fn chosen(&self, state: &State) -> Result<Chosen, Refused> {
-        let clusters = |parameter: &str, given| -> Result<Option<BTreeSet<ClusterId>>, Refused> {
-            let names = OneOf::<ClusterName>::of(parameter, given)?;
+impl ServiceFilterQuery {
+    fn parse(&self, state: &State) -> Result<ServiceFilter, ApiErrorResponse> {
+        let clusters = |parameter: &str, given| -> Result<Option<BTreeSet<ClusterId>>, ApiErrorResponse> {
+            let names = ValueFilter::<ClusterName>::of(parameter, given)?;
             let ids = state.by_name.iter().filter(|(name, _)| names.admits(|| (*name).clone()));
             Ok((!names.is_all()).then(|| ids.map(|(_, id)| *id).collect()))
         };
-        Ok(Chosen {
-            namespaces: OneOf::of("namespace", self.namespace.as_deref())?,
-            names: OneOf::of("name", self.name.as_deref())?,
+        Ok(ServiceFilter {
+            namespaces: ValueFilter::of("namespace", self.namespace.as_deref())?,
+            names: ValueFilter::of("name", self.name.as_deref())?,
             exporters: clusters("cluster", self.cluster.as_deref())?,
             importers: clusters("importer", self.importer.as_deref())?,
         })
     }
 }
 
-impl Chosen {
-    fn admits(&self, computation: &Computation<'_>, key: &ServiceKey) -> bool {
+impl ServiceFilter {
+    fn admits(&self, computation: &ViewComputation<'_>, key: &ServiceKey) -> bool {
         let exports =
             |ids: &BTreeSet<ClusterId>| computation.state().shards_of(key).any(|(id, _)| ids.contains(&id));
         let imports = |ids: &BTreeSet<ClusterId>| ids.iter().any(|id| computation.imports(*id, key));
@@ -82,62 +82,62 @@ impl Chosen {
 }
 
 /// Lists all exported services, sorted by namespace and name.
-#[utoipa::path(get, path = "/api/v1/services", params(Which, Paging, super::openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/services", params(ServiceFilterQuery, PaginationQuery, super::openapi::ConsistentParam),
     responses((status = 200, body = api::Services), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn services(
-    reading: Reading,
-    Asked(which): Asked<Which>,
-    Asked(paging): Asked<Paging>,
-) -> Result<Json<api::Services>, Refused> {
-    let (page, chosen) = (paging.page::<ServiceKey>()?, which.chosen(&reading.facts)?);
+    reading: ReadContext,
+    QueryParams(query): QueryParams<ServiceFilterQuery>,
+    QueryParams(paging): QueryParams<PaginationQuery>,
+) -> Result<ApiJson<api::Services>, ApiErrorResponse> {
+    let (page, filter) = (paging.page::<ServiceKey>()?, query.parse(&reading.state)?);
     let all = reading.compute(move |reading| {
-        let computation = Computation::new(&reading.facts);
-        let keys = reading.facts.services().into_iter().filter(|key| chosen.admits(&computation, key));
-        let part = page.cut(keys);
-        (part.keys.iter().filter_map(|key| service_of(&computation, key)).collect(), part.next())
+        let computation = ViewComputation::new(&reading.state);
+        let keys = reading.state.services().into_iter().filter(|key| filter.admits(&computation, key));
+        let part = page.select(keys);
+        (part.keys.iter().filter_map(|key| service_of(&computation, key)).collect(), part.continue_token())
     });
     let ((services, next), freshness) = all.await?;
-    Ok(Json(api::Services { services, next, freshness }))
+    Ok(ApiJson(api::Services { services, next, freshness }))
 }
 
 /// Returns one service.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}",
     params(("namespace" = String, Path, description = "The service's namespace"),
-           ("name" = String, Path, description = "The service's name"), super::openapi::Consistent),
+           ("name" = String, Path, description = "The service's name"), super::openapi::ConsistentParam),
     responses((status = 200, body = api::OneService), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn service(
-    reading: Reading,
+    reading: ReadContext,
     Path(path): Path<(String, String)>,
-) -> Result<Json<api::OneService>, Refused> {
+) -> Result<ApiJson<api::OneService>, ApiErrorResponse> {
     let key = key(&path)?;
-    let service = service_of(&Computation::new(&reading.facts), &key);
-    let service = service.ok_or_else(|| Refused::not_found(format!("no cluster exports {key}")))?;
-    Ok(Json(api::OneService { service, freshness: reading.freshness }))
+    let service = service_of(&ViewComputation::new(&reading.state), &key);
+    let service = service.ok_or_else(|| ApiErrorResponse::not_found(format!("no cluster exports {key}")))?;
+    Ok(ApiJson(api::OneService { service, freshness: reading.freshness }))
 }
 
 /// Lists the candidates for a cluster's connections to a service.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}/endpoints",
     params(("namespace" = String, Path, description = "The service's namespace"),
-           ("name" = String, Path, description = "The service's name"), From, super::openapi::Consistent),
+           ("name" = String, Path, description = "The service's name"), ImporterQuery, super::openapi::ConsistentParam),
     responses((status = 200, body = api::Endpoints), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn endpoints(
-    reading: Reading,
+    reading: ReadContext,
     Path(path): Path<(String, String)>,
-    Query(from): Query<From>,
-) -> Result<Json<api::Endpoints>, Refused> {
+    Query(from): Query<ImporterQuery>,
+) -> Result<ApiJson<api::Endpoints>, ApiErrorResponse> {
     let key = key(&path)?;
-    let importer = named(&reading, from.cluster()?)?;
-    let report = weigh(&reading.facts, importer.id, &key).filter(|report| report.not_imported.is_none());
+    let importer = find_cluster(&reading, from.cluster()?)?;
+    let report = weigh(&reading.state, importer.id, &key).filter(|report| report.not_imported.is_none());
     let Some(report) = report else {
         let from = &importer.name;
-        return Err(Refused::not_found(format!(
+        return Err(ApiErrorResponse::not_found(format!(
             "cluster {from} does not import {key}; `sealane explain {key} --from {from}` shows why"
         )));
     };
-    Ok(Json(api::Endpoints {
+    Ok(ApiJson(api::Endpoints {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         from: importer.name.to_string(),
@@ -146,12 +146,12 @@ pub(super) async fn endpoints(
     }))
 }
 
-pub(super) fn key((namespace, name): &(String, String)) -> Result<ServiceKey, Refused> {
+pub(super) fn key((namespace, name): &(String, String)) -> Result<ServiceKey, ApiErrorResponse> {
     let parsed = || Ok(ServiceKey { namespace: namespace.parse()?, name: name.parse()? });
-    parsed().map_err(|e: sealane_core::name::NameError| Refused::invalid(e.to_string()))
+    parsed().map_err(|e: sealane_core::name::NameError| ApiErrorResponse::invalid(e.to_string()))
 }
 
-fn service_of(computation: &Computation<'_>, key: &ServiceKey) -> Option<api::Service> {
+fn service_of(computation: &ViewComputation<'_>, key: &ServiceKey) -> Option<api::Service> {
     let state = computation.state();
     let exports = exports(state, key);
     if exports.is_empty() {
@@ -178,21 +178,24 @@ fn exports<'a>(state: &'a State, key: &ServiceKey) -> Vec<(&'a Cluster, &'a Shar
     all
 }
 
-fn merged(exports: &[(&Cluster, &Shard)]) -> Option<Merged> {
+fn merged(exports: &[(&Cluster, &Shard)]) -> Option<MergedExport> {
     let constituents: Vec<(&ClusterName, &Export)> =
         exports.iter().map(|(cluster, shard)| (&cluster.name, &*shard.export)).collect();
     merge(&constituents)
 }
 
 /// The number of conflicting properties of a service, and of its ready endpoints.
-pub(crate) fn weigh_service(computation: &Computation<'_>, key: &ServiceKey) -> (usize, usize) {
+pub(crate) fn conflicts_and_ready_count(
+    computation: &ViewComputation<'_>,
+    key: &ServiceKey,
+) -> (usize, usize) {
     let exports = exports(computation.state(), key);
     let ready = exports.iter().map(|(cluster, shard)| ready(computation, cluster, shard)).sum();
     (merged(&exports).map_or(0, |merged| merged.conflicts.len()), ready)
 }
 
 /// The number of ready endpoints. 0 for a withdrawn cluster, which no other cluster uses.
-fn ready(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> usize {
+fn ready(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -> usize {
     match computation.standing(cluster.id) {
         view::Standing::Withdrawn => 0,
         view::Standing::Live | view::Standing::Suspect => {
@@ -201,7 +204,7 @@ fn ready(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> usi
     }
 }
 
-fn importers(computation: &Computation<'_>, key: &ServiceKey, state: &State) -> BTreeSet<ClusterName> {
+fn importers(computation: &ViewComputation<'_>, key: &ServiceKey, state: &State) -> BTreeSet<ClusterName> {
     let imports = |id: ClusterId| computation.imports(id, key);
     state.clusters.values().filter(|c| imports(c.id)).map(|c| c.name.clone()).collect()
 }
@@ -215,7 +218,7 @@ fn port(port: &sealane_core::model::service::Port) -> api::Port {
     }
 }
 
-fn export(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> api::Export {
+fn export(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -> api::Export {
     let invalid = shard.export.spec.as_ref().err();
     api::Export {
         cluster: cluster.name.to_string(),
@@ -241,8 +244,15 @@ pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> api::Candidat
     };
     let (cluster, draining) = (candidate.cluster.to_string(), candidate.draining);
     match &candidate.path {
-        view::Path::Direct {
-            id, address, ports, locality: place, spiffe_id, inbound_port, hostname, ..
+        view::CandidateRoute::Direct {
+            id,
+            address,
+            ports,
+            locality: place,
+            spiffe_id,
+            inbound_port,
+            hostname,
+            ..
         } => api::Candidate {
             cluster,
             tier,
@@ -257,19 +267,21 @@ pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> api::Candidat
             inbound_port: *inbound_port,
             hostname: hostname.as_ref().map(ToString::to_string),
         },
-        view::Path::Gateway { address, locality: place, weights, identities, .. } => api::Candidate {
-            cluster,
-            tier,
-            draining,
-            unreached,
-            path: CandidatePath::Gateway,
-            address: address.to_string(),
-            endpoint: None,
-            ports: weights.iter().map(|(name, weight)| (name.to_string(), *weight)).collect(),
-            locality: locality(place),
-            identities: identities.iter().map(ToString::to_string).collect(),
-            inbound_port: None,
-            hostname: None,
-        },
+        view::CandidateRoute::Gateway { address, locality: place, weights, identities, .. } => {
+            api::Candidate {
+                cluster,
+                tier,
+                draining,
+                unreached,
+                path: CandidatePath::Gateway,
+                address: address.to_string(),
+                endpoint: None,
+                ports: weights.iter().map(|(name, weight)| (name.to_string(), *weight)).collect(),
+                locality: locality(place),
+                identities: identities.iter().map(ToString::to_string).collect(),
+                inbound_port: None,
+                hostname: None,
+            }
+        }
     }
 }

@@ -1,68 +1,68 @@
 //! `/status` and `/servers`: the federation's summary and its server list.
 
 use super::cluster::standing;
-use super::problems::{CLOCK_OFF_MS, clock_off, found, told, unanswered};
-use super::{Json, Reading, Who, count};
+use super::problems::{CLOCK_SKEW_WINDOW_MS, clock_offset, problems_with_input, to_api_problem, unanswered};
+use super::{ApiCaller, ApiJson, ReadContext, count};
 use crate::identity::expiry;
-use crate::summaries::Collected;
+use crate::summaries::CollectedObservations;
 use sealane_api as api;
 use sealane_api::ServerRole;
-use sealane_core::command::VERSION;
+use sealane_core::command::COMMAND_VERSION;
 use sealane_core::compute::liveness;
 use sealane_core::diagnostics::problem;
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
-use sealane_federation_consensus::status::{RaftStatus, Role};
+use sealane_federation_consensus::status::{RaftRole, RaftStatus};
 use sealane_proto::service_errors;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A server, which reports to the leader every second, counts as unreachable after this much silence.
-const UNHEARD: Duration = Duration::from_secs(3);
+const SERVER_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The status of this server and of the federation.
-#[utoipa::path(get, path = "/api/v1/status", params(super::openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/status", params(super::openapi::ConsistentParam),
     responses((status = 200, body = api::Status), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
-pub(super) async fn status(who: Who, reading: Reading) -> Json<api::Status> {
+pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api::Status> {
     let suspected = reading.serving.leasing.suspected().is_some();
-    let standings = standings(&reading.facts);
-    let (found, collected) = found(&reading.serving, who.certificate()).await;
+    let standings = standings(&reading.state);
+    let (found, collected) = problems_with_input(&reading.serving, who.certificate()).await;
     let warnings = warnings(&reading, suspected, &standings, &collected);
-    Json(api::Status {
+    ApiJson(api::Status {
         federation: reading.serving.federation.to_string(),
         trust_domain: reading.serving.trust_domain.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        command_version: reading.facts.meta.cluster_version,
+        command_version: reading.state.meta.cluster_version,
         server: reading.serving.id.0,
         role: own_role(&reading.raft),
         term: reading.raft.term,
         applied: reading.raft.applied,
         commit: reading.raft.commit,
         suspected_self: suspected,
-        servers: count(members(&reading.raft, &reading.facts).len()),
+        servers: count(members(&reading.raft, &reading.state).len()),
         clusters: standings
             .into_iter()
             .map(|(standing, names)| (standing.to_owned(), count(names.len())))
             .collect(),
-        services: count(reading.facts.services().len()),
+        services: count(reading.state.services().len()),
         warnings,
-        problems: found.iter().map(told).collect(),
+        problems: found.iter().map(to_api_problem).collect(),
         unanswered: unanswered(&collected),
         freshness: reading.freshness,
     })
 }
 
 /// The servers and their replication progress.
-#[utoipa::path(get, path = "/api/v1/servers", params(super::openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/servers", params(super::openapi::ConsistentParam),
     responses((status = 200, body = api::Servers), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
-pub(super) async fn servers(reading: Reading) -> Json<api::Servers> {
-    let servers = members(&reading.raft, &reading.facts).into_iter();
+pub(super) async fn servers(reading: ReadContext) -> ApiJson<api::Servers> {
+    let servers = members(&reading.raft, &reading.state).into_iter();
     let servers = servers.map(|id| server(id, &reading)).collect();
-    Json(api::Servers { freshness: reading.freshness, servers })
+    ApiJson(api::Servers { freshness: reading.freshness, servers })
 }
 
 fn members(raft: &RaftStatus, state: &State) -> BTreeSet<ServerId> {
@@ -71,17 +71,17 @@ fn members(raft: &RaftStatus, state: &State) -> BTreeSet<ServerId> {
 
 fn own_role(raft: &RaftStatus) -> ServerRole {
     match raft.role {
-        Role::Leader => ServerRole::Leader,
-        Role::PreCandidate | Role::Candidate => ServerRole::Candidate,
-        Role::Follower if raft.voters.contains(&raft.id) => ServerRole::Follower,
-        Role::Follower => ServerRole::Learner,
+        RaftRole::Leader => ServerRole::Leader,
+        RaftRole::PreCandidate | RaftRole::Candidate => ServerRole::Candidate,
+        RaftRole::Follower if raft.voters.contains(&raft.id) => ServerRole::Follower,
+        RaftRole::Follower => ServerRole::Learner,
     }
 }
 
-fn server(id: ServerId, reading: &Reading) -> api::Server {
+fn server(id: ServerId, reading: &ReadContext) -> api::Server {
     let raft = &reading.raft;
-    let heard = reading.serving.leasing.server_heard(id);
-    let recorded = reading.facts.servers.get(&id);
+    let last_seen = reading.serving.leasing.server_last_seen(id);
+    let recorded = reading.state.servers.get(&id);
     let progress = raft.progress.get(&id).filter(|_| raft.is_leader());
     let role = match () {
         () if id == raft.id => own_role(raft),
@@ -99,20 +99,21 @@ fn server(id: ServerId, reading: &Reading) -> api::Server {
         voter: raft.voters.contains(&id),
         matched: own.or(progress.map(|p| p.matched)),
         reachable: reachable(id, reading),
-        last_heard_ms: heard.map(|at| clock::millis(at.elapsed())),
+        last_heard_ms: last_seen.map(|at| clock::millis(at.elapsed())),
         snapshot: progress.map(|p| p.snapshot),
     }
 }
 
 /// Whether a server is reachable. Only the leader knows this of other servers.
-fn reachable(id: ServerId, reading: &Reading) -> Option<bool> {
+fn reachable(id: ServerId, reading: &ReadContext) -> Option<bool> {
     let raft = &reading.raft;
     if id == raft.id {
         return Some(true);
     }
     let progress = raft.progress.get(&id).filter(|_| raft.is_leader())?;
     // Raft resets its `active` flag at each quorum check, so the flag alone would flap.
-    let lately = reading.serving.leasing.server_heard(id).is_some_and(|at| at.elapsed() < UNHEARD);
+    let lately =
+        reading.serving.leasing.server_last_seen(id).is_some_and(|at| at.elapsed() < SERVER_SILENCE_TIMEOUT);
     Some(progress.active || lately)
 }
 
@@ -131,20 +132,20 @@ fn standings(state: &State) -> BTreeMap<&'static str, Vec<String>> {
 }
 
 fn warnings(
-    reading: &Reading,
+    reading: &ReadContext,
     suspected: bool,
     standings: &BTreeMap<&'static str, Vec<String>>,
-    collected: &Collected,
+    collected: &CollectedObservations,
 ) -> Vec<String> {
     let mut all = Vec::new();
     let raft = &reading.raft;
     if raft.is_stalled() {
         all.push("the raft loop of this server is stalled: its disk may be slow".to_owned());
     }
-    if let Some(why) = &raft.full {
+    if let Some(why) = &raft.disk_full {
         all.push(format!("{why}. Until then this server does not replicate, and its responses may be stale"));
     } else if raft.leader.is_none() {
-        all.push(no_leader(clock_off(&reading.serving, collected)));
+        all.push(no_leader(clock_offset(&reading.serving, collected)));
     }
     if suspected {
         all.push(
@@ -156,20 +157,20 @@ fn warnings(
     all.extend(not_live(standings));
     let silent = raft.progress.keys().filter(|id| reachable(**id, reading) == Some(false));
     all.extend(silent.map(|id| format!("server {id} does not answer")));
-    let (holds, understood) = (reading.facts.meta.cluster_version, VERSION);
-    if reading.facts.is_founded() && holds < understood {
+    let (holds, understood) = (reading.state.meta.cluster_version, COMMAND_VERSION);
+    if reading.state.is_founded() && holds < understood {
         all.push(format!(
             "the federation is at command version {holds}, and this server supports {understood}: when \
              every server is upgraded, run `sealane server raise-version`. Afterwards no server can be \
              downgraded"
         ));
     }
-    all.extend(size(&reading.facts));
-    all.extend(clocks(raft.id, &collected.servers));
-    all.extend(last_change(reading));
+    all.extend(state_size_warning(&reading.state));
+    all.extend(clock_warnings(raft.id, &collected.servers));
+    all.extend(clock_rollback_warning(reading));
     let now = reading.serving.writer.clock().now();
-    all.extend(expiry::warnings(&reading.serving.pki, &reading.facts, (raft.id, &collected.servers), now));
-    manifests(reading, &mut all);
+    all.extend(expiry::warnings(&reading.serving.pki, &reading.state, (raft.id, &collected.servers), now));
+    manifest_warnings(reading, &mut all);
     all
 }
 
@@ -198,9 +199,9 @@ fn cause(standing: &str) -> &'static str {
 }
 
 /// Warns if the state nears the capacity of some server.
-fn size(state: &State) -> Option<String> {
+fn state_size_warning(state: &State) -> Option<String> {
     let (server, capacity) = state.capacity()?;
-    let weight = state.weight();
+    let weight = state.estimated_bytes();
     (weight / 4 >= capacity / 5).then(|| {
         format!(
             "the state takes {} MiB, and server {server} can hold {} MiB. Above that, new exports and \
@@ -213,7 +214,7 @@ fn size(state: &State) -> Option<String> {
 
 /// Explains the missing leader. A server with large clock skew has lost no data, so it does not suggest recovery.
 fn no_leader(clock_ms: Option<i64>) -> String {
-    match clock_ms.and_then(off) {
+    match clock_ms.and_then(describe_skew) {
         Some(off) => format!(
             "this server has no leader, because its clock is {off} the clocks of the other servers: with \
              this much clock skew, servers reject each other's certificates. Correct the clock, and the \
@@ -227,16 +228,16 @@ fn no_leader(clock_ms: Option<i64>) -> String {
 }
 
 /// Describes a clock offset, if it is too large.
-fn off(ms: i64) -> Option<String> {
+fn describe_skew(ms: i64) -> Option<String> {
     let which = if ms > 0 { "ahead of" } else { "behind" };
     let span = ms.unsigned_abs();
-    (span > CLOCK_OFF_MS).then(|| format!("{} {which}", clock::spoken(span / 1000)))
+    (span > CLOCK_SKEW_WINDOW_MS).then(|| format!("{} {which}", clock::humanize_seconds(span / 1000)))
 }
 
 /// Warns about servers whose clocks differ from the majority.
-fn clocks(me: ServerId, servers: &BTreeMap<ServerId, problem::Server>) -> Vec<String> {
-    let clock = |(id, server): (&ServerId, &problem::Server)| {
-        let off = off(server.health.as_ref()?.clock_ms?)?;
+fn clock_warnings(me: ServerId, servers: &BTreeMap<ServerId, problem::ServerObservation>) -> Vec<String> {
+    let clock = |(id, server): (&ServerId, &problem::ServerObservation)| {
+        let off = describe_skew(server.health.as_ref()?.clock_ms?)?;
         let whose =
             if *id == me { "this server's clock".to_owned() } else { format!("the clock of server {id}") };
         Some(format!(
@@ -247,9 +248,9 @@ fn clocks(me: ServerId, servers: &BTreeMap<ServerId, problem::Server>) -> Vec<St
 }
 
 /// Warns if the only server's clock was set back, or was ahead earlier.
-fn last_change(reading: &Reading) -> Option<String> {
-    let ahead = reading.facts.meta.now.since(clock::now());
-    (reading.raft.voters.len() == 1 && ahead > CLOCK_OFF_MS).then(|| {
+fn clock_rollback_warning(reading: &ReadContext) -> Option<String> {
+    let ahead = reading.state.meta.now.since(clock::now());
+    (reading.raft.voters.len() == 1 && ahead > CLOCK_SKEW_WINDOW_MS).then(|| {
         format!(
             "the last change is dated {} s ahead of this server's clock, and a single server cannot tell \
              which time is wrong: check and correct the clock",
@@ -259,17 +260,21 @@ fn last_change(reading: &Reading) -> Option<String> {
 }
 
 /// Warns about clusters whose agents cannot read all their manifests.
-fn manifests(reading: &Reading, all: &mut Vec<String>) {
+fn manifest_warnings(reading: &ReadContext, all: &mut Vec<String>) {
     let contacts = reading.serving.leasing.contacts();
-    for cluster in reading.facts.clusters.values() {
-        let said = contacts.get(&cluster.id).and_then(|contact| contact.applied.as_ref());
-        all.extend(said.into_iter().flat_map(|(_, said)| unread(&cluster.name, said)));
+    for cluster in reading.state.clusters.values() {
+        let agent_text = contacts.get(&cluster.id).and_then(|contact| contact.applied.as_ref());
+        all.extend(
+            agent_text
+                .into_iter()
+                .flat_map(|(_, agent_text)| unreadable_manifest_warnings(&cluster.name, agent_text)),
+        );
     }
 }
 
 /// Converts an agent's manifest errors to warnings.
-fn unread(cluster: &ClusterName, said: &str) -> impl Iterator<Item = String> {
-    service_errors::unread(said).map(move |sentence| {
+fn unreadable_manifest_warnings(cluster: &ClusterName, agent_text: &str) -> impl Iterator<Item = String> {
+    service_errors::manifest_errors(agent_text).map(move |sentence| {
         format!("the agent of cluster {cluster} cannot use all of its manifests: {sentence}")
     })
 }
@@ -277,43 +282,46 @@ fn unread(cluster: &ClusterName, said: &str) -> impl Iterator<Item = String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::state::Server;
+    use sealane_core::state::ServerRecord;
     use std::sync::Arc;
 
     #[test]
     fn status_warns_before_the_state_is_larger_than_a_server_can_hold() {
         let (address, status_address) = (String::new(), String::new());
         let mut state = State::empty();
-        assert_eq!(size(&state), None);
-        let server = Server { id: ServerId(7), address, status_address, capacity: 100 << 20 };
+        assert_eq!(state_size_warning(&state), None);
+        let server = ServerRecord { id: ServerId(7), address, status_address, capacity: 100 << 20 };
         state.servers.insert(ServerId(7), Arc::new(server));
-        state.exports_weight = 79 << 20;
-        assert_eq!(size(&state), None);
-        state.exports_weight = 81 << 20;
-        let said = size(&state).unwrap();
-        assert!(said.starts_with("the state takes 81 MiB, and server 7 can hold 100 MiB."), "{said}");
+        state.exports_bytes = 79 << 20;
+        assert_eq!(state_size_warning(&state), None);
+        state.exports_bytes = 81 << 20;
+        let agent_text = state_size_warning(&state).unwrap();
+        assert!(
+            agent_text.starts_with("the state takes 81 MiB, and server 7 can hold 100 MiB."),
+            "{agent_text}"
+        );
     }
 
     #[test]
     fn status_says_why_a_cluster_is_not_live_and_what_to_do() {
-        let said = |standing| {
+        let agent_text = |standing| {
             let names = vec!["north".to_owned(), "south".to_owned()];
             not_live(&BTreeMap::from([("live", names.clone()), (standing, names), ("other", Vec::new())]))
         };
-        let [suspect] = &said("suspect")[..] else { panic!() };
+        let [suspect] = &agent_text("suspect")[..] else { panic!() };
         assert!(suspect.starts_with(
             "suspect: north, south (the servers receive no heartbeats from the cluster's agent"
         ));
         assert!(suspect.contains("If the agent has stopped, start it"), "{suspect}");
-        assert!(said("withdrawn")[0].contains("comes back by itself"));
-        assert!(said("joining")[0].ends_with("start the agent)"));
-        assert!(said("live").is_empty());
+        assert!(agent_text("withdrawn")[0].contains("comes back by itself"));
+        assert!(agent_text("joining")[0].ends_with("start the agent)"));
+        assert!(agent_text("live").is_empty());
     }
 
     #[test]
     fn status_names_clusters_that_can_not_read_their_manifests() {
         let west = ClusterName::parse("west").unwrap();
-        let told = |said: &str| unread(&west, said).collect::<Vec<_>>();
+        let told = |agent_text: &str| unreadable_manifest_warnings(&west, agent_text).collect::<Vec<_>>();
         let [warning] = &told("manifests: a.yaml: is cut off\nshop/cart: something else")[..] else {
             panic!()
         };
@@ -326,9 +334,12 @@ mod tests {
 
     #[test]
     fn a_server_whose_clock_is_a_day_ahead_says_so_and_does_not_mention_recover() {
-        let said = no_leader(Some(86_400_000));
-        assert!(said.contains("its clock is 24 hours ahead of the clocks of the other servers"), "{said}");
-        assert!(said.contains("Correct the clock") && !said.contains("recover"), "{said}");
+        let agent_text = no_leader(Some(86_400_000));
+        assert!(
+            agent_text.contains("its clock is 24 hours ahead of the clocks of the other servers"),
+            "{agent_text}"
+        );
+        assert!(agent_text.contains("Correct the clock") && !agent_text.contains("recover"), "{agent_text}");
         for kept in [None, Some(-3_000)] {
             assert!(no_leader(kept).starts_with("there is no leader"), "{kept:?}");
         }
@@ -337,12 +348,12 @@ mod tests {
     #[test]
     fn every_answer_names_the_servers_whose_clocks_are_wrong() {
         let server = |clock_ms| {
-            let health = problem::Health { clock_ms, ..problem::Health::default() };
-            problem::Server { heard_ms: Some(0), health: Some(health) }
+            let health = problem::ServerHealthReport { clock_ms, ..problem::ServerHealthReport::default() };
+            problem::ServerObservation { last_seen_ms: Some(0), health: Some(health) }
         };
         let servers = [(1, Some(20_000)), (2, Some(5)), (3, Some(-86_400_000)), (4, None)];
         let servers = servers.map(|(id, clock_ms)| (ServerId(id), server(clock_ms))).into();
-        let [own, other] = &clocks(ServerId(1), &servers)[..] else { panic!("not two") };
+        let [own, other] = &clock_warnings(ServerId(1), &servers)[..] else { panic!("not two") };
         assert!(own.starts_with("this server's clock is 20 s ahead of the clocks of most servers"), "{own}");
         assert!(
             other.starts_with("the clock of server 3 is 24 hours behind the clocks of most servers"),

@@ -38,7 +38,7 @@ fn the_document_names_every_route_and_type() {
 }
 
 #[test]
-fn the_document_says_who_may_ask() {
+fn document_has_security_schemes() {
     let document = serde_json::to_value(document()).unwrap();
     let schemes = &document["components"]["securitySchemes"];
     assert_eq!(schemes["mutualTLS"]["type"], "mutualTLS");
@@ -49,7 +49,7 @@ fn the_document_says_who_may_ask() {
 }
 
 #[test]
-fn who_never_opened_a_session_is_joining_and_not_suspect() {
+fn cluster_without_session_is_joining_not_suspect() {
     let said = |lease, standing| {
         cluster::standing(&Liveness { standing, lease, witnesses: Vec::new(), up: 0, down: 0 })
     };

@@ -1,7 +1,7 @@
 //! `/trust`: the root certificates and their expiries.
 
-use super::Json;
-use super::Reading;
+use super::ApiJson;
+use super::ReadContext;
 use sealane_api as api;
 use sealane_api::{ClusterRoots, Root, ServerCertificates};
 use sealane_core::state::Cluster;
@@ -12,10 +12,10 @@ use sealane_trust::clock::{self, rfc3339};
 use sealane_trust::issue::Validity;
 
 /// Lists the root certificates of the federation and of every cluster.
-#[utoipa::path(get, path = "/api/v1/trust", params(super::openapi::Consistent),
+#[utoipa::path(get, path = "/api/v1/trust", params(super::openapi::ConsistentParam),
     responses((status = 200, body = api::Trust), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
-pub(super) async fn trust(reading: Reading) -> Json<api::Trust> {
+pub(super) async fn trust(reading: ReadContext) -> ApiJson<api::Trust> {
     let collected = reading.serving.summaries.collect().await;
     let servers = collected.servers.iter().filter_map(|(id, server)| {
         let health = server.health.as_ref()?;
@@ -25,9 +25,9 @@ pub(super) async fn trust(reading: Reading) -> Json<api::Trust> {
             issuer_not_after: rfc3339(health.issuer),
         })
     });
-    let (facts, now) = (&reading.facts, clock::now());
+    let (facts, now) = (&reading.state, clock::now());
     let members = facts.by_name.values().filter_map(|id| facts.clusters.get(id));
-    Json(api::Trust {
+    ApiJson(api::Trust {
         trust_domain: reading.serving.trust_domain.to_string(),
         roots: reading.serving.pki.bundle.roots().iter().map(|der| root(der, now)).collect(),
         servers: servers.collect(),
@@ -52,22 +52,22 @@ fn root(der: &CertificateDer<'_>, now: Millis) -> Root {
     Root {
         sha256: RootHash::of(der).to_string(),
         not_after: validity.map(|validity| rfc3339(validity.not_after)),
-        ending: validity.is_none_or(|validity| validity.is_ending(now)),
+        ending: validity.is_none_or(|validity| validity.expires_soon(now)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::pki::{ROOT_VALIDITY, found_root};
+    use crate::identity::pki::{ROOT_CERT_TTL, create_root};
 
     #[test]
-    fn a_root_is_told_by_its_hash_and_whether_it_ends_soon() {
-        let made = found_root(&"fed.test".parse().unwrap()).unwrap();
+    fn root_has_its_hash_and_expiry_flag() {
+        let made = create_root(&"fed.test".parse().unwrap()).unwrap();
         let (der, now) = (made.root_certificate(), clock::now());
         let fresh = root(der, now);
         assert_eq!((fresh.sha256.len(), fresh.ending), (64, false));
-        let end = now.plus(clock::millis(ROOT_VALIDITY));
+        let end = now.plus(clock::millis(ROOT_CERT_TTL));
         assert!(root(der, end).ending);
         let unread = root(&CertificateDer::from(&b"no certificate"[..]), now);
         assert_eq!((unread.not_after, unread.ending), (None, true));

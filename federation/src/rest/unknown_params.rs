@@ -12,23 +12,23 @@ use std::sync::LazyLock;
 use utoipa::openapi::path::{Operation, ParameterIn};
 
 /// Maximum number of parameters warned about.
-const NAMED: usize = 8;
+const MAX_WARNINGS: usize = 8;
 /// Maximum length of a parameter name in a warning.
-const LENGTH: usize = 64;
+const MAX_ECHOED_NAME_CHARS: usize = 64;
 
 /// A route from the OpenAPI document.
-struct Route {
+struct DocumentedRoute {
     method: Method,
     path: Vec<String>,
     parameters: BTreeSet<String>,
 }
 
-static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+static DOCUMENTED_ROUTES: LazyLock<Vec<DocumentedRoute>> = LazyLock::new(|| {
     let mut routes = Vec::new();
     for (path, item) in openapi::document().paths.paths {
         let operations = [(Method::GET, item.get), (Method::POST, item.post)];
         for (method, operation) in operations.into_iter().filter_map(|(m, o)| Some((m, o?))) {
-            routes.push(Route { method, path: segments(&path), parameters: parameters(operation) });
+            routes.push(DocumentedRoute { method, path: segments(&path), parameters: parameters(operation) });
         }
     }
     routes
@@ -43,12 +43,12 @@ fn parameters(operation: Operation) -> BTreeSet<String> {
 
 /// Splits a path into segments, without the API prefix, which the router strips before it calls middleware.
 fn segments(path: &str) -> Vec<String> {
-    path.strip_prefix(openapi::BASE).unwrap_or(path).split('/').map(str::to_owned).collect()
+    path.strip_prefix(openapi::API_BASE_PATH).unwrap_or(path).split('/').map(str::to_owned).collect()
 }
 
-impl Route {
+impl DocumentedRoute {
     fn is(&self, method: &Method, path: &[String]) -> bool {
-        let fits = |(ours, asked): (&String, &String)| ours.starts_with('{') || ours == asked;
+        let fits = |(ours, requested): (&String, &String)| ours.starts_with('{') || ours == requested;
         self.method == *method && self.path.len() == path.len() && self.path.iter().zip(path).all(fits)
     }
 }
@@ -68,17 +68,21 @@ fn warnings(method: &Method, uri: &Uri) -> Vec<HeaderValue> {
         return Vec::new();
     }
     let path = segments(uri.path());
-    let Some(route) = ROUTES.iter().find(|route| route.is(method, &path)) else { return Vec::new() };
-    let asked: Vec<(String, String)> = Query::try_from_uri(uri).map(|Query(asked)| asked).unwrap_or_default();
-    let names: BTreeSet<String> = asked.into_iter().map(|(name, _)| name).collect();
-    let unknown = names.difference(&route.parameters).take(NAMED);
+    let Some(route) = DOCUMENTED_ROUTES.iter().find(|route| route.is(method, &path)) else {
+        return Vec::new();
+    };
+    let requested: Vec<(String, String)> =
+        Query::try_from_uri(uri).map(|Query(requested)| requested).unwrap_or_default();
+    let names: BTreeSet<String> = requested.into_iter().map(|(name, _)| name).collect();
+    let unknown = names.difference(&route.parameters).take(MAX_WARNINGS);
     unknown.filter_map(|name| HeaderValue::from_str(&warning(name, &route.parameters)).ok()).collect()
 }
 
 /// Formats a `Warning` header value. `299` is a persistent warning, and `-` is the anonymous warning agent.
 fn warning(name: &str, known: &BTreeSet<String>) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let name: String = name.chars().take(LENGTH).map(|c| if is_plain(c) { c } else { '?' }).collect();
+    let name: String =
+        name.chars().take(MAX_ECHOED_NAME_CHARS).map(|c| if is_plain(c) { c } else { '?' }).collect();
     let known = match known.is_empty() {
         true => "it has none".to_owned(),
         false => format!("it has {}", known.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
@@ -111,10 +115,10 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_not_written_into_the_header_as_it_came() {
+    fn parameter_name_is_sanitized_in_the_header() {
         let [warning] = &warned("/services?%22%0d%0aSet-Cookie:%20a%ff=1")[..] else { panic!() };
         assert!(warning.contains("the parameter ???Set-Cookie??a? was ignored"), "{warning}");
         let many: Vec<String> = (0..100).map(|n| format!("x{n}=1")).collect();
-        assert_eq!(warned(&format!("/services?{}", many.join("&"))).len(), NAMED);
+        assert_eq!(warned(&format!("/services?{}", many.join("&"))).len(), MAX_WARNINGS);
     }
 }

@@ -6,14 +6,14 @@ mod reader_cert;
 mod token;
 
 use super::{invalid, refused, unexpected};
-use crate::context::Serving;
-use crate::metrics::Call;
+use crate::context::ServerContext;
+use crate::metrics::RpcKind;
 use sealane_core::command::{self, Action, AdminAction};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::reply::{RefusalCode, Reply};
 use sealane_core::state::TokenScope;
-use sealane_federation_consensus::error::ChangeError;
+use sealane_federation_consensus::error::MembershipChangeError;
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::Wire;
 use sealane_proto::convert::field;
@@ -21,7 +21,7 @@ use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_server::Admin;
 use sealane_proto::servers::v1 as peers;
 use sealane_proto::servers::v1::servers_client::ServersClient;
-use sealane_trust::clock::spoken;
+use sealane_trust::clock::humanize_seconds;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -29,23 +29,23 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 /// The timeout for a membership change.
-pub(super) const CHANGE: Duration = Duration::from_secs(10);
+pub(super) const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this delay raft has reset its record of active peers. It is three election timeouts, because raft's clock pauses
 /// while its disk is slow.
-const FORGOTTEN: Duration = Duration::from_millis(1_500);
+const ACTIVITY_RESET_DELAY: Duration = Duration::from_millis(1_500);
 /// How long to wait after that for live servers to show as active.
-const HEARD: Duration = Duration::from_secs(2);
+const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves [`Admin`].
 #[derive(Debug, Clone)]
 pub struct AdminService {
-    serving: Serving,
+    serving: ServerContext,
 }
 
 impl AdminService {
     /// Creates the service.
     #[must_use]
-    pub fn new(serving: Serving) -> Self {
+    pub fn new(serving: ServerContext) -> Self {
         AdminService { serving }
     }
 
@@ -56,23 +56,23 @@ impl AdminService {
         action: AdminAction,
     ) -> Result<(u64, Reply), Status> {
         let key = field::id(key, "key").map_err(|e| invalid(&e))?;
-        let ahead = command::issued(&key).since(self.serving.writer.clock().now());
-        if ahead > command::ADMIN_SKEW_MS {
+        let ahead = command::issued_at(&key).since(self.serving.writer.clock().now());
+        if ahead > command::ADMIN_CLOCK_SKEW_WINDOW_MS {
             return Err(Status::invalid_argument(format!(
                 "key: the command is dated {} in the future: the clock of this server or of the client is \
                  wrong",
-                spoken(ahead / 1000)
+                humanize_seconds(ahead / 1000)
             )));
         }
         let written =
             self.serving.writer.write(Some(Principal::Admin(admin)), Action::Admin { key, action }).await?;
         // Wait for the local apply, so that the caller's next read here sees the write.
-        let seen = Instant::now() + Duration::from_secs(2);
-        let _ = self.serving.replica.wait_applied(written.index, seen).await;
+        let deadline = Instant::now() + Duration::from_secs(2);
+        let _ = self.serving.replica.wait_applied(written.index, deadline).await;
         Ok((written.index, written.reply))
     }
 
-    async fn without_cluster(
+    async fn handle_remove_cluster(
         &self,
         request: Request<pb::RemoveClusterRequest>,
     ) -> Result<pb::RemoveClusterReply, Status> {
@@ -92,9 +92,9 @@ impl AdminService {
     }
 }
 
-impl Serving {
+impl ServerContext {
     /// A channel to the leader; `None` if this server is the leader.
-    fn leader(&self) -> Result<Option<ServersClient<Channel>>, Status> {
+    fn leader_client(&self) -> Result<Option<ServersClient<Channel>>, Status> {
         let status = self.replica.status().borrow().clone();
         match status.leader {
             Some(leader) if leader == self.id => Ok(None),
@@ -109,31 +109,33 @@ impl Serving {
     }
 
     /// Checks that the other voters have an active majority without server `id`. Returns one of them that could lead.
-    async fn majority_without(&self, id: ServerId) -> Result<Option<ServerId>, Status> {
+    async fn check_quorum_without(&self, id: ServerId) -> Result<Option<ServerId>, Status> {
         // Wait first, because a server that just died still counts as active.
-        tokio::time::sleep(FORGOTTEN).await;
+        tokio::time::sleep(ACTIVITY_RESET_DELAY).await;
         // Accumulate over time, because right after raft resets its flags no server is active.
-        let mut heard = BTreeSet::new();
-        let silent = |status: &RaftStatus, heard: &BTreeSet<ServerId>| {
-            let others = status.voters.iter().copied().filter(|v| *v != id && !heard.contains(v));
+        let mut active = BTreeSet::new();
+        let silent = |status: &RaftStatus, active: &BTreeSet<ServerId>| {
+            let others = status.voters.iter().copied().filter(|v| *v != id && !active.contains(v));
             others.collect::<Vec<ServerId>>()
         };
         let enough = |status: &RaftStatus| {
             let now = status.progress.iter().filter(|(_, p)| p.active && p.matched > 0).map(|(id, _)| *id);
-            heard.extend(now.filter(|server| *server != id && status.voters.contains(server)));
-            !status.is_leader() || !status.voters.contains(&id) || heard.len() > silent(status, &heard).len()
+            active.extend(now.filter(|server| *server != id && status.voters.contains(server)));
+            !status.is_leader()
+                || !status.voters.contains(&id)
+                || active.len() > silent(status, &active).len()
         };
         let mut status = self.replica.status();
-        let waited = timeout(HEARD, status.wait_for(enough)).await.is_ok();
+        let waited = timeout(QUORUM_CHECK_TIMEOUT, status.wait_for(enough)).await.is_ok();
         if !status.borrow().is_leader() {
             return Err(Status::unavailable(
                 "another server became the leader. Nothing was changed: try again",
             ));
         }
         if waited {
-            return Ok(heard.first().copied());
+            return Ok(active.first().copied());
         }
-        let silent: Vec<String> = silent(&status.borrow(), &heard).iter().map(ToString::to_string).collect();
+        let silent: Vec<String> = silent(&status.borrow(), &active).iter().map(ToString::to_string).collect();
         Err(Status::failed_precondition(format!(
             "without server {id} there would be no majority, because server {} does not answer: start that one, or \
              remove it first",
@@ -143,14 +145,14 @@ impl Serving {
 
     /// Removes a server from the raft group and then from the state. A leader that is removed transfers leadership first.
     pub(crate) async fn remove_server(&self, admin: ServiceAccount, id: ServerId) -> Result<(), Status> {
-        let deadline = Instant::now() + CHANGE;
+        let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
         let status = self.replica.status().borrow().clone();
         let machine = self.replica.state();
         let state = &machine.1.state;
         let known = status.voters.contains(&id)
             || status.learners.contains(&id)
             || state.servers.contains_key(&id)
-            || state.tokens.values().any(|token| token.scope == TokenScope::Server { id });
+            || state.tokens.values().any(|token| token.scope == TokenScope::ServerRecord { id });
         if !known {
             return Err(Status::not_found(format!("there is no server {id}")));
         }
@@ -159,18 +161,18 @@ impl Serving {
                 "server {id} is the only server, so it cannot be removed"
             )));
         }
-        let next = self.majority_without(id).await?;
+        let next = self.check_quorum_without(id).await?;
         if id == self.id {
             let next = next.ok_or_else(|| {
                 Status::failed_precondition("there is no other server that could become the leader")
             })?;
-            self.replica.transfer_leader(next, deadline).await.map_err(|e| change(&e))?;
+            self.replica.transfer_leader(next, deadline).await.map_err(|e| change_error_status(&e))?;
             let channel = self.peers.channel(next).map_err(|e| Status::unavailable(e.to_string()))?;
             let request = peers::RemoveServerRequest { key: Vec::new(), id: id.0, admin: admin.to_string() };
             return ServersClient::new(channel).remove_server(request).await.map(drop);
         }
-        let _changing = self.changing(deadline).await?;
-        self.replica.remove_server(id, deadline).await.map_err(|e| change(&e))?;
+        let _changing = self.lock_membership(deadline).await?;
+        self.replica.remove_server(id, deadline).await.map_err(|e| change_error_status(&e))?;
         let action = Action::RemoveServer { id };
         match self.writer.write(Some(Principal::Admin(admin)), action).await?.reply {
             Reply::Done => Ok(()),
@@ -182,15 +184,17 @@ impl Serving {
     }
 }
 
-pub(crate) fn change(error: &ChangeError) -> Status {
+pub(crate) fn change_error_status(error: &MembershipChangeError) -> Status {
     let message = error.to_string();
     match error {
-        ChangeError::NotLeader { .. } | ChangeError::Stopped(_) | ChangeError::Busy => {
-            Status::unavailable(message)
+        MembershipChangeError::NotLeader { .. }
+        | MembershipChangeError::Stopped(_)
+        | MembershipChangeError::Busy => Status::unavailable(message),
+        MembershipChangeError::Unknown => Status::aborted(message),
+        MembershipChangeError::Refused(_) => Status::failed_precondition(message),
+        MembershipChangeError::NotCaughtUp { .. } | MembershipChangeError::Expired => {
+            Status::deadline_exceeded(message)
         }
-        ChangeError::Unknown => Status::aborted(message),
-        ChangeError::Refused(_) => Status::failed_precondition(message),
-        ChangeError::NotCaughtUp { .. } | ChangeError::Expired => Status::deadline_exceeded(message),
     }
 }
 
@@ -200,32 +204,32 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::CreateTokenRequest>,
     ) -> Result<Response<pb::CreateTokenReply>, Status> {
-        let done = self.token(request).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Admin))
+        let done = self.handle_create_token(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
     async fn add_cluster(
         &self,
         request: Request<pb::AddClusterRequest>,
     ) -> Result<Response<pb::AddClusterReply>, Status> {
-        let done = self.with_cluster(request).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Admin))
+        let done = self.handle_add_cluster(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
     async fn remove_cluster(
         &self,
         request: Request<pb::RemoveClusterRequest>,
     ) -> Result<Response<pb::RemoveClusterReply>, Status> {
-        let done = self.without_cluster(request).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Admin))
+        let done = self.handle_remove_cluster(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
     async fn end_admission(
         &self,
         request: Request<pb::EndAdmissionRequest>,
     ) -> Result<Response<pb::EndAdmissionReply>, Status> {
-        let done = self.without_admission(request).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Admin))
+        let done = self.handle_end_admission(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
     async fn remove_server(
@@ -234,7 +238,7 @@ impl Admin for AdminService {
     ) -> Result<Response<pb::RemoveServerReply>, Status> {
         let admin = self.serving.admin(&request)?;
         let pb::RemoveServerRequest { key, id } = request.into_inner();
-        match self.serving.leader()? {
+        match self.serving.leader_client()? {
             None => self.serving.remove_server(admin, ServerId(id)).await?,
             Some(mut leader) => {
                 let request = peers::RemoveServerRequest { key, id, admin: admin.to_string() };
@@ -250,7 +254,7 @@ impl Admin for AdminService {
     ) -> Result<Response<pb::RaiseVersionReply>, Status> {
         let admin = self.serving.admin(&request)?;
         let version = self.serving.raise_version(admin.clone()).await;
-        let version = version.inspect_err(|_| self.serving.metrics.error(Call::Admin))?;
+        let version = version.inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))?;
         tracing::info!(%admin, version, "raised the command version");
         Ok(Response::new(pb::RaiseVersionReply { version }))
     }
@@ -259,8 +263,8 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::CreateReaderRequest>,
     ) -> Result<Response<pb::CreateReaderReply>, Status> {
-        let done = self.reader(request);
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Admin))
+        let done = self.handle_create_reader(request);
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
     async fn confirm_lapses(
@@ -269,7 +273,7 @@ impl Admin for AdminService {
     ) -> Result<Response<pb::ConfirmLapsesReply>, Status> {
         let admin = self.serving.admin(&request)?;
         tracing::info!(%admin, "an administrator confirmed that the silent clusters are down");
-        let lapsed = match self.serving.leader()? {
+        let lapsed = match self.serving.leader_client()? {
             None => self.serving.confirm_lapses()?,
             Some(mut leader) => {
                 let request = peers::ConfirmLapsesRequest { admin: admin.to_string() };
@@ -280,7 +284,7 @@ impl Admin for AdminService {
     }
 }
 
-impl Serving {
+impl ServerContext {
     pub(crate) fn confirm_lapses(&self) -> Result<u32, Status> {
         let count = self.leasing.confirm().map_err(|e| Status::unavailable(e.to_string()))?;
         Ok(u32::try_from(count).unwrap_or(u32::MAX))

@@ -1,20 +1,20 @@
 //! Authenticates gRPC callers, and checks that the state still knows them.
 
-use crate::context::Serving;
+use crate::context::ServerContext;
 use prost::Message;
 use sealane_core::identity::{ClusterId, Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::state::{State, TokenScope};
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
-use sealane_runtime::acceptor::Peer;
-use sealane_trust::signed_statement::Signed;
-use sealane_trust::verify::Verified;
+use sealane_runtime::acceptor::PeerIdentity;
+use sealane_trust::signed_statement::SignedStatement;
+use sealane_trust::verify::VerifiedSvid;
 use tonic::{Code, Request, Status};
 
 /// An authenticated agent of a member cluster: named by its certificate and confirmed by the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AgentIdentity {
+pub struct AuthenticatedAgent {
     /// The id of the agent's cluster.
     pub id: ClusterId,
     /// The cluster's name.
@@ -23,7 +23,7 @@ pub struct AgentIdentity {
     pub generation: u32,
 }
 
-impl AgentIdentity {
+impl AuthenticatedAgent {
     /// The principal for commands.
     #[must_use]
     pub fn principal(&self) -> Principal {
@@ -35,7 +35,7 @@ impl AgentIdentity {
 /// never return false by mistake, because a refused server shuts down.
 #[must_use]
 pub fn is_member_server(state: &State, id: ServerId) -> bool {
-    let admitted = |scope: &TokenScope| *scope == TokenScope::Server { id };
+    let admitted = |scope: &TokenScope| *scope == TokenScope::ServerRecord { id };
     !state.is_founded()
         || state.servers.contains_key(&id)
         // A server with a certificate has used its token, though a lagging state may not show that yet.
@@ -49,20 +49,20 @@ pub(super) fn removed(id: ServerId) -> Status {
     Status::permission_denied(format!("server {id} was removed from the federation"))
 }
 
-fn verified<T>(request: &Request<T>) -> Result<Verified, Status> {
-    match request.extensions().get::<Peer>() {
-        Some(Peer::Verified(verified)) => Ok(verified.clone()),
-        Some(Peer::Expired(_)) => Err(Status::unauthenticated(
+fn verified<T>(request: &Request<T>) -> Result<VerifiedSvid, Status> {
+    match request.extensions().get::<PeerIdentity>() {
+        Some(PeerIdentity::Verified(verified)) => Ok(verified.clone()),
+        Some(PeerIdentity::Expired(_)) => Err(Status::unauthenticated(
             "the client certificate expired: it can only be renewed (Enroll.Renew)",
         )),
-        Some(Peer::Anonymous) | None => {
+        Some(PeerIdentity::Anonymous) | None => {
             Err(Status::unauthenticated("this request requires a client certificate"))
         }
     }
 }
 
-impl Serving {
-    fn principal<T>(&self, request: &Request<T>) -> Result<(Principal, Verified), Status> {
+impl ServerContext {
+    fn principal<T>(&self, request: &Request<T>) -> Result<(Principal, VerifiedSvid), Status> {
         let verified = verified(request)?;
         let principal = verified.spiffe_id.principal(&self.trust_domain);
         let principal = principal.ok_or_else(|| {
@@ -74,14 +74,14 @@ impl Serving {
     }
 
     /// Authenticates the caller as an agent.
-    pub(crate) fn agent<T>(&self, request: &Request<T>) -> Result<AgentIdentity, Status> {
+    pub(crate) fn agent<T>(&self, request: &Request<T>) -> Result<AuthenticatedAgent, Status> {
         let (principal, verified) = self.principal(request)?;
         self.agent_of(&principal, &verified)
     }
 
     /// Authenticates the caller as an agent, accepting an expired certificate.
-    pub(crate) fn agent_to_renew<T>(&self, request: &Request<T>) -> Result<AgentIdentity, Status> {
-        let Some(Peer::Expired(expired)) = request.extensions().get::<Peer>() else {
+    pub(crate) fn agent_to_renew<T>(&self, request: &Request<T>) -> Result<AuthenticatedAgent, Status> {
+        let Some(PeerIdentity::Expired(expired)) = request.extensions().get::<PeerIdentity>() else {
             return self.agent(request);
         };
         let principal = expired.spiffe_id.principal(&self.trust_domain);
@@ -93,7 +93,7 @@ impl Serving {
         self.agent_of(&principal, expired)
     }
 
-    fn agent_of(&self, principal: &Principal, verified: &Verified) -> Result<AgentIdentity, Status> {
+    fn agent_of(&self, principal: &Principal, verified: &VerifiedSvid) -> Result<AuthenticatedAgent, Status> {
         let (Principal::Agent(name), Some(id)) = (principal, verified.cluster_id) else {
             return Err(Status::permission_denied("only a cluster's agent may do this"));
         };
@@ -101,7 +101,7 @@ impl Serving {
         let machine = self.replica.state();
         let state = &machine.1.state;
         match state.clusters.get(&id) {
-            Some(cluster) if cluster.name == *name && cluster.has_ended(generation) => {
+            Some(cluster) if cluster.name == *name && cluster.is_generation_revoked(generation) => {
                 Err(Status::permission_denied(format!(
                     "this agent has an old copy of the identity of cluster {name}, which was revoked when \
                      {name} was readmitted with a join token. Stop this agent, or start it with the newer \
@@ -109,7 +109,7 @@ impl Serving {
                 )))
             }
             Some(cluster) if cluster.name == *name => {
-                Ok(AgentIdentity { id, name: name.clone(), generation })
+                Ok(AuthenticatedAgent { id, name: name.clone(), generation })
             }
             None if !state.is_founded() || id.0 >= state.meta.next_cluster => Err(Status::unavailable(
                 "this server does not know the cluster yet: retry, or try another server",
@@ -118,14 +118,14 @@ impl Serving {
                 let message = format!(
                     "cluster {name} was removed from the federation; it needs a new token to join again"
                 );
-                Err(self.goodbye(&AgentIdentity { id, name: name.clone(), generation }, message))
+                Err(self.removal_status(&AuthenticatedAgent { id, name: name.clone(), generation }, message))
             }
         }
     }
 
     /// The error for a removed cluster, with a signed removal notice. Nothing is signed if the id now belongs to another
     /// cluster, because then a restore lost the cluster and no one removed it.
-    pub(crate) fn goodbye(&self, agent: &AgentIdentity, message: String) -> Status {
+    pub(crate) fn removal_status(&self, agent: &AuthenticatedAgent, message: String) -> Status {
         let machine = self.replica.state();
         let state = &machine.1.state;
         let removed = !state.clusters.contains_key(&agent.id) && agent.id.0 < state.meta.next_cluster;
@@ -138,8 +138,12 @@ impl Serving {
             cluster: agent.name.to_string(),
             revision: Some(state.meta.revision.to_wire()),
         };
-        match Signed::new(&self.pki.identity, sealane_proto::GOODBYE, departure.encode_to_vec()) {
-            Ok(Signed { statement, signature, chain }) => {
+        match SignedStatement::new(
+            &self.pki.identity,
+            sealane_proto::GOODBYE_PURPOSE,
+            departure.encode_to_vec(),
+        ) {
+            Ok(SignedStatement { statement, signature, chain }) => {
                 let chain = chain.iter().map(|certificate| certificate.to_vec()).collect();
                 let goodbye = pb::Goodbye { departure: statement, signature, chain };
                 let details = goodbye.encode_to_vec().into();
@@ -156,7 +160,7 @@ impl Serving {
     pub(crate) fn admin<T>(&self, request: &Request<T>) -> Result<ServiceAccount, Status> {
         match self.principal(request)? {
             (Principal::Admin(name), verified) => {
-                self.metrics.asked_by(name.as_ref(), verified.not_after);
+                self.metrics.record_admin_request(name.as_ref(), verified.not_after);
                 Ok(name)
             }
             _ => Err(Status::permission_denied("this request requires an administrator's certificate")),

@@ -1,9 +1,9 @@
 //! The stream by which an agent publishes its cluster's catalog.
 
-use super::export::{Export, Opened};
-use super::stream_limit::Streams;
-use crate::context::Serving;
-use crate::metrics::Call;
+use super::export::{ExportStreamHandler, OpenedSessionCell};
+use super::stream_limit::ClusterStreamLimiter;
+use crate::context::ServerContext;
+use crate::metrics::RpcKind;
 use sealane_core::command::Action;
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_proto::federation::v1 as pb;
@@ -13,20 +13,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Replies buffered per stream. They are small, and a client that does not read them stalls only itself.
-const ANSWERS: usize = 64;
+const REPLY_BUFFER_SIZE: usize = 64;
 
 /// Serves [`Catalog`].
 #[derive(Debug, Clone)]
 pub struct CatalogService {
-    serving: Serving,
-    streams: Streams,
+    serving: ServerContext,
+    streams: ClusterStreamLimiter,
 }
 
 impl CatalogService {
     /// Creates the service.
     #[must_use]
-    pub fn new(serving: Serving) -> Self {
-        CatalogService { serving, streams: Streams::default() }
+    pub fn new(serving: ServerContext) -> Self {
+        CatalogService { serving, streams: ClusterStreamLimiter::default() }
     }
 }
 
@@ -39,19 +39,19 @@ impl Catalog for CatalogService {
         request: Request<Streaming<pb::ExportRequest>>,
     ) -> Result<Response<Self::ExportStream>, Status> {
         let agent = self.serving.agent(&request)?;
-        let place = self.streams.enter(&agent)?;
-        let (answers, stream) = mpsc::channel(ANSWERS);
+        let stream_permit = self.streams.acquire(&agent)?;
+        let (answers, stream) = mpsc::channel(REPLY_BUFFER_SIZE);
         let serving = self.serving.clone();
-        let guard = serving.metrics.stream(Call::Export);
+        let guard = serving.metrics.stream(RpcKind::Export);
         let requests = request.into_inner();
         tokio::spawn(async move {
-            let _ends_with_it = (guard, place);
-            let (cluster, id, opened) = (agent.name.clone(), agent.id, Opened::default());
+            let _ends_with_it = (guard, stream_permit);
+            let (cluster, id, opened) = (agent.name.clone(), agent.id, OpenedSessionCell::default());
             tokio::select! {
-                ended = Export::new(serving.clone(), agent, requests, answers.clone(), opened.clone()).run() => {
+                ended = ExportStreamHandler::new(serving.clone(), agent, requests, answers.clone(), opened.clone()).run() => {
                     if let Err(status) = ended {
                         tracing::info!(%cluster, reason = status.message(), "export stream ended");
-                        serving.metrics.error(Call::Export);
+                        serving.metrics.error(RpcKind::Export);
                         // Ignore the send error if the client has disconnected.
                         let _ = answers.try_send(Err(status));
                     }
@@ -70,7 +70,7 @@ impl Catalog for CatalogService {
 /// Records in the log that this session's stream ended, so that a restarted agent need not wait for the lease to expire. A
 /// server that is shutting down skips this, because a live agent can always reconnect as the same instance. Without a
 /// leader, lease expiry has the same effect.
-async fn close(serving: &Serving, cluster: ClusterId, session: SessionId) {
+async fn close(serving: &ServerContext, cluster: ClusterId, session: SessionId) {
     let machine = serving.replica.state();
     let current = machine.1.state.clusters.get(&cluster).and_then(|c| c.session.as_ref());
     let open = current.is_some_and(|current| current.id == session && !current.closed);

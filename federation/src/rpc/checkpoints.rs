@@ -3,21 +3,21 @@
 //! A revocation is replayed by the ordinary commands, so every server version applies it. `backup/checkpoint.rs` decides what
 //! is missing.
 
-use super::AgentIdentity;
-use crate::backup::checkpoint::{Revocation, checkpoint, missing_revocations};
-use crate::context::Serving;
-use crate::replication::writer::{WriteError, Written};
+use super::AuthenticatedAgent;
+use crate::backup::checkpoint::{MissingRevocation, checkpoint, missing_revocations};
+use crate::context::ServerContext;
+use crate::replication::writer::{CommittedWrite, WriteError};
 use anyhow::ensure;
 use prost::Message;
-use sealane_core::command::{Action, AdminAction, CatalogChange, FormerKey, admin_key};
+use sealane_core::command::{Action, AdminAction, CatalogChange, PreviousKey, admin_key};
 use sealane_core::identity::{ClusterId, Principal};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceAccount;
 use sealane_core::state::{State, TokenScope};
 use sealane_proto::federation::v1 as pb;
-use sealane_proto::{CHECKPOINT, Wire, hello};
+use sealane_proto::{CHECKPOINT_PURPOSE, Wire, hello};
 use sealane_trust::CertificateDer;
-use sealane_trust::signed_statement::Signed;
+use sealane_trust::signed_statement::SignedStatement;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -46,7 +46,7 @@ struct CacheEntry {
 
 impl CheckpointCache {
     /// Signs a new checkpoint only if the membership changed.
-    fn current(&self, serving: &Serving) -> Option<Arc<pb::SignedCheckpoint>> {
+    fn current(&self, serving: &ServerContext) -> Option<Arc<pb::SignedCheckpoint>> {
         let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let machine = serving.replica.state();
         let state = &machine.1.state;
@@ -65,9 +65,10 @@ impl CheckpointCache {
     }
 }
 
-fn sign(serving: &Serving, state: &State) -> Option<Arc<pb::SignedCheckpoint>> {
-    let signed = Signed::new(&serving.pki.identity, CHECKPOINT, checkpoint(state).encode_to_vec());
-    let Signed { statement, signature, chain } =
+fn sign(serving: &ServerContext, state: &State) -> Option<Arc<pb::SignedCheckpoint>> {
+    let signed =
+        SignedStatement::new(&serving.pki.identity, CHECKPOINT_PURPOSE, checkpoint(state).encode_to_vec());
+    let SignedStatement { statement, signature, chain } =
         signed.inspect_err(|error| tracing::error!(%error, "cannot sign the membership checkpoint")).ok()?;
     let chain = chain.iter().map(|certificate| certificate.to_vec()).collect();
     Some(Arc::new(pb::SignedCheckpoint { checkpoint: statement, signature, chain }))
@@ -85,34 +86,34 @@ impl CheckpointSender {
         CheckpointSender { cache: is_supported.then_some(cache), sent: None }
     }
 
-    pub(super) fn has_new(&self, serving: &Serving) -> bool {
+    pub(super) fn has_new(&self, serving: &ServerContext) -> bool {
         self.unsent(serving).is_some()
     }
 
     /// Returns the current checkpoint, unless this stream has already sent it.
-    pub(super) fn take_new(&mut self, serving: &Serving) -> Option<pb::SignedCheckpoint> {
+    pub(super) fn take_new(&mut self, serving: &ServerContext) -> Option<pb::SignedCheckpoint> {
         let unsent = self.unsent(serving)?;
         Some(pb::SignedCheckpoint::clone(self.sent.insert(unsent)))
     }
 
-    fn unsent(&self, serving: &Serving) -> Option<Arc<pb::SignedCheckpoint>> {
+    fn unsent(&self, serving: &ServerContext) -> Option<Arc<pb::SignedCheckpoint>> {
         let current = self.cache.as_ref()?.current(serving)?;
         self.sent.as_ref().is_none_or(|sent| !Arc::ptr_eq(sent, &current)).then_some(current)
     }
 }
 
-impl Serving {
+impl ServerContext {
     /// Whether the agent stores checkpoints, and its view is from before a restore or a recovery.
     pub(super) fn wants_checkpoint(&self, subscribe: &pb::Subscribe) -> bool {
         let held = subscribe.resume.as_ref().and_then(|token| token.revision);
-        subscribe.hello.as_ref().is_some_and(|theirs| hello::has(theirs, hello::CHECKPOINTS))
+        subscribe.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_CHECKPOINTS))
             && held.is_some_and(|held| held.generation < self.replica.state().1.revision().generation)
     }
 
     /// Reads the agent's checkpoint, and applies the revocations that the state lacks.
     pub(super) async fn replay_revocations(
         &self,
-        agent: &AgentIdentity,
+        agent: &AuthenticatedAgent,
         requests: &mut Streaming<pb::WatchRequest>,
     ) -> Result<(), Status> {
         let late = |_| Status::deadline_exceeded("the agent did not send its checkpoint in time");
@@ -152,35 +153,38 @@ impl Serving {
 
     fn verify_checkpoint(&self, signed: pb::SignedCheckpoint) -> anyhow::Result<pb::Checkpoint> {
         let chain = signed.chain.into_iter().map(CertificateDer::from).collect();
-        let signed = Signed { statement: signed.checkpoint, signature: signed.signature, chain };
+        let signed = SignedStatement { statement: signed.checkpoint, signature: signed.signature, chain };
         // The server that signed the checkpoint is lost, and its certificate may have expired since.
-        let verified = signed.verify_expired(&self.pki.bundle, CHECKPOINT, self.writer.clock().now())?;
+        let verified =
+            signed.verify_expired(&self.pki.bundle, CHECKPOINT_PURPOSE, self.writer.clock().now())?;
         let signer = &verified.spiffe_id;
         let is_server = matches!(signer.principal(&self.trust_domain), Some(Principal::Server(_)));
         ensure!(is_server, "the checkpoint's signer {signer} is not a federation server");
         Ok(pb::Checkpoint::decode(&signed.statement[..])?)
     }
 
-    fn describe(&self, revocation: &Revocation) -> (String, &'static str) {
+    fn describe(&self, revocation: &MissingRevocation) -> (String, &'static str) {
         match revocation {
-            Revocation::Cluster(cluster) => (cluster.to_string(), "membership"),
-            Revocation::Roots { cluster, .. } => (cluster.to_string(), "roots"),
-            Revocation::AgentKeys { cluster, .. } => {
+            MissingRevocation::Cluster(cluster) => (cluster.to_string(), "membership"),
+            MissingRevocation::Roots { cluster, .. } => (cluster.to_string(), "roots"),
+            MissingRevocation::AgentKeys { cluster, .. } => {
                 let name = self.state().clusters.get(cluster).map(|member| member.name.to_string());
                 (name.unwrap_or_default(), "agent keys")
             }
         }
     }
 
-    async fn replay(&self, revocation: Revocation) -> Result<(), WriteError> {
+    async fn replay(&self, revocation: MissingRevocation) -> Result<(), WriteError> {
         let written = match revocation {
-            Revocation::Cluster(name) => self.write_as_admin(AdminAction::RemoveCluster { name }).await?,
-            Revocation::Roots { cluster, id, session, sequence, bundle } => {
+            MissingRevocation::Cluster(name) => {
+                self.write_as_admin(AdminAction::RemoveCluster { name }).await?
+            }
+            MissingRevocation::Roots { cluster, id, session, sequence, bundle } => {
                 let changes = vec![CatalogChange::PutBundle { bundle }];
                 let action = Action::Catalog { cluster: id, session, sequence, changes };
                 self.writer.write(Some(Principal::Agent(cluster)), action).await?
             }
-            Revocation::AgentKeys { cluster, generation } => {
+            MissingRevocation::AgentKeys { cluster, generation } => {
                 let Some(not_after) = self.state().clusters.get(&cluster).map(|c| c.certificate.not_after)
                 else {
                     return Ok(());
@@ -188,7 +192,7 @@ impl Serving {
                 let (hash, scope) = (rand::random(), TokenScope::Member { id: cluster });
                 let expires = self.writer.clock().now().plus(REPLAY_TOKEN_TTL_MS);
                 self.write_as_admin(AdminAction::CreateToken { hash, scope, expires }).await?;
-                let former = FormerKey { cluster, generation: generation.saturating_sub(1) };
+                let former = PreviousKey { cluster, generation: generation.saturating_sub(1) };
                 // The recorded key must match no real one: else the revoked key could retry its join token and get a new
                 // certificate.
                 self.writer.write(None, Action::Readmit { token: hash, former, key: hash, not_after }).await?
@@ -198,7 +202,7 @@ impl Serving {
         applied.map(drop).map_err(|_| WriteError::Unknown)
     }
 
-    async fn write_as_admin(&self, action: AdminAction) -> Result<Written, WriteError> {
+    async fn write_as_admin(&self, action: AdminAction) -> Result<CommittedWrite, WriteError> {
         let admin = ServiceAccount::parse(REPLAY_ADMIN).expect("the constant is a valid name");
         let key = admin_key(self.writer.clock().now(), rand::random());
         self.writer.write(Some(Principal::Admin(admin)), Action::Admin { key, action }).await

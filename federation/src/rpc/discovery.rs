@@ -5,12 +5,12 @@
 
 use super::checkpoints::{CheckpointCache, CheckpointSender};
 use super::leader_timeout::LeaderlessTimer;
-use super::stream_limit::Streams;
-use super::{AgentIdentity, invalid};
-use crate::context::Serving;
-use crate::metrics::{Call, ViewMessage};
-use crate::publish::{News, NotMember, PullError, ResumeError, Watcher};
-use crate::summaries::Connection;
+use super::stream_limit::ClusterStreamLimiter;
+use super::{AuthenticatedAgent, invalid};
+use crate::context::ServerContext;
+use crate::metrics::{RpcKind, ViewMessage};
+use crate::publish::{NotMemberError, ProgressTrigger, PullError, ResumeError, ViewSubscription};
+use crate::summaries::AgentConnection;
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
 use sealane_proto::convert::field;
@@ -28,32 +28,36 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Timeout for the client's first message.
-const OPENING: Duration = Duration::from_secs(10);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a lagging server may take to reach a revision that the client saw elsewhere.
-const CATCH_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How soon an idle client gets a progress message that covers its own cluster's writes.
-const PROGRESS: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Progress for other clusters' writes is sent only once in this many intervals: often enough for callers that wait for all
 /// clusters to reach a revision, and cheap even with 500 clusters.
-const OTHERS: u64 = 10;
+const TICKS_PER_GLOBAL_PROGRESS: u64 = 10;
 
 /// Serves [`Discovery`].
 #[derive(Debug, Clone)]
 pub struct DiscoveryService {
-    serving: Serving,
-    streams: Streams,
+    serving: ServerContext,
+    streams: ClusterStreamLimiter,
     checkpoints: CheckpointCache,
 }
 
 impl DiscoveryService {
     /// Creates the service.
     #[must_use]
-    pub fn new(serving: Serving) -> Self {
-        DiscoveryService { serving, streams: Streams::default(), checkpoints: CheckpointCache::default() }
+    pub fn new(serving: ServerContext) -> Self {
+        DiscoveryService {
+            serving,
+            streams: ClusterStreamLimiter::default(),
+            checkpoints: CheckpointCache::default(),
+        }
     }
 }
 
-type Answers = mpsc::Sender<Result<pb::WatchReply, Status>>;
+type WatchReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
 
 #[tonic::async_trait]
 impl Discovery for DiscoveryService {
@@ -64,31 +68,31 @@ impl Discovery for DiscoveryService {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let agent = self.serving.agent(&request)?;
-        let place = self.streams.enter(&agent)?;
+        let stream_permit = self.streams.acquire(&agent)?;
         // Buffer one delta. The next is built only after it was taken.
         let (answers, stream) = mpsc::channel(1);
         let serving = self.serving.clone();
-        let guard = serving.metrics.stream(Call::Watch);
+        let guard = serving.metrics.stream(RpcKind::Watch);
         let requests = request.into_inner();
         let checkpoints = self.checkpoints.clone();
         tokio::spawn(async move {
-            let _ends_with_it = (guard, place);
+            let _ends_with_it = (guard, stream_permit);
             let cluster = agent.name.clone();
-            let watch = Watch {
+            let watch = WatchStreamHandler {
                 serving: serving.clone(),
                 agent,
                 requests,
                 answers: answers.clone(),
-                takes_long_names: false,
+                supports_long_names: false,
                 checkpoints,
             };
             tokio::select! {
                 ended = watch.run() => {
                     if let Err(status) = ended {
                         tracing::info!(%cluster, reason = status.message(), "watch stream ended");
-                        serving.metrics.error(Call::Watch);
+                        serving.metrics.error(RpcKind::Watch);
                         // Give up on sending the status if the client has stopped reading.
-                        let _ = timeout(PROGRESS, answers.send(Err(status))).await;
+                        let _ = timeout(PROGRESS_INTERVAL, answers.send(Err(status))).await;
                     }
                 }
                 () = answers.closed() => {}
@@ -98,34 +102,34 @@ impl Discovery for DiscoveryService {
     }
 }
 
-struct Watch {
-    serving: Serving,
-    agent: AgentIdentity,
+struct WatchStreamHandler {
+    serving: ServerContext,
+    agent: AuthenticatedAgent,
     requests: Streaming<pb::WatchRequest>,
-    answers: Answers,
+    answers: WatchReplySender,
     /// Whether the agent supports cluster names of more than 40 characters.
-    takes_long_names: bool,
+    supports_long_names: bool,
     checkpoints: CheckpointCache,
 }
 
-impl Watch {
-    fn removed(&self, _: NotMember) -> Status {
-        self.serving.goodbye(&self.agent, "the cluster was removed from the federation".to_owned())
+impl WatchStreamHandler {
+    fn removed(&self, _: NotMemberError) -> Status {
+        self.serving.removal_status(&self.agent, "the cluster was removed from the federation".to_owned())
     }
 
     fn ended(&self, error: PullError) -> Status {
         match error {
-            PullError::NotMember(gone) => self.removed(gone),
-            PullError::Outrun(_) => Status::aborted(format!("{error}; subscribe again and compare digests")),
+            PullError::NotMemberError(gone) => self.removed(gone),
+            PullError::Lagged(_) => Status::aborted(format!("{error}; subscribe again and compare digests")),
         }
     }
 
     /// Builds a reply and counts it in the metrics.
     fn reply(&self, mut kind: Kind) -> Result<pb::WatchReply, Status> {
         if let Kind::Delta(delta) = &mut kind
-            && !self.takes_long_names
+            && !self.supports_long_names
         {
-            compat::view(delta);
+            compat::downgrade_view(delta);
         }
         let message = match &kind {
             Kind::Delta(_) => ViewMessage::Delta,
@@ -144,7 +148,7 @@ impl Watch {
 
     async fn read_subscribe(&mut self) -> Result<pb::Subscribe, Status> {
         let late = |_| Status::deadline_exceeded("the client did not send `subscribe` in time");
-        let first = timeout(OPENING, self.requests.message()).await.map_err(late)??;
+        let first = timeout(SUBSCRIBE_TIMEOUT, self.requests.message()).await.map_err(late)??;
         match first.and_then(|m| m.kind) {
             Some(watch_request::Kind::Subscribe(subscribe)) => Ok(subscribe),
             _ => Err(Status::invalid_argument("the first message of a watch must be `subscribe`")),
@@ -153,23 +157,24 @@ impl Watch {
 
     async fn run(mut self) -> Result<(), Status> {
         let subscribe = self.read_subscribe().await?;
-        let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has(h, feature));
-        self.takes_long_names = has(hello::LONG_NAMES);
-        let takes_server_list = has(hello::SERVER_LIST);
-        let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::SUMMARIES));
-        self.serving.has_room()?;
-        let mut checkpoints = CheckpointSender::new(self.checkpoints.clone(), has(hello::CHECKPOINTS));
+        let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has_feature(h, feature));
+        self.supports_long_names = has(hello::FEATURE_LONG_NAMES);
+        let takes_server_list = has(hello::FEATURE_SERVER_LIST);
+        let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::FEATURE_SUMMARIES));
+        self.serving.check_disk_space()?;
+        let mut checkpoints =
+            CheckpointSender::new(self.checkpoints.clone(), has(hello::FEATURE_CHECKPOINTS));
         if self.serving.wants_checkpoint(&subscribe) {
-            self.answer(Kind::CheckpointRequest(pb::CheckpointRequest {})).await?;
+            self.send(Kind::CheckpointRequest(pb::CheckpointRequest {})).await?;
             self.serving.replay_revocations(&self.agent, &mut self.requests).await?;
         }
         let mut watcher = self.watcher().await?;
         self.subscribe(&mut watcher, subscribe).await?;
-        let mut progress = tokio::time::interval(PROGRESS);
+        let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Stagger by cluster id, so that agents that connected together do not get progress together.
-        let mut looks = self.agent.id.0;
-        let (mut more, mut asked) = (true, None);
+        let mut ticks = self.agent.id.0;
+        let (mut more, mut pending) = (true, None);
         let (mut sent_servers, mut leaderless) = (Vec::new(), LeaderlessTimer::default());
         loop {
             tokio::select! {
@@ -180,17 +185,17 @@ impl Watch {
                         self.subscribe(&mut watcher, again).await?;
                         more = true;
                     }
-                    Some(said) => self.said(said, &mut connection)?,
+                    Some(request_kind) => self.handle_request(request_kind, &mut connection)?,
                     None => return Ok(()),
                 },
-                ask = connection.asked(), if asked.is_none() => asked = Some(Kind::Ask(ask)),
+                ask = connection.next_query(), if pending.is_none() => pending = Some(Kind::Ask(ask)),
                 changed = watcher.changed(), if !more => {
                     changed.map_err(|gone| self.removed(gone))?;
                     more = true;
                 }
-                permit = self.answers.reserve(), if more || asked.is_some() => {
+                permit = self.answers.reserve(), if more || pending.is_some() => {
                     let permit = permit.map_err(|_| Status::cancelled("the client disconnected"))?;
-                    if let Some(ask) = asked.take() {
+                    if let Some(ask) = pending.take() {
                         permit.send(self.reply(ask));
                         continue;
                     }
@@ -198,13 +203,13 @@ impl Watch {
                     if let Some(checkpoint) = checkpoints.take_new(&self.serving) {
                         permit.send(self.reply(Kind::Checkpoint(checkpoint)));
                         // If no delta follows, the next progress message makes the agent store it.
-                        looks = OTHERS - 1;
+                        ticks = TICKS_PER_GLOBAL_PROGRESS - 1;
                         continue;
                     }
                     match watcher.pull().map_err(|error| self.ended(error))? {
                         Some(kind) => {
-                            if let Some(revision) = whole(&kind) {
-                                connection.sent(revision);
+                            if let Some(revision) = completed_revision(&kind) {
+                                connection.on_view_sent(revision);
                             }
                             permit.send(self.reply(kind));
                         }
@@ -212,19 +217,19 @@ impl Watch {
                     }
                 }
                 _ = progress.tick(), if !more => {
-                    self.serving.has_room()?;
+                    self.serving.check_disk_space()?;
                     leaderless.check(&self.serving)?;
-                    if takes_server_list && asked.is_none() {
-                        asked = self.changed_servers(&mut sent_servers);
+                    if takes_server_list && pending.is_none() {
+                        pending = self.changed_servers(&mut sent_servers);
                     }
                     if checkpoints.has_new(&self.serving) {
                         more = true;
                         continue;
                     }
-                    looks += 1;
-                    let news = if looks.is_multiple_of(OTHERS) { News::Any } else { News::Own };
+                    ticks += 1;
+                    let trigger = if ticks.is_multiple_of(TICKS_PER_GLOBAL_PROGRESS) { ProgressTrigger::Any } else { ProgressTrigger::Own };
                     if let Ok(permit) = self.answers.try_reserve()
-                        && let Some(kind) = watcher.progress(news).map_err(|error| self.ended(error))?
+                        && let Some(kind) = watcher.progress(trigger).map_err(|error| self.ended(error))?
                     {
                         permit.send(self.reply(kind));
                         more = true;
@@ -250,11 +255,15 @@ impl Watch {
     }
 
     /// Handles an agent's messages other than `Subscribe`.
-    fn said(&self, said: Option<watch_request::Kind>, connection: &mut Connection) -> Result<(), Status> {
-        match said {
+    fn handle_request(
+        &self,
+        request_kind: Option<watch_request::Kind>,
+        connection: &mut AgentConnection,
+    ) -> Result<(), Status> {
+        match request_kind {
             Some(watch_request::Kind::Applied(applied)) => self.applied(applied)?,
-            Some(watch_request::Kind::Summary(summary)) => connection.says(summary),
-            Some(watch_request::Kind::Answer(answer)) => connection.answers(answer),
+            Some(watch_request::Kind::Summary(summary)) => connection.on_summary(summary),
+            Some(watch_request::Kind::Answer(answer)) => connection.on_response(answer),
             Some(watch_request::Kind::CheckpointReport(_)) => {
                 return Err(Status::invalid_argument("checkpoint_report: was not requested"));
             }
@@ -266,20 +275,20 @@ impl Watch {
     }
 
     /// Creates the view watcher, after the publisher has caught up with the state that knows the agent.
-    async fn watcher(&self) -> Result<Watcher, Status> {
+    async fn watcher(&self) -> Result<ViewSubscription, Status> {
         let index = self.serving.replica.state().0;
-        self.reach(index).await;
-        let watching = self.serving.publisher.begin(self.agent.id).await;
+        self.wait_published(index).await;
+        let watching = self.serving.publisher.watch_async(self.agent.id).await;
         watching.map_err(|e| Status::internal(e.to_string()))?.map_err(|gone| self.removed(gone))
     }
 
     /// Waits with a timeout until an index is published.
-    async fn reach(&self, index: u64) {
-        let deadline = Instant::now() + CATCH_UP;
+    async fn wait_published(&self, index: u64) {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         if self.serving.replica.wait_applied(index, deadline).await.is_err() {
             return;
         }
-        self.serving.publisher.move_on(self.serving.replica.state().1.clone()).await;
+        self.serving.publisher.advance_async(self.serving.replica.state().1.clone()).await;
     }
 
     /// The resume token's scope, which a token must match to resume. It covers the cluster, the server version and long-name
@@ -288,43 +297,47 @@ impl Watch {
     fn scope(&self) -> Vec<u8> {
         let (federation, cluster, version) =
             (self.serving.federation, self.agent.id, env!("CARGO_PKG_VERSION"));
-        let names = if self.takes_long_names { " with long names" } else { "" };
+        let names = if self.supports_long_names { " with long names" } else { "" };
         sha256(format!("view 3 of {federation} for cluster {cluster} by {version}{names}").as_bytes())
             .to_vec()
     }
 
-    async fn answer(&self, kind: Kind) -> Result<(), Status> {
+    async fn send(&self, kind: Kind) -> Result<(), Status> {
         self.answers.send(self.reply(kind)).await.map_err(|_| Status::cancelled("the client disconnected"))
     }
 
-    async fn subscribe(&self, watcher: &mut Watcher, subscribe: pb::Subscribe) -> Result<(), Status> {
-        let hello = Some(self.serving.greet(subscribe.hello.as_ref())?);
+    async fn subscribe(
+        &self,
+        watcher: &mut ViewSubscription,
+        subscribe: pb::Subscribe,
+    ) -> Result<(), Status> {
+        let hello = Some(self.serving.negotiate_hello(subscribe.hello.as_ref())?);
         let (cluster, scope) = (self.agent.name.to_string(), self.scope());
         let subscribed = Kind::Subscribed(pb::Subscribed { hello, cluster, scope });
         let Some(token) = subscribe.resume else {
             // Consume the digests first, so that they are not held while a client fails to read.
-            watcher.restart(held(subscribe.held)?).map_err(|gone| self.removed(gone))?;
-            return self.answer(subscribed).await;
+            watcher.restart(parse_held_digests(subscribe.held)?).map_err(|gone| self.removed(gone))?;
+            return self.send(subscribed).await;
         };
-        self.answer(subscribed).await?;
+        self.send(subscribed).await?;
         match self.resume(watcher, token).await? {
             Ok(()) => Ok(()),
-            Err(reason) => self.answer(Kind::ResumeRefused(pb::ResumeRefused { reason })).await,
+            Err(reason) => self.send(Kind::ResumeRefused(pb::ResumeRefused { reason })).await,
         }
     }
 
     async fn resume(
         &self,
-        watcher: &mut Watcher,
+        watcher: &mut ViewSubscription,
         token: pb::ResumeToken,
     ) -> Result<Result<(), String>, Status> {
         if token.federation != self.serving.federation.0 {
             return Ok(Err("the resume token is from another federation".to_owned()));
         }
-        let after: Revision = field::present(token.revision, "resume.revision").map_err(|e| invalid(&e))?;
+        let after: Revision = field::required(token.revision, "resume.revision").map_err(|e| invalid(&e))?;
         // The agent's last view is better than the restored one until all clusters have republished.
         if after.generation < self.serving.replica.state().1.revision().generation
-            && let Some(cluster) = self.serving.awaited()
+            && let Some(cluster) = self.serving.cluster_awaited_after_restore()
         {
             return Err(Status::unavailable(format!(
                 "the federation was restored, and cluster {cluster} has not sent its exports again yet"
@@ -345,7 +358,7 @@ impl Watch {
                 }
                 Err(ResumeError::Ahead { .. }) if !waited => {
                     waited = true;
-                    self.reach(after.index).await;
+                    self.wait_published(after.index).await;
                 }
                 // Never move a client to an older revision. Another server may be further ahead.
                 Err(error @ ResumeError::Ahead { .. }) => return Err(Status::unavailable(error.to_string())),
@@ -355,10 +368,11 @@ impl Watch {
 
     fn applied(&self, applied: pb::Applied) -> Result<(), Status> {
         let revision: Revision =
-            field::present(applied.revision, "applied.revision").map_err(|e| invalid(&e))?;
+            field::required(applied.revision, "applied.revision").map_err(|e| invalid(&e))?;
         let error = applied.error;
-        let is_news = self.serving.leasing.applied(self.agent.id, revision, error.clone(), applied.version);
-        if is_news && !error.is_empty() {
+        let changed =
+            self.serving.leasing.on_view_applied(self.agent.id, revision, error.clone(), applied.version);
+        if changed && !error.is_empty() {
             tracing::warn!(cluster = %self.agent.name, %revision, error, "an agent reports a problem in its cluster");
         }
         Ok(())
@@ -366,16 +380,16 @@ impl Watch {
 }
 
 /// The revision that this message completes, if it is the last delta of a series.
-fn whole(kind: &Kind) -> Option<Revision> {
+fn completed_revision(kind: &Kind) -> Option<Revision> {
     match kind {
         Kind::Delta(delta) if !delta.more => Revision::from_wire(delta.revision?).ok(),
         _ => None,
     }
 }
 
-fn held(digests: Vec<pb::ItemDigest>) -> Result<BTreeMap<ViewKey, [u8; 32]>, Status> {
+fn parse_held_digests(digests: Vec<pb::ItemDigest>) -> Result<BTreeMap<ViewKey, [u8; 32]>, Status> {
     let one = |item: pb::ItemDigest| {
-        let key: ViewKey = field::present(item.key, "held.key").map_err(|e| invalid(&e))?;
+        let key: ViewKey = field::required(item.key, "held.key").map_err(|e| invalid(&e))?;
         Ok((key, field::hash(&item.digest, "held.digest").map_err(|e| invalid(&e))?))
     };
     digests.into_iter().map(one).collect()

@@ -8,13 +8,13 @@ mod rate_limit;
 mod readmit;
 
 use super::{invalid, refused, unexpected};
-use crate::context::Serving;
-use crate::metrics::Call;
-use rate_limit::Rates;
+use crate::context::ServerContext;
+use crate::metrics::RpcKind;
+use rate_limit::JoinRateLimiter;
 use sealane_core::command::Action;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
-use sealane_core::reply::{Joined, Reply};
+use sealane_core::reply::{JoinOutcome, Reply};
 use sealane_core::state::TokenScope;
 use sealane_core::time::Millis;
 use sealane_proto::convert::field;
@@ -31,26 +31,26 @@ use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
 /// Timeout for a linearizable read.
-const LOOK: Duration = Duration::from_secs(5);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a join waits until this server has applied it.
-const SEEN: Duration = Duration::from_secs(2);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves [`Enroll`].
 #[derive(Debug, Clone)]
 pub struct EnrollService {
-    serving: Serving,
-    rates: Arc<Mutex<Rates>>,
+    serving: ServerContext,
+    rate_limiter: Arc<Mutex<JoinRateLimiter>>,
 }
 
 impl EnrollService {
     /// Creates the service.
     #[must_use]
-    pub fn new(serving: Serving) -> Self {
-        EnrollService { serving, rates: Arc::default() }
+    pub fn new(serving: ServerContext) -> Self {
+        EnrollService { serving, rate_limiter: Arc::default() }
     }
 
-    fn admit(&self, source: IpAddr) -> Result<(), Status> {
-        let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
+    fn check_rate_limit(&self, source: IpAddr) -> Result<(), Status> {
+        let mut rates = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
         match rates.admit(source, Instant::now()) {
             true => Ok(()),
             false => Err(Status::resource_exhausted(
@@ -66,36 +66,40 @@ impl EnrollService {
         if let Some(scope) = known() {
             return Ok(scope);
         }
-        let end = tokio::time::Instant::now() + LOOK;
+        let end = tokio::time::Instant::now() + READ_INDEX_TIMEOUT;
         self.serving.replica.read_index(end).await.map_err(|e| Status::unavailable(e.to_string()))?;
         known().ok_or_else(|| {
             Status::not_found("there is no such join token: create one with `sealane token create`")
         })
     }
 
-    async fn joined(&self, source: IpAddr, request: pb::JoinRequest) -> Result<pb::JoinReply, Status> {
-        self.admit(source)?;
-        if let Some(shown) = &request.projected {
-            return self.joined_by_issuer(source, &request.csr, shown).await;
+    async fn handle_join(&self, source: IpAddr, request: pb::JoinRequest) -> Result<pb::JoinReply, Status> {
+        self.check_rate_limit(source)?;
+        if let Some(projected_token) = &request.projected {
+            return self.handle_join_by_issuer(source, &request.csr, projected_token).await;
         }
         let secret: [u8; 32] = field::hash(&request.secret, "secret").map_err(|e| invalid(&e))?;
         let csr = parse(&request.csr)?;
         let token = sha256(&secret);
         let scope = self.scope(&token).await?;
-        if matches!(scope, TokenScope::Server { .. }) && self.serving.pki.root.is_none() {
+        if matches!(scope, TokenScope::ServerRecord { .. }) && self.serving.pki.root.is_none() {
             return Err(no_root());
         }
         let validity = self.validity();
         let action = Action::Join { token, key: csr.public_key_hash(), not_after: validity.not_after };
         let written = self.serving.writer.write(None, action).await?;
         // Wait for the local apply, because the joiner's next call may come to this server.
-        let _ = self.serving.replica.wait_applied(written.index, tokio::time::Instant::now() + SEEN).await;
+        let _ = self
+            .serving
+            .replica
+            .wait_applied(written.index, tokio::time::Instant::now() + LOCAL_APPLY_TIMEOUT)
+            .await;
         match written.reply {
-            Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }) => {
+            Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(cluster = %name, %id, "a cluster joined");
                 self.cluster(&csr, (id, &name, generation), &trust_domain, validity)
             }
-            Reply::Joined(Joined::Server { id }) => {
+            Reply::JoinOutcome(JoinOutcome::Server { id }) => {
                 tracing::info!(server = %id, "admitted a server");
                 self.server(&csr, id)
             }
@@ -104,26 +108,31 @@ impl EnrollService {
         }
     }
 
-    async fn joined_by_issuer(
+    async fn handle_join_by_issuer(
         &self,
         source: IpAddr,
         csr: &[u8],
-        shown: &pb::ProjectedToken,
+        projected_token: &pb::ProjectedToken,
     ) -> Result<pb::JoinReply, Status> {
         let csr = parse(csr)?;
-        let oidc::Shown { proof, id: token } = self.verified(source, shown).await?;
+        let oidc::VerifiedIssuerToken { proof, id: token } =
+            self.verify_issuer_token(source, projected_token).await?;
         let validity = self.validity();
         let action =
             Action::JoinByIssuer { proof, key: csr.public_key_hash(), not_after: validity.not_after };
         let written = self.serving.writer.write(None, action).await?;
-        let _ = self.serving.replica.wait_applied(written.index, tokio::time::Instant::now() + SEEN).await;
+        let _ = self
+            .serving
+            .replica
+            .wait_applied(written.index, tokio::time::Instant::now() + LOCAL_APPLY_TIMEOUT)
+            .await;
         match written.reply {
-            Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }) => {
+            Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(cluster = %name, %id, %source, token, "a cluster joined with a token of its issuer");
                 self.cluster(&csr, (id, &name, generation), &trust_domain, validity)
             }
             Reply::Refused(refusal) => {
-                tracing::warn!(cluster = shown.cluster, %source, token, reason = %refusal, "rejected a join attempt");
+                tracing::warn!(cluster = projected_token.cluster, %source, token, reason = %refusal, "rejected a join attempt");
                 Err(refused(&refusal))
             }
             _ => Err(unexpected()),
@@ -145,15 +154,19 @@ impl EnrollService {
         validity: Validity,
     ) -> Result<pb::JoinReply, Status> {
         let issued = self.serving.pki.issue_agent(csr.public_key(), (id, name, generation), validity);
-        let issued = issued.map_err(issue)?;
+        let issued = issued.map_err(issue_error_status)?;
         let (name, trust_domain) = (name.to_string(), trust_domain.to_string());
         let joined = pb::join_reply::Joined::Cluster(pb::JoinedCluster { id: id.0, name, trust_domain });
         Ok(self.reply(issued.chain, joined))
     }
 
     fn server(&self, csr: &Csr, id: ServerId) -> Result<pb::JoinReply, Status> {
-        let chain =
-            self.serving.pki.certify_server(csr.public_key(), id).ok_or_else(no_root)?.map_err(issue)?;
+        let chain = self
+            .serving
+            .pki
+            .certify_server(csr.public_key(), id)
+            .ok_or_else(no_root)?
+            .map_err(issue_error_status)?;
         let machine = self.serving.replica.state();
         let peers = machine.1.state.servers.values().map(|s| pb::PeerServer {
             id: s.id.0,
@@ -175,7 +188,7 @@ impl EnrollService {
         }
     }
 
-    async fn renewed(&self, request: Request<pb::RenewRequest>) -> Result<pb::RenewReply, Status> {
+    async fn handle_renew(&self, request: Request<pb::RenewRequest>) -> Result<pb::RenewReply, Status> {
         let agent = self.serving.agent_to_renew(&request)?;
         let csr = parse(&request.get_ref().csr)?;
         let validity = self.validity();
@@ -186,9 +199,9 @@ impl EnrollService {
             Reply::Refused(refusal) => return Err(refused(&refusal)),
             _ => return Err(unexpected()),
         }
-        let whose = (agent.id, &agent.name, agent.generation);
-        let issued = self.serving.pki.issue_agent(csr.public_key(), whose, validity);
-        let chain = ders(&issued.map_err(issue)?.chain);
+        let subject = (agent.id, &agent.name, agent.generation);
+        let issued = self.serving.pki.issue_agent(csr.public_key(), subject, validity);
+        let chain = ders(&issued.map_err(issue_error_status)?.chain);
         Ok(pb::RenewReply { chain, roots: self.serving.pki.roots(), servers: self.serving.addresses() })
     }
 }
@@ -201,7 +214,7 @@ fn parse(csr: &[u8]) -> Result<Csr, Status> {
     Csr::parse(csr).map_err(|e| Status::invalid_argument(format!("csr: {e}")))
 }
 
-fn issue(error: sealane_trust::issue::IssueError) -> Status {
+fn issue_error_status(error: sealane_trust::issue::IssueError) -> Status {
     tracing::error!(%error, "cannot issue a certificate");
     Status::failed_precondition(format!("this server cannot issue the certificate: {error}"))
 }
@@ -215,7 +228,7 @@ fn no_root() -> Status {
 }
 
 /// The source address of a request, for rate limiting.
-fn from<T>(request: &Request<T>) -> IpAddr {
+fn source_address<T>(request: &Request<T>) -> IpAddr {
     let remote = request.extensions().get::<RemoteAddr>().map(|remote| remote.0.ip());
     source(remote.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)))
 }
@@ -223,17 +236,17 @@ fn from<T>(request: &Request<T>) -> IpAddr {
 #[tonic::async_trait]
 impl Enroll for EnrollService {
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinReply>, Status> {
-        let done = self.joined(from(&request), request.into_inner()).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Join))
+        let done = self.handle_join(source_address(&request), request.into_inner()).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Join))
     }
 
     async fn readmit(&self, request: Request<pb::ReadmitRequest>) -> Result<Response<pb::JoinReply>, Status> {
-        let done = self.readmitted(from(&request), request.into_inner()).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Join))
+        let done = self.handle_readmit(source_address(&request), request.into_inner()).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Join))
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewReply>, Status> {
-        let done = self.renewed(request).await;
-        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(Call::Renew))
+        let done = self.handle_renew(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Renew))
     }
 }

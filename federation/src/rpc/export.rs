@@ -4,14 +4,14 @@
 //! after all earlier ones are answered. The state deduplicates by sequence number.
 
 use super::leader_timeout::LeaderlessTimer;
-use super::{AgentIdentity, invalid, refused, unexpected};
-use crate::context::Serving;
+use super::{AuthenticatedAgent, invalid, refused, unexpected};
+use crate::context::ServerContext;
 use crate::identity::expiry;
-use crate::replication::writer::{WriteError, Written};
+use crate::replication::writer::{CommittedWrite, WriteError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, StreamExt};
-use sealane_core::command::{Action, CATALOG_CHANGES, CatalogChange, LONG_NAMES};
+use sealane_core::command::{Action, CatalogChange, LONG_NAMES_VERSION, MAX_CATALOG_CHANGES};
 use sealane_core::identity::{InstanceId, SessionId};
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::{CatalogError, Reply, SessionError};
@@ -30,85 +30,85 @@ use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
 /// Timeout for the client's first message.
-const OPENING: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may be silent: a few heartbeats longer than a lease.
-const SILENCE: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum pipelined writes: enough to keep a fast writer busy during a quorum round trip.
-const WINDOW: usize = 32;
+const MAX_IN_FLIGHT_WRITES: usize = 32;
 /// Certificate expiry warnings go out once in this many heartbeats, about once a minute.
-const EXPIRING: u64 = 60;
+const HEARTBEATS_PER_EXPIRY_WARNING: u64 = 60;
 /// How long this server may take to apply a write that it acknowledged.
-const SEEN: Duration = Duration::from_secs(5);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Export {
-    serving: Serving,
-    agent: AgentIdentity,
+pub(super) struct ExportStreamHandler {
+    serving: ServerContext,
+    agent: AuthenticatedAgent,
     requests: Streaming<pb::ExportRequest>,
     answers: mpsc::Sender<Result<pb::ExportReply, Status>>,
-    opened: Opened,
+    opened: OpenedSessionCell,
     /// Whether the agent supports long cluster names, but was told that the federation does not yet.
-    named_short: bool,
+    long_names_withheld: bool,
     leaderless: LeaderlessTimer,
 }
 
 /// The session that a stream opened, shared with the task that closes it.
-pub(super) type Opened = Arc<OnceLock<SessionId>>;
+pub(super) type OpenedSessionCell = Arc<OnceLock<SessionId>>;
 
 /// A write's sequence number, its encoded command, and the result of its attempt.
-struct Tried {
+struct WriteAttempt {
     sequence: u64,
     command: Bytes,
-    result: Result<Written, WriteError>,
+    result: Result<CommittedWrite, WriteError>,
 }
 
-type Window = FuturesOrdered<BoxFuture<'static, Tried>>;
+type InFlightWrites = FuturesOrdered<BoxFuture<'static, WriteAttempt>>;
 
-impl Export {
+impl ExportStreamHandler {
     pub(super) fn new(
-        serving: Serving,
-        agent: AgentIdentity,
+        serving: ServerContext,
+        agent: AuthenticatedAgent,
         requests: Streaming<pb::ExportRequest>,
         answers: mpsc::Sender<Result<pb::ExportReply, Status>>,
-        opened: Opened,
+        opened: OpenedSessionCell,
     ) -> Self {
-        Export {
+        ExportStreamHandler {
             serving,
             agent,
             requests,
             answers,
             opened,
-            named_short: false,
+            long_names_withheld: false,
             leaderless: LeaderlessTimer::default(),
         }
     }
 
     pub(super) async fn run(mut self) -> Result<(), Status> {
         let session = self.open().await?;
-        let mut window = Window::new();
+        let mut window = InFlightWrites::new();
         // The retry of the write at the head of the window.
-        let mut again: Option<BoxFuture<'static, Tried>> = None;
-        let mut heard = Instant::now();
+        let mut retrying: Option<BoxFuture<'static, WriteAttempt>> = None;
+        let mut last_received = Instant::now();
         loop {
-            let room = window.len() < WINDOW;
+            let has_capacity = window.len() < MAX_IN_FLIGHT_WRITES;
             tokio::select! {
                 biased;
                 () = self.serving.drain.cancelled() => return Err(Status::unavailable("this server is shutting down")),
-                tried = async { again.as_mut().expect("guarded").await }, if again.is_some() => {
-                    again = None;
-                    self.settle(tried).await?;
+                attempt = async { retrying.as_mut().expect("guarded").await }, if retrying.is_some() => {
+                    retrying = None;
+                    self.reply_to_write(attempt).await?;
                 }
-                Some(tried) = window.next(), if again.is_none() => match needs_retry(&tried) {
-                    true => again = Some(retry(self.serving.clone(), tried)),
-                    false => self.settle(tried).await?,
+                Some(attempt) = window.next(), if retrying.is_none() => match needs_retry(&attempt) {
+                    true => retrying = Some(retry(self.serving.clone(), attempt)),
+                    false => self.reply_to_write(attempt).await?,
                 },
-                message = self.requests.message(), if room => {
-                    heard = Instant::now();
+                message = self.requests.message(), if has_capacity => {
+                    last_received = Instant::now();
                     match message? {
-                        Some(message) => self.take(session, message, &mut window).await?,
-                        None => return self.finish(window, again).await,
+                        Some(message) => self.handle_request(session, message, &mut window).await?,
+                        None => return self.finish(window, retrying).await,
                     }
                 }
-                () = tokio::time::sleep_until(heard + SILENCE), if room => {
+                () = tokio::time::sleep_until(last_received + IDLE_TIMEOUT), if has_capacity => {
                     return Err(Status::deadline_exceeded("the agent sent nothing for 15 s, but must send a heartbeat \
                                                           every second"));
                 }
@@ -119,34 +119,36 @@ impl Export {
     /// Answers the writes still in flight after the client closed its side.
     async fn finish(
         &self,
-        mut window: Window,
-        again: Option<BoxFuture<'static, Tried>>,
+        mut window: InFlightWrites,
+        retrying: Option<BoxFuture<'static, WriteAttempt>>,
     ) -> Result<(), Status> {
-        if let Some(again) = again {
-            self.settle(again.await).await?;
+        if let Some(retrying) = retrying {
+            self.reply_to_write(retrying.await).await?;
         }
-        while let Some(tried) = window.next().await {
-            let tried = if needs_retry(&tried) { retry(self.serving.clone(), tried).await } else { tried };
-            self.settle(tried).await?;
+        while let Some(attempt) = window.next().await {
+            let attempt =
+                if needs_retry(&attempt) { retry(self.serving.clone(), attempt).await } else { attempt };
+            self.reply_to_write(attempt).await?;
         }
         Ok(())
     }
 
-    async fn answer(&self, kind: Answer) -> Result<(), Status> {
+    async fn send(&self, kind: Answer) -> Result<(), Status> {
         let sent = self.answers.send(Ok(pb::ExportReply { kind: Some(kind) })).await;
         sent.map_err(|_| Status::cancelled("the client disconnected"))
     }
 
     async fn open(&mut self) -> Result<SessionId, Status> {
         let late = |_| Status::deadline_exceeded("the agent did not send `open` in time");
-        let first = timeout(OPENING, self.requests.message()).await.map_err(late)??;
+        let first = timeout(OPEN_TIMEOUT, self.requests.message()).await.map_err(late)??;
         let Some(pb::ExportRequest { kind: Some(Kind::Open(open)) }) = first else {
             return Err(Status::invalid_argument("the first message of an export stream must be `open`"));
         };
-        self.serving.has_room()?;
-        let hello = self.serving.greet(open.hello.as_ref())?;
-        let would = open.hello.as_ref().is_some_and(|theirs| hello::has(theirs, hello::LONG_NAMES));
-        self.named_short = would && !hello::has(&hello, hello::LONG_NAMES);
+        self.serving.check_disk_space()?;
+        let hello = self.serving.negotiate_hello(open.hello.as_ref())?;
+        let would =
+            open.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_LONG_NAMES));
+        self.long_names_withheld = would && !hello::has_feature(&hello, hello::FEATURE_LONG_NAMES);
         let session = SessionId(field::id(&open.session, "session").map_err(|e| invalid(&e))?);
         let instance = InstanceId(field::id(&open.instance, "instance").map_err(|e| invalid(&e))?);
         let uid = field::optional_name(open.uid.as_deref(), "uid").map_err(|e| invalid(&e))?;
@@ -160,7 +162,7 @@ impl Export {
             Reply::Session(Err(error @ SessionError::NotMember)) => {
                 return Err(Status::permission_denied(error.to_string()));
             }
-            Reply::Session(Err(SessionError::OtherCluster(other))) => {
+            Reply::Session(Err(SessionError::ClusterUidMismatch(other))) => {
                 tracing::warn!(cluster = %self.agent.name, %instance, reason = %other, "refused to open a session");
                 return Err(Status::failed_precondition(format!("other-cluster: {other}")));
             }
@@ -172,25 +174,26 @@ impl Export {
             _ => return Err(unexpected()),
         }
         // Wait for the local apply: digests are compared with this server's state, which must have the new session.
-        let seen = self.serving.replica.wait_applied(written.index, Instant::now() + SEEN).await;
+        let seen =
+            self.serving.replica.wait_applied(written.index, Instant::now() + LOCAL_APPLY_TIMEOUT).await;
         seen.map_err(|_| {
             Status::unavailable("this server has not caught up with the others: try another server")
         })?;
-        self.serving.leasing.heard(self.agent.id, session);
+        self.serving.leasing.on_heartbeat(self.agent.id, session);
         tracing::info!(cluster = %self.agent.name, %session, %instance, "opened a session");
-        self.answer(Answer::Opened(pb::Opened { hello: Some(hello) })).await?;
+        self.send(Answer::Opened(pb::Opened { hello: Some(hello) })).await?;
         Ok(session)
     }
 
-    async fn take(
+    async fn handle_request(
         &mut self,
         session: SessionId,
         message: pb::ExportRequest,
-        window: &mut Window,
+        window: &mut InFlightWrites,
     ) -> Result<(), Status> {
-        self.serving.has_room()?;
-        self.current(session)?;
-        self.serving.leasing.heard(self.agent.id, session);
+        self.serving.check_disk_space()?;
+        self.check_session(session)?;
+        self.serving.leasing.on_heartbeat(self.agent.id, session);
         match message.kind {
             Some(Kind::Heartbeat(beat)) => {
                 self.leaderless.check(&self.serving)?;
@@ -198,19 +201,19 @@ impl Export {
                     Some(published) => self.serving.holders(&self.agent, published)?,
                     None => None,
                 };
-                let (number, expiring) = (beat.number, self.expiring(beat.number));
-                self.answer(Answer::Heartbeat(pb::HeartbeatAck { number, holders, expiring })).await
+                let (number, expiring) = (beat.number, self.expiry_warnings(beat.number));
+                self.send(Answer::Heartbeat(pb::HeartbeatAck { number, holders, expiring })).await
             }
             Some(Kind::Digests(digests)) => {
                 let want = self.want(digests).await?;
-                self.answer(Answer::Want(want)).await
+                self.send(Answer::Want(want)).await
             }
             Some(Kind::Write(write)) => {
                 let (sequence, command) = self.command(session, write)?;
                 let writer = self.serving.writer.clone();
                 window.push_back(Box::pin(async move {
                     let result = writer.attempt(command.clone()).await;
-                    Tried { sequence, command, result }
+                    WriteAttempt { sequence, command, result }
                 }));
                 Ok(())
             }
@@ -220,35 +223,37 @@ impl Export {
     }
 
     /// The certificate expiry warnings for this heartbeat, if they are due. The agent shows them in its cluster.
-    fn expiring(&self, number: u64) -> Option<pb::Expiring> {
-        (number % EXPIRING == 1).then(|| {
-            let said = expiry::of_server(&self.serving.pki, clock::now()).into_iter();
+    fn expiry_warnings(&self, number: u64) -> Option<pb::Expiring> {
+        (number % HEARTBEATS_PER_EXPIRY_WARNING == 1).then(|| {
+            let warning = expiry::own_warnings(&self.serving.pki, clock::now()).into_iter();
             let id = self.serving.id;
-            pb::Expiring { sentences: said.map(|said| format!("federation server {id}: {said}")).collect() }
+            pb::Expiring {
+                sentences: warning.map(|warning| format!("federation server {id}: {warning}")).collect(),
+            }
         })
     }
 
     /// Checks that the session is still current, so that a fenced agent learns it at its next heartbeat, not only at its
     /// next write.
-    fn current(&self, session: SessionId) -> Result<(), Status> {
-        if self.named_short && self.serving.takes_long_names() {
+    fn check_session(&self, session: SessionId) -> Result<(), Status> {
+        if self.long_names_withheld && self.serving.supports_long_names() {
             return Err(Status::aborted(
                 "the federation now supports long cluster names: open a new session and send the importers again",
             ));
         }
         let machine = self.serving.replica.state();
         let cluster = machine.1.state.clusters.get(&self.agent.id);
-        let cluster = cluster.ok_or_else(|| ended(&CatalogError::NotMember))?;
+        let cluster = cluster.ok_or_else(|| catalog_error_status(&CatalogError::NotMember))?;
         match &cluster.session {
             Some(current) if current.id == session => Ok(()),
-            _ => Err(ended(&CatalogError::Fenced)),
+            _ => Err(catalog_error_status(&CatalogError::Fenced)),
         }
     }
 
     fn command(&self, session: SessionId, write: pb::Write) -> Result<(u64, Bytes), Status> {
-        if write.changes.len() > CATALOG_CHANGES {
+        if write.changes.len() > MAX_CATALOG_CHANGES {
             let rule = format!(
-                "changes: {} were sent, but the limit per write is {CATALOG_CHANGES}",
+                "changes: {} were sent, but the limit per write is {MAX_CATALOG_CHANGES}",
                 write.changes.len()
             );
             return Err(Status::invalid_argument(rule));
@@ -258,11 +263,11 @@ impl Export {
         });
         let version = self.serving.replica.state().1.state.meta.cluster_version;
         let changes =
-            changes.map(|change| Ok(change?.within(version))).collect::<Result<Vec<_>, Status>>()?;
+            changes.map(|change| Ok(change?.downgrade_to(version))).collect::<Result<Vec<_>, Status>>()?;
         let (cluster, sequence) = (self.agent.id, write.sequence);
         let action = Action::Catalog { cluster, session, sequence, changes };
         // The agent was told not to send long names, which would stop older servers.
-        if action.version() >= LONG_NAMES && !self.serving.takes_long_names() {
+        if action.version() >= LONG_NAMES_VERSION && !self.serving.supports_long_names() {
             return Err(Status::failed_precondition("a cluster is named by more than 40 characters"));
         }
         Ok((sequence, self.serving.writer.command(Some(self.agent.principal()), action)?))
@@ -273,23 +278,24 @@ impl Export {
         let (machine, id) = (self.serving.replica.state(), self.agent.id);
         let compared = tokio::task::spawn_blocking(move || {
             let state = &machine.1.state;
-            state.clusters.get(&id).map(|cluster| lacks(state, cluster, digests))
+            state.clusters.get(&id).map(|cluster| diff_digests(state, cluster, digests))
         });
         let compared = compared.await.map_err(|e| Status::internal(e.to_string()))?;
-        compared
-            .unwrap_or_else(|| Err(self.serving.goodbye(&self.agent, "the cluster was removed".to_owned())))
+        compared.unwrap_or_else(|| {
+            Err(self.serving.removal_status(&self.agent, "the cluster was removed".to_owned()))
+        })
     }
 
     /// Replies to a completed write.
-    async fn settle(&self, tried: Tried) -> Result<(), Status> {
-        let written = tried.result?;
+    async fn reply_to_write(&self, attempt: WriteAttempt) -> Result<(), Status> {
+        let written = attempt.result?;
         match written.reply {
             Reply::Catalog(Ok(result)) => {
                 let revision = Some(self.serving.writer.revision(written.index).to_wire());
-                let (sequence, result) = (tried.sequence, Some(result.to_wire()));
-                self.answer(Answer::Written(pb::Written { sequence, revision, result })).await
+                let (sequence, result) = (attempt.sequence, Some(result.to_wire()));
+                self.send(Answer::Written(pb::Written { sequence, revision, result })).await
             }
-            Reply::Catalog(Err(error)) => Err(ended(&error)),
+            Reply::Catalog(Err(error)) => Err(catalog_error_status(&error)),
             Reply::Refused(refusal) => Err(refused(&refusal)),
             _ => Err(unexpected()),
         }
@@ -297,11 +303,12 @@ impl Export {
 }
 
 /// The parts of a cluster's catalog whose digests differ from the state's.
-fn lacks(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::Want, Status> {
+fn diff_digests(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::Want, Status> {
     let mut known = BTreeSet::new();
     let mut shards = Vec::new();
     for shard in digests.shards {
-        let service: ServiceKey = field::present(shard.service, "shards.service").map_err(|e| invalid(&e))?;
+        let service: ServiceKey =
+            field::required(shard.service, "shards.service").map_err(|e| invalid(&e))?;
         let theirs = field::hash(&shard.digest, "shards.digest").map_err(|e| invalid(&e))?;
         if !known.insert(service.clone()) {
             return Err(Status::invalid_argument(format!("shards: {service} is there twice")));
@@ -323,21 +330,21 @@ fn lacks(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::W
 }
 
 /// Whether a write failed but may succeed now that all earlier ones are applied.
-fn needs_retry(tried: &Tried) -> bool {
-    match &tried.result {
-        Err(error) => error.may_pass(),
+fn needs_retry(attempt: &WriteAttempt) -> bool {
+    match &attempt.result {
+        Err(error) => error.is_retryable(),
         Ok(written) => matches!(written.reply, Reply::Catalog(Err(CatalogError::Gap { .. }))),
     }
 }
 
-fn retry(serving: Serving, tried: Tried) -> BoxFuture<'static, Tried> {
+fn retry(serving: ServerContext, attempt: WriteAttempt) -> BoxFuture<'static, WriteAttempt> {
     Box::pin(async move {
-        let result = serving.writer.retry(tried.command.clone()).await;
-        Tried { result, ..tried }
+        let result = serving.writer.retry(attempt.command.clone()).await;
+        WriteAttempt { result, ..attempt }
     })
 }
 
-fn ended(error: &CatalogError) -> Status {
+fn catalog_error_status(error: &CatalogError) -> Status {
     match error {
         CatalogError::NotMember => Status::permission_denied(error.to_string()),
         CatalogError::Fenced => Status::failed_precondition(format!("fenced: {error}")),

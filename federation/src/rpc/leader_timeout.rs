@@ -3,7 +3,7 @@
 //! A server that is partitioned from the others still acknowledges heartbeats, so its agents would never fail over by
 //! themselves.
 
-use crate::context::Serving;
+use crate::context::ServerContext;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -17,7 +17,7 @@ pub(super) struct LeaderlessTimer(Option<Instant>);
 
 impl LeaderlessTimer {
     /// Fails if this server has had no leader for too long. Call it about once a second.
-    pub(super) fn check(&mut self, serving: &Serving) -> Result<(), Status> {
+    pub(super) fn check(&mut self, serving: &ServerContext) -> Result<(), Status> {
         let has_leader = serving.replica.status().borrow().leader.is_some();
         if self.has_expired(has_leader, Instant::now()) {
             return Err(Status::unavailable("this server has no leader: try another server"));

@@ -1,11 +1,11 @@
 //! The peer service: raft messages, snapshots, and commands that another server authenticated and forwards, one hop.
 
-use crate::context::Serving;
-use crate::replication::writer::clock::FAR_MS;
+use crate::context::ServerContext;
+use crate::replication::writer::clock::MAX_CLOCK_SKEW_MS;
 use futures::future::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
-use sealane_core::apply::Fatal;
-use sealane_core::command::{Action, Command, VERSION};
+use sealane_core::apply::FatalApplyError;
+use sealane_core::command::{Action, COMMAND_VERSION, Command};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::reply::Reply;
 use sealane_federation_consensus::error::ProposeError;
@@ -19,22 +19,22 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum undecided commands per forwarding server.
-const UNDER_WAY: usize = 4096;
+const MAX_IN_FLIGHT_COMMANDS: usize = 4096;
 /// Maximum outcomes per message.
-const BATCH: usize = 256;
+const MAX_BATCH_OUTCOMES: usize = 256;
 
-type Answers = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
+type ForwardOutcomeSender = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
 
 /// Serves [`Peer`].
 #[derive(Debug, Clone)]
 pub struct PeerService {
-    serving: Serving,
+    serving: ServerContext,
 }
 
 impl PeerService {
     /// Creates the service.
     #[must_use]
-    pub fn new(serving: Serving) -> Self {
+    pub fn new(serving: ServerContext) -> Self {
         PeerService { serving }
     }
 
@@ -43,9 +43,9 @@ impl PeerService {
         &self,
         by: ServerId,
         mut commands: Streaming<pb::ForwardBatch>,
-        answers: &Answers,
+        answers: &ForwardOutcomeSender,
     ) -> Result<(), Status> {
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut outcomes = Vec::new();
         loop {
             tokio::select! {
@@ -55,16 +55,16 @@ impl PeerService {
                     Ok(permit) => permit.send(Ok(pb::ForwardedBatch { outcomes: std::mem::take(&mut outcomes) })),
                     Err(_) => return Ok(()),
                 },
-                Some(decided) = under_way.next(), if outcomes.len() < BATCH => {
+                Some(decided) = in_flight.next(), if outcomes.len() < MAX_BATCH_OUTCOMES => {
                     outcomes.push(decided);
                     // Batch the outcomes, because one raft round decides many commands.
-                    while outcomes.len() < BATCH && let Some(Some(decided)) = under_way.next().now_or_never() {
+                    while outcomes.len() < MAX_BATCH_OUTCOMES && let Some(Some(decided)) = in_flight.next().now_or_never() {
                         outcomes.push(decided);
                     }
                 }
-                batch = commands.message(), if under_way.len() < UNDER_WAY => match batch? {
+                batch = commands.message(), if in_flight.len() < MAX_IN_FLIGHT_COMMANDS => match batch? {
                     Some(batch) => {
-                        under_way.extend(batch.commands.into_iter().map(|c| self.forwarded(by, c)));
+                        in_flight.extend(batch.commands.into_iter().map(|c| self.propose_forwarded(by, c)));
                     }
                     // The forwarding server disconnected.
                     None => return Ok(()),
@@ -75,9 +75,14 @@ impl PeerService {
 
     /// Proposes a forwarded command on the leader. The command is ordered when this function is called, not when the future
     /// is awaited.
-    fn forwarded(&self, by: ServerId, forward: pb::Forward) -> impl Future<Output = pb::Forwarded> + use<> {
-        let proposed =
-            self.takes(by, &forward.command).map(|()| self.serving.replica.propose(forward.command));
+    fn propose_forwarded(
+        &self,
+        by: ServerId,
+        forward: pb::Forward,
+    ) -> impl Future<Output = pb::Forwarded> + use<> {
+        let proposed = self
+            .check_forwarded(by, &forward.command)
+            .map(|()| self.serving.replica.propose(forward.command));
         async move {
             let kind = match proposed {
                 Ok(proposed) => outcome(proposed.await),
@@ -88,23 +93,25 @@ impl PeerService {
     }
 
     /// Checks that the leader can accept a forwarded command. The error is the reply to send.
-    fn takes(&self, by: ServerId, command: &[u8]) -> Result<(), Kind> {
+    fn check_forwarded(&self, by: ServerId, command: &[u8]) -> Result<(), Kind> {
         let refused = |reason| Kind::Refused(pb::Refused { reason });
         // A retryable error, because a new leader learns the missing facts a moment later.
         let not_yet = || Kind::NotLeader(pb::NotLeader { leader: None });
-        let command = passable(by, command).map_err(refused)?;
-        match self.serving.replica.state().1.state.fits(&command) {
+        let command = decode_forwarded(by, command).map_err(refused)?;
+        match self.serving.replica.state().1.state.can_apply(&command) {
             Ok(()) => {}
-            Err(Fatal::AboveClusterVersion { .. } | Fatal::NotFounded { .. }) => return Err(not_yet()),
+            Err(FatalApplyError::AboveClusterVersion { .. } | FatalApplyError::NotFounded { .. }) => {
+                return Err(not_yet());
+            }
             Err(fatal) => return Err(refused(fatal.to_string())),
         }
         if let Action::RaiseVersion { version } = command.action
-            && self.understood() < version
+            && self.common_command_version() < version
         {
             return Err(not_yet());
         }
-        let ahead = command.at.since(self.serving.writer.clock().common().ok_or_else(not_yet)?);
-        if ahead > FAR_MS {
+        let ahead = command.at.since(self.serving.writer.clock().agreed_now().ok_or_else(not_yet)?);
+        if ahead > MAX_CLOCK_SKEW_MS {
             let seconds = ahead / 1000;
             return Err(refused(format!(
                 "server {by} dated the command {seconds} s ahead of the clocks of most servers: correct \
@@ -115,15 +122,15 @@ impl PeerService {
     }
 
     /// The highest command version that every server supports.
-    fn understood(&self) -> u32 {
+    fn common_command_version(&self) -> u32 {
         let raft = self.serving.replica.status().borrow().clone();
         let others = raft.voters.iter().chain(&raft.learners).copied().filter(|id| *id != raft.id);
-        self.serving.leasing.understood_by(others).min(VERSION)
+        self.serving.leasing.common_command_version(others).min(COMMAND_VERSION)
     }
 }
 
 /// Decodes a forwarded command. A server may forward only its own and its clients' commands.
-fn passable(by: ServerId, command: &[u8]) -> Result<Command, String> {
+fn decode_forwarded(by: ServerId, command: &[u8]) -> Result<Command, String> {
     let command = Command::decode(command).map_err(|e| e.to_string())?;
     let foreign = matches!(command.principal, Some(Principal::Server(other)) if other != by);
     if foreign || matches!(command.action, Action::Found { .. }) {

@@ -1,9 +1,9 @@
 //! Finds the clusters that have not yet received another cluster's roots. A root rotation waits for them.
 
-use super::{AgentIdentity, invalid};
-use crate::context::Serving;
-use crate::lease::{Contact, Contacts};
-use sealane_core::compute::Computation;
+use super::{AuthenticatedAgent, invalid};
+use crate::context::ServerContext;
+use crate::lease::{AgentContacts, LastAgentContact};
+use sealane_core::compute::ViewComputation;
 use sealane_core::state::{Lease, State};
 use sealane_core::time::Revision;
 use sealane_core::view::{ViewItem, ViewKey};
@@ -12,11 +12,11 @@ use sealane_proto::federation::v1 as pb;
 use sealane_proto::types::v1 as types;
 use tonic::Status;
 
-impl Serving {
+impl ServerContext {
     /// Lists the clusters that lack the roots published at a revision. `None` until this server has reached that revision.
     pub(super) fn holders(
         &self,
-        agent: &AgentIdentity,
+        agent: &AuthenticatedAgent,
         published: types::Revision,
     ) -> Result<Option<pb::Holders>, Status> {
         let published = Revision::from_wire(published).map_err(|e| invalid(&e))?;
@@ -27,9 +27,14 @@ impl Serving {
 }
 
 /// An agent that applied a view at or after that revision has the roots.
-fn holders(state: &State, contacts: &Contacts, agent: &AgentIdentity, published: Revision) -> pb::Holders {
-    let (computation, roots) = (Computation::new(state), ViewKey::Peer(agent.name.clone()));
-    let has = |contact: Option<&Contact>| {
+fn holders(
+    state: &State,
+    contacts: &AgentContacts,
+    agent: &AuthenticatedAgent,
+    published: Revision,
+) -> pb::Holders {
+    let (computation, roots) = (ViewComputation::new(state), ViewKey::Peer(agent.name.clone()));
+    let has = |contact: Option<&LastAgentContact>| {
         contact.and_then(|c| c.applied.as_ref()).is_some_and(|(revision, _)| *revision >= published)
     };
     let mut found = pb::Holders { published: Some(published.to_wire()), ..pb::Holders::default() };

@@ -2,16 +2,16 @@
 
 use super::auth::{is_member_server, removed};
 use super::{refused, unexpected};
-use crate::context::Serving;
-use crate::metrics::Call;
-use crate::rpc::admin::{CHANGE, change};
-use crate::summaries::AskError;
+use crate::context::ServerContext;
+use crate::metrics::RpcKind;
+use crate::rpc::admin::{MEMBERSHIP_CHANGE_TIMEOUT, change_error_status};
+use crate::summaries::AgentQueryError;
 use futures::stream::BoxStream;
-use sealane_core::command::{Action, VERSION};
+use sealane_core::command::{Action, COMMAND_VERSION};
 use sealane_core::identity::{ClusterId, Principal, ServerId};
 use sealane_core::name::ServiceAccount;
 use sealane_core::reply::Reply;
-use sealane_federation_consensus::error::ChangeError;
+use sealane_federation_consensus::error::MembershipChangeError;
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_server::Servers;
 use sealane_proto::summary::v1::Answer;
@@ -22,71 +22,71 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 /// How long one call waits for a new server to catch up. The server retries after that.
-const CATCH_UP: Duration = Duration::from_secs(60);
+const LEARNER_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves [`Servers`].
 #[derive(Debug, Clone)]
 pub struct ServersService {
-    serving: Serving,
+    serving: ServerContext,
 }
 
 impl ServersService {
     /// Creates the service.
     #[must_use]
-    pub fn new(serving: Serving) -> Self {
+    pub fn new(serving: ServerContext) -> Self {
         ServersService { serving }
     }
 
     /// Adds a new server as a learner and then as a voter. A server removed while catching up gets an error and no vote.
-    async fn take_in(&self, id: ServerId, request: pb::AddServerRequest) -> Result<(), Status> {
+    async fn add_voter(&self, id: ServerId, request: pb::AddServerRequest) -> Result<(), Status> {
         if !self.serving.replica.status().borrow().is_leader() {
             return Err(Status::unavailable("this server is not the leader: try another server"));
         }
-        let end = Instant::now() + CATCH_UP;
-        drop(self.learner(id, &request).await?);
-        self.serving.replica.caught_up(id, end).await.map_err(|e| change(&e))?;
-        let (_changing, recorded) = self.learner(id, &request).await?;
-        self.serving.replica.promote(id, recorded, end).await.map_err(|e| change(&e))?;
+        let end = Instant::now() + LEARNER_CATCH_UP_TIMEOUT;
+        drop(self.ensure_learner(id, &request).await?);
+        self.serving.replica.caught_up(id, end).await.map_err(|e| change_error_status(&e))?;
+        let (_changing, recorded) = self.ensure_learner(id, &request).await?;
+        self.serving.replica.promote(id, recorded, end).await.map_err(|e| change_error_status(&e))?;
         tracing::info!(server = %id, "a server became a voter");
         Ok(())
     }
 
     /// Makes a server a learner and then records it. The order matters, because a record without membership means an
     /// unfinished removal. Returns the membership lock and the log index of the record.
-    async fn learner(
+    async fn ensure_learner(
         &self,
         id: ServerId,
         request: &pb::AddServerRequest,
     ) -> Result<(SemaphorePermit<'_>, u64), Status> {
-        let end = Instant::now() + CHANGE;
-        let changing = self.serving.changing(end).await?;
+        let end = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
+        let permit = self.serving.lock_membership(end).await?;
         let known = is_member_server(&self.serving.state(), id);
-        if !known || self.serving.departed().await.contains(&id) {
+        if !known || self.serving.removed_but_recorded().await.contains(&id) {
             return Err(removed(id));
         }
-        self.serving.replica.add_learner(id, end).await.map_err(|e| change(&e))?;
+        self.serving.replica.add_learner(id, end).await.map_err(|e| change_error_status(&e))?;
         let (address, status_address) = (request.address.clone(), request.status_address.clone());
         let action = Action::PutServer { id, address, status_address };
         let written = self.serving.writer.write(Some(Principal::Server(id)), action).await?;
         match written.reply {
-            Reply::Done => Ok((changing, written.index)),
+            Reply::Done => Ok((permit, written.index)),
             Reply::Refused(refusal) => Err(refused(&refusal)),
             _ => Err(unexpected()),
         }
     }
 }
 
-impl Serving {
+impl ServerContext {
     /// Waits for the lock that serializes membership changes on this server.
-    pub(crate) async fn changing(&self, end: Instant) -> Result<SemaphorePermit<'_>, Status> {
+    pub(crate) async fn lock_membership(&self, end: Instant) -> Result<SemaphorePermit<'_>, Status> {
         match timeout_at(end, self.changes.acquire()).await {
-            Ok(Ok(changing)) => Ok(changing),
-            _ => Err(change(&ChangeError::Busy)),
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(change_error_status(&MembershipChangeError::Busy)),
         }
     }
 
     /// The servers that have a record but are no longer raft members, after an unfinished removal or a recovery.
-    pub(crate) async fn departed(&self) -> Vec<ServerId> {
+    pub(crate) async fn removed_but_recorded(&self) -> Vec<ServerId> {
         let recorded = self.replica.state();
         // Wait for a status at least as new as the state, because an older one lacks the newest members.
         let mut status = self.replica.status();
@@ -106,8 +106,8 @@ impl Servers for ServersService {
         request: Request<pb::AddServerRequest>,
     ) -> Result<Response<pb::AddServerReply>, Status> {
         let id = self.serving.server(&request)?;
-        let done = self.take_in(id, request.into_inner()).await;
-        done.inspect_err(|_| self.serving.metrics.error(Call::Server))?;
+        let done = self.add_voter(id, request.into_inner()).await;
+        done.inspect_err(|_| self.serving.metrics.error(RpcKind::Server))?;
         Ok(Response::new(pb::AddServerReply { voter: true }))
     }
 
@@ -118,7 +118,7 @@ impl Servers for ServersService {
         self.serving.server(&request)?;
         let request = request.into_inner();
         let done = self.serving.remove_server(admin(&request.admin)?, ServerId(request.id)).await;
-        done.inspect_err(|_| self.serving.metrics.error(Call::Server))?;
+        done.inspect_err(|_| self.serving.metrics.error(RpcKind::Server))?;
         Ok(Response::new(pb::RemoveServerReply {}))
     }
 
@@ -136,13 +136,13 @@ impl Servers for ServersService {
         request: Request<pb::UnderstandsRequest>,
     ) -> Result<Response<pb::UnderstandsReply>, Status> {
         self.serving.server(&request)?;
-        Ok(Response::new(pb::UnderstandsReply { version: VERSION }))
+        Ok(Response::new(pb::UnderstandsReply { version: COMMAND_VERSION }))
     }
 
     async fn beat(&self, request: Request<pb::BeatRequest>) -> Result<Response<pb::BeatReply>, Status> {
         let id = self.serving.server(&request)?;
-        let told = self.serving.leasing.told(id, request.into_inner());
-        told.map(Response::new).map_err(|e| Status::unavailable(e.to_string()))
+        let reply = self.serving.leasing.on_follower_report(id, request.into_inner());
+        reply.map(Response::new).map_err(|e| Status::unavailable(e.to_string()))
     }
 
     type CollectStream = BoxStream<'static, Result<pb::Collected, Status>>;
@@ -152,7 +152,7 @@ impl Servers for ServersService {
         request: Request<pb::CollectRequest>,
     ) -> Result<Response<Self::CollectStream>, Status> {
         self.serving.server(&request)?;
-        Ok(Response::new(self.serving.summaries.told(&request.get_ref().holds).await))
+        Ok(Response::new(self.serving.summaries.serve_collect(&request.get_ref().holds).await))
     }
 
     type AskStream = ReceiverStream<Result<Answer, Status>>;
@@ -161,10 +161,10 @@ impl Servers for ServersService {
         self.serving.server(&request)?;
         let pb::AskAgent { cluster, ask } = request.into_inner();
         let ask = ask.ok_or_else(|| Status::invalid_argument("ask: is missing"))?;
-        let answer = self.serving.summaries.ask_here(ClusterId(cluster), ask);
+        let answer = self.serving.summaries.ask_local_agent(ClusterId(cluster), ask);
         answer.map(Response::new).map_err(|error| match error {
-            AskError::Busy => Status::resource_exhausted(error.to_string()),
-            AskError::NoAgent => Status::not_found(error.to_string()),
+            AgentQueryError::Busy => Status::resource_exhausted(error.to_string()),
+            AgentQueryError::NoAgent => Status::not_found(error.to_string()),
         })
     }
 
@@ -173,6 +173,6 @@ impl Servers for ServersService {
         request: Request<pb::RememberRequest>,
     ) -> Result<Response<pb::RememberReply>, Status> {
         self.serving.server(&request)?;
-        self.serving.recall(request.into_inner()).await.map(Response::new)
+        self.serving.serve_history_request(request.into_inner()).await.map(Response::new)
     }
 }

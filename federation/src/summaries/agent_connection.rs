@@ -1,7 +1,7 @@
 //! The summary and diagnostics connection of one agent replica.
 
-use super::Summaries;
-use sealane_core::diagnostics::summary::Summary;
+use super::SummaryService;
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::ClusterId;
 use sealane_core::time::Revision;
 use sealane_proto::Wire;
@@ -11,26 +11,26 @@ use tokio::sync::mpsc;
 
 /// Handles the summaries and queries of one agent connection. Dropping it marks the connection as ended.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    summaries: Summaries,
+pub(crate) struct AgentConnection {
+    summaries: SummaryService,
     cluster: ClusterId,
     number: u64,
     asks: Option<mpsc::Receiver<pb::Ask>>,
-    complained: bool,
+    warned: bool,
 }
 
-impl Summaries {
+impl SummaryService {
     /// Registers an agent connection. `answers` says whether the agent supports queries.
-    pub(crate) fn connected(&self, cluster: ClusterId, answers: bool) -> Connection {
+    pub(crate) fn connected(&self, cluster: ClusterId, answers: bool) -> AgentConnection {
         let number = self.next_connection();
-        let asks = answers.then(|| self.0.asking().connected((cluster, number)));
-        Connection { summaries: self.clone(), cluster, number, asks, complained: false }
+        let asks = answers.then(|| self.0.queries().connected((cluster, number)));
+        AgentConnection { summaries: self.clone(), cluster, number, asks, warned: false }
     }
 }
 
-impl Connection {
+impl AgentConnection {
     /// Waits for the next query to send to the agent.
-    pub(crate) async fn asked(&mut self) -> pb::Ask {
+    pub(crate) async fn next_query(&mut self) -> pb::Ask {
         if let Some(asks) = &mut self.asks
             && let Some(ask) = asks.recv().await
         {
@@ -40,11 +40,11 @@ impl Connection {
     }
 
     /// Stores the agent's summary. An invalid one is ignored, because the view does not depend on it.
-    pub(crate) fn says(&mut self, summary: pb::Summary) {
-        match Summary::from_wire(summary) {
+    pub(crate) fn on_summary(&mut self, summary: pb::Summary) {
+        match ClusterHealthSummary::from_wire(summary) {
             Ok(summary) => self.summaries.put(self.cluster, self.number, summary),
-            Err(error) if !self.complained => {
-                self.complained = true;
+            Err(error) if !self.warned => {
+                self.warned = true;
                 tracing::warn!(cluster = %self.cluster, %error, "ignored an agent's summary of its cluster");
             }
             Err(_) => {}
@@ -52,18 +52,18 @@ impl Connection {
     }
 
     /// Records that the view was sent up to this revision.
-    pub(crate) fn sent(&self, revision: Revision) {
-        self.summaries.0.sent().put(Instant::now(), (self.cluster, self.number), revision);
+    pub(crate) fn on_view_sent(&self, revision: Revision) {
+        self.summaries.0.sent().record(Instant::now(), (self.cluster, self.number), revision);
     }
 
     /// Routes the agent's response to a query.
-    pub(crate) fn answers(&self, answer: pb::Answer) {
-        self.summaries.0.asking().answered((self.cluster, self.number), answer);
+    pub(crate) fn on_response(&self, answer: pb::Answer) {
+        self.summaries.0.queries().on_response((self.cluster, self.number), answer);
     }
 }
 
-impl Drop for Connection {
+impl Drop for AgentConnection {
     fn drop(&mut self) {
-        self.summaries.gone(self.cluster, self.number);
+        self.summaries.on_disconnect(self.cluster, self.number);
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a response has a bounded size, and is accepted only for a query sent on the same connection. Nothing here
 //! blocks.
 
-use super::local_cache::Key;
+use super::local_cache::AgentConnectionKey;
 use sealane_core::identity::ClusterId;
 use sealane_proto::summary::v1::{Answer, Ask};
 use std::collections::BTreeMap;
@@ -12,18 +12,18 @@ use tokio::sync::mpsc::error::TrySendError;
 use tonic::Status;
 
 /// Maximum concurrent queries per cluster.
-const AT_ONCE: usize = 4;
+const MAX_OPEN_QUERIES_PER_CLUSTER: usize = 4;
 /// Maximum parts per response.
-const PARTS: usize = 256;
+const MAX_RESPONSE_PARTS: usize = 256;
 /// Maximum bytes per response, enough for the last 2,000 log lines.
-const BYTES: usize = 8 << 20;
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// A response part, or the error that ends the response.
-pub(super) type Part = Result<Answer, Status>;
+pub(super) type QueryResponsePart = Result<Answer, Status>;
 
 /// Why a query was not sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum AgentQueryError {
     /// Too many queries are open.
     #[error("too many queries are in progress: try again in a moment")]
     Busy,
@@ -37,20 +37,20 @@ pub enum AskError {
 
 /// The size of a response so far.
 #[derive(Debug, Default)]
-pub(super) struct Bounds {
+pub(super) struct ResponseBudget {
     parts: usize,
     bytes: usize,
 }
 
-impl Bounds {
+impl ResponseBudget {
     /// Counts a part, and fails if the response exceeds its limits.
-    pub(super) fn take(&mut self, part: Answer) -> Part {
+    pub(super) fn take(&mut self, part: Answer) -> QueryResponsePart {
         self.parts += 1;
         self.bytes = self.bytes.saturating_add(prost::Message::encoded_len(&part));
-        if self.parts > PARTS || self.bytes > BYTES {
-            let most = BYTES >> 20;
+        if self.parts > MAX_RESPONSE_PARTS || self.bytes > MAX_RESPONSE_BYTES {
+            let max = MAX_RESPONSE_BYTES >> 20;
             return Err(Status::resource_exhausted(format!(
-                "the response is larger than {most} MiB, or has too many parts"
+                "the response is larger than {max} MiB, or has too many parts"
             )));
         }
         Ok(part)
@@ -58,32 +58,32 @@ impl Bounds {
 }
 
 #[derive(Debug)]
-struct Open {
-    to: Key,
+struct OpenQuery {
+    to: AgentConnectionKey,
     /// The caller's own number for the query.
     number: u64,
-    bounds: Bounds,
-    parts: mpsc::Sender<Part>,
+    bounds: ResponseBudget,
+    parts: mpsc::Sender<QueryResponsePart>,
 }
 
 /// The agents that support queries, and the open queries.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
-    agents: BTreeMap<Key, mpsc::Sender<Ask>>,
-    open: BTreeMap<u64, Open>,
+pub(super) struct AgentQueryRouter {
+    agents: BTreeMap<AgentConnectionKey, mpsc::Sender<Ask>>,
+    open: BTreeMap<u64, OpenQuery>,
     last: u64,
 }
 
-impl Asking {
+impl AgentQueryRouter {
     /// Registers a connection whose agent supports queries.
-    pub(super) fn connected(&mut self, key: Key) -> mpsc::Receiver<Ask> {
-        let (asks, taken) = mpsc::channel(AT_ONCE);
+    pub(super) fn connected(&mut self, key: AgentConnectionKey) -> mpsc::Receiver<Ask> {
+        let (asks, taken) = mpsc::channel(MAX_OPEN_QUERIES_PER_CLUSTER);
         self.agents.insert(key, asks);
         taken
     }
 
     /// Unregisters a connection and fails its open queries.
-    pub(super) fn gone(&mut self, key: Key) {
+    pub(super) fn on_disconnect(&mut self, key: AgentConnectionKey) {
         self.agents.remove(&key);
         self.open.retain(|_, open| {
             if open.to == key {
@@ -96,30 +96,34 @@ impl Asking {
     }
 
     /// The connections of a cluster's agent that support queries.
-    pub(super) fn agents(&self, cluster: ClusterId) -> Vec<Key> {
+    pub(super) fn agents(&self, cluster: ClusterId) -> Vec<AgentConnectionKey> {
         self.agents.range((cluster, 0)..=(cluster, u64::MAX)).map(|(key, _)| *key).collect()
     }
 
     /// Sends a query. Returns its id, for `forget`, and the receiver of its response.
-    pub(super) fn ask(&mut self, to: Key, mut ask: Ask) -> Result<(u64, mpsc::Receiver<Part>), AskError> {
-        let agent = self.agents.get(&to).ok_or(AskError::NoAgent)?;
-        if self.open.values().filter(|open| open.to.0 == to.0).count() >= AT_ONCE {
-            return Err(AskError::Busy);
+    pub(super) fn ask(
+        &mut self,
+        to: AgentConnectionKey,
+        mut ask: Ask,
+    ) -> Result<(u64, mpsc::Receiver<QueryResponsePart>), AgentQueryError> {
+        let agent = self.agents.get(&to).ok_or(AgentQueryError::NoAgent)?;
+        if self.open.values().filter(|open| open.to.0 == to.0).count() >= MAX_OPEN_QUERIES_PER_CLUSTER {
+            return Err(AgentQueryError::Busy);
         }
         let number = std::mem::replace(&mut ask.number, self.last + 1);
         agent.try_send(ask).map_err(|error| match error {
-            TrySendError::Full(_) => AskError::Busy,
-            TrySendError::Closed(_) => AskError::NoAgent,
+            TrySendError::Full(_) => AgentQueryError::Busy,
+            TrySendError::Closed(_) => AgentQueryError::NoAgent,
         })?;
         self.last += 1;
         // Make room for all parts plus a final error.
-        let (parts, answer) = mpsc::channel(PARTS + 1);
-        self.open.insert(self.last, Open { to, number, bounds: Bounds::default(), parts });
+        let (parts, answer) = mpsc::channel(MAX_RESPONSE_PARTS + 1);
+        self.open.insert(self.last, OpenQuery { to, number, bounds: ResponseBudget::default(), parts });
         Ok((self.last, answer))
     }
 
     /// Routes an agent's response part. Unrequested and abandoned ones are dropped.
-    pub(super) fn answered(&mut self, by: Key, mut answer: Answer) {
+    pub(super) fn on_response(&mut self, by: AgentConnectionKey, mut answer: Answer) {
         let asked = answer.number;
         let Some(open) = self.open.get_mut(&asked).filter(|open| open.to == by) else { return };
         answer.number = open.number;
@@ -142,8 +146,8 @@ mod tests {
     use sealane_proto::summary::v1::answer::Kind;
     use tonic::Code;
 
-    const EAST: Key = (ClusterId(1), 7);
-    const WEST: Key = (ClusterId(2), 8);
+    const EAST: AgentConnectionKey = (ClusterId(1), 7);
+    const WEST: AgentConnectionKey = (ClusterId(2), 8);
 
     fn ask(number: u64) -> Ask {
         Ask { number, ..Ask::default() }
@@ -154,18 +158,18 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_goes_in_parts_to_who_asked_with_the_number_that_they_gave() {
-        let mut asking = Asking::default();
+    fn response_parts_reach_caller_with_its_number() {
+        let mut asking = AgentQueryRouter::default();
         let mut east = asking.connected(EAST);
         let _west = asking.connected(WEST);
         let (_, mut one) = asking.ask(EAST, ask(40)).unwrap();
         let (_, mut two) = asking.ask(EAST, ask(40)).unwrap();
         let (first, second) = (east.try_recv().unwrap().number, east.try_recv().unwrap().number);
-        asking.answered(WEST, answer(first, false, "from another cluster"));
-        asking.answered(EAST, answer(second, false, "two"));
-        asking.answered(EAST, answer(first, true, "one"));
-        asking.answered(EAST, answer(first, false, "and more"));
-        asking.answered(EAST, answer(first, false, "after its end"));
+        asking.on_response(WEST, answer(first, false, "from another cluster"));
+        asking.on_response(EAST, answer(second, false, "two"));
+        asking.on_response(EAST, answer(first, true, "one"));
+        asking.on_response(EAST, answer(first, false, "and more"));
+        asking.on_response(EAST, answer(first, false, "after its end"));
         assert_eq!(one.try_recv().unwrap().unwrap(), answer(40, true, "one"));
         assert_eq!(one.try_recv().unwrap().unwrap(), answer(40, false, "and more"));
         assert!(one.try_recv().is_err());
@@ -173,39 +177,40 @@ mod tests {
     }
 
     #[test]
-    fn few_questions_are_open_at_a_time_and_they_end_with_the_connection() {
-        let mut asking = Asking::default();
-        assert_eq!(asking.ask(EAST, ask(1)).unwrap_err(), AskError::NoAgent);
+    fn open_queries_are_limited_and_fail_on_disconnect() {
+        let mut asking = AgentQueryRouter::default();
+        assert_eq!(asking.ask(EAST, ask(1)).unwrap_err(), AgentQueryError::NoAgent);
         let mut east = asking.connected(EAST);
-        let mut open: Vec<_> = (0..AT_ONCE).map(|_| asking.ask(EAST, ask(1)).unwrap()).collect();
+        let mut open: Vec<_> =
+            (0..MAX_OPEN_QUERIES_PER_CLUSTER).map(|_| asking.ask(EAST, ask(1)).unwrap()).collect();
         while east.try_recv().is_ok() {}
-        assert_eq!(asking.ask(EAST, ask(1)).unwrap_err(), AskError::Busy);
+        assert_eq!(asking.ask(EAST, ask(1)).unwrap_err(), AgentQueryError::Busy);
         let (forgotten, _) = open.remove(0);
         asking.forget(forgotten);
         assert!(asking.ask(EAST, ask(1)).is_ok());
-        asking.gone(EAST);
+        asking.on_disconnect(EAST);
         let (_, parts) = &mut open[0];
         assert_eq!(parts.try_recv().unwrap().unwrap_err().code(), Code::Unavailable);
         assert_eq!((asking.agents(EAST.0), asking.open.len()), (Vec::new(), 0));
     }
 
     #[test]
-    fn an_answer_that_does_not_end_is_cut_off() {
-        let mut asking = Asking::default();
+    fn endless_response_is_cut_off() {
+        let mut asking = AgentQueryRouter::default();
         let mut east = asking.connected(EAST);
         let (_, mut parts) = asking.ask(EAST, ask(1)).unwrap();
         let number = east.try_recv().unwrap().number;
-        let long = "x".repeat(BYTES / 2);
-        (0..3).for_each(|_| asking.answered(EAST, answer(number, true, &long)));
+        let long = "x".repeat(MAX_RESPONSE_BYTES / 2);
+        (0..3).for_each(|_| asking.on_response(EAST, answer(number, true, &long)));
         assert!(parts.try_recv().unwrap().is_ok());
         assert_eq!(parts.try_recv().unwrap().unwrap_err().code(), Code::ResourceExhausted);
         let (_, mut parts) = asking.ask(EAST, ask(1)).unwrap();
         let number = east.try_recv().unwrap().number;
-        (0..=PARTS).for_each(|_| asking.answered(EAST, answer(number, true, "")));
+        (0..=MAX_RESPONSE_PARTS).for_each(|_| asking.on_response(EAST, answer(number, true, "")));
         let mut came = 0;
         while parts.try_recv().unwrap().is_ok() {
             came += 1;
         }
-        assert_eq!(came, PARTS);
+        assert_eq!(came, MAX_RESPONSE_PARTS);
     }
 }

@@ -1,15 +1,15 @@
 //! Collects summaries and health from all servers, and serves the peers' collect requests.
 
-use super::merge::{Piece, merge};
-use super::peer_cache::{self, Known};
-use super::server_health::{self, Space, ahead};
-use super::{Collected, EVERY, PATIENCE, Summaries};
-use crate::lease::Contact;
-use crate::replication::writer::clock::middle;
+use super::merge::{ReplicaSummary, merge};
+use super::peer_cache::{self, PeerSummaryCache};
+use super::server_health::{self, DiskSpace, clock_offset_ms};
+use super::{COLLECT_CACHE_TTL, COLLECT_TIMEOUT, CollectedObservations, SummaryService};
+use crate::lease::LastAgentContact;
+use crate::replication::writer::clock::median_time;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
-use sealane_core::diagnostics::problem::{Health, Seen, Server};
-use sealane_core::diagnostics::summary::Summary;
+use sealane_core::diagnostics::problem::{ClusterObservation, ServerHealthReport, ServerObservation};
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::time::Millis;
 use sealane_federation_consensus::status::RaftStatus;
@@ -26,80 +26,82 @@ use tokio::time::timeout_at;
 use tonic::{Code, Status};
 
 /// Maximum summaries accepted from one server: 2,000 clusters with the maximum number of replicas.
-const MOST: usize = 16_000;
+const MAX_SUMMARIES_PER_SERVER: usize = 16_000;
 
 /// The result of one collection, with its sources.
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct CollectionResult {
     /// The merged observations.
-    pub(super) collected: Arc<Collected>,
+    pub(super) collected: Arc<CollectedObservations>,
     /// For each cluster, the servers connected to its agent, with the summary received there.
-    pub(super) holders: BTreeMap<ClusterId, Vec<(ServerId, Arc<Summary>)>>,
+    pub(super) holders: BTreeMap<ClusterId, Vec<(ServerId, Arc<ClusterHealthSummary>)>>,
     /// The summaries cached from each peer, which it need not resend.
-    known: BTreeMap<ServerId, Known>,
+    cached: BTreeMap<ServerId, PeerSummaryCache>,
 }
 
 /// One server's reply to a collect request.
 #[derive(Debug, Default)]
-struct Told {
-    ended: Ended,
-    health: Option<Health>,
-    pieces: Vec<(ClusterId, Piece)>,
+struct ServerCollectReply {
+    ended: CollectStatus,
+    health: Option<ServerHealthReport>,
+    summaries: Vec<(ClusterId, ReplicaSummary)>,
     /// For how many milliseconds each agent has lagged behind the view that this server sent.
     behind: Vec<(ClusterId, u64)>,
     /// The server's clock, read only if the collect request failed.
     time: Option<Millis>,
     /// The summaries cached from this server's earlier replies.
-    before: Known,
+    before: PeerSummaryCache,
     /// The summaries that this reply confirmed as current.
-    known: Known,
+    known: PeerSummaryCache,
 }
 
 /// How a collect request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Ended {
+enum CollectStatus {
     /// The reply was complete.
-    Whole,
+    Complete,
     /// The server is of an older version and lacks the RPC.
-    Old,
+    Unsupported,
     /// The server did not reply completely in time.
     #[default]
-    Silent,
+    Unresponsive,
 }
 
 /// When a server last responded. Silence counts from the first miss, because one late reply does not mean that the server is
 /// gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Heard {
+pub(super) struct LastResponse {
     at: Instant,
     missed: bool,
 }
 
-impl Heard {
+impl LastResponse {
     /// The record after one more request.
-    fn next(before: Option<Heard>, lives: bool, now: Instant) -> Heard {
+    fn next(before: Option<LastResponse>, is_alive: bool, now: Instant) -> LastResponse {
         match before {
-            Some(before) if before.missed && !lives => before,
-            _ => Heard { at: now, missed: !lives },
+            Some(before) if before.missed && !is_alive => before,
+            _ => LastResponse { at: now, missed: !is_alive },
         }
     }
 }
 
-impl Ended {
+impl CollectStatus {
     fn of(answer: &Result<(), Status>) -> Self {
         match answer {
-            Ok(()) => Ended::Whole,
-            Err(status) if status.code() == Code::Unimplemented => Ended::Old,
-            Err(_) => Ended::Silent,
+            Ok(()) => CollectStatus::Complete,
+            Err(status) if status.code() == Code::Unimplemented => CollectStatus::Unsupported,
+            Err(_) => CollectStatus::Unresponsive,
         }
     }
 }
 
-impl Told {
+impl ServerCollectReply {
     fn take(&mut self, part: pb::Collected) {
         match part.kind {
             Some(Kind::Server(health)) => self.health = Some(server_health::from_wire(health)),
-            Some(Kind::Summary(held)) if self.pieces.len() + self.behind.len() < MOST => {
+            Some(Kind::Summary(held))
+                if self.summaries.len() + self.behind.len() < MAX_SUMMARIES_PER_SERVER =>
+            {
                 self.behind.extend(held.behind_ms.map(|ms| (ClusterId(held.cluster), ms)));
                 self.take_summary(held);
             }
@@ -111,7 +113,7 @@ impl Told {
     fn take_summary(&mut self, held: pb::HeldSummary) {
         let pb::HeldSummary { age_ms, clock_ms, number, .. } = held;
         let key = (ClusterId(held.cluster), held.connection);
-        let summary = match held.summary.map(Summary::from_wire) {
+        let summary = match held.summary.map(ClusterHealthSummary::from_wire) {
             Some(Ok(summary)) => Arc::new(summary),
             Some(Err(error)) => {
                 tracing::debug!(%error, "cannot decode a summary from another server");
@@ -123,34 +125,34 @@ impl Told {
             },
         };
         self.known.put(key, number, summary.clone());
-        self.pieces.push((key.0, Piece { summary, number, age_ms, clock_ms }));
+        self.summaries.push((key.0, ReplicaSummary { summary, number, age_ms, clock_ms }));
     }
 
     /// Whether the server responded at all. A clock reading alone does not count, because then the two reject each other's
     /// certificates.
-    fn lives(&self) -> bool {
-        self.ended != Ended::Silent || self.health.is_some()
+    fn is_alive(&self) -> bool {
+        self.ended != CollectStatus::Unresponsive || self.health.is_some()
     }
 }
 
-impl Summaries {
+impl SummaryService {
     /// The cached result if it is younger than [`COLLECT_CACHE_TTL`], otherwise a new one.
-    pub(super) async fn gathered(&self) -> Arc<Gathered> {
+    pub(super) async fn gathered(&self) -> Arc<CollectionResult> {
         let all = self.clone();
         // Use a separate task, so that it survives the first caller's cancellation and concurrent callers share it.
         let gathering = tokio::spawn(async move {
             let mut last = all.0.gathered.lock().await;
             if let Some((began, known)) = &*last
-                && began.elapsed() < EVERY
+                && began.elapsed() < COLLECT_CACHE_TTL
             {
                 return Ok(known.clone());
             }
             let before = last.as_ref().map(|(_, known)| known.clone()).unwrap_or_default();
             let began = Instant::now();
-            let told = all.gather(&before).await;
+            let reply = all.gather(&before).await;
             // Merge on a blocking thread, because many replicas' summaries take a while.
             let merging = all.clone();
-            let gathered = Arc::new(spawn_blocking(move || merging.put_together(told)).await?);
+            let gathered = Arc::new(spawn_blocking(move || merging.merge_replies(reply)).await?);
             *last = Some((began, gathered.clone()));
             Ok(gathered)
         });
@@ -159,33 +161,43 @@ impl Summaries {
             // The process is exiting, or hit a bug that is logged. Report all servers as unresponsive.
             Err(error) => {
                 tracing::error!(%error, "cannot collect summaries from the servers");
-                let silent = self.members().into_iter().collect();
-                let collected = Arc::new(Collected { silent, ..Collected::default() });
-                Arc::new(Gathered { collected, ..Gathered::default() })
+                let unresponsive = self.members().into_iter().collect();
+                let collected =
+                    Arc::new(CollectedObservations { unresponsive, ..CollectedObservations::default() });
+                Arc::new(CollectionResult { collected, ..CollectionResult::default() })
             }
         }
     }
 
-    async fn gather(&self, before: &Gathered) -> Vec<(ServerId, Told)> {
+    async fn gather(&self, before: &CollectionResult) -> Vec<(ServerId, ServerCollectReply)> {
         let parts = &self.0.parts;
         let me = parts.replica.id();
         let members = self.members();
-        let end = tokio::time::Instant::now() + PATIENCE;
+        let end = tokio::time::Instant::now() + COLLECT_TIMEOUT;
         let others = members.iter().copied().filter(|id| *id != me);
         let asked = join_all(others.map(|id| async move {
-            let known = before.known.get(&id).cloned().unwrap_or_default();
-            (id, self.listen_to(id, known, end).await)
+            let known = before.cached.get(&id).cloned().unwrap_or_default();
+            (id, self.collect_from(id, known, end).await)
         }));
-        let (disk, mut told) = tokio::join!(self.0.disk.space(), asked);
-        let clock_ms = self.own_clock(told.iter().filter_map(|(_, told)| told.time));
+        let (disk, mut reply) = tokio::join!(self.0.disk.space(), asked);
+        let clock_ms = self.own_clock(reply.iter().filter_map(|(_, reply)| reply.time));
         let raft = parts.replica.status().borrow().clone();
         let health = Some(self.own_health(&raft, clock_ms, disk));
-        let pieces = self.0.book().pieces(Instant::now());
-        let pieces = pieces.into_iter().map(|((cluster, _), piece)| (cluster, piece)).collect();
+        let summaries = self.0.store().summaries(Instant::now());
+        let summaries = summaries.into_iter().map(|((cluster, _), piece)| (cluster, piece)).collect();
         let behind = self.behind();
-        told.push((me, Told { ended: Ended::Whole, health, pieces, behind, ..Told::default() }));
-        self.remember(&members, &told);
-        told
+        reply.push((
+            me,
+            ServerCollectReply {
+                ended: CollectStatus::Complete,
+                health,
+                summaries,
+                behind,
+                ..ServerCollectReply::default()
+            },
+        ));
+        self.record_responses(&members, &reply);
+        reply
     }
 
     /// All servers in the raft group or the state. A joining or leaving server may be in only one.
@@ -201,100 +213,121 @@ impl Summaries {
     fn behind(&self) -> Vec<(ClusterId, u64)> {
         let (contacts, now) = (self.0.parts.leasing.contacts(), Instant::now());
         let applied = |id: ClusterId| Some(contacts.get(&id)?.applied.as_ref()?.0);
-        self.0.sent().behind(applied).into_iter().map(|(id, at)| (id, age(at, now))).collect()
+        self.0.sent().lagging_since(applied).into_iter().map(|(id, at)| (id, age(at, now))).collect()
     }
 
     /// This server's clock offset from the agreed time. `None` while no other clock is known.
     fn own_clock(&self, others: impl Iterator<Item = Millis>) -> Option<i64> {
         let own = clock::now();
-        let common = self.0.parts.writer.clock().common();
+        let common = self.0.parts.writer.clock().agreed_now();
         let common = common.or_else(|| {
             let others: Vec<Millis> = others.collect();
-            middle(others.iter().copied().chain([own])).filter(|_| !others.is_empty())
+            median_time(others.iter().copied().chain([own])).filter(|_| !others.is_empty())
         });
-        common.map(|common| ahead(own, common))
+        common.map(|common| clock_offset_ms(own, common))
     }
 
-    fn own_health(&self, raft: &RaftStatus, clock_ms: Option<i64>, disk: Space) -> Health {
-        server_health::own(raft, &self.0.parts.pki, clock_ms, disk, self.0.closed().clone())
+    fn own_health(&self, raft: &RaftStatus, clock_ms: Option<i64>, disk: DiskSpace) -> ServerHealthReport {
+        server_health::local_health(raft, &self.0.parts.pki, clock_ms, disk, self.0.lock_ui_error().clone())
     }
 
-    async fn listen_to(&self, server: ServerId, before: Known, end: tokio::time::Instant) -> Told {
-        let mut told = Told { before, ..Told::default() };
-        let answer = timeout_at(end, self.listen(server, &mut told)).await;
-        let Ok(answer) = answer else { return told };
-        told.ended = Ended::of(&answer);
+    async fn collect_from(
+        &self,
+        server: ServerId,
+        before: PeerSummaryCache,
+        end: tokio::time::Instant,
+    ) -> ServerCollectReply {
+        let mut reply = ServerCollectReply { before, ..ServerCollectReply::default() };
+        let answer = timeout_at(end, self.read_collect_stream(server, &mut reply)).await;
+        let Ok(answer) = answer else { return reply };
+        reply.ended = CollectStatus::of(&answer);
         if let Err(status) = answer
-            && told.ended == Ended::Silent
+            && reply.ended == CollectStatus::Unresponsive
         {
-            let reason = sealane_runtime::error_text::causes(&status);
+            let reason = sealane_runtime::error_text::error_chain(&status);
             tracing::debug!(%server, reason, "a server did not return its summaries");
             // Large clock skew makes certificates fail, which hides the skew itself. So read the clock separately.
-            if self.0.parts.writer.clock().common().is_none() {
+            if self.0.parts.writer.clock().agreed_now().is_none() {
                 let asked = timeout_at(end, self.0.parts.peers.time_of(server)).await;
-                told.time = asked.ok().and_then(Result::ok);
+                reply.time = asked.ok().and_then(Result::ok);
             }
         }
-        told
+        reply
     }
 
-    async fn listen(&self, server: ServerId, told: &mut Told) -> Result<(), Status> {
+    async fn read_collect_stream(
+        &self,
+        server: ServerId,
+        reply: &mut ServerCollectReply,
+    ) -> Result<(), Status> {
         let channel = self.0.parts.peers.channel(server);
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
-        let request = pb::CollectRequest { holds: told.before.holds() };
+        let request = pb::CollectRequest { holds: reply.before.holds() };
         let mut parts = ServersClient::new(channel).collect(request).await?.into_inner();
         while let Some(part) = parts.message().await? {
-            told.take(part);
+            reply.take(part);
         }
         Ok(())
     }
 
-    fn remember(&self, members: &BTreeSet<ServerId>, told: &[(ServerId, Told)]) {
-        let (mut heard, now) = (self.0.heard(), Instant::now());
-        heard.retain(|id, _| members.contains(id));
-        for (id, told) in told {
-            let next = Heard::next(heard.get(id).copied(), told.lives(), now);
-            heard.insert(*id, next);
+    fn record_responses(&self, members: &BTreeSet<ServerId>, reply: &[(ServerId, ServerCollectReply)]) {
+        let (mut last_responses, now) = (self.0.last_responses(), Instant::now());
+        last_responses.retain(|id, _| members.contains(id));
+        for (id, reply) in reply {
+            let next = LastResponse::next(last_responses.get(id).copied(), reply.is_alive(), now);
+            last_responses.insert(*id, next);
         }
     }
 
-    fn put_together(&self, told: Vec<(ServerId, Told)>) -> Gathered {
+    fn merge_replies(&self, reply: Vec<(ServerId, ServerCollectReply)>) -> CollectionResult {
         let (parts, now) = (&self.0.parts, Instant::now());
-        let heard = self.0.heard().clone();
-        let (mut collected, mut holders) = (Collected::default(), BTreeMap::<_, Vec<_>>::new());
-        let (mut pieces, mut behind) = (BTreeMap::<ClusterId, Vec<Piece>>::new(), BTreeMap::new());
-        let mut known = BTreeMap::new();
-        for (id, told) in told {
-            if told.ended == Ended::Silent {
-                collected.silent.push(id);
-                known.insert(id, told.known.with(told.before, MOST));
+        let last_responses = self.0.last_responses().clone();
+        let (mut collected, mut holders) = (CollectedObservations::default(), BTreeMap::<_, Vec<_>>::new());
+        let (mut pieces, mut behind) = (BTreeMap::<ClusterId, Vec<ReplicaSummary>>::new(), BTreeMap::new());
+        let mut cached = BTreeMap::new();
+        for (id, reply) in reply {
+            if reply.ended == CollectStatus::Unresponsive {
+                collected.unresponsive.push(id);
+                cached.insert(id, reply.known.with(reply.before, MAX_SUMMARIES_PER_SERVER));
             } else {
-                known.insert(id, told.known);
+                cached.insert(id, reply.known);
             }
             // The leader gets a report from each server every second.
-            let at = parts.leasing.server_heard(id).or_else(|| heard.get(&id).map(|heard| heard.at));
-            collected.servers.insert(id, Server { heard_ms: at.map(|at| age(at, now)), health: told.health });
-            for (cluster, piece) in told.pieces {
+            let at = parts
+                .leasing
+                .server_last_seen(id)
+                .or_else(|| last_responses.get(&id).map(|last_responses| last_responses.at));
+            collected.servers.insert(
+                id,
+                ServerObservation { last_seen_ms: at.map(|at| age(at, now)), health: reply.health },
+            );
+            for (cluster, piece) in reply.summaries {
                 holders.entry(cluster).or_default().push((id, piece.summary.clone()));
                 pieces.entry(cluster).or_default().push(piece);
             }
-            for (cluster, ms) in told.behind {
-                behind.entry(cluster).and_modify(|known: &mut u64| *known = (*known).min(ms)).or_insert(ms);
+            for (cluster, ms) in reply.behind {
+                behind
+                    .entry(cluster)
+                    .and_modify(|cached: &mut u64| *cached = (*cached).min(ms))
+                    .or_insert(ms);
             }
         }
-        collected.silent.sort_unstable();
+        collected.unresponsive.sort_unstable();
         let (contacts, machine) = (parts.leasing.contacts(), parts.replica.state());
         for id in machine.1.state.clusters.keys() {
             let piece = pieces.remove(id).and_then(merge);
             let behind_ms = behind.get(id).copied();
-            collected.clusters.insert(*id, Seen { behind_ms, ..seen(contacts.get(id), piece, now) });
+            collected.clusters.insert(
+                *id,
+                ClusterObservation { behind_ms, ..cluster_observation(contacts.get(id), piece, now) },
+            );
         }
-        Gathered { collected: Arc::new(collected), holders, known }
+        CollectionResult { collected: Arc::new(collected), holders, cached }
     }
 
     /// Serves a peer's collect request: this server's health, then its summaries. `holds` lists those that the peer has
     /// cached.
-    pub(crate) async fn told(
+    pub(crate) async fn serve_collect(
         &self,
         holds: &[pb::Holding],
     ) -> BoxStream<'static, Result<pb::Collected, Status>> {
@@ -303,9 +336,9 @@ impl Summaries {
         let raft = parts.replica.status().borrow().clone();
         let health = self.own_health(&raft, self.own_clock(std::iter::empty()), disk);
         let first = Kind::Server(server_health::to_wire(health));
-        let held = self.0.book().pieces(Instant::now()).into_iter();
+        let held = self.0.store().summaries(Instant::now()).into_iter();
         // Encode lazily, as the peer reads.
-        let there = peer_cache::held_there(holds);
+        let there = peer_cache::cached_by_peer(holds);
         let held = held.map(move |(key, piece)| Kind::Summary(peer_cache::to_wire(key, &piece, &there)));
         let behind = self.behind().into_iter().map(|(cluster, ms)| {
             let behind_ms = Some(ms);
@@ -323,15 +356,19 @@ fn age(at: Instant, now: Instant) -> u64 {
 }
 
 /// Builds the observation of one cluster.
-fn seen(contact: Option<&Contact>, piece: Option<Piece>, now: Instant) -> Seen {
+fn cluster_observation(
+    contact: Option<&LastAgentContact>,
+    piece: Option<ReplicaSummary>,
+    now: Instant,
+) -> ClusterObservation {
     let applied = contact.and_then(|contact| contact.applied.as_ref());
-    Seen {
-        heard_ms: contact.and_then(|contact| contact.heard).map(|at| age(at, now)),
+    ClusterObservation {
+        last_seen_ms: contact.and_then(|contact| contact.last_heartbeat).map(|at| age(at, now)),
         applied: applied.map(|(revision, _)| *revision),
         error: applied.map(|(_, error)| service_errors::without_access(error)).unwrap_or_default(),
         clock_ms: piece.as_ref().map(|piece| piece.clock_ms),
         summary: piece.map(|piece| (piece.summary, piece.age_ms)),
-        ..Seen::default()
+        ..ClusterObservation::default()
     }
 }
 
@@ -341,12 +378,24 @@ mod tests {
 
     #[test]
     fn an_older_server_answers_and_is_not_silent() {
-        assert_eq!(Ended::of(&Ok(())), Ended::Whole);
-        assert_eq!(Ended::of(&Err(Status::unimplemented("no such method"))), Ended::Old);
-        assert_eq!(Ended::of(&Err(Status::unavailable("connection refused"))), Ended::Silent);
-        assert!(Told { ended: Ended::Old, ..Told::default() }.lives());
-        assert!(!Told::default().lives());
-        assert!(!Told { time: Some(Millis(1)), ..Told::default() }.lives(), "only its clock answered");
+        assert_eq!(CollectStatus::of(&Ok(())), CollectStatus::Complete);
+        assert_eq!(
+            CollectStatus::of(&Err(Status::unimplemented("no such method"))),
+            CollectStatus::Unsupported
+        );
+        assert_eq!(
+            CollectStatus::of(&Err(Status::unavailable("connection refused"))),
+            CollectStatus::Unresponsive
+        );
+        assert!(
+            ServerCollectReply { ended: CollectStatus::Unsupported, ..ServerCollectReply::default() }
+                .is_alive()
+        );
+        assert!(!ServerCollectReply::default().is_alive());
+        assert!(
+            !ServerCollectReply { time: Some(Millis(1)), ..ServerCollectReply::default() }.is_alive(),
+            "only its clock answered"
+        );
     }
 
     #[test]
@@ -362,30 +411,31 @@ mod tests {
             };
             pb::Collected { kind: Some(Kind::Summary(held)) }
         };
-        let said = Summary { version: "1.2.3".to_owned(), ..Summary::default() };
-        let mut first = Told::default();
+        let said = ClusterHealthSummary { version: "1.2.3".to_owned(), ..ClusterHealthSummary::default() };
+        let mut first = ServerCollectReply::default();
         first.take(part(5, Some(said.to_wire())));
-        let mut second = Told { before: first.known, ..Told::default() };
+        let mut second = ServerCollectReply { before: first.known, ..ServerCollectReply::default() };
         second.take(part(1_005, None));
-        let piece = Piece { summary: Arc::new(said), number: 3, age_ms: 1_005, clock_ms: 0 };
-        assert_eq!(second.pieces, [(ClusterId(1), piece)]);
+        let piece = ReplicaSummary { summary: Arc::new(said), number: 3, age_ms: 1_005, clock_ms: 0 };
+        assert_eq!(second.summaries, [(ClusterId(1), piece)]);
         assert_eq!(second.known.holds().len(), 1);
-        let mut other = Told::default();
+        let mut other = ServerCollectReply::default();
         other.take(part(5, None));
-        assert!(other.pieces.is_empty());
+        assert!(other.summaries.is_empty());
     }
 
     #[test]
     fn silence_counts_from_the_first_answer_that_did_not_come() {
         let start = Instant::now();
         let at = |s| start + std::time::Duration::from_secs(s);
-        let mut heard = None;
-        let after =
-            [(0, true), (10, true), (20, false), (30, false), (40, true), (50, false)].map(|(s, lives)| {
-                let next = Heard::next(heard, lives, at(s));
-                heard = Some(next);
+        let mut last_responses = None;
+        let after = [(0, true), (10, true), (20, false), (30, false), (40, true), (50, false)].map(
+            |(s, is_alive)| {
+                let next = LastResponse::next(last_responses, is_alive, at(s));
+                last_responses = Some(next);
                 next.at
-            });
+            },
+        );
         assert_eq!(after, [0, 10, 20, 20, 40, 50].map(at));
     }
 }

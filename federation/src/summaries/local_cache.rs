@@ -2,8 +2,11 @@
 //!
 //! Invariant: summaries use bounded memory, whatever the number of agents and the size of their summaries.
 
-use super::merge::Piece;
-use sealane_core::diagnostics::summary::{Failure, Proxy, SidecarFault, Summary, Traffic, Unknown, Unread};
+use super::merge::ReplicaSummary;
+use sealane_core::diagnostics::summary::{
+    CallFailure, ClusterHealthSummary, InvalidObjectReport, ProxySummary, SidecarFault, TrafficStats,
+    UnknownServiceLookup,
+};
 use sealane_core::identity::ClusterId;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
@@ -11,50 +14,59 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of agent replicas per cluster whose summaries are kept.
-const REPLICAS: usize = 8;
+const MAX_REPLICAS_PER_CLUSTER: usize = 8;
 /// How long a summary is kept after its connection ends. The agent may reconnect here or at another server.
-const KEPT: Duration = Duration::from_secs(60);
+const DISCONNECTED_SUMMARY_TTL: Duration = Duration::from_secs(60);
 /// Maximum memory for all summaries, enough for 500 clusters with 100 KiB each.
-const MOST: usize = 64 << 20;
+const MAX_TOTAL_BYTES: usize = 64 << 20;
 /// The approximate heap size of the names in one entry.
-const NAMES: usize = 96;
+const NAME_OVERHEAD_BYTES: usize = 96;
 
 /// One agent's connection: its cluster, and a number that no other connection to this server has.
-pub(super) type Key = (ClusterId, u64);
+pub(super) type AgentConnectionKey = (ClusterId, u64);
 
 #[derive(Debug)]
-struct Held {
-    summary: Arc<Summary>,
+struct StoredSummary {
+    summary: Arc<ClusterHealthSummary>,
     number: u64,
-    came: Instant,
+    received_at: Instant,
     clock_ms: i64,
-    gone: Option<Instant>,
+    disconnected_at: Option<Instant>,
     weight: usize,
 }
 
 /// The summaries, by connection.
 #[derive(Debug, Default)]
-pub(super) struct Book {
-    held: BTreeMap<Key, Held>,
+pub(super) struct SummaryStore {
+    held: BTreeMap<AgentConnectionKey, StoredSummary>,
     weight: usize,
     /// The sequence number of the latest summary.
     last: u64,
 }
 
-impl Book {
+impl SummaryStore {
     /// Stores an agent's summary and its clock offset.
-    pub(super) fn put(&mut self, now: Instant, key: Key, summary: Summary, clock_ms: i64) {
-        self.tidy(now);
+    pub(super) fn put(
+        &mut self,
+        now: Instant,
+        key: AgentConnectionKey,
+        summary: ClusterHealthSummary,
+        clock_ms: i64,
+    ) {
+        self.expire(now);
         if !self.held.contains_key(&key) {
-            self.make_place(key.0);
+            self.evict_for_new_connection(key.0);
         }
         self.remove(key);
-        let weight = weigh(&summary);
+        let weight = estimate_bytes(&summary);
         self.weight += weight;
         self.last += 1;
         let (summary, number) = (Arc::new(summary), self.last);
-        self.held.insert(key, Held { summary, number, came: now, clock_ms, gone: None, weight });
-        while self.weight > MOST
+        self.held.insert(
+            key,
+            StoredSummary { summary, number, received_at: now, clock_ms, disconnected_at: None, weight },
+        );
+        while self.weight > MAX_TOTAL_BYTES
             && let Some(largest) = self.largest_but(key)
         {
             self.remove(largest);
@@ -62,20 +74,20 @@ impl Book {
     }
 
     /// Records that an agent's connection ended.
-    pub(super) fn gone(&mut self, now: Instant, key: Key) {
+    pub(super) fn on_disconnect(&mut self, now: Instant, key: AgentConnectionKey) {
         if let Some(held) = self.held.get_mut(&key) {
-            held.gone = Some(now);
+            held.disconnected_at = Some(now);
         }
-        self.tidy(now);
+        self.expire(now);
     }
 
     /// All stored summaries, by cluster and connection.
-    pub(super) fn pieces(&mut self, now: Instant) -> Vec<(Key, Piece)> {
-        self.tidy(now);
-        let piece = |held: &Held| Piece {
+    pub(super) fn summaries(&mut self, now: Instant) -> Vec<(AgentConnectionKey, ReplicaSummary)> {
+        self.expire(now);
+        let piece = |held: &StoredSummary| ReplicaSummary {
             summary: held.summary.clone(),
             number: held.number,
-            age_ms: clock::millis(now.saturating_duration_since(held.came)),
+            age_ms: clock::millis(now.saturating_duration_since(held.received_at)),
             clock_ms: held.clock_ms,
         };
         self.held.iter().map(|(key, held)| (*key, piece(held))).collect()
@@ -83,49 +95,62 @@ impl Book {
 
     /// Makes room for a new connection. Evicts a disconnected one's summary, which the reconnecting agent will resend, or
     /// else the oldest if the cluster is at its limit.
-    fn make_place(&mut self, cluster: ClusterId) {
+    fn evict_for_new_connection(&mut self, cluster: ClusterId) {
         let of_cluster = || self.held.range((cluster, 0)..=(cluster, u64::MAX));
-        let lost = of_cluster().filter(|(_, held)| held.gone.is_some()).min_by_key(|(_, held)| held.gone);
-        let oldest =
-            || of_cluster().min_by_key(|(_, held)| held.came).filter(|_| of_cluster().count() >= REPLICAS);
-        let place = lost.or_else(oldest).map(|(key, _)| *key);
-        if let Some(key) = place {
+        let lost = of_cluster()
+            .filter(|(_, held)| held.disconnected_at.is_some())
+            .min_by_key(|(_, held)| held.disconnected_at);
+        let oldest = || {
+            of_cluster()
+                .min_by_key(|(_, held)| held.received_at)
+                .filter(|_| of_cluster().count() >= MAX_REPLICAS_PER_CLUSTER)
+        };
+        let victim = lost.or_else(oldest).map(|(key, _)| *key);
+        if let Some(key) = victim {
             self.remove(key);
         }
     }
 
-    fn largest_but(&self, key: Key) -> Option<Key> {
+    fn largest_but(&self, key: AgentConnectionKey) -> Option<AgentConnectionKey> {
         let others = self.held.iter().filter(|(other, _)| **other != key);
         others.max_by_key(|(_, held)| held.weight).map(|(key, _)| *key)
     }
 
-    fn remove(&mut self, key: Key) {
+    fn remove(&mut self, key: AgentConnectionKey) {
         if let Some(held) = self.held.remove(&key) {
             self.weight -= held.weight;
         }
     }
 
-    fn tidy(&mut self, now: Instant) {
-        let over = |held: &Held| held.gone.is_some_and(|at| now.saturating_duration_since(at) >= KEPT);
-        let over: Vec<Key> = self.held.iter().filter(|(_, held)| over(held)).map(|(key, _)| *key).collect();
+    fn expire(&mut self, now: Instant) {
+        let over = |held: &StoredSummary| {
+            held.disconnected_at
+                .is_some_and(|at| now.saturating_duration_since(at) >= DISCONNECTED_SUMMARY_TTL)
+        };
+        let over: Vec<AgentConnectionKey> =
+            self.held.iter().filter(|(_, held)| over(held)).map(|(key, _)| *key).collect();
         over.into_iter().for_each(|key| self.remove(key));
     }
 }
 
 /// Estimates a summary's memory use in bytes.
-fn weigh(summary: &Summary) -> usize {
+fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
     let proxies = summary.proxies.iter();
-    let proxies = proxies.map(|p| size_of::<Proxy>() + p.pod.len() + p.version.len() + p.error.len());
+    let proxies = proxies.map(|p| size_of::<ProxySummary>() + p.pod.len() + p.version.len() + p.error.len());
     let failures = summary.failures.iter();
-    let failures = failures.map(|f| size_of::<Failure>() + NAMES + f.place.len() + f.said.len());
-    let unread = summary.unread.iter().map(|u| size_of::<Unread>() + u.subject.len() + u.why.len());
+    let failures =
+        failures.map(|f| size_of::<CallFailure>() + NAME_OVERHEAD_BYTES + f.address.len() + f.message.len());
+    let unread = summary
+        .invalid_objects
+        .iter()
+        .map(|u| size_of::<InvalidObjectReport>() + u.subject.len() + u.why.len());
     let faults =
         summary.sidecar_faults.iter().map(|f| size_of::<SidecarFault>() + f.pod.len() + f.reason.len());
-    size_of::<Summary>()
+    size_of::<ClusterHealthSummary>()
         + summary.version.len()
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
-        + summary.traffic.len() * (size_of::<Traffic>() + NAMES)
-        + summary.unknown.len() * (size_of::<Unknown>() + NAMES)
+        + summary.traffic.len() * (size_of::<TrafficStats>() + NAME_OVERHEAD_BYTES)
+        + summary.unknown_services.len() * (size_of::<UnknownServiceLookup>() + NAME_OVERHEAD_BYTES)
         + size_of_val(summary.pod_ranges.as_slice())
 }
 
@@ -136,55 +161,55 @@ mod tests {
     const EAST: ClusterId = ClusterId(1);
     const WEST: ClusterId = ClusterId(2);
 
-    fn said(version: &str) -> Summary {
-        Summary { version: version.to_owned(), ..Summary::default() }
+    fn summary_with_version(version: &str) -> ClusterHealthSummary {
+        ClusterHealthSummary { version: version.to_owned(), ..ClusterHealthSummary::default() }
     }
 
-    fn versions(book: &mut Book, now: Instant) -> Vec<(ClusterId, String)> {
-        book.pieces(now).into_iter().map(|((id, _), piece)| (id, piece.summary.version.clone())).collect()
+    fn versions(store: &mut SummaryStore, now: Instant) -> Vec<(ClusterId, String)> {
+        store.summaries(now).into_iter().map(|((id, _), piece)| (id, piece.summary.version.clone())).collect()
     }
 
     #[test]
-    fn what_an_agent_said_is_kept_for_a_minute_after_its_connection() {
-        let (start, mut book) = (Instant::now(), Book::default());
+    fn summary_is_kept_for_a_minute_after_disconnect() {
+        let (start, mut store) = (Instant::now(), SummaryStore::default());
         let at = |s: u64| start + Duration::from_secs(s);
-        book.put(at(0), (EAST, 1), said("old"), -3);
-        book.put(at(10), (EAST, 1), said("new"), 5);
-        let [(_, piece)] = &book.pieces(at(14))[..] else { panic!("not one") };
+        store.put(at(0), (EAST, 1), summary_with_version("old"), -3);
+        store.put(at(10), (EAST, 1), summary_with_version("new"), 5);
+        let [(_, piece)] = &store.summaries(at(14))[..] else { panic!("not one") };
         assert_eq!((piece.summary.version.as_str(), piece.age_ms, piece.clock_ms), ("new", 4_000, 5));
-        book.gone(at(20), (EAST, 1));
-        assert_eq!(versions(&mut book, at(79)), [(EAST, "new".to_owned())]);
-        assert_eq!(versions(&mut book, at(80)), Vec::new());
-        assert_eq!(book.weight, 0);
+        store.on_disconnect(at(20), (EAST, 1));
+        assert_eq!(versions(&mut store, at(79)), [(EAST, "new".to_owned())]);
+        assert_eq!(versions(&mut store, at(80)), Vec::new());
+        assert_eq!(store.weight, 0);
     }
 
     #[test]
-    fn an_agent_that_connects_anew_takes_the_place_of_its_former_connection() {
-        let (now, mut book) = (Instant::now(), Book::default());
-        book.put(now, (EAST, 1), said("a"), 0);
-        book.put(now, (EAST, 2), said("b"), 0);
-        book.put(now, (WEST, 3), said("c"), 0);
-        book.gone(now, (EAST, 1));
-        book.gone(now, (WEST, 3));
-        book.put(now, (EAST, 4), said("a again"), 0);
+    fn reconnecting_agent_replaces_its_previous_summary() {
+        let (now, mut store) = (Instant::now(), SummaryStore::default());
+        store.put(now, (EAST, 1), summary_with_version("a"), 0);
+        store.put(now, (EAST, 2), summary_with_version("b"), 0);
+        store.put(now, (WEST, 3), summary_with_version("c"), 0);
+        store.on_disconnect(now, (EAST, 1));
+        store.on_disconnect(now, (WEST, 3));
+        store.put(now, (EAST, 4), summary_with_version("a again"), 0);
         let all = [(EAST, "b"), (EAST, "a again"), (WEST, "c")].map(|(id, text)| (id, text.to_owned()));
-        assert_eq!(versions(&mut book, now), all);
+        assert_eq!(versions(&mut store, now), all);
     }
 
     #[test]
     fn neither_many_connections_nor_long_summaries_fill_the_memory() {
-        let (start, mut book) = (Instant::now(), Book::default());
+        let (start, mut store) = (Instant::now(), SummaryStore::default());
         for n in 0..20 {
-            book.put(start + Duration::from_secs(n), (EAST, n), said("x"), 0);
+            store.put(start + Duration::from_secs(n), (EAST, n), summary_with_version("x"), 0);
         }
-        assert_eq!(book.held.keys().map(|(_, n)| *n).collect::<Vec<_>>(), (12..20).collect::<Vec<_>>());
-        let long = "y".repeat(MOST / 3);
+        assert_eq!(store.held.keys().map(|(_, n)| *n).collect::<Vec<_>>(), (12..20).collect::<Vec<_>>());
+        let long = "y".repeat(MAX_TOTAL_BYTES / 3);
         for n in 0..5 {
-            book.put(start, (ClusterId(10 + n), 0), said(&long), 0);
-            assert!(book.weight <= MOST);
+            store.put(start, (ClusterId(10 + n), 0), summary_with_version(&long), 0);
+            assert!(store.weight <= MAX_TOTAL_BYTES);
         }
-        assert!(book.held.contains_key(&(ClusterId(14), 0)), "the newest stays");
-        assert!(book.held.contains_key(&(EAST, 19)), "and who says little");
-        assert_eq!(book.weight, book.held.values().map(|held| held.weight).sum::<usize>());
+        assert!(store.held.contains_key(&(ClusterId(14), 0)), "the newest stays");
+        assert!(store.held.contains_key(&(EAST, 19)), "and who says little");
+        assert_eq!(store.weight, store.held.values().map(|held| held.weight).sum::<usize>());
     }
 }

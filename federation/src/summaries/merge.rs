@@ -5,8 +5,8 @@
 //! among them, and are omitted.
 
 use sealane_core::diagnostics::summary::{
-    Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown,
-    Unread,
+    CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
+    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::{self, Cidr};
@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 /// How much older than the newest a summary may be to be merged. Replicas report every ten seconds; one that is silent for
 /// longer is gone, and its proxies have moved to the others.
-pub(super) const AWAY_MS: u64 = 15_000;
+pub(super) const MAX_REPLICA_SUMMARY_AGE_MS: u64 = 15_000;
 
 /// The summary of one agent replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Piece {
+pub(super) struct ReplicaSummary {
     /// The agent replica's summary.
-    pub(super) summary: Arc<Summary>,
+    pub(super) summary: Arc<ClusterHealthSummary>,
     /// The summary's number, unique on the server that received it.
     pub(super) number: u64,
     /// Milliseconds since it was received.
@@ -33,31 +33,31 @@ pub(super) struct Piece {
 }
 
 /// Merges the summaries, keeping the age and clock offset of the newest. `None` if there are none.
-pub(super) fn merge(mut pieces: Vec<Piece>) -> Option<Piece> {
+pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     pieces.sort_by_key(|piece| piece.age_ms);
     let newest = pieces.first()?.clone();
-    pieces.retain(|piece| piece.age_ms <= newest.age_ms.saturating_add(AWAY_MS));
+    pieces.retain(|piece| piece.age_ms <= newest.age_ms.saturating_add(MAX_REPLICA_SUMMARY_AGE_MS));
     if pieces.len() == 1 {
         return Some(newest);
     }
-    let mut merged = Merged::default();
-    let names_all = |piece: &Piece| piece.summary.more_proxies == 0;
+    let mut merged = SummaryMerger::default();
+    let names_all = |piece: &ReplicaSummary| piece.summary.more_proxies == 0;
     for (place, piece) in pieces.iter().enumerate() {
         let are_known = pieces.iter().enumerate().all(|(other, piece)| other == place || names_all(piece));
         merged.add(&piece.summary, piece.age_ms - newest.age_ms, are_known);
     }
-    let summary = Summary {
+    let summary = ClusterHealthSummary {
         now: newest.summary.now,
         version: newest.summary.version.clone(),
         sidecar_faults: sidecar_faults(&pieces),
         ..merged.into_summary()
     };
-    Some(Piece { summary: Arc::new(summary), ..newest })
+    Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
 }
 
 /// Merges and deduplicates sidecar faults. A sidecar connects to one replica, so it is disconnected only if every replica
 /// reports that.
-fn sidecar_faults(pieces: &[Piece]) -> Vec<SidecarFault> {
+fn sidecar_faults(pieces: &[ReplicaSummary]) -> Vec<SidecarFault> {
     let mut reports: BTreeMap<_, (&SidecarFault, BTreeSet<usize>)> = BTreeMap::new();
     for (replica, piece) in pieces.iter().enumerate() {
         for fault in &piece.summary.sidecar_faults {
@@ -70,31 +70,32 @@ fn sidecar_faults(pieces: &[Piece]) -> Vec<SidecarFault> {
     confirmed.map(|(fault, _)| fault.clone()).collect()
 }
 
-type FailureKey = (ServiceKey, Side, Option<ClusterName>, Reason, String);
-type TrafficKey = (Option<ServiceKey>, Side, Option<ClusterName>);
+type FailureKey = (ServiceKey, ConnectionSide, Option<ClusterName>, CallFailureReason, String);
+type TrafficKey = (Option<ServiceKey>, ConnectionSide, Option<ClusterName>);
 
 #[derive(Default)]
-struct Merged {
-    proxies: BTreeMap<String, Proxy>,
+struct SummaryMerger {
+    proxies: BTreeMap<String, ProxySummary>,
     more_proxies: u32,
-    failures: BTreeMap<FailureKey, Failure>,
-    traffic: BTreeMap<TrafficKey, Traffic>,
-    unread: BTreeMap<String, Unread>,
-    unknown: BTreeMap<ServiceKey, Unknown>,
+    failures: BTreeMap<FailureKey, CallFailure>,
+    traffic: BTreeMap<TrafficKey, TrafficStats>,
+    unread: BTreeMap<String, InvalidObjectReport>,
+    unknown: BTreeMap<ServiceKey, UnknownServiceLookup>,
     pod_ranges: Vec<Cidr>,
 }
 
-impl Merged {
+impl SummaryMerger {
     /// Adds a summary that is `earlier` milliseconds older than the newest, which must be added first. `are_known` says
     /// whether the other replicas list all their proxies.
-    fn add(&mut self, summary: &Summary, earlier: u64, are_known: bool) {
-        let counts =
-            |proxy: &&Proxy| are_known || proxy.lost_ms.is_none() || proxy.role == ProxyRole::Gateway;
+    fn add(&mut self, summary: &ClusterHealthSummary, earlier: u64, are_known: bool) {
+        let counts = |proxy: &&ProxySummary| {
+            are_known || proxy.disconnected_ms.is_none() || proxy.role == ProxyRole::Gateway
+        };
         for proxy in summary.proxies.iter().filter(counts) {
-            let lost_ms = proxy.lost_ms.map(|ms| ms.saturating_add(earlier));
+            let disconnected_ms = proxy.disconnected_ms.map(|ms| ms.saturating_add(earlier));
             // A connected entry wins over a disconnected one, and a recent disconnect over an older one.
-            if self.proxies.get(&proxy.pod).is_none_or(|known| lost_ms < known.lost_ms) {
-                self.proxies.insert(proxy.pod.clone(), Proxy { lost_ms, ..proxy.clone() });
+            if self.proxies.get(&proxy.pod).is_none_or(|known| disconnected_ms < known.disconnected_ms) {
+                self.proxies.insert(proxy.pod.clone(), ProxySummary { disconnected_ms, ..proxy.clone() });
             }
         }
         self.more_proxies = self.more_proxies.saturating_add(summary.more_proxies);
@@ -106,73 +107,74 @@ impl Merged {
                 None => drop(self.traffic.insert(key, traffic.clone())),
             }
         }
-        for unread in &summary.unread {
+        for unread in &summary.invalid_objects {
             self.unread.entry(unread.subject.clone()).or_insert_with(|| unread.clone());
         }
-        for unknown in &summary.unknown {
+        for unknown in &summary.unknown_services {
             let last_ms = unknown.last_ms.saturating_add(earlier);
             let known = self.unknown.entry(unknown.service.clone());
-            let known = known.or_insert_with(|| Unknown { count: 0, last_ms, ..unknown.clone() });
+            let known =
+                known.or_insert_with(|| UnknownServiceLookup { count: 0, last_ms, ..unknown.clone() });
             known.count = known.count.saturating_add(unknown.count);
             known.last_ms = known.last_ms.min(last_ms);
         }
         self.pod_ranges.extend(&summary.pod_ranges);
     }
 
-    fn add_failure(&mut self, failure: &Failure, earlier: u64) {
+    fn add_failure(&mut self, failure: &CallFailure, earlier: u64) {
         let last_ms = failure.last_ms.saturating_add(earlier);
         let first_ms = failure.first_ms.saturating_add(earlier);
-        let Failure { service, side, cluster, reason, place, .. } = failure.clone();
-        match self.failures.entry((service, side, cluster, reason, place)) {
+        let CallFailure { service, side, cluster, reason, address, .. } = failure.clone();
+        match self.failures.entry((service, side, cluster, reason, address)) {
             Entry::Occupied(mut known) => {
                 let known = known.get_mut();
                 known.count = known.count.saturating_add(failure.count);
                 known.last_ms = known.last_ms.min(last_ms);
                 known.first_ms = known.first_ms.max(first_ms);
             }
-            Entry::Vacant(place) => {
-                place.insert(Failure { last_ms, first_ms, ..failure.clone() });
+            Entry::Vacant(address) => {
+                address.insert(CallFailure { last_ms, first_ms, ..failure.clone() });
             }
         }
     }
 
     /// Builds the summary, sorted like a single replica's.
-    fn into_summary(self) -> Summary {
-        let mut proxies: Vec<Proxy> = self.proxies.into_values().collect();
-        proxies.sort_by_key(is_well);
-        let mut failures: Vec<Failure> = self.failures.into_values().collect();
+    fn into_summary(self) -> ClusterHealthSummary {
+        let mut proxies: Vec<ProxySummary> = self.proxies.into_values().collect();
+        proxies.sort_by_key(is_healthy);
+        let mut failures: Vec<CallFailure> = self.failures.into_values().collect();
         failures.sort_by_key(|failure| Reverse(failure.count));
-        let mut traffic: Vec<Traffic> = self.traffic.into_values().collect();
+        let mut traffic: Vec<TrafficStats> = self.traffic.into_values().collect();
         traffic.sort_by_key(|traffic| (traffic.service.is_none(), Reverse(traffic.connections)));
-        Summary {
+        ClusterHealthSummary {
             proxies,
             more_proxies: self.more_proxies,
             failures,
             traffic,
-            unread: self.unread.into_values().collect(),
-            unknown: self.unknown.into_values().collect(),
+            invalid_objects: self.unread.into_values().collect(),
+            unknown_services: self.unknown.into_values().collect(),
             pod_ranges: cidr::merge(self.pod_ranges),
-            ..Summary::default()
+            ..ClusterHealthSummary::default()
         }
     }
 }
 
-fn is_well(proxy: &Proxy) -> bool {
-    proxy.lost_ms.is_none() && !proxy.behind && proxy.error.is_empty()
+fn is_healthy(proxy: &ProxySummary) -> bool {
+    proxy.disconnected_ms.is_none() && !proxy.behind && proxy.error.is_empty()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::diagnostics::summary::WAITED_US;
+    use sealane_core::diagnostics::summary::CONNECT_LATENCY_BUCKETS_US;
     use sealane_core::time::{Millis, Revision};
 
-    fn proxy(pod: &str, lost_ms: Option<u64>) -> Proxy {
-        Proxy {
+    fn proxy(pod: &str, disconnected_ms: Option<u64>) -> ProxySummary {
+        ProxySummary {
             role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
             version: String::new(),
-            lost_ms,
+            disconnected_ms,
             revision: Revision::default(),
             behind: false,
             not_after: Millis(0),
@@ -180,35 +182,49 @@ mod tests {
         }
     }
 
-    fn failure(place: &str, count: u64, last_ms: u64) -> Failure {
-        Failure {
+    fn failure(place: &str, count: u64, last_ms: u64) -> CallFailure {
+        CallFailure {
             service: ServiceKey::parse("shop/cart").unwrap(),
-            side: Side::Called,
+            side: ConnectionSide::Called,
             cluster: None,
-            reason: Reason::ApplicationRefused,
-            place: place.to_owned(),
-            said: String::new(),
+            reason: CallFailureReason::ApplicationRefused,
+            address: place.to_owned(),
+            message: String::new(),
             count,
             last_ms,
             first_ms: last_ms + 1_000,
         }
     }
 
-    fn traffic(service: Option<&str>, connections: u64) -> Traffic {
-        let mut waited = [0; WAITED_US.len() + 1];
-        waited[3] = connections;
+    fn traffic(service: Option<&str>, connections: u64) -> TrafficStats {
+        let mut connect_latency = [0; CONNECT_LATENCY_BUCKETS_US.len() + 1];
+        connect_latency[3] = connections;
         let service = service.map(|service| ServiceKey::parse(service).unwrap());
-        let (side, sent) = (Side::Calling, connections * 10);
-        Traffic { service, side, cluster: None, connections, failures: 0, sent, received: 1, waited }
+        let (side, sent) = (ConnectionSide::Calling, connections * 10);
+        TrafficStats {
+            service,
+            side,
+            cluster: None,
+            connections,
+            failures: 0,
+            sent,
+            received: 1,
+            connect_latency,
+        }
     }
 
-    fn piece(age_ms: u64, summary: Summary) -> Piece {
-        Piece { summary: Arc::new(summary), number: 1, age_ms, clock_ms: i64::try_from(age_ms).unwrap() }
+    fn piece(age_ms: u64, summary: ClusterHealthSummary) -> ReplicaSummary {
+        ReplicaSummary {
+            summary: Arc::new(summary),
+            number: 1,
+            age_ms,
+            clock_ms: i64::try_from(age_ms).unwrap(),
+        }
     }
 
     #[test]
     fn a_single_one_stays_as_it_is() {
-        let one = piece(9, Summary { more_proxies: 7, ..Summary::default() });
+        let one = piece(9, ClusterHealthSummary { more_proxies: 7, ..ClusterHealthSummary::default() });
         assert_eq!(merge(vec![one.clone()]), Some(one));
         assert_eq!(merge(Vec::new()), None);
     }
@@ -219,34 +235,36 @@ mod tests {
         let missing = fault("shop/bare", SidecarFaultKind::Missing);
         let [stale, elsewhere] =
             ["shop/stale", "shop/web"].map(|pod| fault(pod, SidecarFaultKind::Disconnected));
-        let replica = |sidecar_faults| piece(0, Summary { sidecar_faults, ..Summary::default() });
+        let replica = |sidecar_faults| {
+            piece(0, ClusterHealthSummary { sidecar_faults, ..ClusterHealthSummary::default() })
+        };
         let pieces =
             vec![replica(vec![missing.clone(), stale.clone(), elsewhere]), replica(vec![stale.clone()])];
         assert_eq!(merge(pieces).unwrap().summary.sidecar_faults, [missing, stale]);
     }
 
     #[test]
-    fn replicas_are_put_together_and_counted_once() {
-        let unread = Unread { subject: "a.yaml".to_owned(), why: "is cut off".to_owned() };
+    fn replica_summaries_are_merged_without_double_counting() {
+        let unread = InvalidObjectReport { subject: "a.yaml".to_owned(), why: "is cut off".to_owned() };
         let ranges = |range: &str| vec![range.parse::<Cidr>().unwrap()];
-        let older = Summary {
+        let older = ClusterHealthSummary {
             version: "0.1.0".to_owned(),
             proxies: vec![proxy("shop/moved", Some(500)), proxy("shop/lost", Some(70_000))],
             more_proxies: 2,
             failures: vec![failure("10.0.0.1:80", 3, 100), failure("10.0.0.2:80", 9, 0)],
             traffic: vec![traffic(Some("shop/cart"), 5), traffic(None, 100)],
-            unread: vec![unread.clone()],
+            invalid_objects: vec![unread.clone()],
             pod_ranges: ranges("10.244.0.0/24"),
-            ..Summary::default()
+            ..ClusterHealthSummary::default()
         };
-        let newer = Summary {
+        let newer = ClusterHealthSummary {
             version: "0.2.0".to_owned(),
             proxies: vec![proxy("shop/moved", None)],
             failures: vec![failure("10.0.0.1:80", 4, 700)],
             traffic: vec![traffic(Some("shop/pay"), 6), traffic(Some("shop/cart"), 2)],
-            unread: vec![unread.clone()],
+            invalid_objects: vec![unread.clone()],
             pod_ranges: ranges("10.244.1.0/24"),
-            ..Summary::default()
+            ..ClusterHealthSummary::default()
         };
         for pieces in [
             [piece(4_000, older.clone()), piece(1_000, newer.clone())],
@@ -254,33 +272,36 @@ mod tests {
         ] {
             let merged = merge(pieces.to_vec()).unwrap();
             assert_eq!((merged.age_ms, merged.clock_ms), (1_000, 1_000));
-            let both = Failure { count: 7, first_ms: 4_100, ..failure("10.0.0.1:80", 0, 700) };
-            let expected = Summary {
+            let both = CallFailure { count: 7, first_ms: 4_100, ..failure("10.0.0.1:80", 0, 700) };
+            let expected = ClusterHealthSummary {
                 version: "0.2.0".to_owned(),
                 proxies: vec![proxy("shop/lost", Some(73_000)), proxy("shop/moved", None)],
                 more_proxies: 2,
                 failures: vec![
-                    Failure { last_ms: 3_000, first_ms: 4_000, ..failure("10.0.0.2:80", 9, 0) },
+                    CallFailure { last_ms: 3_000, first_ms: 4_000, ..failure("10.0.0.2:80", 9, 0) },
                     both,
                 ],
                 traffic: vec![
-                    Traffic { received: 2, ..traffic(Some("shop/cart"), 7) },
+                    TrafficStats { received: 2, ..traffic(Some("shop/cart"), 7) },
                     traffic(Some("shop/pay"), 6),
                     traffic(None, 100),
                 ],
-                unread: vec![unread.clone()],
+                invalid_objects: vec![unread.clone()],
                 pod_ranges: ranges("10.244.0.0/23"),
-                ..Summary::default()
+                ..ClusterHealthSummary::default()
             };
             assert_eq!(*merged.summary, expected);
         }
     }
 
     #[test]
-    fn a_sidecar_that_may_be_at_another_replica_is_not_missed() {
-        let lost = Summary { proxies: vec![proxy("shop/web", Some(70_000))], ..Summary::default() };
+    fn sidecar_possibly_on_another_replica_is_not_reported_lost() {
+        let lost = ClusterHealthSummary {
+            proxies: vec![proxy("shop/web", Some(70_000))],
+            ..ClusterHealthSummary::default()
+        };
         let missed = |more_proxies| {
-            let other = Summary { more_proxies, ..Summary::default() };
+            let other = ClusterHealthSummary { more_proxies, ..ClusterHealthSummary::default() };
             merge(vec![piece(0, lost.clone()), piece(0, other)]).unwrap().summary.proxies.len()
         };
         assert_eq!([missed(0), missed(1)], [1, 0]);
@@ -288,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_fell_silent_does_not_count_beside_another() {
-        let said = |n| Summary { more_proxies: n, ..Summary::default() };
+        let said = |n| ClusterHealthSummary { more_proxies: n, ..ClusterHealthSummary::default() };
         let merged = merge(vec![piece(30_000, said(5)), piece(2_000, said(1)), piece(12_000, said(2))]);
         assert_eq!(merged.unwrap().summary.more_proxies, 3);
         let alone = merge(vec![piece(30_000, said(5))]);

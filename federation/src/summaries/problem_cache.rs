@@ -2,27 +2,27 @@
 
 mod first_seen;
 
-use super::Collected;
-use first_seen::Since;
+use super::CollectedObservations;
+use first_seen::ProblemStartTracker;
 use sealane_core::diagnostics::problem::Problem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Caches the latest diagnosis, so that concurrent requests share it.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
-    since: Mutex<Since>,
-    pub(crate) latest: tokio::sync::Mutex<Latest>,
+pub(crate) struct ProblemCache {
+    since: Mutex<ProblemStartTracker>,
+    pub(crate) latest: tokio::sync::Mutex<CachedProblems>,
 }
 
 /// The problems common to all callers, and the observations they came from.
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
-    pub(crate) from: Arc<Collected>,
+pub(crate) struct CachedProblems {
+    pub(crate) from: Arc<CollectedObservations>,
     pub(crate) problems: Vec<Problem>,
 }
 
-impl Found {
-    pub(crate) fn since(&self) -> MutexGuard<'_, Since> {
+impl ProblemCache {
+    pub(crate) fn since(&self) -> MutexGuard<'_, ProblemStartTracker> {
         self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

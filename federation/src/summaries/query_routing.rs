@@ -1,10 +1,10 @@
 //! Routes a query to any agent of the federation, through the server that the agent is connected to.
 
-use super::agent_queries::{AskError, Bounds, Part};
-use super::local_cache::Key;
-use super::{Collected, Summaries};
+use super::agent_queries::{AgentQueryError, QueryResponsePart, ResponseBudget};
+use super::local_cache::AgentConnectionKey;
+use super::{CollectedObservations, SummaryService};
 use futures::stream::{BoxStream, StreamExt};
-use sealane_core::diagnostics::summary::Summary;
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_client::ServersClient;
@@ -18,11 +18,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 /// The timeout for a whole answer, including its last part.
-const PATIENCE: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for another server to accept or reject a forwarded query.
-const PASSED: Duration = Duration::from_secs(2);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Summaries {
+impl SummaryService {
     /// Sends a query to a cluster's agent, through the server that the agent is connected to. The answer is a stream of
     /// parts. Dropping the stream cancels the query.
     ///
@@ -34,20 +34,22 @@ impl Summaries {
         &self,
         cluster: ClusterId,
         ask: Ask,
-    ) -> Result<ReceiverStream<Result<Answer, Status>>, AskError> {
-        let turn = Arc::clone(&self.0.questions).try_acquire_owned().map_err(|_| AskError::Busy)?;
+    ) -> Result<ReceiverStream<Result<Answer, Status>>, AgentQueryError> {
+        let permit = Arc::clone(&self.0.questions).try_acquire_owned().map_err(|_| AgentQueryError::Busy)?;
         let gathered = self.gathered().await;
         let holders = gathered.holders.get(&cluster).map(Vec::as_slice).unwrap_or_default();
-        let mut failed = AskError::NoAgent;
-        for server in order(holders, pod(&ask), self.0.parts.replica.id(), &gathered.collected) {
+        let mut failed = AgentQueryError::NoAgent;
+        for server in
+            candidate_servers(holders, target_pod(&ask), self.0.parts.replica.id(), &gathered.collected)
+        {
             let asked = match server == self.0.parts.replica.id() {
-                true => self.ask_here(cluster, ask.clone()).map(|parts| parts.boxed()),
-                false => self.ask_at(server, cluster, ask.clone()).await,
+                true => self.ask_local_agent(cluster, ask.clone()).map(|parts| parts.boxed()),
+                false => self.ask_via_server(server, cluster, ask.clone()).await,
             };
             match asked {
-                Ok(parts) => return Ok(pass_on(parts, PATIENCE, turn)),
-                Err(AskError::Busy) => failed = AskError::Busy,
-                Err(AskError::NoAgent) => {}
+                Ok(parts) => return Ok(relay_answer(parts, ANSWER_TIMEOUT, permit)),
+                Err(AgentQueryError::Busy) => failed = AgentQueryError::Busy,
+                Err(AgentQueryError::NoAgent) => {}
             }
         }
         Err(failed)
@@ -57,51 +59,57 @@ impl Summaries {
     ///
     /// # Errors
     /// Fails if no such agent is connected, or if it has too many queries in flight.
-    pub(crate) fn ask_here(&self, cluster: ClusterId, ask: Ask) -> Result<ReceiverStream<Part>, AskError> {
-        let to = self.connection_to(cluster, pod(&ask)).ok_or(AskError::NoAgent)?;
-        let (number, parts) = self.0.asking().ask(to, ask)?;
-        let question = Question { summaries: self.clone(), number };
-        Ok(pass_on(ReceiverStream::new(parts).boxed(), PATIENCE, question))
+    pub(crate) fn ask_local_agent(
+        &self,
+        cluster: ClusterId,
+        ask: Ask,
+    ) -> Result<ReceiverStream<QueryResponsePart>, AgentQueryError> {
+        let to = self.connection_to(cluster, target_pod(&ask)).ok_or(AgentQueryError::NoAgent)?;
+        let (number, parts) = self.0.queries().ask(to, ask)?;
+        let question = AgentQueryGuard { summaries: self.clone(), number };
+        Ok(relay_answer(ReceiverStream::new(parts).boxed(), ANSWER_TIMEOUT, question))
     }
 
-    async fn ask_at(
+    async fn ask_via_server(
         &self,
         server: ServerId,
         cluster: ClusterId,
         ask: Ask,
-    ) -> Result<BoxStream<'static, Part>, AskError> {
-        let channel = self.0.parts.peers.channel(server).map_err(|_| AskError::NoAgent)?;
+    ) -> Result<BoxStream<'static, QueryResponsePart>, AgentQueryError> {
+        let channel = self.0.parts.peers.channel(server).map_err(|_| AgentQueryError::NoAgent)?;
         let request = pb::AskAgent { cluster: cluster.0, ask: Some(ask) };
-        match timeout(PASSED, ServersClient::new(channel).ask(request)).await {
+        match timeout(FORWARD_TIMEOUT, ServersClient::new(channel).ask(request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().boxed()),
-            Ok(Err(status)) if status.code() == Code::ResourceExhausted => Err(AskError::Busy),
-            Ok(Err(_)) | Err(_) => Err(AskError::NoAgent),
+            Ok(Err(status)) if status.code() == Code::ResourceExhausted => Err(AgentQueryError::Busy),
+            Ok(Err(_)) | Err(_) => Err(AgentQueryError::NoAgent),
         }
     }
 
     /// Returns the connection of the agent replica that serves this pod's proxy, or else of any replica.
-    fn connection_to(&self, cluster: ClusterId, pod: Option<&str>) -> Option<Key> {
-        let agents = self.0.asking().agents(cluster);
-        let pieces = self.0.book().pieces(std::time::Instant::now());
-        let has = |key: &Key| pieces.iter().any(|(known, piece)| known == key && names(&piece.summary, pod));
+    fn connection_to(&self, cluster: ClusterId, pod: Option<&str>) -> Option<AgentConnectionKey> {
+        let agents = self.0.queries().agents(cluster);
+        let pieces = self.0.store().summaries(std::time::Instant::now());
+        let has = |key: &AgentConnectionKey| {
+            pieces.iter().any(|(known, piece)| known == key && has_proxy_of(&piece.summary, pod))
+        };
         agents.iter().copied().find(has).or_else(|| agents.last().copied())
     }
 }
 
 /// Guards a query sent over a local agent connection. Dropping the guard unregisters the query.
-struct Question {
-    summaries: Summaries,
+struct AgentQueryGuard {
+    summaries: SummaryService,
     number: u64,
 }
 
-impl Drop for Question {
+impl Drop for AgentQueryGuard {
     fn drop(&mut self) {
-        self.summaries.0.asking().forget(self.number);
+        self.summaries.0.queries().forget(self.number);
     }
 }
 
 /// Returns the pod whose proxy a query targets.
-fn pod(ask: &Ask) -> Option<&str> {
+fn target_pod(ask: &Ask) -> Option<&str> {
     let pod = match ask.kind.as_ref()? {
         ask::Kind::Call(call) => &call.proxy,
         ask::Kind::Logs(logs) => &logs.program,
@@ -110,39 +118,41 @@ fn pod(ask: &Ask) -> Option<&str> {
 }
 
 /// Whether the agent's summary lists a connected proxy for the pod.
-fn names(summary: &Summary, pod: Option<&str>) -> bool {
-    pod.is_some_and(|pod| summary.proxies.iter().any(|proxy| proxy.pod == pod && proxy.lost_ms.is_none()))
+fn has_proxy_of(summary: &ClusterHealthSummary, pod: Option<&str>) -> bool {
+    pod.is_some_and(|pod| {
+        summary.proxies.iter().any(|proxy| proxy.pod == pod && proxy.disconnected_ms.is_none())
+    })
 }
 
 /// Orders the servers to try: first those whose agent serves the proxy, then those with any agent of the cluster, with this
 /// server first in each group. The other servers come last, because an agent may have just connected to one. Unresponsive
 /// servers are skipped.
-fn order(
-    holders: &[(ServerId, Arc<Summary>)],
+fn candidate_servers(
+    holders: &[(ServerId, Arc<ClusterHealthSummary>)],
     pod: Option<&str>,
     me: ServerId,
-    collected: &Collected,
+    collected: &CollectedObservations,
 ) -> Vec<ServerId> {
-    let place = |id: &ServerId| {
+    let sort_key = |id: &ServerId| {
         let mut held = holders.iter().filter(|(server, _)| server == id).peekable();
         let holds = held.peek().is_some();
-        (!held.any(|(_, summary)| names(summary, pod)), !holds, *id != me, *id)
+        (!held.any(|(_, summary)| has_proxy_of(summary, pod)), !holds, *id != me, *id)
     };
-    let answering = collected.servers.keys().filter(|id| !collected.silent.contains(id));
-    let ordered: BTreeSet<_> = answering.map(place).collect();
+    let answering = collected.servers.keys().filter(|id| !collected.unresponsive.contains(id));
+    let ordered: BTreeSet<_> = answering.map(sort_key).collect();
     ordered.into_iter().map(|(.., id)| id).collect()
 }
 
 /// Relays the parts of an answer until the last part arrives, the timeout expires or the requester disconnects.
-fn pass_on(
-    mut parts: BoxStream<'static, Part>,
-    patience: Duration,
-    lasts: impl Send + 'static,
-) -> ReceiverStream<Part> {
+fn relay_answer(
+    mut parts: BoxStream<'static, QueryResponsePart>,
+    answer_timeout: Duration,
+    guard: impl Send + 'static,
+) -> ReceiverStream<QueryResponsePart> {
     let (to, passed) = mpsc::channel(1);
     tokio::spawn(async move {
-        let _ends_with_it = lasts;
-        let mut bounds = Bounds::default();
+        let _ends_with_it = guard;
+        let mut bounds = ResponseBudget::default();
         let passing = async {
             while let Some(part) = parts.next().await {
                 let part = part.and_then(|part| bounds.take(part));
@@ -155,18 +165,18 @@ fn pass_on(
         };
         let ended = tokio::select! {
             () = to.closed() => return,
-            ended = timeout(patience, passing) => ended,
+            ended = timeout(answer_timeout, passing) => ended,
         };
         let why = match ended {
             Ok(true) => return,
             Ok(false) => Status::unavailable("the answer ended early"),
             Err(_) => Status::deadline_exceeded(format!(
                 "the answer was not complete within {} s",
-                patience.as_secs()
+                answer_timeout.as_secs()
             )),
         };
         // A requester that has stopped reading does not get the error.
-        let _ = timeout(PASSED, to.send(Err(why))).await;
+        let _ = timeout(FORWARD_TIMEOUT, to.send(Err(why))).await;
     });
     ReceiverStream::new(passed)
 }
@@ -175,42 +185,51 @@ fn pass_on(
 mod tests {
     use super::*;
     use futures::stream;
-    use sealane_core::diagnostics::problem::Server;
-    use sealane_core::diagnostics::summary::{Proxy, ProxyRole};
+    use sealane_core::diagnostics::problem::ServerObservation;
+    use sealane_core::diagnostics::summary::{ProxyRole, ProxySummary};
     use sealane_core::time::{Millis, Revision};
 
-    fn with_proxy(pod: &str) -> Arc<Summary> {
-        let proxy = Proxy {
+    fn with_proxy(pod: &str) -> Arc<ClusterHealthSummary> {
+        let proxy = ProxySummary {
             role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
             version: String::new(),
-            lost_ms: None,
+            disconnected_ms: None,
             revision: Revision::default(),
             behind: false,
             not_after: Millis(0),
             error: String::new(),
         };
-        Arc::new(Summary { proxies: vec![proxy], ..Summary::default() })
+        Arc::new(ClusterHealthSummary { proxies: vec![proxy], ..ClusterHealthSummary::default() })
     }
 
     #[test]
-    fn the_server_is_asked_first_whose_agent_has_the_proxy_and_a_silent_one_never() {
-        let servers = (1..=5).map(|id| (ServerId(id), Server::default())).collect();
-        let collected = Collected { servers, silent: vec![ServerId(2)], ..Collected::default() };
+    fn prefers_server_whose_agent_has_the_proxy_and_skips_unresponsive_servers() {
+        let servers = (1..=5).map(|id| (ServerId(id), ServerObservation::default())).collect();
+        let collected = CollectedObservations {
+            servers,
+            unresponsive: vec![ServerId(2)],
+            ..CollectedObservations::default()
+        };
         let holders =
             [(2, "shop/a"), (3, "shop/b"), (5, "shop/a")].map(|(id, pod)| (ServerId(id), with_proxy(pod)));
-        let asked =
-            |pod| order(&holders, pod, ServerId(4), &collected).iter().map(|id| id.0).collect::<Vec<_>>();
+        let asked = |pod| {
+            candidate_servers(&holders, pod, ServerId(4), &collected)
+                .iter()
+                .map(|id| id.0)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(asked(Some("shop/a")), [5, 3, 4, 1]);
         assert_eq!(asked(Some("shop/b")), [3, 5, 4, 1]);
         assert_eq!(asked(None), [3, 5, 4, 1]);
     }
 
     #[tokio::test]
-    async fn an_answer_ends_with_its_last_part_and_one_that_breaks_off_says_so() {
+    async fn answer_ends_at_last_part_and_truncation_is_an_error() {
         let part = |more| Ok(Answer { more, ..Answer::default() });
-        let passed = async |parts: Vec<Part>| {
-            let all: Vec<Part> = pass_on(stream::iter(parts).boxed(), PATIENCE, ()).collect().await;
+        let passed = async |parts: Vec<QueryResponsePart>| {
+            let all: Vec<QueryResponsePart> =
+                relay_answer(stream::iter(parts).boxed(), ANSWER_TIMEOUT, ()).collect().await;
             all.into_iter()
                 .map(|part| part.map(|part| part.more).map_err(|status| status.code()))
                 .collect::<Vec<_>>()
@@ -222,8 +241,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_answer_in_time_is_not_waited_for() {
-        let mut parts = pass_on(stream::pending().boxed(), Duration::ZERO, ());
+    async fn slow_answer_times_out() {
+        let mut parts = relay_answer(stream::pending().boxed(), Duration::ZERO, ());
         assert_eq!(parts.next().await.unwrap().unwrap_err().code(), Code::DeadlineExceeded);
         assert!(parts.next().await.is_none());
     }

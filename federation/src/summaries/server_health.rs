@@ -1,7 +1,7 @@
 //! A server's report on its own health.
 
-use crate::identity::pki::Pki;
-use sealane_core::diagnostics::problem::Health;
+use crate::identity::pki::ServerPki;
+use sealane_core::diagnostics::problem::ServerHealthReport;
 use sealane_core::time::Millis;
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;
@@ -13,37 +13,37 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Timeout for reading the disk usage. A hanging disk must not block responses.
-const LOOK: Duration = Duration::from_millis(100);
+const STATVFS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How far one clock is ahead of another, in milliseconds.
-pub(super) fn ahead(clock: Millis, of: Millis) -> i64 {
+pub(super) fn clock_offset_ms(clock: Millis, of: Millis) -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     signed(clock.since(of)) - signed(of.since(clock))
 }
 
 /// Builds this server's health report.
-pub(super) fn own(
+pub(super) fn local_health(
     raft: &RaftStatus,
-    pki: &Pki,
+    pki: &ServerPki,
     clock_ms: Option<i64>,
-    disk: Space,
-    pages_closed: Option<String>,
-) -> Health {
-    Health {
+    disk: DiskSpace,
+    ui_error: Option<String>,
+) -> ServerHealthReport {
+    ServerHealthReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         clock_ms,
         disk_free: disk.free,
         disk_size: disk.size,
-        disk_full: raft.full.clone(),
+        disk_full: raft.disk_full.clone(),
         certificate: pki.identity.current().not_after,
         issuer: pki.issuer.not_after(),
         stalled: raft.is_stalled(),
         certificate_ttl_ms: clock::millis(pki.ttl),
-        pages_closed,
+        ui_error,
     }
 }
 
-pub(super) fn to_wire(health: Health) -> pb::ServerHealth {
+pub(super) fn to_wire(health: ServerHealthReport) -> pb::ServerHealth {
     pb::ServerHealth {
         version: health.version,
         clock_ms: health.clock_ms,
@@ -54,12 +54,12 @@ pub(super) fn to_wire(health: Health) -> pb::ServerHealth {
         issuer_not_after_ms: health.issuer.0,
         stalled: health.stalled,
         certificate_ttl_ms: health.certificate_ttl_ms,
-        pages_closed: health.pages_closed.unwrap_or_default(),
+        pages_closed: health.ui_error.unwrap_or_default(),
     }
 }
 
-pub(super) fn from_wire(health: pb::ServerHealth) -> Health {
-    Health {
+pub(super) fn from_wire(health: pb::ServerHealth) -> ServerHealthReport {
+    ServerHealthReport {
         version: health.version,
         clock_ms: health.clock_ms,
         disk_free: health.disk_free,
@@ -69,13 +69,13 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> Health {
         issuer: Millis(health.issuer_not_after_ms),
         stalled: health.stalled,
         certificate_ttl_ms: health.certificate_ttl_ms,
-        pages_closed: Some(health.pages_closed).filter(|why| !why.is_empty()),
+        ui_error: Some(health.pages_closed).filter(|why| !why.is_empty()),
     }
 }
 
 /// Disk space in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Space {
+pub(super) struct DiskSpace {
     /// The space available to this process.
     free: u64,
     /// The total size.
@@ -84,46 +84,50 @@ pub(super) struct Space {
 
 /// Polls the usage of the log's disk, on one thread at a time.
 #[derive(Debug, Clone)]
-pub(super) struct Disk(Arc<Looked>);
+pub(super) struct DiskMonitor(Arc<DiskMonitorState>);
 
 #[derive(Debug)]
-struct Looked {
+struct DiskMonitorState {
     path: PathBuf,
-    last: Mutex<Space>,
-    looking: AtomicBool,
+    last: Mutex<DiskSpace>,
+    polling: AtomicBool,
 }
 
-impl Disk {
+impl DiskMonitor {
     /// Monitors the disk that holds `path`.
     pub(super) fn of(path: PathBuf) -> Self {
-        Disk(Arc::new(Looked { path, last: Mutex::default(), looking: AtomicBool::new(false) }))
+        DiskMonitor(Arc::new(DiskMonitorState {
+            path,
+            last: Mutex::default(),
+            polling: AtomicBool::new(false),
+        }))
     }
 
     /// The current disk space, or the last known value if the poll is slow.
-    pub(super) async fn space(&self) -> Space {
-        if !self.0.looking.swap(true, Ordering::AcqRel) {
+    pub(super) async fn space(&self) -> DiskSpace {
+        if !self.0.polling.swap(true, Ordering::AcqRel) {
             let disk = self.0.clone();
-            let look = tokio::task::spawn_blocking(move || disk.look());
+            let poll = tokio::task::spawn_blocking(move || disk.poll());
             // After a timeout the poll continues, and its result serves the next caller.
-            let _ = timeout(LOOK, look).await;
+            let _ = timeout(STATVFS_TIMEOUT, poll).await;
         }
         *self.0.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Looked {
-    fn look(&self) {
+impl DiskMonitorState {
+    fn poll(&self) {
         match rustix::fs::statvfs(&self.path) {
             Ok(found) => {
                 let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-                let space = Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) };
+                let space = DiskSpace { free: bytes(found.f_bavail), size: bytes(found.f_blocks) };
                 *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
             }
             Err(error) => {
                 tracing::warn!(path = %self.path.display(), %error, "cannot read the disk usage");
             }
         }
-        self.looking.store(false, Ordering::Release);
+        self.polling.store(false, Ordering::Release);
     }
 }
 
@@ -133,14 +137,14 @@ mod tests {
 
     #[test]
     fn a_difference_of_clocks_has_a_sign() {
-        assert_eq!(ahead(Millis(5_000), Millis(3_000)), 2_000);
-        assert_eq!(ahead(Millis(3_000), Millis(5_000)), -2_000);
-        assert_eq!(ahead(Millis(u64::MAX), Millis(0)), i64::MAX);
+        assert_eq!(clock_offset_ms(Millis(5_000), Millis(3_000)), 2_000);
+        assert_eq!(clock_offset_ms(Millis(3_000), Millis(5_000)), -2_000);
+        assert_eq!(clock_offset_ms(Millis(u64::MAX), Millis(0)), i64::MAX);
     }
 
     #[test]
-    fn what_a_server_says_of_itself_arrives_whole() {
-        let health = Health {
+    fn server_health_round_trips() {
+        let health = ServerHealthReport {
             version: "1.2.3".to_owned(),
             clock_ms: Some(-7),
             disk_free: 1,
@@ -150,18 +154,18 @@ mod tests {
             issuer: Millis(4),
             stalled: true,
             certificate_ttl_ms: 5,
-            pages_closed: Some("no key".to_owned()),
+            ui_error: Some("no key".to_owned()),
         };
         assert_eq!(from_wire(to_wire(health.clone())), health);
-        let well = Health { disk_full: None, pages_closed: None, ..health };
+        let well = ServerHealthReport { disk_full: None, ui_error: None, ..health };
         assert_eq!(from_wire(to_wire(well.clone())), well);
     }
 
     #[tokio::test]
     async fn a_disk_has_a_size_and_one_that_is_not_there_has_none() {
         let dir = tempfile::tempdir().unwrap();
-        let space = Disk::of(dir.path().to_owned()).space().await;
+        let space = DiskMonitor::of(dir.path().to_owned()).space().await;
         assert!(space.size > 0 && space.free <= space.size, "{space:?}");
-        assert_eq!(Disk::of(dir.path().join("none")).space().await, Space::default());
+        assert_eq!(DiskMonitor::of(dir.path().join("none")).space().await, DiskSpace::default());
     }
 }

@@ -1,29 +1,29 @@
 //! Tracks which view revisions were sent to agents, and for how long they have been unapplied. Pure: the caller passes the
 //! time.
 
-use super::local_cache::Key;
+use super::local_cache::AgentConnectionKey;
 use sealane_core::identity::ClusterId;
 use sealane_core::time::Revision;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// Revisions sent within this window share one entry.
-const TOGETHER: Duration = Duration::from_secs(1);
+const COALESCE_WINDOW: Duration = Duration::from_secs(1);
 /// The maximum number of entries per connection. Beyond it, the oldest entries stay and the last entry takes the newest
 /// revision.
-const MOST: usize = 60;
+const MAX_ENTRIES_PER_CONNECTION: usize = 60;
 
 /// Sent revisions with their send times, by connection, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Sent(BTreeMap<Key, VecDeque<(Revision, Instant)>>);
+pub(super) struct SentRevisionTracker(BTreeMap<AgentConnectionKey, VecDeque<(Revision, Instant)>>);
 
-impl Sent {
+impl SentRevisionTracker {
     /// Records that everything up to `revision` was sent over a connection.
-    pub(super) fn put(&mut self, now: Instant, key: Key, revision: Revision) {
+    pub(super) fn record(&mut self, now: Instant, key: AgentConnectionKey, revision: Revision) {
         let sent = self.0.entry(key).or_default();
-        let is_full = sent.len() >= MOST;
+        let is_full = sent.len() >= MAX_ENTRIES_PER_CONNECTION;
         if let Some((last, at)) = sent.back_mut()
-            && (is_full || now.saturating_duration_since(*at) < TOGETHER)
+            && (is_full || now.saturating_duration_since(*at) < COALESCE_WINDOW)
         {
             *last = revision;
             return;
@@ -31,13 +31,13 @@ impl Sent {
         sent.push_back((revision, now));
     }
 
-    pub(super) fn gone(&mut self, key: Key) {
+    pub(super) fn remove_connection(&mut self, key: AgentConnectionKey) {
         self.0.remove(&key);
     }
 
     /// Returns since when each cluster has had unapplied revisions, given the revisions that the agents report as applied.
     /// Only one replica of an agent reports this, possibly to another server, and its report counts for all replicas.
-    pub(super) fn behind(
+    pub(super) fn lagging_since(
         &mut self,
         applied: impl Fn(ClusterId) -> Option<Revision>,
     ) -> BTreeMap<ClusterId, Instant> {
@@ -67,31 +67,31 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_behind_since_it_was_sent_what_it_has_not_applied() {
-        let (start, mut sent) = (Instant::now(), Sent::default());
+    fn lag_starts_when_the_first_unapplied_revision_was_sent() {
+        let (start, mut sent) = (Instant::now(), SentRevisionTracker::default());
         let at = |s: u64| start + Duration::from_secs(s);
         for n in 0..10 {
-            sent.put(at(n), (EAST, 1), revision(n));
+            sent.record(at(n), (EAST, 1), revision(n));
         }
-        assert_eq!(sent.behind(|_| None), BTreeMap::new(), "nobody says what it applied");
-        assert_eq!(sent.behind(|_| Some(revision(4))), BTreeMap::from([(EAST, at(5))]));
+        assert_eq!(sent.lagging_since(|_| None), BTreeMap::new(), "nobody says what it applied");
+        assert_eq!(sent.lagging_since(|_| Some(revision(4))), BTreeMap::from([(EAST, at(5))]));
         // A second replica connects later and receives the whole view.
-        sent.put(at(20), (EAST, 2), revision(9));
-        assert_eq!(sent.behind(|_| Some(revision(4))), BTreeMap::from([(EAST, at(20))]));
-        assert_eq!(sent.behind(|_| Some(revision(9))), BTreeMap::new());
-        sent.gone((EAST, 1));
-        sent.gone((EAST, 2));
+        sent.record(at(20), (EAST, 2), revision(9));
+        assert_eq!(sent.lagging_since(|_| Some(revision(4))), BTreeMap::from([(EAST, at(20))]));
+        assert_eq!(sent.lagging_since(|_| Some(revision(9))), BTreeMap::new());
+        sent.remove_connection((EAST, 1));
+        sent.remove_connection((EAST, 2));
         assert!(sent.0.is_empty());
     }
 
     #[test]
-    fn who_never_applies_anything_takes_little_memory_and_keeps_its_oldest_time() {
-        let (start, mut sent) = (Instant::now(), Sent::default());
+    fn stuck_agent_uses_bounded_memory_and_keeps_oldest_send_time() {
+        let (start, mut sent) = (Instant::now(), SentRevisionTracker::default());
         for n in 0..1_000 {
-            sent.put(start + Duration::from_secs(n), (EAST, 1), revision(n + 1));
+            sent.record(start + Duration::from_secs(n), (EAST, 1), revision(n + 1));
         }
-        assert_eq!(sent.0[&(EAST, 1)].len(), MOST);
-        assert_eq!(sent.behind(|_| Some(revision(0))), BTreeMap::from([(EAST, start)]));
-        assert_eq!(sent.behind(|_| Some(revision(1_000))), BTreeMap::new());
+        assert_eq!(sent.0[&(EAST, 1)].len(), MAX_ENTRIES_PER_CONNECTION);
+        assert_eq!(sent.lagging_since(|_| Some(revision(0))), BTreeMap::from([(EAST, start)]));
+        assert_eq!(sent.lagging_since(|_| Some(revision(1_000))), BTreeMap::new());
     }
 }

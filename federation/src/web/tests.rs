@@ -1,6 +1,6 @@
 //! Tests authentication on the web listener, with a stub router behind it.
 
-use super::auth::Closed;
+use super::auth::WebAuthRejection;
 use super::*;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
@@ -18,8 +18,8 @@ use tower::ServiceExt;
 
 const ISSUER: &str = "https://id.example.org";
 
-fn config() -> Config {
-    Config {
+fn config() -> WebListenerConfig {
+    WebListenerConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
         certificate: PathBuf::from("tls.crt"),
         key: PathBuf::from("tls.key"),
@@ -33,21 +33,24 @@ fn config() -> Config {
 }
 
 /// A test issuer, and an authenticator that knows its key.
-struct Bench {
+struct WebAuthFixture {
     pair: EcdsaKeyPair,
-    door: Arc<Door>,
+    authenticator: Arc<WebAuthenticator>,
 }
 
-impl Bench {
+impl WebAuthFixture {
     fn new() -> Self {
         let (by, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let made = EcdsaKeyPair::generate_pkcs8(by, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(by, made.as_ref(), &random).unwrap();
         let key = pair.public_key().as_ref().to_vec();
         let key = IssuerKey { kid: None, algorithm: SignatureAlgorithm::Es256, key };
-        let source = Source { url: ISSUER.to_owned(), authorities: Vec::new() };
-        let issuers = Issuers::knowing(source.clone(), vec![key]);
-        Bench { pair, door: Arc::new(Door { config: config(), issuers, source }) }
+        let source = JwksSource { url: ISSUER.to_owned(), authorities: Vec::new() };
+        let issuers = JwksCache::with_keys(source.clone(), vec![key]);
+        WebAuthFixture {
+            pair,
+            authenticator: Arc::new(WebAuthenticator { config: config(), issuers, source }),
+        }
     }
 
     fn token(&self, groups: &Value, audience: &str) -> String {
@@ -65,9 +68,10 @@ impl Bench {
         format!("{signed}.{}", BASE64URL_NOPAD.encode(signature.as_ref()))
     }
 
-    async fn ask(&self, method: &str, path: &str, token: Option<&str>) -> (StatusCode, String) {
+    async fn request(&self, method: &str, path: &str, token: Option<&str>) -> (StatusCode, String) {
         let pages: Router = Router::new().fallback(get(|| async { "reached" }).post(|| async { "written" }));
-        let router = pages.layer(middleware::from_fn_with_state(Arc::clone(&self.door), auth::admit));
+        let router =
+            pages.layer(middleware::from_fn_with_state(Arc::clone(&self.authenticator), auth::admit));
         let mut request = Request::builder().method(method).uri(path);
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
@@ -80,8 +84,8 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn only_reads_with_a_token_of_a_group_that_may_get_in() {
-    let bench = Bench::new();
+async fn admits_only_reads_with_a_token_of_an_allowed_group() {
+    let bench = WebAuthFixture::new();
     let (dev, ops) = (bench.token(&json!(["dev"]), "sealane"), bench.token(&json!("ops"), "sealane"));
     let cases = [
         ("GET", "/ui/", Some(&dev), 200),
@@ -93,35 +97,35 @@ async fn only_reads_with_a_token_of_a_group_that_may_get_in() {
         ("GET", "/readyz", None, 200),
     ];
     for (method, path, token, expected) in cases {
-        let (status, text) = bench.ask(method, path, token.map(String::as_str)).await;
+        let (status, text) = bench.request(method, path, token.map(String::as_str)).await;
         assert_eq!(status.as_u16(), expected, "{method} {path}: {text}");
     }
-    let (status, text) = bench.ask("GET", "/ui/", Some(&bench.token(&json!([]), "sealane"))).await;
+    let (status, text) = bench.request("GET", "/ui/", Some(&bench.token(&json!([]), "sealane"))).await;
     assert_eq!(status, StatusCode::FORBIDDEN);
     assert!(text.starts_with("ada\\u001b[2J is in no group"), "{text}");
-    let (status, text) = bench.ask("GET", "/ui/", Some(&bench.token(&json!(["dev"]), "other"))).await;
+    let (status, text) = bench.request("GET", "/ui/", Some(&bench.token(&json!(["dev"]), "other"))).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED);
     assert!(text.contains("audience"), "{text}");
-    assert_eq!(bench.ask("GET", "/ui/", Some("a.b.c")).await.0, StatusCode::UNAUTHORIZED);
+    assert_eq!(bench.request("GET", "/ui/", Some("a.b.c")).await.0, StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
 async fn a_token_with_200_groups_is_accepted() {
-    let bench = Bench::new();
+    let bench = WebAuthFixture::new();
     let object_ids: Vec<String> = (0..199).map(|n| format!("{n:08x}-170e-4a14-91b3-4b78e0739963")).collect();
     let names = object_ids.iter().map(|id| format!("corp.example.org\\{id}-{id}")).collect();
     for mut groups in [object_ids, names] {
         groups.push("dev".to_owned());
         let token = bench.token(&json!(groups), "sealane");
-        assert_eq!(bench.ask("GET", "/ui/", Some(&token)).await, (StatusCode::OK, "reached".to_owned()));
+        assert_eq!(bench.request("GET", "/ui/", Some(&token)).await, (StatusCode::OK, "reached".to_owned()));
     }
 }
 
 #[tokio::test]
-async fn groups_overage_is_named_with_the_way_out() {
-    let bench = Bench::new();
+async fn groups_overage_error_names_the_fix() {
+    let bench = WebAuthFixture::new();
     let ask =
-        async |claims: Value| bench.ask("GET", "/ui/", Some(&bench.token_with(&claims, "sealane"))).await;
+        async |claims: Value| bench.request("GET", "/ui/", Some(&bench.token_with(&claims, "sealane"))).await;
     for overage in [json!({"_claim_names": {"groups": "src1"}}), json!({"hasgroups": true})] {
         let (status, text) = ask(overage).await;
         assert_eq!(status, StatusCode::FORBIDDEN);
@@ -132,32 +136,33 @@ async fn groups_overage_is_named_with_the_way_out() {
 }
 
 #[tokio::test]
-async fn without_a_token_people_are_told_how_to_show_one() {
-    let Closed(status, said) = Bench::new().door.recognize(None).await.unwrap_err();
+async fn missing_token_error_names_the_header() {
+    let WebAuthRejection(status, said) =
+        WebAuthFixture::new().authenticator.authenticate(None).await.unwrap_err();
     assert_eq!(status, StatusCode::UNAUTHORIZED);
     assert!(said.contains("Authorization: Bearer"), "{said}");
 }
 
 #[test]
-fn a_listener_that_nobody_could_use_is_refused() {
-    assert_eq!(config().flaw(), None);
+fn unusable_listener_config_is_rejected() {
+    assert_eq!(config().validation_error(), None);
     let flaws = [
-        Config { issuer: "http://id.example.org".to_owned(), ..config() },
-        Config { audience: String::new(), ..config() },
-        Config { readers: Vec::new(), administrators: vec![String::new()], ..config() },
+        WebListenerConfig { issuer: "http://id.example.org".to_owned(), ..config() },
+        WebListenerConfig { audience: String::new(), ..config() },
+        WebListenerConfig { readers: Vec::new(), administrators: vec![String::new()], ..config() },
     ];
     for flawed in flaws {
-        assert!(flawed.flaw().is_some(), "{flawed:?}");
+        assert!(flawed.validation_error().is_some(), "{flawed:?}");
     }
 }
 
 #[tokio::test]
-async fn a_bad_certificate_keeps_the_pages_closed_and_not_the_server() {
+async fn bad_certificate_closes_the_listener_but_not_the_server() {
     let dir = tempfile::tempdir().unwrap();
     let (certificate, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
-    let config = Config { certificate: certificate.clone(), key: key.clone(), ..config() };
+    let config = WebListenerConfig { certificate: certificate.clone(), key: key.clone(), ..config() };
     let stop = CancellationToken::new();
-    let open = || open(config.clone(), Issuers::default(), Router::new(), &stop).unwrap();
+    let open = || open(config.clone(), JwksCache::default(), Router::new(), &stop).unwrap();
     let web = open();
     assert_eq!(web.address(), None);
     let (to, mut told) = watch::channel(None);

@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{Extensions, Request, StatusCode};
 use sealane_api::{ApiError, Clusters, Services, Traffic};
-use sealane_core::text::visible;
+use sealane_core::text::escape_control;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -19,40 +19,41 @@ use tokio::time::sleep;
 use tower::ServiceExt;
 
 /// How long a cached response is reused, so that a hundred open browsers cost as much as one.
-const KEPT: Duration = Duration::from_secs(1);
+const RESPONSE_CACHE_TTL: Duration = Duration::from_secs(1);
 /// An unused response is evicted after this time, because responses of a large federation take much memory.
-const UNUSED: Duration = Duration::from_secs(60);
+const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an API response used for a page.
-const MOST: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// The state shared by all pages: the API router and the response caches.
 #[derive(Clone)]
-pub(super) struct Pages(Arc<Shared>);
+pub(super) struct UiState(Arc<UiStateInner>);
 
-struct Shared {
+struct UiStateInner {
     api: Router,
-    clusters: Kept<Clusters>,
-    services: Kept<Services>,
-    traffic: Kept<Traffic>,
+    clusters: ResponseCache<Clusters>,
+    services: ResponseCache<Services>,
+    traffic: ResponseCache<Traffic>,
 }
 
-impl Pages {
+impl UiState {
     pub(super) fn new(api: Router) -> Self {
-        let (clusters, services, traffic) = (Kept::default(), Kept::default(), Kept::default());
-        Pages(Arc::new(Shared { api, clusters, services, traffic }))
+        let (clusters, services, traffic) =
+            (ResponseCache::default(), ResponseCache::default(), ResponseCache::default());
+        UiState(Arc::new(UiStateInner { api, clusters, services, traffic }))
     }
 }
 
 /// The error of a failed API call or page, with its HTTP status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct PageError {
     pub(super) status: StatusCode,
     pub(super) message: String,
 }
 
-impl Refusal {
+impl PageError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Refusal { status, message: message.into() }
+        PageError { status, message: message.into() }
     }
 }
 
@@ -61,102 +62,105 @@ impl Refusal {
 pub(super) struct CallerIdentity(pub(super) Extensions);
 
 /// A status API client that uses the credentials of the page request.
-pub(super) struct Asking {
-    pages: Pages,
-    who: Extensions,
+pub(super) struct PageApiClient {
+    pages: UiState,
+    credentials: Extensions,
 }
 
-impl FromRequestParts<Pages> for Asking {
+impl FromRequestParts<UiState> for PageApiClient {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, pages: &Pages) -> Result<Self, Infallible> {
-        let who =
+    async fn from_request_parts(parts: &mut Parts, pages: &UiState) -> Result<Self, Infallible> {
+        let credentials =
             parts.extensions.get::<CallerIdentity>().map(|identity| identity.0.clone()).unwrap_or_default();
-        Ok(Asking { pages: pages.clone(), who })
+        Ok(PageApiClient { pages: pages.clone(), credentials })
     }
 }
 
-impl Asking {
+impl PageApiClient {
     /// Sends a GET request for a path under /api/v1 and parses the response.
-    pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(&self, path: &str) -> Result<T, Refusal> {
+    pub(super) async fn fetch<T: DeserializeOwned + Send + 'static>(
+        &self,
+        path: &str,
+    ) -> Result<T, PageError> {
         let request = Request::get(format!("/api/v1/{path}")).body(Body::empty());
         let mut request =
-            request.map_err(|error| Refusal::new(StatusCode::BAD_REQUEST, error.to_string()))?;
-        *request.extensions_mut() = self.who.clone();
+            request.map_err(|error| PageError::new(StatusCode::BAD_REQUEST, error.to_string()))?;
+        *request.extensions_mut() = self.credentials.clone();
         // The router is infallible.
         let Ok(response) = self.pages.0.api.clone().oneshot(request).await;
         let status = response.status();
-        let body = to_bytes(response.into_body(), MOST).await;
-        let body = body.map_err(|error| defect(&error))?;
+        let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await;
+        let body = body.map_err(|error| internal_error(&error))?;
         // Parsing a large response is slow and must not delay the streams.
-        let read = tokio::task::spawn_blocking(move || read(status, &body)).await;
-        read.map_err(|error| defect(&error))?
+        let read = tokio::task::spawn_blocking(move || parse_response(status, &body)).await;
+        read.map_err(|error| internal_error(&error))?
     }
 
     /// Returns all clusters, from the cache if it is fresh.
-    pub(super) async fn clusters(&self) -> Result<Arc<Clusters>, Refusal> {
+    pub(super) async fn clusters(&self) -> Result<Arc<Clusters>, PageError> {
         self.pages.0.clusters.get(self, "clusters").await
     }
 
     /// Returns all services, from the cache if it is fresh.
-    pub(super) async fn services(&self) -> Result<Arc<Services>, Refusal> {
+    pub(super) async fn services(&self) -> Result<Arc<Services>, PageError> {
         self.pages.0.services.get(self, "services").await
     }
 
     /// Returns the traffic between clusters, from the cache if it is fresh.
-    pub(super) async fn traffic(&self) -> Result<Arc<Traffic>, Refusal> {
+    pub(super) async fn traffic(&self) -> Result<Arc<Traffic>, PageError> {
         self.pages.0.traffic.get(self, "traffic").await
     }
 }
 
-fn defect(error: &dyn std::error::Error) -> Refusal {
+fn internal_error(error: &dyn std::error::Error) -> PageError {
     tracing::error!(%error, "cannot parse an API response for a page");
-    Refusal::new(
+    PageError::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "the server could not render this page: see the server log",
     )
 }
 
 /// Caches an API response that is the same for all authorized readers.
-struct Kept<T>(Arc<Mutex<Given<T>>>);
+struct ResponseCache<T>(Arc<Mutex<ResponseCacheSlot<T>>>);
 
 /// The last response and the time it was fetched.
-type Given<T> = Option<(Instant, Answer<T>)>;
-type Answer<T> = Result<Arc<T>, Refusal>;
+type ResponseCacheSlot<T> = Option<(Instant, CachedResponse<T>)>;
+type CachedResponse<T> = Result<Arc<T>, PageError>;
 
-impl<T> Default for Kept<T> {
+impl<T> Default for ResponseCache<T> {
     fn default() -> Self {
-        Kept(Arc::new(Mutex::new(None)))
+        ResponseCache(Arc::new(Mutex::new(None)))
     }
 }
 
-impl<T: DeserializeOwned + Send + Sync + 'static> Kept<T> {
+impl<T: DeserializeOwned + Send + Sync + 'static> ResponseCache<T> {
     /// Returns the cached response or fetches it. Concurrent callers share one fetch. Errors are cached too.
-    async fn get(&self, asking: &Asking, path: &str) -> Answer<T> {
-        let mut kept = self.0.lock().await;
-        if let Some((at, answer)) = kept.as_ref()
-            && at.elapsed() < KEPT
+    async fn get(&self, client: &PageApiClient, path: &str) -> CachedResponse<T> {
+        let mut cache = self.0.lock().await;
+        if let Some((at, answer)) = cache.as_ref()
+            && at.elapsed() < RESPONSE_CACHE_TTL
         {
             return answer.clone();
         }
-        let answer = asking.ask::<T>(path).await.map(Arc::new);
-        if kept.replace((Instant::now(), answer.clone())).is_none() {
-            tokio::spawn(forget(Arc::downgrade(&self.0)));
+        let answer = client.fetch::<T>(path).await.map(Arc::new);
+        if cache.replace((Instant::now(), answer.clone())).is_none() {
+            tokio::spawn(evict_when_idle(Arc::downgrade(&self.0)));
         }
         answer
     }
 }
 
 /// Evicts the cached response once it has been unused for `CACHE_IDLE_TIMEOUT`.
-async fn forget<T>(kept: Weak<Mutex<Given<T>>>) {
-    let mut wait = UNUSED;
+async fn evict_when_idle<T>(cache: Weak<Mutex<ResponseCacheSlot<T>>>) {
+    let mut wait = CACHE_IDLE_TIMEOUT;
     loop {
         sleep(wait).await;
-        let Some(kept) = kept.upgrade() else { return };
-        let mut given = kept.lock().await;
-        let more = given.as_ref().and_then(|(at, _)| left(at.elapsed()));
+        let Some(cache) = cache.upgrade() else { return };
+        let mut slot = cache.lock().await;
+        let more = slot.as_ref().and_then(|(at, _)| time_until_eviction(at.elapsed()));
         let Some(more) = more else {
-            *given = None;
+            *slot = None;
             return;
         };
         wait = more;
@@ -164,23 +168,23 @@ async fn forget<T>(kept: Weak<Mutex<Given<T>>>) {
 }
 
 /// Returns the time until a response of this age is evicted, or `None` if it is due.
-fn left(age: Duration) -> Option<Duration> {
-    UNUSED.checked_sub(age).filter(|left| !left.is_zero())
+fn time_until_eviction(age: Duration) -> Option<Duration> {
+    CACHE_IDLE_TIMEOUT.checked_sub(age).filter(|left| !left.is_zero())
 }
 
 /// Parses an API response and escapes the control characters in it.
-pub(super) fn read<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, Refusal> {
-    let text = shown(&visible(String::from_utf8_lossy(body).into_owned()));
+pub(super) fn parse_response<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, PageError> {
+    let text = escape_json_controls(&escape_control(String::from_utf8_lossy(body).into_owned()));
     if !status.is_success() {
-        let said = serde_json::from_str::<ApiError>(&text).map(|error| error.message);
-        return Err(Refusal::new(status, said.unwrap_or_else(|_| format!("the API returned {status}"))));
+        let message = serde_json::from_str::<ApiError>(&text).map(|error| error.message);
+        return Err(PageError::new(status, message.unwrap_or_else(|_| format!("the API returned {status}"))));
     }
-    serde_json::from_str(&text).map_err(|error| defect(&error))
+    serde_json::from_str(&text).map_err(|error| internal_error(&error))
 }
 
 /// Turns each escape sequence of a JSON text into literal text, except those for quotes, backslashes, slashes and newlines.
 /// The other escapes are terminal control characters and characters that change the text direction.
-fn shown(json: &str) -> String {
+fn escape_json_controls(json: &str) -> String {
     let mut out = String::with_capacity(json.len() + 16);
     let mut rest = json;
     while let Some(at) = rest.find('\\') {
@@ -204,29 +208,32 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_answer_is_forgotten_a_minute_after_the_last_page_that_needed_it() {
+    fn cached_response_is_evicted_a_minute_after_last_use() {
         let ages = [0, 59, 60, 3_600].map(Duration::from_secs);
-        assert_eq!(ages.map(left), [Some(UNUSED), Some(Duration::from_secs(1)), None, None]);
+        assert_eq!(
+            ages.map(time_until_eviction),
+            [Some(CACHE_IDLE_TIMEOUT), Some(Duration::from_secs(1)), None, None]
+        );
     }
 
     #[tokio::test]
-    async fn whoever_asks_for_an_answer_sees_to_it_that_it_is_forgotten() {
+    async fn fetching_a_response_schedules_its_eviction() {
         let api = Router::new().fallback(|| async { "[7]" });
-        let asking = Asking { pages: Pages::new(api), who: Extensions::new() };
-        let kept = Kept::<Vec<u8>>::default();
-        assert_eq!(kept.get(&asking, "numbers").await, Ok(Arc::new(vec![7])));
-        assert_eq!(Arc::weak_count(&kept.0), 1);
-        kept.0.lock().await.as_mut().unwrap().0 -= KEPT;
-        assert_eq!(kept.get(&asking, "numbers").await, Ok(Arc::new(vec![7])));
-        assert_eq!(Arc::weak_count(&kept.0), 1, "once is enough");
+        let client = PageApiClient { pages: UiState::new(api), credentials: Extensions::new() };
+        let cache = ResponseCache::<Vec<u8>>::default();
+        assert_eq!(cache.get(&client, "numbers").await, Ok(Arc::new(vec![7])));
+        assert_eq!(Arc::weak_count(&cache.0), 1);
+        cache.0.lock().await.as_mut().unwrap().0 -= RESPONSE_CACHE_TTL;
+        assert_eq!(cache.get(&client, "numbers").await, Ok(Arc::new(vec![7])));
+        assert_eq!(Arc::weak_count(&cache.0), 1, "once is enough");
     }
 
     #[test]
-    fn what_an_answer_says_is_seen_and_obeyed_by_nobody() {
-        let said = "a\u{1b}[2J\u{7f} \u{202e}b\r\t\"\\u0041\n/é🚢";
-        let body = json!({"code": "not_found", "message": said}).to_string();
-        let refusal = read::<Services>(StatusCode::NOT_FOUND, body.as_bytes()).unwrap_err();
+    fn control_characters_in_responses_are_escaped() {
+        let message = "a\u{1b}[2J\u{7f} \u{202e}b\r\t\"\\u0041\n/é🚢";
+        let body = json!({"code": "not_found", "message": message}).to_string();
+        let refusal = parse_response::<Services>(StatusCode::NOT_FOUND, body.as_bytes()).unwrap_err();
         let seen = "a\\u001b[2J\\u007f \\u202eb\\r\\t\"\\u0041\n/é🚢";
-        assert_eq!(refusal, Refusal::new(StatusCode::NOT_FOUND, seen));
+        assert_eq!(refusal, PageError::new(StatusCode::NOT_FOUND, seen));
     }
 }

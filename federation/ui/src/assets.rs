@@ -1,7 +1,7 @@
 //! Static assets: stylesheet, script and icon. They are embedded in the binary and served under their content hash, so
 //! browsers fetch each once.
 
-use super::api_client::Pages;
+use super::api_client::UiState;
 use axum::Router;
 use axum::extract::RawQuery;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -10,29 +10,29 @@ use axum::routing::get;
 use std::fmt::Write;
 use std::sync::LazyLock;
 
-pub(super) static STYLE: Asset = Asset {
+pub(super) static STYLESHEET: StaticAsset = StaticAsset {
     path: "/ui/sealane.css",
-    kind: "text/css; charset=utf-8",
+    content_type: "text/css; charset=utf-8",
     text: include_str!("sealane.css"),
     hash: LazyLock::new(|| hash(include_str!("sealane.css"))),
 };
-pub(super) static SCRIPT: Asset = Asset {
+pub(super) static SCRIPT: StaticAsset = StaticAsset {
     path: "/ui/sealane.js",
-    kind: "text/javascript; charset=utf-8",
+    content_type: "text/javascript; charset=utf-8",
     text: include_str!("sealane.js"),
     hash: LazyLock::new(|| hash(include_str!("sealane.js"))),
 };
-pub(super) static ICON: Asset = Asset {
+pub(super) static ICON: StaticAsset = StaticAsset {
     path: "/ui/icon.svg",
-    kind: "image/svg+xml",
+    content_type: "image/svg+xml",
     text: include_str!("icon.svg"),
     hash: LazyLock::new(|| hash(include_str!("icon.svg"))),
 };
 
 /// An embedded static file.
-pub(super) struct Asset {
+pub(super) struct StaticAsset {
     path: &'static str,
-    kind: &'static str,
+    content_type: &'static str,
     text: &'static str,
     hash: LazyLock<String>,
 }
@@ -45,7 +45,7 @@ fn hash(text: &str) -> String {
     })
 }
 
-impl Asset {
+impl StaticAsset {
     /// Returns the asset's URL, including its content hash.
     pub(super) fn url(&self) -> String {
         format!("{}?{}", self.path, *self.hash)
@@ -53,21 +53,27 @@ impl Asset {
 
     /// Builds the response, which is cacheable only if the requested hash matches. During a rolling upgrade, a page from one
     /// server may request its assets from another.
-    fn answer(&self, asked: Option<&str>) -> Response {
-        let is_same = asked == Some(self.hash.as_str());
-        let keep = if is_same { "public, max-age=31536000, immutable" } else { "no-store" };
-        let headers = [(CONTENT_TYPE, self.kind), (CACHE_CONTROL, keep), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    fn response(&self, requested_hash: Option<&str>) -> Response {
+        let is_same = requested_hash == Some(self.hash.as_str());
+        let cache_control = if is_same { "public, max-age=31536000, immutable" } else { "no-store" };
+        let headers = [
+            (CONTENT_TYPE, self.content_type),
+            (CACHE_CONTROL, cache_control),
+            (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        ];
         (headers, self.text).into_response()
     }
 }
 
 /// Returns the asset routes. They need no authentication, because the assets hold no federation data.
-pub(super) fn router() -> Router<Pages> {
-    let route = |asset: &'static Asset| {
-        get(move |RawQuery(asked): RawQuery| async move { asset.answer(asked.as_deref()) })
+pub(super) fn router() -> Router<UiState> {
+    let route = |asset: &'static StaticAsset| {
+        get(
+            move |RawQuery(requested_hash): RawQuery| async move { asset.response(requested_hash.as_deref()) },
+        )
     };
     Router::new()
-        .route(STYLE.path, route(&STYLE))
+        .route(STYLESHEET.path, route(&STYLESHEET))
         .route(SCRIPT.path, route(&SCRIPT))
         .route(ICON.path, route(&ICON))
 }
@@ -77,18 +83,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_kept_under_its_own_hash_alone() {
-        let keep = |asked| STYLE.answer(asked).headers()[CACHE_CONTROL].to_str().unwrap().to_owned();
-        let url = STYLE.url();
+    fn asset_is_cacheable_only_under_its_own_hash() {
+        let cache_control = |requested_hash| {
+            STYLESHEET.response(requested_hash).headers()[CACHE_CONTROL].to_str().unwrap().to_owned()
+        };
+        let url = STYLESHEET.url();
         let (path, hash) = url.split_once('?').unwrap();
         assert_eq!((path, hash.len()), ("/ui/sealane.css", 16));
-        assert!(keep(Some(hash)).contains("immutable"));
-        assert_eq!((keep(None), keep(Some("0"))), ("no-store".to_owned(), "no-store".to_owned()));
+        assert!(cache_control(Some(hash)).contains("immutable"));
+        assert_eq!(
+            (cache_control(None), cache_control(Some("0"))),
+            ("no-store".to_owned(), "no-store".to_owned())
+        );
     }
 
     #[test]
-    fn the_files_name_nothing_elsewhere() {
-        for asset in [&STYLE, &SCRIPT, &ICON] {
+    fn assets_reference_no_external_urls() {
+        for asset in [&STYLESHEET, &SCRIPT, &ICON] {
             let text = asset.text.replace("http://www.w3.org/2000/svg", "");
             assert!(!text.contains("http://") && !text.contains("https://"), "{}", asset.path);
         }

@@ -1,49 +1,49 @@
 //! Formatting helpers and HTML fragments shared by the pages.
 
-use super::api_client::Refusal;
+use super::api_client::PageError;
 use maud::{Markup, html};
 use sealane_core::time::Millis;
-use sealane_trust::clock::{self, spoken};
+use sealane_trust::clock::{self, humanize_seconds};
 use std::fmt::Write;
 
 /// A health level, worst first. The UI always shows a label beside its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Health {
+pub(super) enum HealthLevel {
     Bad,
     Warning,
     Notice,
-    Well,
+    Good,
 }
 
-impl Health {
+impl HealthLevel {
     /// The CSS class that sets the level's colour.
     pub(super) const fn class(self) -> &'static str {
         match self {
-            Health::Bad => "bad",
-            Health::Warning => "warning",
-            Health::Notice => "notice",
-            Health::Well => "well",
+            HealthLevel::Bad => "bad",
+            HealthLevel::Warning => "warning",
+            HealthLevel::Notice => "notice",
+            HealthLevel::Good => "well",
         }
     }
 
     /// The symbol that shows the level without colour.
     pub(super) const fn sign(self) -> &'static str {
         match self {
-            Health::Bad => "×",
-            Health::Warning => "!",
-            Health::Notice => "·",
-            Health::Well => "✓",
+            HealthLevel::Bad => "×",
+            HealthLevel::Warning => "!",
+            HealthLevel::Notice => "·",
+            HealthLevel::Good => "✓",
         }
     }
 }
 
 /// Renders a label in the colour of a health level.
-pub(super) fn mark(health: Health, word: &str) -> Markup {
+pub(super) fn status_badge(health: HealthLevel, word: &str) -> Markup {
     html! { span class={ "mark " (health.class()) } { (word) } }
 }
 
 /// Percent-encodes text for use in a URL.
-pub(super) fn encoded(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     let mut url = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
@@ -59,24 +59,24 @@ pub(super) fn encoded(text: &str) -> String {
 /// Builds a query string from the non-empty parameters.
 pub(super) fn query<'a>(given: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value.filter(|v| !v.is_empty())?)));
-    let pairs: Vec<String> = given.map(|(name, value)| format!("{name}={}", encoded(value))).collect();
+    let pairs: Vec<String> = given.map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
     if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
 /// Returns a query parameter without surrounding whitespace; empty if it is absent.
-pub(super) fn typed(text: Option<&String>) -> &str {
+pub(super) fn trimmed_param(text: Option<&String>) -> &str {
     text.map_or("", |text| text.trim())
 }
 
 /// Returns the URL of a service's page; `service` is NAMESPACE/NAME.
 pub(super) fn service_url(service: &str) -> String {
     let (namespace, name) = service.split_once('/').unwrap_or((service, ""));
-    format!("/ui/services/{}/{}", encoded(namespace), encoded(name))
+    format!("/ui/services/{}/{}", percent_encode(namespace), percent_encode(name))
 }
 
 /// A link to a cluster's page.
 pub(super) fn cluster(name: &str) -> Markup {
-    html! { a href={ "/ui/clusters/" (encoded(name)) } { (name) } }
+    html! { a href={ "/ui/clusters/" (percent_encode(name)) } { (name) } }
 }
 
 /// A link to a service's page.
@@ -85,15 +85,15 @@ pub(super) fn service(name: &str) -> Markup {
 }
 
 /// Joins links with commas.
-pub(super) fn several(links: impl IntoIterator<Item = Markup>) -> Markup {
-    html! { @for (place, link) in links.into_iter().enumerate() { @if place > 0 { ", " } (link) } }
+pub(super) fn comma_separated(links: impl IntoIterator<Item = Markup>) -> Markup {
+    html! { @for (index, link) in links.into_iter().enumerate() { @if index > 0 { ", " } (link) } }
 }
 
 /// Renders a timestamp, both relative to now and absolute.
 pub(super) fn instant(text: &str, now: Millis) -> Markup {
     let distance = clock::parse(text).map(|at| match at.since(now) {
-        0 => format!("{} ago", spoken(now.since(at) / 1000)),
-        ahead => format!("in {}", spoken(ahead / 1000)),
+        0 => format!("{} ago", humanize_seconds(now.since(at) / 1000)),
+        ahead => format!("in {}", humanize_seconds(ahead / 1000)),
     });
     let whole = text.split_once('.').map_or(text.trim_end_matches('Z'), |(whole, _)| whole).replace('T', " ");
     html! {
@@ -106,11 +106,11 @@ pub(super) fn instant(text: &str, now: Millis) -> Markup {
 
 /// Formats an age in milliseconds as relative time.
 pub(super) fn ago(ms: Option<u64>) -> String {
-    ms.map_or_else(|| "–".to_owned(), |ms| format!("{} ago", spoken(ms / 1000)))
+    ms.map_or_else(|| "–".to_owned(), |ms| format!("{} ago", humanize_seconds(ms / 1000)))
 }
 
 /// Formats a latency in microseconds with a readable unit.
-pub(super) fn waited(us: Option<u64>) -> String {
+pub(super) fn format_latency(us: Option<u64>) -> String {
     match us {
         None => "–".to_owned(),
         Some(us @ 0..1_000) => format!("{us} µs"),
@@ -139,9 +139,9 @@ pub(super) fn count(n: usize, one: &str) -> String {
 /// documentation. Never pass a message, which may quote user input.
 pub(super) fn prose(text: &str) -> Markup {
     html! {
-        @for (place, part) in text.split('`').enumerate() {
-            @if place % 2 == 1 && part.starts_with("sealane ") { code.command { (part) } }
-            @else if place % 2 == 1 { code { (part) } }
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 && part.starts_with("sealane ") { code.command { (part) } }
+            @else if index % 2 == 1 { code { (part) } }
             @else { (part) }
         }
     }
@@ -159,7 +159,7 @@ pub(super) fn command(words: &[&str]) -> Markup {
 }
 
 /// Renders the note that replaces a page section whose data could not be fetched.
-pub(super) fn lacking(what: &str, refusal: &Refusal) -> Markup {
+pub(super) fn unavailable_note(what: &str, refusal: &PageError) -> Markup {
     html! { p.note { (what) " cannot be shown: " (refusal.message) } }
 }
 
@@ -168,29 +168,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_holds_any_name() {
-        assert_eq!(encoded("a-1.b/../<é"), "a-1.b%2F..%2F%3C%C3%A9");
+    fn any_name_is_percent_encoded() {
+        assert_eq!(percent_encode("a-1.b/../<é"), "a-1.b%2F..%2F%3C%C3%A9");
         assert_eq!(service_url("shop/cart?x"), "/ui/services/shop/cart%3Fx");
         assert_eq!(query([("q", Some("a&b")), ("from", None), ("page", Some(""))]), "?q=a%26b");
         assert_eq!(query([("q", None)]), "");
     }
 
     #[test]
-    fn a_command_is_one_whatever_stands_in_it() {
+    fn command_arguments_are_shell_quoted() {
         let said = command(&["sealane", "clusters", "a; rm -r 'b'"]).into_string();
         let quoted = "sealane clusters 'a; rm -r '\\''b'\\'''";
         assert_eq!(said, format!("<code class=\"command\">{quoted}</code>"));
     }
 
     #[test]
-    fn commands_in_a_sentence_can_be_copied() {
+    fn commands_in_prose_are_copyable() {
         let said = prose("run `sealane status`, then read `a<b`").into_string();
         let expected = "run <code class=\"command\">sealane status</code>, then read <code>a&lt;b</code>";
         assert_eq!(said, expected);
     }
 
     #[test]
-    fn an_instant_is_told_with_its_distance() {
+    fn timestamp_shows_relative_time() {
         let now = clock::parse("2026-11-21T12:00:00Z").unwrap();
         let said = |text| instant(text, now).into_string();
         assert!(
@@ -202,9 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_spans_are_short() {
+    fn sizes_and_durations_are_compact() {
         assert_eq!(
-            [999, 1_500, 20_000, 2_340_000].map(|us| waited(Some(us))),
+            [999, 1_500, 20_000, 2_340_000].map(|us| format_latency(Some(us))),
             ["999 µs", "1.5 ms", "20 ms", "2.3 s"]
         );
         assert_eq!([5, 2_048, 3 << 20, 5 << 30].map(bytes), ["5 B", "2 KiB", "3 MiB", "5 GiB"]);

@@ -1,6 +1,6 @@
 //! The layout shared by all pages: head, navigation and freshness note.
 
-use super::api_client::Refusal;
+use super::api_client::PageError;
 use super::assets;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -10,12 +10,12 @@ use maud::{DOCTYPE, Markup, html};
 use sealane_api::Freshness;
 
 /// The Content-Security-Policy: no external resources, no inline code and no framing.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP_VALUE: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The sections of the navigation bar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum NavSection {
     Map,
     Problems,
     Services,
@@ -24,31 +24,31 @@ pub(super) enum Place {
     WhatIf,
 }
 
-impl Place {
-    const ALL: [(Place, &'static str, &'static str); 6] = [
-        (Place::Map, "/ui/", "Clusters"),
-        (Place::Problems, "/ui/problems", "Problems"),
-        (Place::Services, "/ui/services", "Services"),
-        (Place::Trust, "/ui/trust", "Trust"),
-        (Place::History, "/ui/history", "History"),
-        (Place::WhatIf, "/ui/what-if", "What if"),
+impl NavSection {
+    const ALL: [(NavSection, &'static str, &'static str); 6] = [
+        (NavSection::Map, "/ui/", "Clusters"),
+        (NavSection::Problems, "/ui/problems", "Problems"),
+        (NavSection::Services, "/ui/services", "Services"),
+        (NavSection::Trust, "/ui/trust", "Trust"),
+        (NavSection::History, "/ui/history", "History"),
+        (NavSection::WhatIf, "/ui/what-if", "What if"),
     ];
 }
 
 /// A page of the web UI, without the shared layout.
 #[derive(Debug)]
-pub(super) struct Page {
+pub(super) struct HtmlPage {
     /// The page's heading and browser title.
     pub(super) title: String,
     /// The navigation section that the page belongs to.
-    pub(super) place: Place,
+    pub(super) section: NavSection,
     /// The freshness of the page's data; `None` for a static page.
     pub(super) freshness: Option<Freshness>,
     /// The content below the heading.
     pub(super) content: Markup,
 }
 
-impl Page {
+impl HtmlPage {
     fn markup(&self) -> Markup {
         html! {
             (DOCTYPE)
@@ -59,7 +59,7 @@ impl Page {
                     meta name="color-scheme" content="light dark";
                     title { (self.title) " · Sealane" }
                     link rel="icon" type="image/svg+xml" href=(assets::ICON.url());
-                    link rel="stylesheet" href=(assets::STYLE.url());
+                    link rel="stylesheet" href=(assets::STYLESHEET.url());
                     script src=(assets::SCRIPT.url()) defer {}
                 }
                 body {
@@ -68,8 +68,8 @@ impl Page {
                         a.brand href="/ui/" { "Sealane" }
                         nav aria-label="Pages" {
                             ul {
-                                @for (place, url, name) in Place::ALL {
-                                    li { a href=(url) aria-current=[(place == self.place).then_some("page")] { (name) } }
+                                @for (place, url, name) in NavSection::ALL {
+                                    li { a href=(url) aria-current=[(place == self.section).then_some("page")] { (name) } }
                                 }
                             }
                         }
@@ -78,7 +78,7 @@ impl Page {
                     main #main tabindex="-1" {
                         h1 { (self.title) }
                         (self.content)
-                        @if let Some(freshness) = &self.freshness { (current(freshness)) }
+                        @if let Some(freshness) = &self.freshness { (freshness_note(freshness)) }
                     }
                 }
             }
@@ -86,11 +86,11 @@ impl Page {
     }
 }
 
-impl IntoResponse for Page {
+impl IntoResponse for HtmlPage {
     fn into_response(self) -> Response {
         let headers = [
             (CONTENT_TYPE, "text/html; charset=utf-8"),
-            (CONTENT_SECURITY_POLICY, POLICY),
+            (CONTENT_SECURITY_POLICY, CSP_VALUE),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (REFERRER_POLICY, "no-referrer"),
             (CACHE_CONTROL, "no-store"),
@@ -100,7 +100,7 @@ impl IntoResponse for Page {
 }
 
 /// Renders the revision and age of a page's data.
-fn current(freshness: &Freshness) -> Markup {
+fn freshness_note(freshness: &Freshness) -> Markup {
     html! {
         p.fresh {
             "Revision " (freshness.revision) ". "
@@ -117,17 +117,17 @@ fn current(freshness: &Freshness) -> Markup {
 }
 
 /// Returns the error page for a failed request.
-pub(super) fn refused(refusal: &Refusal) -> Page {
-    Page {
+pub(super) fn error_page(refusal: &PageError) -> HtmlPage {
+    HtmlPage {
         title: "This page cannot be shown".to_owned(),
-        place: Place::Map,
+        section: NavSection::Map,
         freshness: None,
         content: html! { p.note { (refusal.message) } },
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for PageError {
     fn into_response(self) -> Response {
-        (self.status, refused(&self)).into_response()
+        (self.status, error_page(&self)).into_response()
     }
 }

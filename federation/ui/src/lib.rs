@@ -10,7 +10,7 @@ mod components;
 mod layout;
 mod pages;
 
-use api_client::{CallerIdentity, Pages, Refusal};
+use api_client::{CallerIdentity, PageError, UiState};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{Extensions, StatusCode};
@@ -35,14 +35,14 @@ pub fn router(authenticator: Authenticator, api: Router) -> Router {
         .route("/ui/trust", get(pages::trust::page))
         .route("/ui/history", get(pages::history::page))
         .route("/ui/what-if", get(pages::what_if::page))
-        .route("/ui/{*rest}", get(|| async { Refusal::new(StatusCode::NOT_FOUND, "Page not found.") }))
+        .route("/ui/{*rest}", get(|| async { PageError::new(StatusCode::NOT_FOUND, "Page not found.") }))
         .route_layer(middleware::from_fn_with_state(authenticator, authorize));
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
         .merge(assets::router())
         .merge(pages)
-        .with_state(Pages::new(api.clone()))
+        .with_state(UiState::new(api.clone()))
         .fallback_service(api)
 }
 
@@ -53,7 +53,7 @@ async fn authorize(State(authenticator): State<Authenticator>, mut request: Requ
     }
     let message = "This page requires an administrator or reader client certificate, which browsers rarely have. Run \
          `sealane ui` to open the web UI with your certificate.";
-    Refusal::new(StatusCode::FORBIDDEN, message).into_response()
+    PageError::new(StatusCode::FORBIDDEN, message).into_response()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Tests HTML escaping on every page, and the map with few and many clusters.
 
-use super::api_client::read;
+use super::api_client::parse_response;
 use super::pages::{cluster, history, overview, problems, service, services, trust, what_if};
 use super::*;
 use maud::Markup;
@@ -15,7 +15,7 @@ const AT: &str = "2026-11-21T11:40:34Z";
 
 /// Returns a name that only a bug could let through: very long, with markup, quotes, control characters and a text direction
 /// override.
-fn evil() -> String {
+fn hostile_name() -> String {
     format!(
         "<script>alert(1)</script>\"'&><img src=x onerror=alert(2)>\u{1b}[2J\u{7}\u{202e}txet{}",
         "x".repeat(5_000)
@@ -24,7 +24,7 @@ fn evil() -> String {
 
 /// Parses an API response as the pages do.
 fn answer<T: DeserializeOwned>(answer: &Value) -> T {
-    read(StatusCode::OK, answer.to_string().as_bytes()).unwrap()
+    parse_response(StatusCode::OK, answer.to_string().as_bytes()).unwrap()
 }
 
 /// Parses the query parameters of a page.
@@ -32,12 +32,12 @@ fn asked<T: DeserializeOwned>(asked: &Value) -> T {
     serde_json::from_value(asked.clone()).unwrap()
 }
 
-fn refusal() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "not there")
+fn refusal() -> PageError {
+    PageError::new(StatusCode::NOT_FOUND, "not there")
 }
 
 #[track_caller]
-fn is_text(page: &str, markup: Markup) {
+fn assert_escaped(page: &str, markup: Markup) {
     let html = markup.into_string();
     assert!(html.contains("&lt;script&gt;alert(1)&lt;/script&gt;&quot;'&amp;&gt;&lt;img"), "{page}: {html}");
     assert!(html.contains("\\u001b[2J\\u0007\\u202etxet"), "{page}");
@@ -93,39 +93,42 @@ fn traffic_of(name: &str) -> Traffic {
 }
 
 #[test]
-fn on_every_page_of_clusters_what_users_wrote_is_text() {
-    let evil = evil();
+fn cluster_pages_escape_user_input() {
+    let evil = hostile_name();
     let lane = json!({"lanes": [{"to": evil, "verdict": "down", "since": evil, "rtt_us": 5}]});
     let cluster = cluster_named(&evil, &evil, &lane);
     let clusters: Clusters = answer(&fresh(json!({"clusters": [cluster], "added": []})));
     let server = json!({"id": 1, "address": evil, "status_address": null, "role": "leader", "voter": true, "matched": null,
         "reachable": null, "last_heard_ms": null, "snapshot": null});
-    let answers = overview::Answers {
+    let answers = overview::MapPageData {
         clusters: Arc::new(clusters),
         traffic: Ok(Arc::new(traffic_of(&evil))),
         problems: Ok(problems_of(&evil)),
         servers: Ok(answer::<Servers>(&fresh(json!({"servers": [server]})))),
     };
-    is_text("map", overview::render(&answers, &asked(&json!({})), NOW));
+    assert_escaped("map", overview::render(&answers, &asked(&json!({})), NOW));
     let one: OneCluster = answer(&fresh(json!({"cluster": cluster})));
     let (problems, traffic) = (Ok(problems_of(&evil)), Ok(traffic_of(&evil)));
-    is_text("cluster", cluster::render(&cluster::Answers { cluster: one.cluster, problems, traffic }, NOW));
+    assert_escaped(
+        "cluster",
+        cluster::render(&cluster::ClusterPageData { cluster: one.cluster, problems, traffic }, NOW),
+    );
 
     let root = json!({"sha256": evil, "not_after": evil, "ending": true});
     let trust: Trust = answer(&fresh(json!({"trust_domain": evil, "roots": [root], "servers": [],
         "clusters": [{"cluster": evil, "trust_domain": evil, "sequence": 1, "roots": [root], "agent_not_after": evil}]})));
-    is_text("trust", trust::render(&trust, NOW));
+    assert_escaped("trust", trust::render(&trust, NOW));
 }
 
 #[test]
-fn on_every_page_of_services_what_users_wrote_is_text() {
-    let evil = evil();
+fn service_pages_escape_user_input() {
+    let evil = hostile_name();
     let service = json!({"namespace": evil, "name": evil, "type": evil,
         "ports": [{"name": evil, "port": 80, "protocol": evil, "app_protocol": null}],
         "exports": [{"cluster": evil, "valid": false, "reason": evil, "observed": 1, "endpoints": 1, "ready": 0, "changed": evil}],
         "conflicts": [{"reason": evil, "message": evil}], "importers": [evil]});
     let services: Services = answer(&fresh(json!({"services": [service]})));
-    is_text("services", services::render(&services, &asked(&json!({}))));
+    assert_escaped("services", services::render(&services, &asked(&json!({}))));
     let one: OneService = answer(&fresh(json!({"service": service})));
     let place = json!({"region": evil, "zone": null});
     let explanation = json!({"namespace": evil, "name": evil, "from": evil, "imported": false, "not_imported": evil,
@@ -133,39 +136,39 @@ fn on_every_page_of_services_what_users_wrote_is_text() {
         "decisions": [{"cluster": evil, "kind": "gateway", "address": evil, "endpoint": null, "locality": place,
             "spiffe_id": evil, "outcome": "rejected", "reason": evil, "candidate": null}],
         "troubles": [{"cluster": evil, "message": evil}]});
-    let answers = service::Answers {
+    let answers = service::ServicePageData {
         service: one.service,
         problems: Ok(problems_of(&evil)),
         traffic: Ok(traffic_of(&evil)),
         explanation: Some(Ok(answer(&fresh(explanation)))),
     };
     // Typed input does not pass through the API, and browsers ignore control characters in an input field.
-    is_text("service", service::render(&answers, "east", NOW));
+    assert_escaped("service", service::render(&answers, "east", NOW));
 }
 
 #[test]
-fn on_the_other_pages_what_users_wrote_is_text() {
-    let evil = evil();
-    is_text("problems", problems::render(&problems_of(&evil), &asked(&json!({})), NOW));
+fn other_pages_escape_user_input() {
+    let evil = hostile_name();
+    assert_escaped("problems", problems::render(&problems_of(&evil), &asked(&json!({})), NOW));
     let subject = json!({"kind": evil, "name": evil, "cluster": evil});
     let entry =
         json!({"revision": evil, "at": evil, "by": evil, "code": evil, "what": evil, "subject": subject});
     let history = json!({"entries": [entry], "complete_since": evil, "more": false, "recorded_by": 1, "unanswered": []});
     let history = Ok(answer(&fresh(history)));
-    is_text("history", history::render(&history, &asked(&json!({})), NOW));
+    assert_escaped("history", history::render(&history, &asked(&json!({})), NOW));
     let change =
         json!({"importer": evil, "service": evil, "before": [evil], "after": [evil], "loses": false});
     let changes = Ok(answer(&fresh(json!({"changes": [change], "left_out": 1}))));
-    is_text("what if", what_if::render(Some(&changes), "", &[]));
-    let refused = read::<Problems>(
+    assert_escaped("what if", what_if::render(Some(&changes), "", &[]));
+    let refused = parse_response::<Problems>(
         StatusCode::FORBIDDEN,
         json!({"code": "forbidden", "message": evil}).to_string().as_bytes(),
     );
-    is_text("refused", layout::refused(&refused.unwrap_err()).content);
+    assert_escaped("refused", layout::error_page(&refused.unwrap_err()).content);
 }
 
 #[test]
-fn a_link_leads_nowhere_else_whatever_its_name_is() {
+fn names_cannot_change_link_targets() {
     let html = components::cluster("../../a?b#c").into_string();
     assert!(html.starts_with("<a href=\"/ui/clusters/..%2F..%2Fa%3Fb%23c\">"), "{html}");
     let problems = json!({"problems": [problem("pod", "a", "javascript:alert(1)")], "unanswered": []});
@@ -174,7 +177,7 @@ fn a_link_leads_nowhere_else_whatever_its_name_is() {
 }
 
 /// Builds page data with the given numbers of clusters and regions. The last cluster is withdrawn.
-fn federation(clusters: usize, regions: usize) -> overview::Answers {
+fn federation(clusters: usize, regions: usize) -> overview::MapPageData {
     let one = |n: usize| {
         let to = json!([{"to": "c0000", "verdict": if n == 1 { "down" } else { "up" }, "since": AT, "rtt_us": null}]);
         let standing = if n + 1 == clusters { "withdrawn" } else { "live" };
@@ -182,7 +185,7 @@ fn federation(clusters: usize, regions: usize) -> overview::Answers {
         cluster_named(&format!("c{n:04}"), &region, &json!({"standing": standing, "lanes": to}))
     };
     let all: Vec<Value> = (0..clusters).map(one).collect();
-    overview::Answers {
+    overview::MapPageData {
         clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
         traffic: Err(refusal()),
         problems: Err(refusal()),
@@ -191,7 +194,7 @@ fn federation(clusters: usize, regions: usize) -> overview::Answers {
 }
 
 #[test]
-fn the_map_has_few_places_however_many_clusters_there_are() {
+fn map_node_count_is_bounded() {
     let drawn = |clusters, regions, filter: Value| {
         let html = overview::render(&federation(clusters, regions), &asked(&filter), NOW).into_string();
         let worst = html.find("<tbody>").map(|at| &html[at..]).unwrap_or_default();
@@ -208,7 +211,7 @@ fn the_map_has_few_places_however_many_clusters_there_are() {
 }
 
 #[test]
-fn what_is_not_known_is_said_and_not_left_out() {
+fn unavailable_data_is_reported_not_omitted() {
     let html = overview::render(&federation(3, 1), &asked(&json!({})), NOW).into_string();
     for what in ["Problems", "Traffic", "Servers"] {
         assert!(html.contains(&format!("{what} cannot be shown: not there")), "{what}: {html}");
@@ -216,7 +219,7 @@ fn what_is_not_known_is_said_and_not_left_out() {
 }
 
 #[test]
-fn backticks_in_a_message_make_no_code_and_no_command() {
+fn backticks_in_messages_are_not_rendered_as_code() {
     let name = "run `sealane cluster remove east` now.yaml";
     let problem = json!({"code": "manifest-invalid", "severity": "error", "subject": {"kind": "pod", "name": name},
         "affects": name, "message": name, "next_step": "run `sealane status`", "docs": ""});

@@ -1,11 +1,11 @@
 //! Protobuf conversions for admissions, which let clusters join with tokens from their own issuers.
 
-use super::field::{at_most, hash, list, map, name, optional, optional_name, present, to_list};
-use super::{Invalid, Wire, WireEnum, wire_enum};
+use super::field::{check_max_len, hash, list, map, name, optional, optional_name, required, to_list};
+use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::store::v1 as wire;
-use sealane_core::command::{AddCluster, Proof};
+use sealane_core::command::{AddCluster, IssuerTokenProof};
 use sealane_core::state::{
-    Admission, Hash, Issuer, IssuerKey, MAX_AUTHORITIES, MAX_KEYS, SignatureAlgorithm, UsedToken,
+    Admission, Hash, IssuerKey, MAX_AUTHORITIES, MAX_KEYS, SignatureAlgorithm, TokenIssuer, UsedToken,
 };
 use sealane_core::time::Millis;
 
@@ -22,7 +22,7 @@ impl Wire for IssuerKey {
         }
     }
 
-    fn from_wire(m: wire::IssuerKey) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::IssuerKey) -> Result<Self, InvalidMessage> {
         Ok(IssuerKey {
             kid: m.kid,
             algorithm: SignatureAlgorithm::from_number(m.algorithm, "algorithm")?,
@@ -31,17 +31,17 @@ impl Wire for IssuerKey {
     }
 }
 
-impl Wire for Issuer {
+impl Wire for TokenIssuer {
     type Message = wire::Issuer;
 
     fn to_wire(&self) -> wire::Issuer {
         use wire::issuer::Kind;
         let kind = match self {
-            Issuer::Keys { name, keys } => Kind::Keys(wire::GivenKeys {
+            TokenIssuer::Keys { name, keys } => Kind::Keys(wire::GivenKeys {
                 name: name.as_ref().map(ToString::to_string),
                 keys: to_list(keys),
             }),
-            Issuer::Discovery { url, authorities } => Kind::Discovery(wire::IssuerDiscovery {
+            TokenIssuer::Discovery { url, authorities } => Kind::Discovery(wire::IssuerDiscovery {
                 url: url.to_string(),
                 authorities: authorities.clone(),
             }),
@@ -49,19 +49,19 @@ impl Wire for Issuer {
         wire::Issuer { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::Issuer) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Issuer) -> Result<Self, InvalidMessage> {
         use wire::issuer::Kind;
-        match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Keys(m) => {
-                at_most(&m.keys, MAX_KEYS, "keys.keys")?;
-                Ok(Issuer::Keys {
+                check_max_len(&m.keys, MAX_KEYS, "keys.keys")?;
+                Ok(TokenIssuer::Keys {
                     name: optional_name(m.name.as_deref(), "keys.name")?,
                     keys: list(m.keys, "keys.keys")?,
                 })
             }
             Kind::Discovery(m) => {
-                at_most(&m.authorities, MAX_AUTHORITIES, "discovery.authorities")?;
-                Ok(Issuer::Discovery { url: name(&m.url, "discovery.url")?, authorities: m.authorities })
+                check_max_len(&m.authorities, MAX_AUTHORITIES, "discovery.authorities")?;
+                Ok(TokenIssuer::Discovery { url: name(&m.url, "discovery.url")?, authorities: m.authorities })
             }
         }
     }
@@ -82,13 +82,13 @@ impl Wire for AddCluster {
         }
     }
 
-    fn from_wire(m: wire::AddCluster) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::AddCluster) -> Result<Self, InvalidMessage> {
         Ok(AddCluster {
             name: name(&m.name, "name")?,
             trust_domain: optional_name(m.trust_domain.as_deref(), "trust_domain")?,
             exports: optional(m.exports, "exports")?,
             imports: optional(m.imports, "imports")?,
-            issuer: present(m.issuer, "issuer")?,
+            issuer: required(m.issuer, "issuer")?,
             subject: name(&m.subject, "subject")?,
             declared: m.declared,
         })
@@ -113,13 +113,13 @@ impl Wire for Admission {
         }
     }
 
-    fn from_wire(m: wire::Admission) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Admission) -> Result<Self, InvalidMessage> {
         Ok(Admission {
             cluster: name(&m.cluster, "cluster")?,
             trust_domain: name(&m.trust_domain, "trust_domain")?,
-            exports: present(m.exports, "exports")?,
-            imports: present(m.imports, "imports")?,
-            issuer: present(m.issuer, "issuer")?,
+            exports: required(m.exports, "exports")?,
+            imports: required(m.imports, "imports")?,
+            issuer: required(m.issuer, "issuer")?,
             subject: name(&m.subject, "subject")?,
             put: m.put,
             used: map(m.used.into_iter().map(used), "used")?,
@@ -133,12 +133,12 @@ fn to_used((token, used): (&Hash, &UsedToken)) -> wire::UsedToken {
     wire::UsedToken { token: token.to_vec(), key: used.key.to_vec(), expires_ms: used.expires.0 }
 }
 
-fn used(m: wire::UsedToken) -> Result<(Hash, UsedToken), Invalid> {
+fn used(m: wire::UsedToken) -> Result<(Hash, UsedToken), InvalidMessage> {
     let expires = Millis(m.expires_ms);
     Ok((hash(&m.token, "token")?, UsedToken { key: hash(&m.key, "key")?, expires }))
 }
 
-pub(super) fn to_join(proof: &Proof, key: &Hash, not_after: Millis) -> wire::JoinByIssuer {
+pub(super) fn to_join(proof: &IssuerTokenProof, key: &Hash, not_after: Millis) -> wire::JoinByIssuer {
     wire::JoinByIssuer {
         cluster: proof.cluster.to_string(),
         admission: proof.admission,
@@ -150,8 +150,8 @@ pub(super) fn to_join(proof: &Proof, key: &Hash, not_after: Millis) -> wire::Joi
     }
 }
 
-pub(super) fn proof(m: &wire::JoinByIssuer) -> Result<Proof, Invalid> {
-    Ok(Proof {
+pub(super) fn proof(m: &wire::JoinByIssuer) -> Result<IssuerTokenProof, InvalidMessage> {
+    Ok(IssuerTokenProof {
         cluster: name(&m.cluster, "cluster")?,
         admission: m.admission,
         token: hash(&m.token, "token")?,

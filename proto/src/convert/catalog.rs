@@ -1,7 +1,7 @@
 //! Conversions of catalog changes and their results.
 
-use super::field::{at_most, inner, list, name, names, present, set, texts, to_list};
-use super::{Invalid, Wire, WireEnum, wire_enum};
+use super::field::{check_max_len, inner, list, name, names, required, set, texts, to_list};
+use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::types::v1 as wire;
 use sealane_core::command::CatalogChange;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -26,7 +26,7 @@ impl Wire for Refusal {
         wire::Refusal { code: self.code.to_number(), message: self.message.clone() }
     }
 
-    fn from_wire(m: wire::Refusal) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Refusal) -> Result<Self, InvalidMessage> {
         Ok(Refusal { code: RefusalCode::from_number(m.code, "code")?, message: m.message })
     }
 }
@@ -42,18 +42,18 @@ impl Wire for CatalogResult {
         wire::CatalogResult { refused: self.refused.iter().map(refused).collect() }
     }
 
-    fn from_wire(m: wire::CatalogResult) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::CatalogResult) -> Result<Self, InvalidMessage> {
         let refused = m.refused.into_iter().enumerate().map(|(i, r)| {
-            let refusal = present(r.refusal, "refusal").map_err(|e| e.within(&format!("refused[{i}]")))?;
+            let refusal = required(r.refusal, "refusal").map_err(|e| e.within(&format!("refused[{i}]")))?;
             Ok((r.change, refusal))
         });
-        Ok(CatalogResult { refused: refused.collect::<Result<_, Invalid>>()? })
+        Ok(CatalogResult { refused: refused.collect::<Result<_, InvalidMessage>>()? })
     }
 }
 
 type LaneReport = (ClusterName, LaneVerdict, Option<u32>);
 
-fn lane(m: &wire::LaneReport) -> Result<LaneReport, Invalid> {
+fn lane(m: &wire::LaneReport) -> Result<LaneReport, InvalidMessage> {
     Ok((name(&m.cluster, "cluster")?, LaneVerdict::from_number(m.verdict, "verdict")?, m.rtt_us))
 }
 
@@ -109,8 +109,8 @@ impl Wire for CatalogChange {
         wire::CatalogChange { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::CatalogChange) -> Result<Self, Invalid> {
-        match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+    fn from_wire(m: wire::CatalogChange) -> Result<Self, InvalidMessage> {
+        match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::PutProfile(m) => profile(m).map_err(|e| e.within("put_profile")),
             Kind::PutExport(m) => export(m).map_err(|e| e.within("put_export")),
             Kind::RemoveExport(m) => Ok(CatalogChange::RemoveExport { service: inner(m, "remove_export")? }),
@@ -146,31 +146,31 @@ impl Wire for CatalogChange {
     }
 }
 
-fn profile(m: wire::PutProfile) -> Result<CatalogChange, Invalid> {
+fn profile(m: wire::PutProfile) -> Result<CatalogChange, InvalidMessage> {
     Ok(CatalogChange::PutProfile {
         network: name(&m.network, "network")?,
-        locality: present(m.locality, "locality")?,
+        locality: required(m.locality, "locality")?,
         probes: list(m.probes, "probes")?,
     })
 }
 
-fn export(m: wire::PutExport) -> Result<CatalogChange, Invalid> {
+fn export(m: wire::PutExport) -> Result<CatalogChange, InvalidMessage> {
     Ok(CatalogChange::PutExport {
-        service: present(m.service, "service")?,
-        export: present(m.export, "export")?,
+        service: required(m.service, "service")?,
+        export: required(m.export, "export")?,
     })
 }
 
-fn endpoints(m: wire::PutEndpoints) -> Result<CatalogChange, Invalid> {
-    at_most(&m.endpoints, MAX_ENDPOINTS, "endpoints")?;
+fn endpoints(m: wire::PutEndpoints) -> Result<CatalogChange, InvalidMessage> {
+    check_max_len(&m.endpoints, MAX_ENDPOINTS, "endpoints")?;
     Ok(CatalogChange::PutEndpoints {
-        service: present(m.service, "service")?,
+        service: required(m.service, "service")?,
         endpoints: list(m.endpoints, "endpoints")?,
     })
 }
 
 fn ids(
     m: wire::EndpointIds,
-) -> Result<(ServiceKey, std::collections::BTreeSet<sealane_core::name::EndpointId>), Invalid> {
-    Ok((present(m.service, "service")?, names(&m.ids, "ids")?))
+) -> Result<(ServiceKey, std::collections::BTreeSet<sealane_core::name::EndpointId>), InvalidMessage> {
+    Ok((required(m.service, "service")?, names(&m.ids, "ids")?))
 }

@@ -1,30 +1,30 @@
 //! Protobuf conversions for commands, the entries of the replicated log.
 
 use super::admission;
-use super::field::{hash, id, inner, list, name, optional, optional_name, present, to_list};
-use super::{Invalid, Wire};
+use super::field::{hash, id, inner, list, name, optional, optional_name, required, to_list};
+use super::{InvalidMessage, Wire};
 use crate::store::v1 as wire;
-use sealane_core::command::{Action, AdminAction, Command, FormerKey, VERSION};
+use sealane_core::command::{Action, AdminAction, COMMAND_VERSION, Command, PreviousKey};
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId};
-use sealane_core::state::{Grant, Limits, Server, TokenScope};
+use sealane_core::state::{CatalogLimits, NamespaceGrant, ServerRecord, TokenScope};
 use sealane_core::time::Millis;
 
 /// Validates a server ID, which must not be 0.
-pub(super) fn server_id(number: u64, field: &str) -> Result<ServerId, Invalid> {
-    if number == 0 { Err(Invalid::new(field, "must not be 0")) } else { Ok(ServerId(number)) }
+pub(super) fn server_id(number: u64, field: &str) -> Result<ServerId, InvalidMessage> {
+    if number == 0 { Err(InvalidMessage::new(field, "must not be 0")) } else { Ok(ServerId(number)) }
 }
 
 /// Rejects data that needs a newer version than this build supports.
-pub(super) fn version(min_version: u32, understood: u32) -> Result<(), Invalid> {
+pub(super) fn check_min_version(min_version: u32, understood: u32) -> Result<(), InvalidMessage> {
     if min_version == 0 {
-        return Err(Invalid::new("min_version", "must not be 0"));
+        return Err(InvalidMessage::new("min_version", "must not be 0"));
     }
     if min_version > understood {
         let rule = format!(
             "needs version {min_version}, and this process understands up to {understood}: it is too old and must be \
              upgraded"
         );
-        return Err(Invalid::new("min_version", rule));
+        return Err(InvalidMessage::new("min_version", rule));
     }
     Ok(())
 }
@@ -43,9 +43,9 @@ impl Wire for Principal {
         wire::Principal { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::Principal) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Principal) -> Result<Self, InvalidMessage> {
         use wire::principal::Kind;
-        Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Server(number) => Principal::Server(server_id(number, "server")?),
             Kind::Agent(text) => Principal::Agent(name(&text, "agent")?),
             Kind::Admin(text) => Principal::Admin(name(&text, "admin")?),
@@ -54,7 +54,7 @@ impl Wire for Principal {
     }
 }
 
-impl Wire for Limits {
+impl Wire for CatalogLimits {
     type Message = wire::Limits;
 
     fn to_wire(&self) -> wire::Limits {
@@ -68,8 +68,8 @@ impl Wire for Limits {
         }
     }
 
-    fn from_wire(m: wire::Limits) -> Result<Self, Invalid> {
-        Ok(Limits {
+    fn from_wire(m: wire::Limits) -> Result<Self, InvalidMessage> {
+        Ok(CatalogLimits {
             services: m.services,
             endpoints: m.endpoints,
             ports: m.ports,
@@ -80,15 +80,15 @@ impl Wire for Limits {
     }
 }
 
-impl Wire for Grant {
+impl Wire for NamespaceGrant {
     type Message = wire::Grant;
 
     fn to_wire(&self) -> wire::Grant {
         wire::Grant { namespaces: self.namespaces.clone() }
     }
 
-    fn from_wire(m: wire::Grant) -> Result<Self, Invalid> {
-        Ok(Grant { namespaces: m.namespaces })
+    fn from_wire(m: wire::Grant) -> Result<Self, InvalidMessage> {
+        Ok(NamespaceGrant { namespaces: m.namespaces })
     }
 }
 
@@ -106,23 +106,23 @@ impl Wire for TokenScope {
                     imports: Some(imports.to_wire()),
                 })
             }
-            TokenScope::Server { id } => Kind::Server(id.0),
+            TokenScope::ServerRecord { id } => Kind::Server(id.0),
             TokenScope::Member { id } => Kind::Member(id.0),
         };
         wire::TokenScope { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::TokenScope) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::TokenScope) -> Result<Self, InvalidMessage> {
         use wire::token_scope::Kind;
-        match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Cluster(m) => Ok(TokenScope::Cluster {
                 name: name(&m.name, "cluster.name")?,
                 trust_domain: name(&m.trust_domain, "cluster.trust_domain")?,
-                exports: present(m.exports, "cluster.exports")?,
-                imports: present(m.imports, "cluster.imports")?,
+                exports: required(m.exports, "cluster.exports")?,
+                imports: required(m.imports, "cluster.imports")?,
             }),
             // The id is 0 in a command, because `apply` assigns it.
-            Kind::Server(number) => Ok(TokenScope::Server { id: ServerId(number) }),
+            Kind::Server(number) => Ok(TokenScope::ServerRecord { id: ServerId(number) }),
             Kind::Member(number) => Ok(TokenScope::Member { id: ClusterId(number) }),
         }
     }
@@ -140,13 +140,13 @@ impl Wire for Command {
         }
     }
 
-    fn from_wire(m: wire::Command) -> Result<Self, Invalid> {
-        version(m.min_version, VERSION)?;
+    fn from_wire(m: wire::Command) -> Result<Self, InvalidMessage> {
+        check_min_version(m.min_version, COMMAND_VERSION)?;
         Ok(Command {
             min_version: m.min_version,
             at: Millis(m.at_ms),
             principal: optional(m.principal, "principal")?,
-            action: action(m.action.ok_or_else(|| Invalid::unknown("action"))?)?,
+            action: action(m.action.ok_or_else(|| InvalidMessage::unknown("action"))?)?,
         })
     }
 }
@@ -226,16 +226,16 @@ fn to_admin(action: &AdminAction) -> wire::admin::Action {
     }
 }
 
-fn action(kind: wire::command::Action) -> Result<Action, Invalid> {
+fn action(kind: wire::command::Action) -> Result<Action, InvalidMessage> {
     use wire::command::Action as Kind;
     Ok(match kind {
         Kind::Found(m) => Action::Found {
             federation: FederationId(id(&m.federation, "found.federation")?),
             trust_domain: name(&m.trust_domain, "found.trust_domain")?,
-            limits: present(m.limits, "found.limits")?,
+            limits: required(m.limits, "found.limits")?,
         },
         Kind::PutServer(m) => {
-            let Server { id, address, status_address, .. } = inner(m, "put_server")?;
+            let ServerRecord { id, address, status_address, .. } = inner(m, "put_server")?;
             Action::PutServer { id, address, status_address }
         }
         Kind::PutCapacity(m) => {
@@ -245,7 +245,7 @@ fn action(kind: wire::command::Action) -> Result<Action, Invalid> {
         Kind::RemoveServer(number) => Action::RemoveServer { id: server_id(number, "remove_server")? },
         Kind::Admin(m) => Action::Admin {
             key: id(&m.key, "admin.key")?,
-            action: admin(m.action.ok_or_else(|| Invalid::unknown("admin.action"))?)
+            action: admin(m.action.ok_or_else(|| InvalidMessage::unknown("admin.action"))?)
                 .map_err(|e| e.within("admin"))?,
         },
         Kind::Join(m) => Action::Join {
@@ -255,7 +255,7 @@ fn action(kind: wire::command::Action) -> Result<Action, Invalid> {
         },
         Kind::Readmit(m) => Action::Readmit {
             token: hash(&m.token, "readmit.token")?,
-            former: FormerKey { cluster: ClusterId(m.cluster), generation: m.generation },
+            former: PreviousKey { cluster: ClusterId(m.cluster), generation: m.generation },
             key: hash(&m.key, "readmit.key")?,
             not_after: Millis(m.not_after_ms),
         },
@@ -296,11 +296,11 @@ fn action(kind: wire::command::Action) -> Result<Action, Invalid> {
     })
 }
 
-fn admin(action: wire::admin::Action) -> Result<AdminAction, Invalid> {
+fn admin(action: wire::admin::Action) -> Result<AdminAction, InvalidMessage> {
     Ok(match action {
         wire::admin::Action::CreateToken(m) => AdminAction::CreateToken {
             hash: hash(&m.hash, "create_token.hash")?,
-            scope: present(m.scope, "create_token.scope")?,
+            scope: required(m.scope, "create_token.scope")?,
             expires: Millis(m.expires_ms),
         },
         wire::admin::Action::RemoveCluster(text) => {

@@ -1,9 +1,9 @@
 //! Protobuf conversions for endpoints, gateways, localities and trust bundles.
 
 use super::field::{
-    address, address_bytes, at_most, inner, map, name, optional_name, optional_port, port, present,
+    address, address_bytes, check_max_len, inner, map, name, optional_name, optional_port, port, required,
 };
-use super::{Invalid, Wire};
+use super::{InvalidMessage, Wire};
 use crate::types::v1 as wire;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::trust_bundle::Bundle;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The maximum number of roots in a bundle.
 const MAX_ROOTS: usize = 8;
 /// The maximum size of a root certificate, in bytes.
-const MAX_ROOT: usize = 8 * 1024;
+const MAX_ROOT_BYTES: usize = 8 * 1024;
 
 impl Wire for Locality {
     type Message = wire::Locality;
@@ -25,7 +25,7 @@ impl Wire for Locality {
         }
     }
 
-    fn from_wire(m: wire::Locality) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Locality) -> Result<Self, InvalidMessage> {
         Ok(Locality {
             region: optional_name(m.region.as_deref(), "region")?,
             zone: optional_name(m.zone.as_deref(), "zone")?,
@@ -37,7 +37,7 @@ impl Wire for Locality {
 pub(super) fn targets(
     messages: Vec<wire::PortTarget>,
     field: &str,
-) -> Result<BTreeMap<PortName, u16>, Invalid> {
+) -> Result<BTreeMap<PortName, u16>, InvalidMessage> {
     map(messages.into_iter().map(|m| Ok((name(&m.name, "name")?, port(m.port, "port")?))), field)
 }
 
@@ -68,14 +68,14 @@ impl Wire for Endpoint {
         }
     }
 
-    fn from_wire(m: wire::Endpoint) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Endpoint) -> Result<Self, InvalidMessage> {
         Ok(Endpoint {
             id: name(&m.id, "id")?,
             address: address(&m.address, "address")?,
             ports: targets(m.ports, "ports")?,
             ready: m.ready,
             draining: m.draining,
-            locality: present(m.locality, "locality")?,
+            locality: required(m.locality, "locality")?,
             spiffe_id: optional_name(m.spiffe_id.as_deref(), "spiffe_id")?,
             inbound_port: optional_port(m.inbound_port, "inbound_port")?,
             hostname: optional_name(m.hostname.as_deref(), "hostname")?,
@@ -98,12 +98,12 @@ impl Wire for GatewayAddress {
         }
     }
 
-    fn from_wire(m: wire::GatewayAddress) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::GatewayAddress) -> Result<Self, InvalidMessage> {
         Ok(GatewayAddress {
             host: match m.host {
                 Some(wire::gateway_address::Host::Ip(bytes)) => GatewayHost::Ip(address(&bytes, "ip")?),
                 Some(wire::gateway_address::Host::Dns(text)) => GatewayHost::Dns(name(&text, "dns")?),
-                None => return Err(Invalid::unknown("host")),
+                None => return Err(InvalidMessage::unknown("host")),
             },
             port: port(m.port, "port")?,
         })
@@ -123,11 +123,11 @@ impl Wire for Gateway {
         }
     }
 
-    fn from_wire(m: wire::Gateway) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Gateway) -> Result<Self, InvalidMessage> {
         Ok(Gateway {
-            address: present(m.address, "address")?,
+            address: required(m.address, "address")?,
             network: name(&m.network, "network")?,
-            locality: present(m.locality, "locality")?,
+            locality: required(m.locality, "locality")?,
             weight: m.weight,
             ready: m.ready,
         })
@@ -146,16 +146,18 @@ impl Wire for Bundle {
         }
     }
 
-    fn from_wire(m: wire::Bundle) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Bundle) -> Result<Self, InvalidMessage> {
         if m.roots.is_empty() {
-            return Err(Invalid::new("roots", "must contain at least one certificate"));
+            return Err(InvalidMessage::new("roots", "must contain at least one certificate"));
         }
-        at_most(&m.roots, MAX_ROOTS, "roots")?;
+        check_max_len(&m.roots, MAX_ROOTS, "roots")?;
         for (i, root) in m.roots.iter().enumerate() {
-            if root.is_empty() || root.len() > MAX_ROOT {
-                let rule =
-                    format!("must be a DER certificate of at most {MAX_ROOT} bytes, not {}", root.len());
-                return Err(Invalid::new(&format!("roots[{i}]"), rule));
+            if root.is_empty() || root.len() > MAX_ROOT_BYTES {
+                let rule = format!(
+                    "must be a DER certificate of at most {MAX_ROOT_BYTES} bytes, not {}",
+                    root.len()
+                );
+                return Err(InvalidMessage::new(&format!("roots[{i}]"), rule));
             }
         }
         Ok(Bundle {
@@ -168,6 +170,6 @@ impl Wire for Bundle {
 }
 
 /// Decodes a nested message into an `Arc`.
-pub(super) fn shared<T: Wire>(message: T::Message, field: &str) -> Result<std::sync::Arc<T>, Invalid> {
+pub(super) fn shared<T: Wire>(message: T::Message, field: &str) -> Result<std::sync::Arc<T>, InvalidMessage> {
     inner(message, field).map(std::sync::Arc::new)
 }

@@ -1,6 +1,6 @@
 //! Validation of single fields: names, numbers, addresses, hashes and lists.
 
-use super::{Invalid, Wire};
+use super::{InvalidMessage, Wire};
 use sealane_core::name::NameError;
 use sealane_core::state::Hash;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +11,8 @@ use std::str::FromStr;
 ///
 /// # Errors
 /// Fails if the text is invalid for its type.
-pub fn name<T: FromStr<Err = NameError>>(text: &str, field: &str) -> Result<T, Invalid> {
-    text.parse().map_err(|e: NameError| Invalid::new(field, e.to_string()))
+pub fn name<T: FromStr<Err = NameError>>(text: &str, field: &str) -> Result<T, InvalidMessage> {
+    text.parse().map_err(|e: NameError| InvalidMessage::new(field, e.to_string()))
 }
 
 /// Parses an optional name.
@@ -22,7 +22,7 @@ pub fn name<T: FromStr<Err = NameError>>(text: &str, field: &str) -> Result<T, I
 pub fn optional_name<T: FromStr<Err = NameError>>(
     text: Option<&str>,
     field: &str,
-) -> Result<Option<T>, Invalid> {
+) -> Result<Option<T>, InvalidMessage> {
     text.map(|t| name(t, field)).transpose()
 }
 
@@ -30,10 +30,10 @@ pub fn optional_name<T: FromStr<Err = NameError>>(
 ///
 /// # Errors
 /// Fails if the port is 0 or above 65535.
-pub fn port(number: u32, field: &str) -> Result<u16, Invalid> {
+pub fn port(number: u32, field: &str) -> Result<u16, InvalidMessage> {
     match u16::try_from(number) {
         Ok(port) if port != 0 => Ok(port),
-        _ => Err(Invalid::new(field, format!("must be 1 to 65535, not {number}"))),
+        _ => Err(InvalidMessage::new(field, format!("must be 1 to 65535, not {number}"))),
     }
 }
 
@@ -41,7 +41,7 @@ pub fn port(number: u32, field: &str) -> Result<u16, Invalid> {
 ///
 /// # Errors
 /// Fails if the port is present and is 0 or above 65535.
-pub fn optional_port(number: Option<u32>, field: &str) -> Result<Option<u16>, Invalid> {
+pub fn optional_port(number: Option<u32>, field: &str) -> Result<Option<u16>, InvalidMessage> {
     number.map(|n| port(n, field)).transpose()
 }
 
@@ -49,13 +49,13 @@ pub fn optional_port(number: Option<u32>, field: &str) -> Result<Option<u16>, In
 ///
 /// # Errors
 /// Fails for any other length.
-pub fn address(bytes: &[u8], field: &str) -> Result<IpAddr, Invalid> {
+pub fn address(bytes: &[u8], field: &str) -> Result<IpAddr, InvalidMessage> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Ok(IpAddr::from(v4));
     }
     <[u8; 16]>::try_from(bytes)
         .map(IpAddr::from)
-        .map_err(|_| Invalid::new(field, format!("must be 4 or 16 bytes, not {}", bytes.len())))
+        .map_err(|_| InvalidMessage::new(field, format!("must be 4 or 16 bytes, not {}", bytes.len())))
 }
 
 /// Encodes an IP address as 4 or 16 bytes.
@@ -71,7 +71,7 @@ pub fn address_bytes(address: IpAddr) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails unless the hash has 32 bytes.
-pub fn hash(bytes: &[u8], field: &str) -> Result<Hash, Invalid> {
+pub fn hash(bytes: &[u8], field: &str) -> Result<Hash, InvalidMessage> {
     sized(bytes, field)
 }
 
@@ -79,27 +79,29 @@ pub fn hash(bytes: &[u8], field: &str) -> Result<Hash, Invalid> {
 ///
 /// # Errors
 /// Fails unless the id has 16 bytes.
-pub fn id(bytes: &[u8], field: &str) -> Result<[u8; 16], Invalid> {
+pub fn id(bytes: &[u8], field: &str) -> Result<[u8; 16], InvalidMessage> {
     sized(bytes, field)
 }
 
-fn sized<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N], Invalid> {
-    bytes.try_into().map_err(|_| Invalid::new(field, format!("must be {N} bytes, not {}", bytes.len())))
+fn sized<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N], InvalidMessage> {
+    bytes
+        .try_into()
+        .map_err(|_| InvalidMessage::new(field, format!("must be {N} bytes, not {}", bytes.len())))
 }
 
 /// Converts a required message field.
 ///
 /// # Errors
 /// Fails if the field is missing or invalid.
-pub fn present<T: Wire>(message: Option<T::Message>, field: &str) -> Result<T, Invalid> {
-    inner(message.ok_or_else(|| Invalid::missing(field))?, field)
+pub fn required<T: Wire>(message: Option<T::Message>, field: &str) -> Result<T, InvalidMessage> {
+    inner(message.ok_or_else(|| InvalidMessage::missing(field))?, field)
 }
 
 /// Converts an optional nested message to its domain type.
 ///
 /// # Errors
 /// Fails if the field is present and invalid.
-pub fn optional<T: Wire>(message: Option<T::Message>, field: &str) -> Result<Option<T>, Invalid> {
+pub fn optional<T: Wire>(message: Option<T::Message>, field: &str) -> Result<Option<T>, InvalidMessage> {
     message.map(|m| inner(m, field)).transpose()
 }
 
@@ -107,7 +109,7 @@ pub fn optional<T: Wire>(message: Option<T::Message>, field: &str) -> Result<Opt
 ///
 /// # Errors
 /// Fails if the message is invalid. The error's path starts with `field`.
-pub fn inner<T: Wire>(message: T::Message, field: &str) -> Result<T, Invalid> {
+pub fn inner<T: Wire>(message: T::Message, field: &str) -> Result<T, InvalidMessage> {
     T::from_wire(message).map_err(|e| e.within(field))
 }
 
@@ -115,7 +117,7 @@ pub fn inner<T: Wire>(message: T::Message, field: &str) -> Result<T, Invalid> {
 ///
 /// # Errors
 /// Fails if an element is invalid. The error's path includes its index.
-pub fn list<T: Wire>(messages: Vec<T::Message>, field: &str) -> Result<Vec<T>, Invalid> {
+pub fn list<T: Wire>(messages: Vec<T::Message>, field: &str) -> Result<Vec<T>, InvalidMessage> {
     messages
         .into_iter()
         .enumerate()
@@ -132,7 +134,7 @@ pub fn to_list<'a, T: Wire + 'a>(values: impl IntoIterator<Item = &'a T>) -> Vec
 ///
 /// # Errors
 /// Fails if an element is invalid or duplicated.
-pub fn set<T: Wire + Ord>(messages: Vec<T::Message>, field: &str) -> Result<BTreeSet<T>, Invalid> {
+pub fn set<T: Wire + Ord>(messages: Vec<T::Message>, field: &str) -> Result<BTreeSet<T>, InvalidMessage> {
     unique(list(messages, field)?, field)
 }
 
@@ -143,7 +145,7 @@ pub fn set<T: Wire + Ord>(messages: Vec<T::Message>, field: &str) -> Result<BTre
 pub fn names<T: FromStr<Err = NameError> + Ord>(
     texts: &[String],
     field: &str,
-) -> Result<BTreeSet<T>, Invalid> {
+) -> Result<BTreeSet<T>, InvalidMessage> {
     let parsed = texts
         .iter()
         .enumerate()
@@ -157,31 +159,31 @@ pub(crate) fn texts<'a, T: ToString + 'a>(names: impl IntoIterator<Item = &'a T>
     names.into_iter().map(ToString::to_string).collect()
 }
 
-fn unique<T: Ord>(values: Vec<T>, field: &str) -> Result<BTreeSet<T>, Invalid> {
+fn unique<T: Ord>(values: Vec<T>, field: &str) -> Result<BTreeSet<T>, InvalidMessage> {
     let count = values.len();
     let set: BTreeSet<T> = values.into_iter().collect();
-    if set.len() == count { Ok(set) } else { Err(Invalid::new(field, "has a duplicate entry")) }
+    if set.len() == count { Ok(set) } else { Err(InvalidMessage::new(field, "has a duplicate entry")) }
 }
 
 /// Collects converted pairs into a map, rejecting duplicate keys.
 pub(crate) fn map<K: Ord, V>(
-    pairs: impl Iterator<Item = Result<(K, V), Invalid>>,
+    pairs: impl Iterator<Item = Result<(K, V), InvalidMessage>>,
     field: &str,
-) -> Result<BTreeMap<K, V>, Invalid> {
+) -> Result<BTreeMap<K, V>, InvalidMessage> {
     let mut map = BTreeMap::new();
     for (i, pair) in pairs.enumerate() {
         let (key, value) = pair.map_err(|e| e.within(&format!("{field}[{i}]")))?;
         if map.insert(key, value).is_some() {
-            return Err(Invalid::new(&format!("{field}[{i}]"), "has a duplicate entry"));
+            return Err(InvalidMessage::new(&format!("{field}[{i}]"), "has a duplicate entry"));
         }
     }
     Ok(map)
 }
 
 /// Checks that a list has at most `max` elements.
-pub(crate) fn at_most<T>(values: &[T], max: usize, field: &str) -> Result<(), Invalid> {
+pub(crate) fn check_max_len<T>(values: &[T], max: usize, field: &str) -> Result<(), InvalidMessage> {
     if values.len() <= max {
         return Ok(());
     }
-    Err(Invalid::new(field, format!("has {} entries, more than {max}", values.len())))
+    Err(InvalidMessage::new(field, format!("has {} entries, more than {max}", values.len())))
 }

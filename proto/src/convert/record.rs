@@ -1,17 +1,17 @@
 //! Conversions of state records, as held in the store and in snapshots.
 
-use super::command::{server_id, version};
+use super::command::{check_min_version, server_id};
 use super::endpoint::shared;
 use super::field::{
-    hash, id, inner, list, map, name, names, optional, optional_name, present, texts, to_list,
+    hash, id, inner, list, map, name, names, optional, optional_name, required, texts, to_list,
 };
-use super::{Invalid, Wire, WireEnum};
+use super::{InvalidMessage, Wire, WireEnum};
 use crate::store::v1 as wire;
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, SessionId};
 use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::state::{
-    AdminKey, AdminResult, CertificateRecord, Cluster, Consumed, Lane, LaneVerdict, Lease, Meta, Record,
-    RecordKey, Server, Session, Shard, Token, TokenScope,
+    AdminKey, AdminResult, CertificateRecord, Cluster, FederationMeta, JoinTokenRecord, Lane, LaneVerdict,
+    Lease, Record, RecordKey, ServerRecord, Session, Shard, TokenConsumption, TokenScope,
 };
 use sealane_core::time::Millis;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use std::sync::Arc;
 /// 3: readmitted clusters and their tokens, and a server's state capacity.
 ///
 /// 4: admissions managed by Admission objects.
-pub(super) const VERSION: u32 = 4;
+pub(super) const RECORD_VERSION: u32 = 4;
 
 /// The lowest version that can represent the record, so that older builds can read records without new fields.
-fn needed(record: &Record) -> u32 {
+fn min_record_version(record: &Record) -> u32 {
     match record {
         Record::Cluster(cluster) if cluster.generation > 0 => 3,
         Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,
@@ -44,9 +44,9 @@ impl Wire for RecordKey {
     fn to_wire(&self) -> wire::RecordKey {
         use wire::record_key::Kind;
         let kind = match self {
-            RecordKey::Meta => Kind::Meta(wire::Empty {}),
-            RecordKey::Server(id) => Kind::Server(id.0),
-            RecordKey::Token(hash) => Kind::Token(hash.to_vec()),
+            RecordKey::FederationMeta => Kind::Meta(wire::Empty {}),
+            RecordKey::ServerRecord(id) => Kind::Server(id.0),
+            RecordKey::JoinTokenRecord(hash) => Kind::Token(hash.to_vec()),
             RecordKey::Cluster(id) => Kind::Cluster(id.0),
             RecordKey::Shard(service, cluster) => {
                 Kind::Shard(wire::ShardKey { service: Some(service.to_wire()), cluster: cluster.0 })
@@ -57,14 +57,14 @@ impl Wire for RecordKey {
         wire::RecordKey { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::RecordKey) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::RecordKey) -> Result<Self, InvalidMessage> {
         use wire::record_key::Kind;
-        Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
-            Kind::Meta(wire::Empty {}) => RecordKey::Meta,
-            Kind::Server(number) => RecordKey::Server(server_id(number, "server")?),
-            Kind::Token(bytes) => RecordKey::Token(hash(&bytes, "token")?),
+        Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
+            Kind::Meta(wire::Empty {}) => RecordKey::FederationMeta,
+            Kind::Server(number) => RecordKey::ServerRecord(server_id(number, "server")?),
+            Kind::Token(bytes) => RecordKey::JoinTokenRecord(hash(&bytes, "token")?),
             Kind::Cluster(number) => RecordKey::Cluster(ClusterId(number)),
-            Kind::Shard(m) => RecordKey::Shard(present(m.service, "shard.service")?, ClusterId(m.cluster)),
+            Kind::Shard(m) => RecordKey::Shard(required(m.service, "shard.service")?, ClusterId(m.cluster)),
             Kind::AdminResult(number) => RecordKey::AdminResult(AdminKey(number)),
             Kind::Admission(text) => RecordKey::Admission(name(&text, "admission")?),
         })
@@ -77,7 +77,7 @@ impl Wire for Record {
     fn to_wire(&self) -> wire::Record {
         use wire::record::Kind;
         let kind = match self {
-            Record::Meta(meta) => Kind::Meta(meta.to_wire()),
+            Record::FederationMeta(meta) => Kind::Meta(meta.to_wire()),
             Record::Server(server) => Kind::Server(server.to_wire()),
             Record::Token(token) => Kind::Token(token.to_wire()),
             Record::Cluster(cluster) => Kind::Cluster(cluster.to_wire()),
@@ -90,14 +90,14 @@ impl Wire for Record {
             }),
             Record::Admission(admission) => Kind::Admission(admission.to_wire()),
         };
-        wire::Record { min_version: needed(self), kind: Some(kind) }
+        wire::Record { min_version: min_record_version(self), kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::Record) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Record) -> Result<Self, InvalidMessage> {
         use wire::record::Kind;
-        version(m.min_version, VERSION)?;
-        Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
-            Kind::Meta(m) => Record::Meta(inner(m, "meta")?),
+        check_min_version(m.min_version, RECORD_VERSION)?;
+        Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
+            Kind::Meta(m) => Record::FederationMeta(inner(m, "meta")?),
             Kind::Server(m) => Record::Server(shared(m, "server")?),
             Kind::Token(m) => Record::Token(shared(m, "token")?),
             Kind::Cluster(m) => Record::Cluster(shared(m, "cluster")?),
@@ -107,7 +107,7 @@ impl Wire for Record {
                 Arc::new(AdminResult {
                     by: name(&m.by, "admin_result.by")?,
                     key: id(&m.key, "admin_result.key")?,
-                    reply: present(m.reply, "admin_result.reply")?,
+                    reply: required(m.reply, "admin_result.reply")?,
                 }),
             ),
             Kind::Admission(m) => Record::Admission(shared(m, "admission")?),
@@ -127,28 +127,28 @@ fn to_shard(service: &ServiceKey, cluster: ClusterId, shard: &Shard) -> wire::Sh
     }
 }
 
-fn shard(m: wire::ShardRecord) -> Result<Record, Invalid> {
+fn shard(m: wire::ShardRecord) -> Result<Record, InvalidMessage> {
     let endpoints = map(
         m.endpoints.into_iter().map(|m| {
             let endpoint = sealane_core::model::endpoint::Endpoint::from_wire(m)?;
-            Ok::<(EndpointId, _), Invalid>((endpoint.id.clone(), Arc::new(endpoint)))
+            Ok::<(EndpointId, _), InvalidMessage>((endpoint.id.clone(), Arc::new(endpoint)))
         }),
         "endpoints",
     )?;
     Ok(Record::Shard(
-        present(m.service, "service")?,
+        required(m.service, "service")?,
         ClusterId(m.cluster),
         Arc::new(Shard {
-            export: Arc::new(present(m.export, "export")?),
+            export: Arc::new(required(m.export, "export")?),
             observed: m.observed,
             endpoints: endpoints.into_iter().collect(),
-            changed: present(m.changed, "changed")?,
+            changed: required(m.changed, "changed")?,
             strict: m.strict,
         }),
     ))
 }
 
-impl Wire for Meta {
+impl Wire for FederationMeta {
     type Message = wire::Meta;
 
     fn to_wire(&self) -> wire::Meta {
@@ -166,23 +166,23 @@ impl Wire for Meta {
         }
     }
 
-    fn from_wire(m: wire::Meta) -> Result<Self, Invalid> {
-        Ok(Meta {
+    fn from_wire(m: wire::Meta) -> Result<Self, InvalidMessage> {
+        Ok(FederationMeta {
             federation: FederationId(id(&m.federation, "federation")?),
             trust_domain: name(&m.trust_domain, "trust_domain")?,
-            revision: present(m.revision, "revision")?,
+            revision: required(m.revision, "revision")?,
             cluster_version: m.cluster_version,
             next_cluster: m.next_cluster,
             next_server: m.next_server,
             next_observed: m.next_observed,
             now: Millis(m.now_ms),
             admin_floor: Millis(m.admin_floor_ms),
-            limits: present(m.limits, "limits")?,
+            limits: required(m.limits, "limits")?,
         })
     }
 }
 
-impl Wire for Server {
+impl Wire for ServerRecord {
     type Message = wire::Server;
 
     fn to_wire(&self) -> wire::Server {
@@ -194,17 +194,18 @@ impl Wire for Server {
         }
     }
 
-    fn from_wire(m: wire::Server) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Server) -> Result<Self, InvalidMessage> {
         let (id, capacity) = (server_id(m.id, "id")?, m.capacity);
-        Ok(Server { id, address: m.address, status_address: m.status_address, capacity })
+        Ok(ServerRecord { id, address: m.address, status_address: m.status_address, capacity })
     }
 }
 
-impl Wire for Token {
+impl Wire for JoinTokenRecord {
     type Message = wire::Token;
 
     fn to_wire(&self) -> wire::Token {
-        let consumed = |c: &Consumed| wire::Consumed { key: c.key.to_vec(), cluster: c.cluster.map(|c| c.0) };
+        let consumed =
+            |c: &TokenConsumption| wire::Consumed { key: c.key.to_vec(), cluster: c.cluster.map(|c| c.0) };
         wire::Token {
             hash: self.hash.to_vec(),
             scope: Some(self.scope.to_wire()),
@@ -213,13 +214,13 @@ impl Wire for Token {
         }
     }
 
-    fn from_wire(m: wire::Token) -> Result<Self, Invalid> {
-        let consumed = |m: wire::Consumed| -> Result<Consumed, Invalid> {
-            Ok(Consumed { key: hash(&m.key, "consumed.key")?, cluster: m.cluster.map(ClusterId) })
+    fn from_wire(m: wire::Token) -> Result<Self, InvalidMessage> {
+        let consumed = |m: wire::Consumed| -> Result<TokenConsumption, InvalidMessage> {
+            Ok(TokenConsumption { key: hash(&m.key, "consumed.key")?, cluster: m.cluster.map(ClusterId) })
         };
-        Ok(Token {
+        Ok(JoinTokenRecord {
             hash: hash(&m.hash, "hash")?,
-            scope: present(m.scope, "scope")?,
+            scope: required(m.scope, "scope")?,
             expires: Millis(m.expires_ms),
             consumed: m.consumed.map(consumed).transpose()?,
         })
@@ -253,14 +254,14 @@ impl Wire for Cluster {
         }
     }
 
-    fn from_wire(m: wire::Cluster) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Cluster) -> Result<Self, InvalidMessage> {
         Ok(Cluster {
             id: ClusterId(m.id),
             name: name(&m.name, "name")?,
             trust_domain: name(&m.trust_domain, "trust_domain")?,
             uid: optional_name(m.uid.as_deref(), "uid")?,
-            exports: present(m.exports, "exports")?,
-            imports: present(m.imports, "imports")?,
+            exports: required(m.exports, "exports")?,
+            imports: required(m.imports, "imports")?,
             joined: Millis(m.joined_ms),
             certificate: CertificateRecord {
                 key: hash(&m.certificate_key, "certificate_key")?,
@@ -268,9 +269,9 @@ impl Wire for Cluster {
             },
             generation: m.generation,
             session: optional(m.session, "session")?,
-            lease: present(m.lease, "lease")?,
+            lease: required(m.lease, "lease")?,
             network: name(&m.network, "network")?,
-            locality: present(m.locality, "locality")?,
+            locality: required(m.locality, "locality")?,
             bundle: m.bundle.map(|b| shared(b, "bundle")).transpose()?,
             gateways: Arc::new(list(m.gateways, "gateways")?),
             probes: Arc::new(list(m.probes, "probes")?),
@@ -289,7 +290,7 @@ fn to_lane((cluster, lane): (&ClusterId, &Lane)) -> wire::Lane {
     }
 }
 
-fn lane(m: wire::Lane) -> Result<(ClusterId, Lane), Invalid> {
+fn lane(m: wire::Lane) -> Result<(ClusterId, Lane), InvalidMessage> {
     let verdict = LaneVerdict::from_number(m.verdict, "verdict")?;
     Ok((ClusterId(m.cluster), Lane { verdict, since: Millis(m.since_ms), rtt_us: m.rtt_us }))
 }
@@ -307,9 +308,9 @@ impl Wire for Lease {
         wire::Lease { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::Lease) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Lease) -> Result<Self, InvalidMessage> {
         use wire::lease::Kind;
-        Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Never(wire::Empty {}) => Lease::Never,
             Kind::LiveSinceMs(since) => Lease::Live { since: Millis(since) },
             Kind::LapsedSinceMs(since) => Lease::Lapsed { since: Millis(since) },
@@ -338,8 +339,8 @@ impl Wire for Session {
         }
     }
 
-    fn from_wire(m: wire::Session) -> Result<Self, Invalid> {
-        let other = |m: Option<wire::FencedSession>, field: &'static str| -> Result<_, Invalid> {
+    fn from_wire(m: wire::Session) -> Result<Self, InvalidMessage> {
+        let other = |m: Option<wire::FencedSession>, field: &'static str| -> Result<_, InvalidMessage> {
             m.map(|m| Ok((InstanceId(id(&m.instance, field)?), Millis(m.at_ms)))).transpose()
         };
         Ok(Session {
@@ -348,7 +349,7 @@ impl Wire for Session {
             opened: Millis(m.opened_ms),
             synced: m.synced,
             sequence: m.sequence,
-            last_result: Arc::new(present(m.last_result, "last_result")?),
+            last_result: Arc::new(required(m.last_result, "last_result")?),
             fenced: other(m.fenced, "fenced.instance")?,
             closed: m.closed,
             refused: other(m.refused, "refused.instance")?,

@@ -2,10 +2,10 @@
 
 use super::command::server_id;
 use super::field::{id, inner, name};
-use super::{Invalid, Wire};
+use super::{InvalidMessage, Wire};
 use crate::store::v1 as wire;
 use sealane_core::identity::{ClusterId, InstanceId};
-use sealane_core::reply::{CatalogError, Joined, OtherCluster, Reply, SessionError};
+use sealane_core::reply::{CatalogError, ClusterUidMismatch, JoinOutcome, Reply, SessionError};
 
 impl Wire for Reply {
     type Message = wire::Reply;
@@ -17,7 +17,7 @@ impl Wire for Reply {
             Reply::TokenCreated { server } => {
                 Kind::TokenCreated(wire::TokenCreated { server: server.map(|s| s.0) })
             }
-            Reply::Joined(joined) => Kind::Joined(joined.to_wire()),
+            Reply::JoinOutcome(joined) => Kind::Joined(joined.to_wire()),
             Reply::Session(result) => Kind::Session(to_session(result)),
             Reply::Catalog(result) => Kind::Catalog(to_catalog(result)),
             Reply::Refused(refusal) => Kind::Refused(refusal.to_wire()),
@@ -25,14 +25,14 @@ impl Wire for Reply {
         wire::Reply { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::Reply) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Reply) -> Result<Self, InvalidMessage> {
         use wire::reply::Kind;
-        match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Done(wire::Empty {}) => Ok(Reply::Done),
             Kind::TokenCreated(m) => Ok(Reply::TokenCreated {
                 server: m.server.map(|n| server_id(n, "token_created.server")).transpose()?,
             }),
-            Kind::Joined(m) => Ok(Reply::Joined(inner(m, "joined")?)),
+            Kind::Joined(m) => Ok(Reply::JoinOutcome(inner(m, "joined")?)),
             Kind::Session(m) => Ok(Reply::Session(session(m).map_err(|e| e.within("session"))?)),
             Kind::Catalog(m) => Ok(Reply::Catalog(catalog(m).map_err(|e| e.within("catalog"))?)),
             Kind::Refused(m) => Ok(Reply::Refused(inner(m, "refused")?)),
@@ -40,33 +40,35 @@ impl Wire for Reply {
     }
 }
 
-impl Wire for Joined {
+impl Wire for JoinOutcome {
     type Message = wire::Joined;
 
     fn to_wire(&self) -> wire::Joined {
         use wire::joined::Kind;
         let kind = match self {
-            Joined::Cluster { id, name, trust_domain, generation } => Kind::Cluster(wire::JoinedCluster {
-                id: id.0,
-                name: name.to_string(),
-                trust_domain: trust_domain.to_string(),
-                generation: *generation,
-            }),
-            Joined::Server { id } => Kind::Server(id.0),
+            JoinOutcome::Cluster { id, name, trust_domain, generation } => {
+                Kind::Cluster(wire::JoinedCluster {
+                    id: id.0,
+                    name: name.to_string(),
+                    trust_domain: trust_domain.to_string(),
+                    generation: *generation,
+                })
+            }
+            JoinOutcome::Server { id } => Kind::Server(id.0),
         };
         wire::Joined { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::Joined) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Joined) -> Result<Self, InvalidMessage> {
         use wire::joined::Kind;
-        match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
-            Kind::Cluster(m) => Ok(Joined::Cluster {
+        match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
+            Kind::Cluster(m) => Ok(JoinOutcome::Cluster {
                 id: ClusterId(m.id),
                 name: name(&m.name, "cluster.name")?,
                 trust_domain: name(&m.trust_domain, "cluster.trust_domain")?,
                 generation: m.generation,
             }),
-            Kind::Server(n) => Ok(Joined::Server { id: server_id(n, "server")? }),
+            Kind::Server(n) => Ok(JoinOutcome::Server { id: server_id(n, "server")? }),
         }
     }
 }
@@ -79,7 +81,7 @@ fn to_session(result: &Result<(), SessionError>) -> wire::SessionReply {
         Err(SessionError::Fenced { by, since_ms }) => {
             Kind::Fenced(wire::Fenced { by: by.0.to_vec(), since_ms: *since_ms })
         }
-        Err(SessionError::OtherCluster(other)) => Kind::OtherCluster(wire::OtherCluster {
+        Err(SessionError::ClusterUidMismatch(other)) => Kind::OtherCluster(wire::OtherCluster {
             name: other.name.to_string(),
             known: other.known.to_string(),
             stated: other.stated.to_string(),
@@ -88,15 +90,15 @@ fn to_session(result: &Result<(), SessionError>) -> wire::SessionReply {
     wire::SessionReply { kind: Some(kind) }
 }
 
-fn session(m: wire::SessionReply) -> Result<Result<(), SessionError>, Invalid> {
+fn session(m: wire::SessionReply) -> Result<Result<(), SessionError>, InvalidMessage> {
     use wire::session_reply::Kind;
-    Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+    Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
         Kind::Open(wire::Empty {}) => Ok(()),
         Kind::NotMember(wire::Empty {}) => Err(SessionError::NotMember),
         Kind::Fenced(m) => {
             Err(SessionError::Fenced { by: InstanceId(id(&m.by, "fenced.by")?), since_ms: m.since_ms })
         }
-        Kind::OtherCluster(m) => Err(SessionError::OtherCluster(OtherCluster {
+        Kind::OtherCluster(m) => Err(SessionError::ClusterUidMismatch(ClusterUidMismatch {
             name: name(&m.name, "other_cluster.name")?,
             known: name(&m.known, "other_cluster.known")?,
             stated: name(&m.stated, "other_cluster.stated")?,
@@ -118,9 +120,9 @@ fn to_catalog(result: &Result<sealane_core::reply::CatalogResult, CatalogError>)
 
 fn catalog(
     m: wire::CatalogReply,
-) -> Result<Result<sealane_core::reply::CatalogResult, CatalogError>, Invalid> {
+) -> Result<Result<sealane_core::reply::CatalogResult, CatalogError>, InvalidMessage> {
     use wire::catalog_reply::Kind;
-    Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+    Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
         Kind::Applied(m) => Ok(inner(m, "applied")?),
         Kind::NotMember(wire::Empty {}) => Err(CatalogError::NotMember),
         Kind::Fenced(wire::Empty {}) => Err(CatalogError::Fenced),

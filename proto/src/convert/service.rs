@@ -1,17 +1,17 @@
 //! Conversions of revisions, service keys, ports and exports.
 
 use super::field::{name, names, port, texts, to_list};
-use super::{Invalid, Wire, WireEnum, field, wire_enum};
+use super::{InvalidMessage, Wire, WireEnum, field, wire_enum};
 use crate::types::v1 as wire;
 use sealane_core::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, Invalid as NotExported, IpFamily, Port, Protocol, ServiceType,
-    SessionAffinity, Traffic,
+    Export, ExportSpec, InternalTrafficPolicy, InvalidExportReason as NotExported, IpFamily, Port, Protocol,
+    ServiceType, SessionAffinity, TrafficPolicy,
 };
 use sealane_core::name::ServiceKey;
 use sealane_core::time::{Millis, Revision};
 
 wire_enum!(Protocol, wire::Protocol, [Tcp, Udp, Sctp]);
-wire_enum!(Traffic, crate::agent::v1::Traffic, [Local, Spread, Zone]);
+wire_enum!(TrafficPolicy, crate::agent::v1::Traffic, [Local, Spread, Zone]);
 wire_enum!(ServiceType, wire::ServiceType, [ClusterSetIp, Headless]);
 wire_enum!(SessionAffinity, wire::SessionAffinity, [None, ClientIp]);
 wire_enum!(InternalTrafficPolicy, wire::InternalTrafficPolicy, [Cluster, Local]);
@@ -25,7 +25,7 @@ impl Wire for Revision {
         wire::Revision { generation: self.generation, index: self.index }
     }
 
-    fn from_wire(m: wire::Revision) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Revision) -> Result<Self, InvalidMessage> {
         Ok(Revision { generation: m.generation, index: m.index })
     }
 }
@@ -37,7 +37,7 @@ impl Wire for ServiceKey {
         wire::ServiceKey { namespace: self.namespace.to_string(), name: self.name.to_string() }
     }
 
-    fn from_wire(m: wire::ServiceKey) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::ServiceKey) -> Result<Self, InvalidMessage> {
         Ok(ServiceKey { namespace: name(&m.namespace, "namespace")?, name: name(&m.name, "name")? })
     }
 }
@@ -54,7 +54,7 @@ impl Wire for Port {
         }
     }
 
-    fn from_wire(m: wire::Port) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Port) -> Result<Self, InvalidMessage> {
         Ok(Port {
             name: name(&m.name, "name")?,
             protocol: Protocol::from_number(m.protocol, "protocol")?,
@@ -65,7 +65,7 @@ impl Wire for Port {
 }
 
 /// Decodes a list of IP families, in order.
-pub(super) fn families(numbers: &[i32], field: &str) -> Result<Vec<IpFamily>, Invalid> {
+pub(super) fn families(numbers: &[i32], field: &str) -> Result<Vec<IpFamily>, InvalidMessage> {
     numbers.iter().enumerate().map(|(i, n)| IpFamily::from_number(*n, &format!("{field}[{i}]"))).collect()
 }
 
@@ -86,7 +86,7 @@ impl Wire for ExportSpec {
         }
     }
 
-    fn from_wire(m: wire::ExportSpec) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::ExportSpec) -> Result<Self, InvalidMessage> {
         Ok(ExportSpec {
             service_type: ServiceType::from_number(m.service_type, "service_type")?,
             ports: field::list(m.ports, "ports")?,
@@ -118,14 +118,14 @@ impl Wire for Export {
         }
     }
 
-    fn from_wire(m: wire::Export) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Export) -> Result<Self, InvalidMessage> {
         Ok(Export {
             spec: match m.spec {
                 Some(wire::export::Spec::Valid(spec)) => Ok(field::inner(spec, "valid")?),
                 Some(wire::export::Spec::Invalid(reason)) => {
                     Err(NotExported::from_number(reason, "invalid")?)
                 }
-                None => return Err(Invalid::unknown("spec")),
+                None => return Err(InvalidMessage::unknown("spec")),
             },
             importers: m.importers.map(|m| names(&m.names, "importers.names")).transpose()?,
             created: Millis(m.created_ms),

@@ -2,28 +2,29 @@
 //!
 //! Receivers keep these in memory, so the message, each list and each text have a size limit.
 
-use super::field::{at_most, list, name, optional, present, texts, to_list};
-use super::{Invalid, Wire, WireEnum, wire_enum};
+use super::field::{check_max_len, list, name, optional, required, texts, to_list};
+use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use prost::Message;
 use sealane_core::diagnostics::summary::{
-    Experience, Failure, MAX_SUMMARY, MAX_TEXT, Proxy, ProxyRole, Reason, Side, SidecarFault,
-    SidecarFaultKind, Summary, Traffic, Unknown, Unread, WAITED_US,
+    CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
+    InvalidObjectReport, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyRole, ProxyStatsReport,
+    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 
 /// The maximum size of one proxy's report.
-const MAX_EXPERIENCE: usize = 512 * 1024;
+const MAX_PROXY_STATS_BYTES: usize = 512 * 1024;
 /// The maximum number of entries in one list.
-const MOST: usize = 1_000;
+const MAX_LIST_ENTRIES: usize = 1_000;
 
 wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
 wire_enum!(SidecarFaultKind, wire::SidecarFaultKind, [Missing, Bypassed, Disconnected]);
-wire_enum!(Side, wire::Side, [Calling, Called]);
+wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
-    Reason,
+    CallFailureReason,
     wire::Reason,
     [
         ApplicationRefused,
@@ -38,7 +39,7 @@ wire_enum!(
     ]
 );
 
-impl Wire for Summary {
+impl Wire for ClusterHealthSummary {
     type Message = wire::Summary;
 
     fn to_wire(&self) -> wire::Summary {
@@ -49,42 +50,42 @@ impl Wire for Summary {
             more_proxies: self.more_proxies,
             failures: to_list(&self.failures),
             traffic: to_list(&self.traffic),
-            unread: to_list(&self.unread),
-            unknown: to_list(&self.unknown),
+            unread: to_list(&self.invalid_objects),
+            unknown: to_list(&self.unknown_services),
             pod_ranges: texts(&self.pod_ranges),
             sidecar_faults: to_list(&self.sidecar_faults),
         }
     }
 
-    fn from_wire(mut m: wire::Summary) -> Result<Self, Invalid> {
-        sized(&m, MAX_SUMMARY)?;
+    fn from_wire(mut m: wire::Summary) -> Result<Self, InvalidMessage> {
+        check_encoded_size(&m, MAX_SUMMARY_BYTES)?;
         m.proxies.retain(|proxy| wire::ProxyRole::try_from(proxy.role).is_ok());
         m.failures.retain(is_known);
         m.traffic.retain(|traffic| has_side(traffic.side));
         m.sidecar_faults.retain(|fault| wire::SidecarFaultKind::try_from(fault.kind).is_ok());
-        at_most(&m.proxies, MOST, "proxies")?;
-        at_most(&m.failures, MOST, "failures")?;
-        at_most(&m.traffic, MOST, "traffic")?;
-        at_most(&m.unread, MOST, "unread")?;
-        at_most(&m.unknown, MOST, "unknown")?;
-        at_most(&m.pod_ranges, MOST, "pod_ranges")?;
-        at_most(&m.sidecar_faults, MOST, "sidecar_faults")?;
-        Ok(Summary {
+        check_max_len(&m.proxies, MAX_LIST_ENTRIES, "proxies")?;
+        check_max_len(&m.failures, MAX_LIST_ENTRIES, "failures")?;
+        check_max_len(&m.traffic, MAX_LIST_ENTRIES, "traffic")?;
+        check_max_len(&m.unread, MAX_LIST_ENTRIES, "unread")?;
+        check_max_len(&m.unknown, MAX_LIST_ENTRIES, "unknown")?;
+        check_max_len(&m.pod_ranges, MAX_LIST_ENTRIES, "pod_ranges")?;
+        check_max_len(&m.sidecar_faults, MAX_LIST_ENTRIES, "sidecar_faults")?;
+        Ok(ClusterHealthSummary {
             now: Millis(m.now_ms),
             version: text(m.version, "version")?,
             proxies: list(m.proxies, "proxies")?,
             more_proxies: m.more_proxies,
             failures: list(m.failures, "failures")?,
             traffic: list(m.traffic, "traffic")?,
-            unread: list(m.unread, "unread")?,
-            unknown: list(m.unknown, "unknown")?,
+            invalid_objects: list(m.unread, "unread")?,
+            unknown_services: list(m.unknown, "unknown")?,
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
             sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
         })
     }
 }
 
-impl Wire for Experience {
+impl Wire for ProxyStatsReport {
     type Message = wire::Experience;
 
     fn to_wire(&self) -> wire::Experience {
@@ -96,13 +97,13 @@ impl Wire for Experience {
         }
     }
 
-    fn from_wire(mut m: wire::Experience) -> Result<Self, Invalid> {
-        sized(&m, MAX_EXPERIENCE)?;
+    fn from_wire(mut m: wire::Experience) -> Result<Self, InvalidMessage> {
+        check_encoded_size(&m, MAX_PROXY_STATS_BYTES)?;
         m.failures.retain(is_known);
         m.traffic.retain(|traffic| has_side(traffic.side));
-        at_most(&m.failures, MOST, "failures")?;
-        at_most(&m.traffic, MOST, "traffic")?;
-        Ok(Experience {
+        check_max_len(&m.failures, MAX_LIST_ENTRIES, "failures")?;
+        check_max_len(&m.traffic, MAX_LIST_ENTRIES, "traffic")?;
+        Ok(ProxyStatsReport {
             failures: list(m.failures, "failures")?,
             traffic: list(m.traffic, "traffic")?,
             not_after: Millis(m.not_after_ms),
@@ -111,7 +112,7 @@ impl Wire for Experience {
     }
 }
 
-impl Wire for Proxy {
+impl Wire for ProxySummary {
     type Message = wire::Proxy;
 
     fn to_wire(&self) -> wire::Proxy {
@@ -119,7 +120,7 @@ impl Wire for Proxy {
             role: self.role.to_number(),
             pod: self.pod.clone(),
             version: self.version.clone(),
-            lost_ms: self.lost_ms,
+            lost_ms: self.disconnected_ms,
             revision: Some(self.revision.to_wire()),
             behind: self.behind,
             not_after_ms: self.not_after.0,
@@ -127,13 +128,13 @@ impl Wire for Proxy {
         }
     }
 
-    fn from_wire(m: wire::Proxy) -> Result<Self, Invalid> {
-        Ok(Proxy {
+    fn from_wire(m: wire::Proxy) -> Result<Self, InvalidMessage> {
+        Ok(ProxySummary {
             role: ProxyRole::from_number(m.role, "role")?,
             pod: text(m.pod, "pod")?,
             version: text(m.version, "version")?,
-            lost_ms: m.lost_ms,
-            revision: present(m.revision, "revision")?,
+            disconnected_ms: m.lost_ms,
+            revision: required(m.revision, "revision")?,
             behind: m.behind,
             not_after: Millis(m.not_after_ms),
             error: text(m.error, "error")?,
@@ -141,7 +142,7 @@ impl Wire for Proxy {
     }
 }
 
-impl Wire for Failure {
+impl Wire for CallFailure {
     type Message = wire::Failure;
 
     fn to_wire(&self) -> wire::Failure {
@@ -150,22 +151,22 @@ impl Wire for Failure {
             side: self.side.to_number(),
             cluster: to_cluster(self.cluster.as_ref()),
             reason: self.reason.to_number(),
-            place: self.place.clone(),
-            said: self.said.clone(),
+            place: self.address.clone(),
+            said: self.message.clone(),
             count: self.count,
             last_ms: self.last_ms,
             first_ms: self.first_ms,
         }
     }
 
-    fn from_wire(m: wire::Failure) -> Result<Self, Invalid> {
-        Ok(Failure {
-            service: present(m.service, "service")?,
-            side: Side::from_number(m.side, "side")?,
+    fn from_wire(m: wire::Failure) -> Result<Self, InvalidMessage> {
+        Ok(CallFailure {
+            service: required(m.service, "service")?,
+            side: ConnectionSide::from_number(m.side, "side")?,
             cluster: cluster(&m.cluster)?,
-            reason: Reason::from_number(m.reason, "reason")?,
-            place: text(m.place, "place")?,
-            said: text(m.said, "said")?,
+            reason: CallFailureReason::from_number(m.reason, "reason")?,
+            address: text(m.place, "place")?,
+            message: text(m.said, "said")?,
             count: m.count,
             last_ms: m.last_ms,
             first_ms: m.first_ms,
@@ -173,7 +174,7 @@ impl Wire for Failure {
     }
 }
 
-impl Wire for Traffic {
+impl Wire for TrafficStats {
     type Message = wire::Traffic;
 
     fn to_wire(&self) -> wire::Traffic {
@@ -185,35 +186,35 @@ impl Wire for Traffic {
             failures: self.failures,
             sent: self.sent,
             received: self.received,
-            waited: self.waited.to_vec(),
+            waited: self.connect_latency.to_vec(),
         }
     }
 
-    fn from_wire(m: wire::Traffic) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Traffic) -> Result<Self, InvalidMessage> {
         let counts = m.waited.len();
-        let rule = || format!("must have {} counts, not {counts}", WAITED_US.len() + 1);
-        Ok(Traffic {
+        let rule = || format!("must have {} counts, not {counts}", CONNECT_LATENCY_BUCKETS_US.len() + 1);
+        Ok(TrafficStats {
             service: optional(m.service, "service")?,
-            side: Side::from_number(m.side, "side")?,
+            side: ConnectionSide::from_number(m.side, "side")?,
             cluster: cluster(&m.cluster)?,
             connections: m.connections,
             failures: m.failures,
             sent: m.sent,
             received: m.received,
-            waited: m.waited.try_into().map_err(|_| Invalid::new("waited", rule()))?,
+            connect_latency: m.waited.try_into().map_err(|_| InvalidMessage::new("waited", rule()))?,
         })
     }
 }
 
-impl Wire for Unread {
+impl Wire for InvalidObjectReport {
     type Message = wire::Unread;
 
     fn to_wire(&self) -> wire::Unread {
         wire::Unread { subject: self.subject.clone(), why: self.why.clone() }
     }
 
-    fn from_wire(m: wire::Unread) -> Result<Self, Invalid> {
-        Ok(Unread { subject: text(m.subject, "subject")?, why: text(m.why, "why")? })
+    fn from_wire(m: wire::Unread) -> Result<Self, InvalidMessage> {
+        Ok(InvalidObjectReport { subject: text(m.subject, "subject")?, why: text(m.why, "why")? })
     }
 }
 
@@ -224,7 +225,7 @@ impl Wire for SidecarFault {
         wire::SidecarFault { pod: self.pod.clone(), kind: self.kind.to_number(), reason: self.reason.clone() }
     }
 
-    fn from_wire(m: wire::SidecarFault) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::SidecarFault) -> Result<Self, InvalidMessage> {
         Ok(SidecarFault {
             pod: text(m.pod, "pod")?,
             kind: SidecarFaultKind::from_number(m.kind, "kind")?,
@@ -233,15 +234,19 @@ impl Wire for SidecarFault {
     }
 }
 
-impl Wire for Unknown {
+impl Wire for UnknownServiceLookup {
     type Message = wire::Unknown;
 
     fn to_wire(&self) -> wire::Unknown {
         wire::Unknown { service: Some(self.service.to_wire()), count: self.count, last_ms: self.last_ms }
     }
 
-    fn from_wire(m: wire::Unknown) -> Result<Self, Invalid> {
-        Ok(Unknown { service: present(m.service, "service")?, count: m.count, last_ms: m.last_ms })
+    fn from_wire(m: wire::Unknown) -> Result<Self, InvalidMessage> {
+        Ok(UnknownServiceLookup {
+            service: required(m.service, "service")?,
+            count: m.count,
+            last_ms: m.last_ms,
+        })
     }
 }
 
@@ -259,29 +264,31 @@ fn to_cluster(cluster: Option<&ClusterName>) -> String {
     cluster.map(ToString::to_string).unwrap_or_default()
 }
 
-fn cluster(text: &str) -> Result<Option<ClusterName>, Invalid> {
+fn cluster(text: &str) -> Result<Option<ClusterName>, InvalidMessage> {
     (!text.is_empty()).then(|| name(text, "cluster")).transpose()
 }
 
-fn ranges(given: Vec<String>, field: &str) -> Result<Vec<Cidr>, Invalid> {
+fn ranges(given: Vec<String>, field: &str) -> Result<Vec<Cidr>, InvalidMessage> {
     let range = |(at, range): (usize, String)| {
         let field = format!("{field}[{at}]");
-        text(range, &field)?.parse::<Cidr>().map_err(|rule| Invalid::new(&field, rule))
+        text(range, &field)?.parse::<Cidr>().map_err(|rule| InvalidMessage::new(&field, rule))
     };
     given.into_iter().enumerate().map(range).collect()
 }
 
-fn sized(message: &impl Message, most: usize) -> Result<(), Invalid> {
+fn check_encoded_size(message: &impl Message, max_bytes: usize) -> Result<(), InvalidMessage> {
     match message.encoded_len() {
-        length if length > most => Err(Invalid::new("", format!("has {length} bytes, more than {most}"))),
+        length if length > max_bytes => {
+            Err(InvalidMessage::new("", format!("has {length} bytes, more than {max_bytes}")))
+        }
         _ => Ok(()),
     }
 }
 
-fn text(text: String, field: &str) -> Result<String, Invalid> {
+fn text(text: String, field: &str) -> Result<String, InvalidMessage> {
     match text.len() {
-        length if length > MAX_TEXT => {
-            Err(Invalid::new(field, format!("has {length} bytes, more than {MAX_TEXT}")))
+        length if length > MAX_SUMMARY_TEXT_BYTES => {
+            Err(InvalidMessage::new(field, format!("has {length} bytes, more than {MAX_SUMMARY_TEXT_BYTES}")))
         }
         _ => Ok(text),
     }
@@ -290,32 +297,41 @@ fn text(text: String, field: &str) -> Result<String, Invalid> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::diagnostics::summary::short;
+    use sealane_core::diagnostics::summary::truncate_text;
     use sealane_core::name::ServiceKey;
 
-    fn refused(summary: &Summary) -> String {
-        Summary::decode(&summary.encode()).unwrap_err().to_string()
+    fn refused(summary: &ClusterHealthSummary) -> String {
+        ClusterHealthSummary::decode(&summary.encode()).unwrap_err().to_string()
     }
 
-    fn unread(length: usize) -> Unread {
-        Unread { subject: "web.yaml".to_owned(), why: "x".repeat(length) }
+    fn unread(length: usize) -> InvalidObjectReport {
+        InvalidObjectReport { subject: "web.yaml".to_owned(), why: "x".repeat(length) }
     }
 
     #[test]
-    fn what_is_too_large_is_refused_with_the_reason() {
-        let text = Summary { unread: vec![unread(500), unread(501)], ..Summary::default() };
+    fn oversized_summary_is_rejected_with_the_reason() {
+        let text = ClusterHealthSummary {
+            invalid_objects: vec![unread(500), unread(501)],
+            ..ClusterHealthSummary::default()
+        };
         assert_eq!(refused(&text), "unread[1].why: has 501 bytes, more than 500");
-        let whole = Summary { unread: vec![unread(500); 200], ..Summary::default() };
+        let whole = ClusterHealthSummary {
+            invalid_objects: vec![unread(500); 200],
+            ..ClusterHealthSummary::default()
+        };
         assert!(refused(&whole).ends_with(" bytes, more than 65536"), "{}", refused(&whole));
-        let many = Summary { unread: vec![unread(1); 1_001], ..Summary::default() };
+        let many = ClusterHealthSummary {
+            invalid_objects: vec![unread(1); 1_001],
+            ..ClusterHealthSummary::default()
+        };
         assert_eq!(refused(&many), "unread: holds 1001, more than 1000");
-        let cut = short(&"é".repeat(300));
+        let cut = truncate_text(&"é".repeat(300));
         assert_eq!((cut.len(), cut.chars().count()), (500, 250));
-        assert_eq!(short(&format!("x{}", "é".repeat(300))).len(), 499, "no character is halved");
+        assert_eq!(truncate_text(&format!("x{}", "é".repeat(300))).len(), 499, "no character is halved");
     }
 
     #[test]
-    fn what_only_a_newer_version_knows_hides_nothing_else() {
+    fn unknown_enum_values_skip_only_their_entry() {
         let (reason, side) = (wire::Reason::Broken as i32, 99);
         let failures = vec![
             wire::Failure { reason: 99, ..wire::Failure::default() },
@@ -328,42 +344,48 @@ mod tests {
             not_after_ms: 7,
             ..wire::Experience::default()
         };
-        let known = Experience::from_wire(experience).unwrap();
+        let known = ProxyStatsReport::from_wire(experience).unwrap();
         assert_eq!((known.failures.len(), known.traffic.len(), known.not_after), (0, 0, Millis(7)));
         let proxies = vec![wire::Proxy { role: 99, ..wire::Proxy::default() }];
         let told = wire::Summary { proxies, failures, traffic, more_proxies: 3, ..wire::Summary::default() };
-        assert_eq!(Summary::from_wire(told), Ok(Summary { more_proxies: 3, ..Summary::default() }));
+        assert_eq!(
+            ClusterHealthSummary::from_wire(told),
+            Ok(ClusterHealthSummary { more_proxies: 3, ..ClusterHealthSummary::default() })
+        );
     }
 
     #[test]
-    fn ranges_of_addresses_come_back_and_older_agents_tell_none() {
+    fn pod_ranges_round_trip_and_are_optional() {
         let pod_ranges = ["10.244.0.0/16", "fd00:1::/64"].map(|range| range.parse().unwrap()).to_vec();
-        let told = Summary { pod_ranges, ..Summary::default() };
+        let told = ClusterHealthSummary { pod_ranges, ..ClusterHealthSummary::default() };
         assert_eq!(told.to_wire().pod_ranges, ["10.244.0.0/16", "fd00:1::/64"]);
-        assert_eq!(Summary::decode(&told.encode()).as_ref(), Ok(&told));
+        assert_eq!(ClusterHealthSummary::decode(&told.encode()).as_ref(), Ok(&told));
         let older = wire::Summary { version: "0.1.0".to_owned(), ..wire::Summary::default() };
-        assert!(Summary::from_wire(older).unwrap().pod_ranges.is_empty());
+        assert!(ClusterHealthSummary::from_wire(older).unwrap().pod_ranges.is_empty());
         let pod_ranges = vec!["10.0.0.0/8".to_owned(), "10.0.0.0/33".to_owned()];
         let wrong = wire::Summary { pod_ranges, ..wire::Summary::default() };
-        let said = Summary::from_wire(wrong).unwrap_err().to_string();
+        let said = ClusterHealthSummary::from_wire(wrong).unwrap_err().to_string();
         assert_eq!(said, "pod_ranges[1]: \"10.0.0.0/33\" is not an address range such as 10.0.0.0/8");
     }
 
     #[test]
-    fn a_traffic_has_a_count_for_each_bound_and_one_above() {
+    fn latency_histogram_has_all_buckets_and_overflow() {
         let service = ServiceKey::parse("shop/cart").unwrap();
-        let traffic = Traffic {
+        let traffic = TrafficStats {
             service: Some(service),
-            side: Side::Calling,
+            side: ConnectionSide::Calling,
             cluster: None,
             connections: 1,
             failures: 0,
             sent: 2,
             received: 3,
-            waited: [0; WAITED_US.len() + 1],
+            connect_latency: [0; CONNECT_LATENCY_BUCKETS_US.len() + 1],
         };
         let short = wire::Traffic { waited: vec![0; 3], ..traffic.to_wire() };
-        assert_eq!(Traffic::from_wire(short).unwrap_err().to_string(), "waited: must be 18 counts, not 3");
-        assert_eq!(Traffic::decode(&traffic.encode()), Ok(traffic));
+        assert_eq!(
+            TrafficStats::from_wire(short).unwrap_err().to_string(),
+            "waited: must be 18 counts, not 3"
+        );
+        assert_eq!(TrafficStats::decode(&traffic.encode()), Ok(traffic));
     }
 }

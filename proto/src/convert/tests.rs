@@ -2,13 +2,13 @@ use super::*;
 use crate::strategies;
 use crate::{store, types};
 use proptest::prelude::*;
-use sealane_core::command::{CatalogChange, Command, VERSION};
-use sealane_core::diagnostics::summary::{Experience, Summary};
+use sealane_core::command::{COMMAND_VERSION, CatalogChange, Command};
+use sealane_core::diagnostics::summary::{ClusterHealthSummary, ProxyStatsReport};
 use sealane_core::reply::Reply;
 use sealane_core::state::{Record, RecordKey, TokenScope};
 use sealane_core::view::{ViewItem, ViewKey};
 
-fn comes_back<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
+fn assert_round_trip<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
     assert_eq!(T::decode(&value.encode_checked().unwrap()).as_ref(), Ok(value));
 }
 
@@ -20,35 +20,35 @@ proptest! {
     }
 
     #[test]
-    fn a_command_comes_back(value in strategies::command()) { comes_back(&value); }
+    fn a_command_comes_back(value in strategies::command()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_change_comes_back(value in strategies::catalog_change()) { comes_back(&value); }
+    fn a_change_comes_back(value in strategies::catalog_change()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_reply_comes_back(value in strategies::reply()) { comes_back(&value); }
+    fn a_reply_comes_back(value in strategies::reply()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_record_comes_back(value in strategies::record()) { comes_back(&value); }
+    fn a_record_comes_back(value in strategies::record()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_record_key_comes_back(value in strategies::record_key()) { comes_back(&value); }
+    fn a_record_key_comes_back(value in strategies::record_key()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_view_item_comes_back(value in strategies::view_item()) { comes_back(&value); }
+    fn a_view_item_comes_back(value in strategies::view_item()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_view_key_comes_back(value in strategies::view_key()) { comes_back(&value); }
+    fn a_view_key_comes_back(value in strategies::view_key()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_summary_comes_back(value in strategies::summary()) { comes_back(&value); }
+    fn a_summary_comes_back(value in strategies::summary()) { assert_round_trip(&value); }
 
     #[test]
-    fn what_a_proxy_experiences_comes_back(value in strategies::experience()) { comes_back(&value); }
+    fn what_a_proxy_experiences_comes_back(value in strategies::experience()) { assert_round_trip(&value); }
 
     #[test]
     fn garbage_is_refused_or_is_a_value(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
-        garbage(&bytes);
+        check_arbitrary_bytes(&bytes);
     }
 
     #[test]
@@ -62,17 +62,17 @@ proptest! {
         for mut bytes in [command.encode(), record.encode(), item.encode()] {
             let at = at.index(bytes.len());
             bytes[at] = byte;
-            garbage(&bytes);
-            garbage(&bytes[..at]);
+            check_arbitrary_bytes(&bytes);
+            check_arbitrary_bytes(&bytes[..at]);
         }
     }
 }
 
 /// Checks that decoding never panics and never returns a partial value.
-fn garbage(bytes: &[u8]) {
+fn check_arbitrary_bytes(bytes: &[u8]) {
     fn stable<T: Wire + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
         if let Ok(value) = T::decode(bytes) {
-            comes_back(&value);
+            assert_round_trip(&value);
         }
     }
     stable::<Command>(bytes);
@@ -82,8 +82,8 @@ fn garbage(bytes: &[u8]) {
     stable::<RecordKey>(bytes);
     stable::<ViewItem>(bytes);
     stable::<ViewKey>(bytes);
-    stable::<Summary>(bytes);
-    stable::<Experience>(bytes);
+    stable::<ClusterHealthSummary>(bytes);
+    stable::<ProxyStatsReport>(bytes);
 }
 
 fn service() -> Option<types::v1::ServiceKey> {
@@ -120,7 +120,7 @@ fn refused<T: Wire + std::fmt::Debug>(message: T::Message) -> (String, String) {
 }
 
 #[test]
-fn a_refusal_names_the_whole_path() {
+fn validation_error_names_the_full_field_path() {
     let bad = types::v1::Endpoint { address: vec![1, 2, 3], ..endpoint() };
     let message = command(vec![put(vec![endpoint()]), put(vec![endpoint(), bad])]);
     let refusal = Command::from_wire(message).unwrap_err();
@@ -159,15 +159,15 @@ fn sizes_and_numbers_are_checked() {
 }
 
 #[test]
-fn what_a_newer_version_wrote_says_that_this_one_is_too_old() {
-    let next = VERSION + 1;
+fn data_from_a_newer_version_asks_for_an_upgrade() {
+    let next = COMMAND_VERSION + 1;
     let newer = store::v1::Command { min_version: next, ..command(vec![]) };
     let (field, rule) = refused::<Command>(newer);
     assert_eq!(field, "min_version");
     assert_eq!(
         rule,
         format!(
-            "needs version {next}, and this process understands up to {VERSION}: it is too old and must be upgraded"
+            "needs version {next}, and this process understands up to {COMMAND_VERSION}: it is too old and must be upgraded"
         )
     );
 

@@ -4,22 +4,22 @@ use super::endpoint::{shared, targets, to_targets};
 use super::field::{
     address, address_bytes, inner, list, map, name, names, optional, optional_name, optional_port,
 };
-use super::field::{present, texts, to_list};
+use super::field::{required, texts, to_list};
 use super::service::families;
-use super::{Invalid, Wire, WireEnum, wire_enum};
+use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::types::v1 as wire;
 use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{InternalTrafficPolicy, ServiceType, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, PortName};
 use sealane_core::view::{
-    Answered, Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Peer, Standing, Unreached,
-    ViewItem, ViewKey,
+    Candidate, CandidateRoute, Conflict, ConflictField, ExportStatus, Import, Peer, Standing,
+    TlsTerminationCounts, UnreachableReason, ViewItem, ViewKey,
 };
 use std::sync::Arc;
 
 wire_enum!(Tier, wire::Tier, [Local, Remote, Avoided]);
 wire_enum!(
-    Unreached,
+    UnreachableReason,
     wire::Unreached,
     [
         NoGateway,
@@ -65,9 +65,9 @@ impl Wire for ViewKey {
         wire::ViewKey { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::ViewKey) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::ViewKey) -> Result<Self, InvalidMessage> {
         use wire::view_key::Kind;
-        Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Import(m) => ViewKey::Import(inner(m, "import")?),
             Kind::Export(m) => ViewKey::Export(inner(m, "export")?),
             Kind::Peer(text) => ViewKey::Peer(name(&text, "peer")?),
@@ -88,9 +88,9 @@ impl Wire for ViewItem {
         wire::ViewItem { kind: Some(kind) }
     }
 
-    fn from_wire(m: wire::ViewItem) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::ViewItem) -> Result<Self, InvalidMessage> {
         use wire::view_item::Kind;
-        Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
+        Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
             Kind::Import(m) => ViewItem::Import(shared(m, "import")?),
             Kind::Export(m) => ViewItem::Export(shared(m, "export")?),
             Kind::Peer(m) => ViewItem::Peer(shared(m, "peer")?),
@@ -124,12 +124,12 @@ impl Wire for Import {
         }
     }
 
-    fn from_wire(m: wire::Import) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Import) -> Result<Self, InvalidMessage> {
         let mut candidates: Vec<Candidate> = list(m.candidates, "candidates")?;
         let draining: Vec<Candidate> = list(m.draining, "draining")?;
         candidates.extend(draining.into_iter().map(|candidate| Candidate { draining: true, ..candidate }));
         Ok(Import {
-            service: present(m.service, "service")?,
+            service: required(m.service, "service")?,
             service_type: ServiceType::from_number(m.service_type, "service_type")?,
             ports: list(m.ports, "ports")?,
             session_affinity: SessionAffinity::from_number(m.session_affinity, "session_affinity")?,
@@ -149,28 +149,28 @@ impl Wire for Import {
     }
 }
 
-fn to_unreached((cluster, why): (&ClusterName, &Unreached)) -> wire::UnreachedCluster {
-    let known = at_first(*why);
+fn to_unreached((cluster, why): (&ClusterName, &UnreachableReason)) -> wire::UnreachedCluster {
+    let known = legacy_reason(*why);
     let exactly = if known == *why { 0 } else { why.to_number() };
     wire::UnreachedCluster { cluster: cluster.to_string(), why: known.to_number(), exactly }
 }
 
-fn unreached(m: &wire::UnreachedCluster) -> Result<(ClusterName, Unreached), Invalid> {
-    let known = Unreached::from_number(m.why, "why")?;
-    Ok((name(&m.cluster, "cluster")?, Unreached::from_number(m.exactly, "exactly").unwrap_or(known)))
+fn unreached(m: &wire::UnreachedCluster) -> Result<(ClusterName, UnreachableReason), InvalidMessage> {
+    let known = UnreachableReason::from_number(m.why, "why")?;
+    Ok((name(&m.cluster, "cluster")?, UnreachableReason::from_number(m.exactly, "exactly").unwrap_or(known)))
 }
 
 /// The closest reason that the first release knows. Its agents reject a whole view that has an unknown reason.
-fn at_first(why: Unreached) -> Unreached {
+fn legacy_reason(why: UnreachableReason) -> UnreachableReason {
     match why {
-        Unreached::NoGateway | Unreached::NoPort | Unreached::ClusterWithdrawn => why,
-        Unreached::NoBundle | Unreached::LaneDown => Unreached::ClusterWithdrawn,
-        Unreached::NotTcp
-        | Unreached::NoAddress
-        | Unreached::NoProxy
-        | Unreached::NotAllowed
-        | Unreached::NoSidecar
-        | Unreached::KeptLocal => Unreached::NoGateway,
+        UnreachableReason::NoGateway | UnreachableReason::NoPort | UnreachableReason::ClusterWithdrawn => why,
+        UnreachableReason::NoBundle | UnreachableReason::LaneDown => UnreachableReason::ClusterWithdrawn,
+        UnreachableReason::NotTcp
+        | UnreachableReason::NoAddress
+        | UnreachableReason::NoProxy
+        | UnreachableReason::NotAllowed
+        | UnreachableReason::NoSidecar
+        | UnreachableReason::KeptLocal => UnreachableReason::NoGateway,
     }
 }
 
@@ -186,13 +186,13 @@ impl Wire for Candidate {
         }
     }
 
-    fn from_wire(m: wire::Candidate) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Candidate) -> Result<Self, InvalidMessage> {
         use wire::candidate::Path as Kind;
         Ok(Candidate {
             draining: false,
             cluster: name(&m.cluster, "cluster")?,
             tier: Tier::from_number(m.tier, "tier")?,
-            path: match m.path.ok_or_else(|| Invalid::unknown("path"))? {
+            path: match m.path.ok_or_else(|| InvalidMessage::unknown("path"))? {
                 Kind::Direct(m) => direct(m).map_err(|e| e.within("direct"))?,
                 Kind::Gateway(m) => gateway(m).map_err(|e| e.within("gateway"))?,
             },
@@ -200,9 +200,9 @@ impl Wire for Candidate {
     }
 }
 
-fn to_path(path: &Path) -> wire::candidate::Path {
+fn to_path(path: &CandidateRoute) -> wire::candidate::Path {
     match path {
-        Path::Direct { id, address, ports, locality, spiffe_id, inbound_port, hostname, stray } => {
+        CandidateRoute::Direct { id, address, ports, locality, spiffe_id, inbound_port, hostname, stray } => {
             wire::candidate::Path::Direct(wire::DirectPath {
                 id: id.to_string(),
                 address: address_bytes(*address),
@@ -214,12 +214,20 @@ fn to_path(path: &Path) -> wire::candidate::Path {
                 stray: *stray,
             })
         }
-        Path::Gateway { address, locality, weights, milli_weights, identities, answered, endpoints } => {
+        CandidateRoute::Gateway {
+            address,
+            locality,
+            weights,
+            milli_weights,
+            identities,
+            answered,
+            endpoints,
+        } => {
             let weight = |(name, weight): (&_, &u32)| wire::PortWeight {
                 name: ToString::to_string(name),
                 weight: *weight,
             };
-            let answered_port = |(name, by): (&_, &Answered)| wire::PortAnswered {
+            let answered_port = |(name, by): (&_, &TlsTerminationCounts)| wire::PortAnswered {
                 name: ToString::to_string(name),
                 by_proxies: by.by_proxies,
                 by_gateway: by.by_gateway,
@@ -241,12 +249,12 @@ fn to_path(path: &Path) -> wire::candidate::Path {
     }
 }
 
-fn direct(m: wire::DirectPath) -> Result<Path, Invalid> {
-    Ok(Path::Direct {
+fn direct(m: wire::DirectPath) -> Result<CandidateRoute, InvalidMessage> {
+    Ok(CandidateRoute::Direct {
         id: name(&m.id, "id")?,
         address: address(&m.address, "address")?,
         ports: targets(m.ports, "ports")?,
-        locality: present(m.locality, "locality")?,
+        locality: required(m.locality, "locality")?,
         spiffe_id: optional_name(m.spiffe_id.as_deref(), "spiffe_id")?,
         inbound_port: optional_port(m.inbound_port, "inbound_port")?,
         hostname: optional_name(m.hostname.as_deref(), "hostname")?,
@@ -254,18 +262,19 @@ fn direct(m: wire::DirectPath) -> Result<Path, Invalid> {
     })
 }
 
-fn gateway(m: wire::GatewayPath) -> Result<Path, Invalid> {
-    let endpoint = |(i, m): (usize, wire::NamedEndpoint)| -> Result<_, Invalid> {
+fn gateway(m: wire::GatewayPath) -> Result<CandidateRoute, InvalidMessage> {
+    let endpoint = |(i, m): (usize, wire::NamedEndpoint)| -> Result<_, InvalidMessage> {
         Ok((
             name(&m.id, &format!("endpoints[{i}].id"))?,
             optional_name(m.hostname.as_deref(), &format!("endpoints[{i}].hostname"))?,
         ))
     };
-    let weight =
-        |m: wire::PortWeight| -> Result<(PortName, u32), Invalid> { Ok((name(&m.name, "name")?, m.weight)) };
-    Ok(Path::Gateway {
-        address: present(m.address, "address")?,
-        locality: present(m.locality, "locality")?,
+    let weight = |m: wire::PortWeight| -> Result<(PortName, u32), InvalidMessage> {
+        Ok((name(&m.name, "name")?, m.weight))
+    };
+    Ok(CandidateRoute::Gateway {
+        address: required(m.address, "address")?,
+        locality: required(m.locality, "locality")?,
         weights: map(m.weights.into_iter().map(weight), "weights")?,
         milli_weights: map(m.milli_weights.into_iter().map(weight), "milli_weights")?,
         identities: names(&m.identities, "identities")?,
@@ -274,8 +283,8 @@ fn gateway(m: wire::GatewayPath) -> Result<Path, Invalid> {
     })
 }
 
-fn answered(m: wire::PortAnswered) -> Result<(PortName, Answered), Invalid> {
-    Ok((name(&m.name, "name")?, Answered { by_proxies: m.by_proxies, by_gateway: m.by_gateway }))
+fn answered(m: wire::PortAnswered) -> Result<(PortName, TlsTerminationCounts), InvalidMessage> {
+    Ok((name(&m.name, "name")?, TlsTerminationCounts { by_proxies: m.by_proxies, by_gateway: m.by_gateway }))
 }
 
 impl Wire for ExportStatus {
@@ -291,9 +300,9 @@ impl Wire for ExportStatus {
         }
     }
 
-    fn from_wire(m: wire::ExportStatus) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::ExportStatus) -> Result<Self, InvalidMessage> {
         Ok(ExportStatus {
-            service: present(m.service, "service")?,
+            service: required(m.service, "service")?,
             ready: optional(m.refused, "refused")?.map_or(Ok(()), Err),
             conflicts: list(m.conflicts, "conflicts")?,
             importers: names(&m.importers, "importers")?,
@@ -309,7 +318,7 @@ impl Wire for Conflict {
         wire::Conflict { field: self.field.to_number(), message: self.message.clone() }
     }
 
-    fn from_wire(m: wire::Conflict) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Conflict) -> Result<Self, InvalidMessage> {
         Ok(Conflict { field: ConflictField::from_number(m.field, "field")?, message: m.message })
     }
 }
@@ -332,7 +341,7 @@ impl Wire for Peer {
         }
     }
 
-    fn from_wire(m: wire::Peer) -> Result<Self, Invalid> {
+    fn from_wire(m: wire::Peer) -> Result<Self, InvalidMessage> {
         Ok(Peer {
             id: ClusterId(m.id),
             name: name(&m.name, "name")?,

@@ -6,25 +6,26 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use sealane_core::diagnostics::summary::{
-    Experience, Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic,
-    Unknown, Unread, WAITED_US,
+    CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
+    InvalidObjectReport, ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind,
+    TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
 
-fn side() -> impl Strategy<Value = Side> {
-    select(vec![Side::Calling, Side::Called])
+fn side() -> impl Strategy<Value = ConnectionSide> {
+    select(vec![ConnectionSide::Calling, ConnectionSide::Called])
 }
 
-fn proxy() -> impl Strategy<Value = Proxy> {
+fn proxy() -> impl Strategy<Value = ProxySummary> {
     let role = select(vec![ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node]);
     let lost = option::of(any::<u64>());
     (role, (text(), text(), text()), lost, revision(), any::<bool>(), millis()).prop_map(
-        |(role, (pod, version, error), lost_ms, revision, behind, not_after)| Proxy {
+        |(role, (pod, version, error), disconnected_ms, revision, behind, not_after)| ProxySummary {
             role,
             pod,
             version,
-            lost_ms,
+            disconnected_ms,
             revision,
             behind,
             not_after,
@@ -33,27 +34,27 @@ fn proxy() -> impl Strategy<Value = Proxy> {
     )
 }
 
-fn failure() -> impl Strategy<Value = Failure> {
+fn failure() -> impl Strategy<Value = CallFailure> {
     let reasons = vec![
-        Reason::ApplicationRefused,
-        Reason::ApplicationHangs,
-        Reason::NowhereToGo,
-        Reason::PlaceUnreachable,
-        Reason::FarEnd,
-        Reason::NotAllowed,
-        Reason::Certificate,
-        Reason::Broken,
-        Reason::OwnLimit,
+        CallFailureReason::ApplicationRefused,
+        CallFailureReason::ApplicationHangs,
+        CallFailureReason::NowhereToGo,
+        CallFailureReason::PlaceUnreachable,
+        CallFailureReason::FarEnd,
+        CallFailureReason::NotAllowed,
+        CallFailureReason::Certificate,
+        CallFailureReason::Broken,
+        CallFailureReason::OwnLimit,
     ];
     let times = any::<(u64, u64, u64)>();
     (service(), side(), option::of(label()), select(reasons), (text(), text()), times).prop_map(
-        |(service, side, cluster, reason, (place, said), (count, last_ms, first_ms))| Failure {
+        |(service, side, cluster, reason, (address, message), (count, last_ms, first_ms))| CallFailure {
             service,
             side,
             cluster,
             reason,
-            place,
-            said,
+            address,
+            message,
             count,
             last_ms,
             first_ms,
@@ -61,10 +62,10 @@ fn failure() -> impl Strategy<Value = Failure> {
     )
 }
 
-fn traffic() -> impl Strategy<Value = Traffic> {
-    let counts = (any::<(u64, u64, u64, u64)>(), any::<[u64; WAITED_US.len() + 1]>());
+fn traffic() -> impl Strategy<Value = TrafficStats> {
+    let counts = (any::<(u64, u64, u64, u64)>(), any::<[u64; CONNECT_LATENCY_BUCKETS_US.len() + 1]>());
     (option::of(service()), side(), option::of(label()), counts).prop_map(
-        |(service, side, cluster, ((connections, failures, sent, received), waited))| Traffic {
+        |(service, side, cluster, ((connections, failures, sent, received), connect_latency))| TrafficStats {
             service,
             side,
             cluster,
@@ -72,18 +73,22 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             failures,
             sent,
             received,
-            waited,
+            connect_latency,
         },
     )
 }
 
-fn unread() -> impl Strategy<Value = Unread> {
-    (text(), text()).prop_map(|(subject, why)| Unread { subject, why })
+fn unread() -> impl Strategy<Value = InvalidObjectReport> {
+    (text(), text()).prop_map(|(subject, why)| InvalidObjectReport { subject, why })
 }
 
-fn unknown() -> impl Strategy<Value = Unknown> {
+fn unknown() -> impl Strategy<Value = UnknownServiceLookup> {
     let counts = any::<(u64, u64)>();
-    (service(), counts).prop_map(|(service, (count, last_ms))| Unknown { service, count, last_ms })
+    (service(), counts).prop_map(|(service, (count, last_ms))| UnknownServiceLookup {
+        service,
+        count,
+        last_ms,
+    })
 }
 
 fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
@@ -98,7 +103,7 @@ fn range() -> impl Strategy<Value = Cidr> {
 }
 
 /// An agent's summary of its cluster.
-pub fn summary() -> impl Strategy<Value = Summary> {
+pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
     let lists = (vec(failure(), 0..3), vec(traffic(), 0..3), vec(unread(), 0..3), vec(unknown(), 0..3));
     let proxies = (vec(proxy(), 0..3), any::<u32>());
     (millis(), text(), proxies, lists, vec(range(), 0..3), vec(sidecar_fault(), 0..3)).prop_map(
@@ -106,18 +111,18 @@ pub fn summary() -> impl Strategy<Value = Summary> {
             now,
             version,
             (proxies, more_proxies),
-            (failures, traffic, unread, unknown),
+            (failures, traffic, invalid_objects, unknown_services),
             pod_ranges,
             sidecar_faults,
-        )| Summary {
+        )| ClusterHealthSummary {
             now,
             version,
             proxies,
             more_proxies,
             failures,
             traffic,
-            unread,
-            unknown,
+            invalid_objects,
+            unknown_services,
             pod_ranges,
             sidecar_faults,
         },
@@ -125,8 +130,8 @@ pub fn summary() -> impl Strategy<Value = Summary> {
 }
 
 /// A proxy's connection stats.
-pub fn experience() -> impl Strategy<Value = Experience> {
+pub fn experience() -> impl Strategy<Value = ProxyStatsReport> {
     (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text()).prop_map(
-        |(failures, traffic, not_after, version)| Experience { failures, traffic, not_after, version },
+        |(failures, traffic, not_after, version)| ProxyStatsReport { failures, traffic, not_after, version },
     )
 }

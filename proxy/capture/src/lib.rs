@@ -10,8 +10,8 @@ mod rules;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use nfnetlink::Answer;
-use rules::{Inbound, Rules};
+use nfnetlink::NetlinkAck;
+use rules::{CaptureRules, InboundRules};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
@@ -21,13 +21,13 @@ use std::num::NonZeroU16;
 use std::{fs, io};
 
 /// The buffer for the kernel's replies. Each is a header, followed by the rejected message in case of an error.
-const ANSWER: usize = 64 * 1024;
+const RECV_BUFFER_SIZE: usize = 64 * 1024;
 
 /// The file that lists a pod's IPv6 addresses. It is missing if IPv6 is disabled.
-const IPV6: &str = "/proc/net/if_inet6";
+const IPV6_ADDRESSES_FILE: &str = "/proc/net/if_inet6";
 
 /// The advice for when the kernel rejects the rules.
-const WAY_OUT: &str =
+const FALLBACK_HINT: &str =
     "the annotation sealane.dev/capture: explicit on the pod or its namespace makes these rules unnecessary";
 
 /// Arguments of `sealane capture`.
@@ -69,12 +69,12 @@ pub struct CaptureArgs {
 /// # Errors
 /// Fails if the kernel rejects the rules.
 pub fn write(args: &CaptureArgs) -> Result<()> {
-    let inbound = args.inbound_to_port.map(|port| Inbound {
+    let inbound = args.inbound_to_port.map(|port| InboundRules {
         port: port.get(),
         excluded_ports: &args.excluded_inbound_ports,
-        has_ipv6: fs::read_to_string(IPV6).is_ok_and(|list| has_ipv6(&list)),
+        has_ipv6: fs::read_to_string(IPV6_ADDRESSES_FILE).is_ok_and(|list| has_ipv6(&list)),
     });
-    let rules = Rules {
+    let rules = CaptureRules {
         port: args.to_port.get(),
         user: args.except_user,
         ranges: &args.ranges,
@@ -85,7 +85,8 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         peer_port: args.peer_port.map(NonZeroU16::get),
     };
     let batch = nfnetlink::batch(&rules.messages());
-    tell(&batch).with_context(|| format!("cannot redirect this pod's connections to its sidecar ({WAY_OUT})"))
+    apply_batch(&batch)
+        .with_context(|| format!("cannot redirect this pod's connections to its sidecar ({FALLBACK_HINT})"))
 }
 
 /// Whether the pod has an IPv6 address other than loopback. Each line ends with an interface name.
@@ -94,7 +95,7 @@ fn has_ipv6(list: &str) -> bool {
 }
 
 /// Sends the batch, and reads the kernel's acknowledgement of each message.
-fn tell(batch: &nfnetlink::Batch) -> Result<()> {
+fn apply_batch(batch: &nfnetlink::NftBatch) -> Result<()> {
     let family = AddressFamily::NETLINK;
     let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::NETFILTER));
     let socket = socket.map_err(io::Error::from).context("the kernel has no nftables")?;
@@ -102,7 +103,7 @@ fn tell(batch: &nfnetlink::Batch) -> Result<()> {
     let sent = send(&socket, &batch.bytes, SendFlags::empty()).map_err(io::Error::from);
     let sent = sent.context("the kernel does not accept the rules")?;
     ensure!(sent == batch.bytes.len(), "the kernel accepted only a part of the rules");
-    let mut buffer = vec![0_u8; ANSWER];
+    let mut buffer = vec![0_u8; RECV_BUFFER_SIZE];
     loop {
         // The kernel processes and answers the batch before `send` returns, so a blocking read could hang forever.
         let (_, length) = match recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT) {
@@ -113,11 +114,11 @@ fn tell(batch: &nfnetlink::Batch) -> Result<()> {
                 return Err(io::Error::from(error)).context("cannot read the kernel's netlink response");
             }
         };
-        for answer in nfnetlink::answers(&buffer[..length.min(ANSWER)]) {
+        for answer in nfnetlink::parse_acks(&buffer[..length.min(RECV_BUFFER_SIZE)]) {
             match answer {
-                Answer { error: 0, sequence } if sequence == batch.last => return Ok(()),
-                Answer { error: 0, .. } => {}
-                Answer { error, sequence } => {
+                NetlinkAck { error: 0, sequence } if sequence == batch.last => return Ok(()),
+                NetlinkAck { error: 0, .. } => {}
+                NetlinkAck { error, sequence } => {
                     let what = batch.names.get(&sequence).copied().unwrap_or("the rules");
                     return Err(io::Error::from_raw_os_error(error))
                         .with_context(|| format!("the kernel rejected {what}"));
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_has_ipv6_where_another_interface_than_its_own_has_an_address() {
+    fn pod_has_ipv6_if_a_non_loopback_interface_has_an_address() {
         let own = "00000000000000000000000000000001 01 80 10 80       lo\n";
         let others = "fe80000000000000d01a0ffffe2b8f1c 02 40 20 80     eth0\n";
         assert_eq!(["", own, others].map(has_ipv6), [false, false, true]);

@@ -5,21 +5,21 @@
 use std::collections::BTreeMap;
 
 /// These constants are from `linux/netlink.h` and `linux/netfilter/nfnetlink.h`.
-const REQUEST: u16 = 0x1;
-const ACKNOWLEDGE: u16 = 0x4;
-const ERROR: u16 = 0x2;
-const BEGIN: u16 = 0x10;
-const END: u16 = 0x11;
-const NFTABLES: u8 = 10;
-const NESTED: u16 = 0x8000;
+const NLM_F_REQUEST: u16 = 0x1;
+const NLM_F_ACK: u16 = 0x4;
+const NLMSG_ERROR: u16 = 0x2;
+const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
+const NFNL_MSG_BATCH_END: u16 = 0x11;
+const NFNL_SUBSYS_NFTABLES: u8 = 10;
+const NLA_F_NESTED: u16 = 0x8000;
 /// The length of the netlink header, without the netfilter header.
-const HEADER: usize = 16;
+const NETLINK_HEADER_LEN: usize = 16;
 
 /// A sequence of netlink attributes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Attributes(pub(super) Vec<u8>);
+pub(super) struct NetlinkAttributes(pub(super) Vec<u8>);
 
-impl Attributes {
+impl NetlinkAttributes {
     /// Appends an attribute with raw bytes.
     pub(super) fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
         let length = u16::try_from(4 + value.len()).expect("capture rules are much shorter than 64 KiB");
@@ -41,8 +41,8 @@ impl Attributes {
     }
 
     /// Appends a nested attribute.
-    pub(super) fn nested(self, kind: u16, value: &Attributes) -> Self {
-        self.bytes(kind | NESTED, &value.0)
+    pub(super) fn nested(self, kind: u16, value: &NetlinkAttributes) -> Self {
+        self.bytes(kind | NLA_F_NESTED, &value.0)
     }
 }
 
@@ -53,7 +53,7 @@ fn pad(bytes: &mut Vec<u8>) {
 
 /// A message that creates or deletes one nftables object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Message {
+pub(super) struct NftMessage {
     /// A description for error messages.
     pub(super) name: &'static str,
     /// The nftables message type.
@@ -63,12 +63,12 @@ pub(super) struct Message {
     /// The address family.
     pub(super) family: u8,
     /// The message's attributes.
-    pub(super) attributes: Attributes,
+    pub(super) attributes: NetlinkAttributes,
 }
 
 /// An encoded batch of messages.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Batch {
+pub(super) struct NftBatch {
     /// The encoded bytes.
     pub(super) bytes: Vec<u8>,
     /// The sequence number of the last message that is acknowledged.
@@ -78,29 +78,29 @@ pub(super) struct Batch {
 }
 
 /// Encodes messages as a batch, and requests an acknowledgement for each.
-pub(super) fn batch(messages: &[Message]) -> Batch {
-    let mut batch = Batch { bytes: Vec::new(), last: 0, names: BTreeMap::new() };
-    let bounds = u16::from(NFTABLES).to_be_bytes();
-    put(&mut batch.bytes, (BEGIN, REQUEST, 0), (0, bounds), &[]);
+pub(super) fn batch(messages: &[NftMessage]) -> NftBatch {
+    let mut batch = NftBatch { bytes: Vec::new(), last: 0, names: BTreeMap::new() };
+    let bounds = u16::from(NFNL_SUBSYS_NFTABLES).to_be_bytes();
+    append_message(&mut batch.bytes, (NFNL_MSG_BATCH_BEGIN, NLM_F_REQUEST, 0), (0, bounds), &[]);
     for message in messages {
         batch.last += 1;
         batch.names.insert(batch.last, message.name);
-        let kind = u16::from_be_bytes([NFTABLES, message.kind]);
-        let header = (kind, REQUEST | ACKNOWLEDGE | message.flags, batch.last);
-        put(&mut batch.bytes, header, (message.family, [0, 0]), &message.attributes.0);
+        let kind = u16::from_be_bytes([NFNL_SUBSYS_NFTABLES, message.kind]);
+        let header = (kind, NLM_F_REQUEST | NLM_F_ACK | message.flags, batch.last);
+        append_message(&mut batch.bytes, header, (message.family, [0, 0]), &message.attributes.0);
     }
-    put(&mut batch.bytes, (END, REQUEST, batch.last + 1), (0, bounds), &[]);
+    append_message(&mut batch.bytes, (NFNL_MSG_BATCH_END, NLM_F_REQUEST, batch.last + 1), (0, bounds), &[]);
     batch
 }
 
-fn put(
+fn append_message(
     bytes: &mut Vec<u8>,
     (kind, flags, sequence): (u16, u16, u32),
     (family, resource): (u8, [u8; 2]),
     attributes: &[u8],
 ) {
-    let length =
-        u32::try_from(HEADER + 4 + attributes.len()).expect("capture rules are much shorter than 4 GiB");
+    let length = u32::try_from(NETLINK_HEADER_LEN + 4 + attributes.len())
+        .expect("capture rules are much shorter than 4 GiB");
     bytes.extend(length.to_ne_bytes());
     bytes.extend(kind.to_ne_bytes());
     bytes.extend(flags.to_ne_bytes());
@@ -114,7 +114,7 @@ fn put(
 
 /// The kernel's acknowledgement of one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct NetlinkAck {
     /// The errno; 0 on success.
     pub(super) error: i32,
     /// The message's sequence number. That of the batch's begin message refers to the whole batch.
@@ -122,18 +122,18 @@ pub(super) struct Answer {
 }
 
 /// Parses acknowledgements, and skips other messages.
-pub(super) fn answers(mut bytes: &[u8]) -> Vec<Answer> {
+pub(super) fn parse_acks(mut bytes: &[u8]) -> Vec<NetlinkAck> {
     let mut found = Vec::new();
-    while let Some((header, rest)) = bytes.split_first_chunk::<HEADER>() {
+    while let Some((header, rest)) = bytes.split_first_chunk::<NETLINK_HEADER_LEN>() {
         let [a, b, c, d, kind_a, kind_b, _, _, e, f, g, h, ..] = *header;
         let length = usize::try_from(u32::from_ne_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-        if let (ERROR, Some((error, _))) =
+        if let (NLMSG_ERROR, Some((error, _))) =
             (u16::from_ne_bytes([kind_a, kind_b]), rest.split_first_chunk::<4>())
         {
             let error = i32::from_ne_bytes(*error).saturating_neg();
-            found.push(Answer { error, sequence: u32::from_ne_bytes([e, f, g, h]) });
+            found.push(NetlinkAck { error, sequence: u32::from_ne_bytes([e, f, g, h]) });
         }
-        bytes = bytes.get(length.max(HEADER).saturating_add(3) & !3..).unwrap_or_default();
+        bytes = bytes.get(length.max(NETLINK_HEADER_LEN).saturating_add(3) & !3..).unwrap_or_default();
     }
     found
 }
@@ -144,9 +144,10 @@ mod tests {
 
     #[test]
     fn a_batch_is_written_as_the_kernel_reads_it() {
-        let inside = Attributes::default().number(1, 3);
-        let attributes = Attributes::default().text(1, "sealane").nested(4, &inside).bytes(2, &[0, 80]);
-        let message = Message { name: "the table", kind: 3, flags: 0x400, family: 2, attributes };
+        let inside = NetlinkAttributes::default().number(1, 3);
+        let attributes =
+            NetlinkAttributes::default().text(1, "sealane").nested(4, &inside).bytes(2, &[0, 80]);
+        let message = NftMessage { name: "the table", kind: 3, flags: 0x400, family: 2, attributes };
         let batch = batch(&[message]);
         let begin = [20, 0, 0, 0, 0x10, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10];
         let header = [52, 0, 0, 0, 3, 10, 5, 4, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0];
@@ -155,19 +156,19 @@ mod tests {
         let short = [6, 0, 2, 0, 0, 80, 0, 0];
         let end = [20, 0, 0, 0, 0x11, 0, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10];
         let bytes = [&begin[..], &header, &text, &nested, &short, &end].concat();
-        assert_eq!(batch, Batch { bytes, last: 1, names: BTreeMap::from([(1, "the table")]) });
+        assert_eq!(batch, NftBatch { bytes, last: 1, names: BTreeMap::from([(1, "the table")]) });
     }
 
     #[test]
-    fn answers_are_read_and_damaged_ones_end_the_reading() {
+    fn acks_are_parsed_and_a_damaged_one_stops_parsing() {
         let answer = |error: i32, sequence: u32| {
             let header = [&36_u32.to_ne_bytes()[..], &[2, 0, 0, 0], &sequence.to_ne_bytes(), &[0; 4]];
             [&header.concat()[..], &error.to_ne_bytes(), &[0; 16]].concat()
         };
         let bytes = [answer(0, 1), answer(-1, 2)].concat();
-        let expected = [Answer { error: 0, sequence: 1 }, Answer { error: 1, sequence: 2 }];
-        assert_eq!(answers(&bytes), expected);
-        assert_eq!(answers(&bytes[..40]), expected[..1]);
-        assert!(answers(&[0; 64]).is_empty());
+        let expected = [NetlinkAck { error: 0, sequence: 1 }, NetlinkAck { error: 1, sequence: 2 }];
+        assert_eq!(parse_acks(&bytes), expected);
+        assert_eq!(parse_acks(&bytes[..40]), expected[..1]);
+        assert!(parse_acks(&[0; 64]).is_empty());
     }
 }

@@ -6,20 +6,20 @@
 //! - While the sidecar restarts, its ports have no listener, and the kernel would refuse connections at once. The first RST
 //!   to a caller is dropped, so that its kernel retransmits the SYN a second later. The second RST is delivered.
 
-use super::nfnetlink::{Attributes, Message};
+use super::nfnetlink::{NetlinkAttributes, NftMessage};
 use sealane_core::net::cidr::Cidr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 
-const TABLE: &str = "sealane";
-const OUTBOUND: &str = "outbound";
-const INBOUND: &str = "inbound";
-const RESTART: &str = "restart";
-const WAITED: &str = "waited";
+const TABLE_NAME: &str = "sealane";
+const OUTBOUND_CHAIN: &str = "outbound";
+const INBOUND_CHAIN: &str = "inbound";
+const RESTART_CHAIN: &str = "restart";
+const REFUSED_PORTS_SET: &str = "waited";
 
 /// How long a refused source port is remembered: longer than the SYN retransmission delay (1 s), and shorter than a busy
 /// caller takes to reuse its ports.
-const KNOWN_MS: u64 = 2_000;
+const REFUSED_PORT_TTL_MS: u64 = 2_000;
 
 // The following constants are from `linux/netfilter/nf_tables.h`, `linux/netfilter.h` and `linux/netlink.h`.
 const NEW_TABLE: u8 = 0;
@@ -27,21 +27,21 @@ const DELETE_TABLE: u8 = 2;
 const NEW_CHAIN: u8 = 3;
 const NEW_RULE: u8 = 6;
 const NEW_SET: u8 = 9;
-const CREATE: u16 = 0x400;
-const APPEND: u16 = 0x800;
-const PREROUTING: u32 = 0;
-const OUTPUT: u32 = 3;
-const ACCEPT: i32 = 1;
-const DROP: i32 = 0;
-const RETURN: i32 = -5;
+const NLM_F_CREATE: u16 = 0x400;
+const NLM_F_APPEND: u16 = 0x800;
+const HOOK_PREROUTING: u32 = 0;
+const HOOK_OUTPUT: u32 = 3;
+const VERDICT_ACCEPT: i32 = 1;
+const VERDICT_DROP: i32 = 0;
+const VERDICT_RETURN: i32 = -5;
 /// The registers: one for the verdict, one for data.
-const VERDICT: u32 = 0;
-const DATA: u32 = 1;
-const EQUAL: u32 = 0;
-const UNEQUAL: u32 = 1;
+const VERDICT_REGISTER: u32 = 0;
+const DATA_REGISTER: u32 = 1;
+const CMP_EQUAL: u32 = 0;
+const CMP_NOT_EQUAL: u32 = 1;
 const FROM_INTERFACE: u32 = 4;
-const USER: u32 = 10;
-const PROTOCOL: u32 = 16;
+const META_SOCKET_UID: u32 = 10;
+const META_L4_PROTOCOL: u32 = 16;
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
 const WITH_TIMEOUT_AND_WRITTEN_BY_RULES: u32 = 0x30;
@@ -49,17 +49,17 @@ const WITH_TIMEOUT_AND_WRITTEN_BY_RULES: u32 = 0x30;
 const TYPE_PORT: u32 = 13;
 const TCP: u8 = 6;
 /// The interface index of `lo` in every network namespace.
-const LOOPBACK: u32 = 1;
+const LOOPBACK_INTERFACE_INDEX: u32 = 1;
 /// The offset and length of TCP header fields.
 const SOURCE_PORT: (u32, u32) = (0, 2);
 const TARGET_PORT: (u32, u32) = (2, 2);
-const SEQUENCE: (u32, u32) = (4, 4);
-const FLAGS: (u32, u32) = (13, 1);
-const RESET: u8 = 0x04;
+const TCP_SEQUENCE_FIELD: (u32, u32) = (4, 4);
+const TCP_FLAGS_FIELD: (u32, u32) = (13, 1);
+const TCP_FLAG_RST: u8 = 0x04;
 
 /// The settings for the capture rules.
 #[derive(Debug)]
-pub(super) struct Rules<'a> {
+pub(super) struct CaptureRules<'a> {
     /// The sidecar's capture port.
     pub(super) port: u16,
     /// The sidecar's user ID.
@@ -73,14 +73,14 @@ pub(super) struct Rules<'a> {
     /// The source port of the capture test, which is captured although it is the sidecar's.
     pub(super) test_port: Option<u16>,
     /// The inbound capture, if enabled.
-    pub(super) inbound: Option<Inbound<'a>>,
+    pub(super) inbound: Option<InboundRules<'a>>,
     /// The port at which other proxies connect to the sidecar.
     pub(super) peer_port: Option<u16>,
 }
 
 /// The settings for inbound capture.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Inbound<'a> {
+pub(super) struct InboundRules<'a> {
     /// The sidecar's inbound capture port.
     pub(super) port: u16,
     /// The ports that are not captured.
@@ -91,230 +91,266 @@ pub(super) struct Inbound<'a> {
 
 /// An address family. Each has its own table, because some kernels cannot do NAT in an `inet` table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Family {
+enum NftFamily {
     V4,
     V6,
 }
 
-impl Family {
+impl NftFamily {
     fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() { Family::V4 } else { Family::V6 }
+        if address.is_ipv4() { NftFamily::V4 } else { NftFamily::V6 }
     }
 
     fn number(self) -> u8 {
         match self {
-            Family::V4 => 2,
-            Family::V6 => 10,
+            NftFamily::V4 => 2,
+            NftFamily::V6 => 10,
         }
     }
 
     /// The offset and length of the destination address in the IP header.
     fn target(self) -> (u32, u32) {
         match self {
-            Family::V4 => (16, 4),
-            Family::V6 => (24, 16),
+            NftFamily::V4 => (16, 4),
+            NftFamily::V6 => (24, 16),
         }
     }
 
     fn loopback(self) -> (IpAddr, u8) {
         match self {
-            Family::V4 => (Ipv4Addr::new(127, 0, 0, 0).into(), 8),
-            Family::V6 => (Ipv6Addr::LOCALHOST.into(), 128),
+            NftFamily::V4 => (Ipv4Addr::new(127, 0, 0, 0).into(), 8),
+            NftFamily::V6 => (Ipv6Addr::LOCALHOST.into(), 128),
         }
     }
 }
 
-impl Rules<'_> {
+impl CaptureRules<'_> {
     /// All messages for the kernel. They replace the rules of an earlier run.
-    pub(super) fn messages(&self) -> Vec<Message> {
-        let families = [Family::V4, Family::V6].into_iter();
+    pub(super) fn messages(&self) -> Vec<NftMessage> {
+        let families = [NftFamily::V4, NftFamily::V6].into_iter();
         let captured = families.filter(|f| {
-            self.ranges.iter().any(|range| Family::of(range.network()) == *f)
-                || self.inbound.is_some_and(|inbound| *f == Family::V4 || inbound.has_ipv6)
+            self.ranges.iter().any(|range| NftFamily::of(range.network()) == *f)
+                || self.inbound.is_some_and(|inbound| *f == NftFamily::V4 || inbound.has_ipv6)
         });
         captured.flat_map(|family| self.of(family)).collect()
     }
 
-    fn of(&self, family: Family) -> Vec<Message> {
-        let message = |name, kind, flags, attributes| Message {
+    fn of(&self, family: NftFamily) -> Vec<NftMessage> {
+        let message = |name, kind, flags, attributes| NftMessage {
             name,
             kind,
             flags,
             family: family.number(),
             attributes,
         };
-        let table = || Attributes::default().text(1, TABLE);
+        let table = || NetlinkAttributes::default().text(1, TABLE_NAME);
         let mut messages = vec![
-            message("a table", NEW_TABLE, CREATE, table()),
+            message("a table", NEW_TABLE, NLM_F_CREATE, table()),
             message("to replace its previous table", DELETE_TABLE, 0, table()),
-            message("a table", NEW_TABLE, CREATE, table()),
-            message("a NAT chain", NEW_CHAIN, CREATE, chain(OUTBOUND, "nat", (OUTPUT, -100))),
+            message("a table", NEW_TABLE, NLM_F_CREATE, table()),
+            message(
+                "a NAT chain",
+                NEW_CHAIN,
+                NLM_F_CREATE,
+                chain(OUTBOUND_CHAIN, "nat", (HOOK_OUTPUT, -100)),
+            ),
             // Run before conntrack, which would treat the RST as the end of the connection.
-            message("a filter chain", NEW_CHAIN, CREATE, chain(RESTART, "filter", (OUTPUT, -300))),
-            message("a set of ports", NEW_SET, CREATE, waited()),
+            message(
+                "a filter chain",
+                NEW_CHAIN,
+                NLM_F_CREATE,
+                chain(RESTART_CHAIN, "filter", (HOOK_OUTPUT, -300)),
+            ),
+            message("a set of ports", NEW_SET, NLM_F_CREATE, refused_ports_set()),
         ];
         if self.inbound.is_some() {
-            let chain = chain(INBOUND, "nat", (PREROUTING, -100));
-            messages.push(message("an inbound NAT chain", NEW_CHAIN, CREATE, chain));
+            let chain = chain(INBOUND_CHAIN, "nat", (HOOK_PREROUTING, -100));
+            messages.push(message("an inbound NAT chain", NEW_CHAIN, NLM_F_CREATE, chain));
         }
-        let rule = |chain, expressions: Vec<Attributes>| {
-            message("a rule", NEW_RULE, CREATE | APPEND, rule(chain, &expressions))
+        let rule = |chain, expressions: Vec<NetlinkAttributes>| {
+            message("a rule", NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, rule(chain, &expressions))
         };
-        messages.extend(self.outbound(family).into_iter().map(|e| rule(OUTBOUND, e)));
-        messages.extend(self.inbound.iter().flat_map(Inbound::rules).map(|e| rule(INBOUND, e)));
+        messages.extend(self.outbound(family).into_iter().map(|e| rule(OUTBOUND_CHAIN, e)));
+        messages.extend(self.inbound.iter().flat_map(InboundRules::rules).map(|e| rule(INBOUND_CHAIN, e)));
         let listeners = [Some(self.port), self.inbound.map(|inbound| inbound.port), self.peer_port];
-        messages.extend(listeners.into_iter().flatten().flat_map(restart).map(|e| rule(RESTART, e)));
+        messages
+            .extend(listeners.into_iter().flatten().flat_map(restart_rules).map(|e| rule(RESTART_CHAIN, e)));
         messages
     }
 
     /// The outbound rules. The first match wins.
-    fn outbound(&self, family: Family) -> Vec<Vec<Attributes>> {
+    fn outbound(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
         let mut rules = vec![
-            vec![meta(PROTOCOL), compare(UNEQUAL, &[TCP]), decide(RETURN)],
-            vec![meta(USER), compare(EQUAL, &self.user.to_ne_bytes()), decide(RETURN)],
+            vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[TCP]), decide(VERDICT_RETURN)],
+            vec![meta(META_SOCKET_UID), compare(CMP_EQUAL, &self.user.to_ne_bytes()), decide(VERDICT_RETURN)],
         ];
         if let Some(port) = self.test_port {
-            let is_sidecar = vec![meta(USER), compare(EQUAL, &self.user.to_ne_bytes())];
-            let is_test = vec![field(TRANSPORT_HEADER, SOURCE_PORT), compare(EQUAL, &port.to_be_bytes())];
+            let is_sidecar = vec![meta(META_SOCKET_UID), compare(CMP_EQUAL, &self.user.to_ne_bytes())];
+            let is_test = vec![field(TRANSPORT_HEADER, SOURCE_PORT), compare(CMP_EQUAL, &port.to_be_bytes())];
             // Before the rule that excludes the sidecar's other traffic.
             rules.insert(1, [is_sidecar, is_test, redirect(self.port)].concat());
         }
         let of_family = |ranges: &[Cidr]| -> Vec<(IpAddr, u8)> {
             let all = ranges.iter().map(|range| (range.network(), range.bits()));
-            all.filter(|(network, _)| Family::of(*network) == family).collect()
+            all.filter(|(network, _)| NftFamily::of(*network) == family).collect()
         };
         for (network, bits) in [vec![family.loopback()], of_family(self.excluded_ranges)].concat() {
-            rules.push([within(family, network, bits), vec![decide(RETURN)]].concat());
+            rules.push([match_range(family, network, bits), vec![decide(VERDICT_RETURN)]].concat());
         }
-        rules.extend(self.excluded_ports.iter().map(|port| not_to(*port)));
+        rules.extend(self.excluded_ports.iter().map(|port| exclude_port(*port)));
         for (network, bits) in of_family(self.ranges) {
-            rules.push([within(family, network, bits), redirect(self.port)].concat());
+            rules.push([match_range(family, network, bits), redirect(self.port)].concat());
         }
         rules
     }
 }
 
-impl Inbound<'_> {
+impl InboundRules<'_> {
     /// The inbound rules. The first match wins.
-    fn rules(&self) -> Vec<Vec<Attributes>> {
+    fn rules(&self) -> Vec<Vec<NetlinkAttributes>> {
         let mut rules = vec![
-            vec![meta(PROTOCOL), compare(UNEQUAL, &[TCP]), decide(RETURN)],
+            vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[TCP]), decide(VERDICT_RETURN)],
             // Exclude pod-local traffic, including the sidecar's connections to the application.
-            vec![meta(FROM_INTERFACE), compare(EQUAL, &LOOPBACK.to_ne_bytes()), decide(RETURN)],
+            vec![
+                meta(FROM_INTERFACE),
+                compare(CMP_EQUAL, &LOOPBACK_INTERFACE_INDEX.to_ne_bytes()),
+                decide(VERDICT_RETURN),
+            ],
         ];
-        rules.extend(self.excluded_ports.iter().map(|port| not_to(*port)));
+        rules.extend(self.excluded_ports.iter().map(|port| exclude_port(*port)));
         rules.push(redirect(self.port));
         rules
     }
 }
 
 /// A rule that excludes a destination port.
-fn not_to(port: NonZeroU16) -> Vec<Attributes> {
-    let is_port = compare(EQUAL, &port.get().to_be_bytes());
-    vec![field(TRANSPORT_HEADER, TARGET_PORT), is_port, decide(RETURN)]
+fn exclude_port(port: NonZeroU16) -> Vec<NetlinkAttributes> {
+    let is_port = compare(CMP_EQUAL, &port.get().to_be_bytes());
+    vec![field(TRANSPORT_HEADER, TARGET_PORT), is_port, decide(VERDICT_RETURN)]
 }
 
 /// Rules that drop the first RST from a port without a listener. Such an RST follows no data, so its sequence number is 0.
-fn restart(port: u16) -> [Vec<Attributes>; 2] {
+fn restart_rules(port: u16) -> [Vec<NetlinkAttributes>; 2] {
     let refusal = || {
         vec![
-            meta(PROTOCOL),
-            compare(EQUAL, &[TCP]),
+            meta(META_L4_PROTOCOL),
+            compare(CMP_EQUAL, &[TCP]),
             field(TRANSPORT_HEADER, SOURCE_PORT),
-            compare(EQUAL, &port.to_be_bytes()),
-            field(TRANSPORT_HEADER, FLAGS),
-            mask(&[RESET]),
-            compare(EQUAL, &[RESET]),
-            field(TRANSPORT_HEADER, SEQUENCE),
-            compare(EQUAL, &[0; 4]),
+            compare(CMP_EQUAL, &port.to_be_bytes()),
+            field(TRANSPORT_HEADER, TCP_FLAGS_FIELD),
+            mask(&[TCP_FLAG_RST]),
+            compare(CMP_EQUAL, &[TCP_FLAG_RST]),
+            field(TRANSPORT_HEADER, TCP_SEQUENCE_FIELD),
+            compare(CMP_EQUAL, &[0; 4]),
             field(TRANSPORT_HEADER, TARGET_PORT),
         ]
     };
-    let is_known = expression("lookup", &Attributes::default().text(1, WAITED).number(2, DATA));
-    let note = expression("dynset", &Attributes::default().text(1, WAITED).number(3, 0).number(4, DATA));
-    [[refusal(), vec![is_known, decide(ACCEPT)]].concat(), [refusal(), vec![note, decide(DROP)]].concat()]
+    let is_known = expression(
+        "lookup",
+        &NetlinkAttributes::default().text(1, REFUSED_PORTS_SET).number(2, DATA_REGISTER),
+    );
+    let note = expression(
+        "dynset",
+        &NetlinkAttributes::default().text(1, REFUSED_PORTS_SET).number(3, 0).number(4, DATA_REGISTER),
+    );
+    [
+        [refusal(), vec![is_known, decide(VERDICT_ACCEPT)]].concat(),
+        [refusal(), vec![note, decide(VERDICT_DROP)]].concat(),
+    ]
 }
 
-fn chain(name: &str, kind: &str, (hook, priority): (u32, i32)) -> Attributes {
-    let hook = Attributes::default().number(1, hook).bytes(2, &priority.to_be_bytes());
-    Attributes::default().text(1, TABLE).text(3, name).nested(4, &hook).text(7, kind)
+fn chain(name: &str, kind: &str, (hook, priority): (u32, i32)) -> NetlinkAttributes {
+    let hook = NetlinkAttributes::default().number(1, hook).bytes(2, &priority.to_be_bytes());
+    NetlinkAttributes::default().text(1, TABLE_NAME).text(3, name).nested(4, &hook).text(7, kind)
 }
 
 /// The set of source ports that were refused once.
-fn waited() -> Attributes {
-    let size = Attributes::default().number(1, u16::MAX.into());
-    Attributes::default()
-        .text(1, TABLE)
-        .text(2, WAITED)
+fn refused_ports_set() -> NetlinkAttributes {
+    let size = NetlinkAttributes::default().number(1, u16::MAX.into());
+    NetlinkAttributes::default()
+        .text(1, TABLE_NAME)
+        .text(2, REFUSED_PORTS_SET)
         .number(3, WITH_TIMEOUT_AND_WRITTEN_BY_RULES)
         .number(4, TYPE_PORT)
         .number(5, 2)
         .nested(9, &size)
         .number(10, 1)
-        .bytes(11, &KNOWN_MS.to_be_bytes())
+        .bytes(11, &REFUSED_PORT_TTL_MS.to_be_bytes())
 }
 
-fn rule(chain: &str, expressions: &[Attributes]) -> Attributes {
-    let list = expressions.iter().fold(Attributes::default(), |list, expression| list.nested(1, expression));
-    Attributes::default().text(1, TABLE).text(2, chain).nested(4, &list)
+fn rule(chain: &str, expressions: &[NetlinkAttributes]) -> NetlinkAttributes {
+    let list =
+        expressions.iter().fold(NetlinkAttributes::default(), |list, expression| list.nested(1, expression));
+    NetlinkAttributes::default().text(1, TABLE_NAME).text(2, chain).nested(4, &list)
 }
 
-fn expression(name: &str, data: &Attributes) -> Attributes {
-    Attributes::default().text(1, name).nested(2, data)
+fn expression(name: &str, data: &NetlinkAttributes) -> NetlinkAttributes {
+    NetlinkAttributes::default().text(1, name).nested(2, data)
 }
 
-fn value(bytes: &[u8]) -> Attributes {
-    Attributes::default().bytes(1, bytes)
+fn value(bytes: &[u8]) -> NetlinkAttributes {
+    NetlinkAttributes::default().bytes(1, bytes)
 }
 
 /// Loads packet metadata.
-fn meta(key: u32) -> Attributes {
-    expression("meta", &Attributes::default().number(2, key).number(1, DATA))
+fn meta(key: u32) -> NetlinkAttributes {
+    expression("meta", &NetlinkAttributes::default().number(2, key).number(1, DATA_REGISTER))
 }
 
 /// An nftables expression that loads a packet header field into the data register.
-fn field(header: u32, (place, length): (u32, u32)) -> Attributes {
-    let data = Attributes::default().number(1, DATA).number(2, header).number(3, place).number(4, length);
+fn field(header: u32, (offset, length): (u32, u32)) -> NetlinkAttributes {
+    let data = NetlinkAttributes::default()
+        .number(1, DATA_REGISTER)
+        .number(2, header)
+        .number(3, offset)
+        .number(4, length);
     expression("payload", &data)
 }
 
 /// Masks the loaded value.
-fn mask(bits: &[u8]) -> Attributes {
+fn mask(bits: &[u8]) -> NetlinkAttributes {
     let length = u32::try_from(bits.len()).expect("a mask is at most as long as an address");
-    let data = Attributes::default().number(1, DATA).number(2, DATA).number(3, length);
+    let data =
+        NetlinkAttributes::default().number(1, DATA_REGISTER).number(2, DATA_REGISTER).number(3, length);
     expression("bitwise", &data.nested(4, &value(bits)).nested(5, &value(&vec![0; bits.len()])))
 }
 
 /// Ends the rule for packets that fail the comparison.
-fn compare(operation: u32, with: &[u8]) -> Attributes {
-    expression("cmp", &Attributes::default().number(1, DATA).number(2, operation).nested(3, &value(with)))
+fn compare(operation: u32, with: &[u8]) -> NetlinkAttributes {
+    expression(
+        "cmp",
+        &NetlinkAttributes::default().number(1, DATA_REGISTER).number(2, operation).nested(3, &value(with)),
+    )
 }
 
-fn decide(verdict: i32) -> Attributes {
-    let code = Attributes::default().bytes(1, &verdict.to_be_bytes());
-    let data = Attributes::default().nested(2, &code);
-    expression("immediate", &Attributes::default().number(1, VERDICT).nested(2, &data))
+fn decide(verdict: i32) -> NetlinkAttributes {
+    let code = NetlinkAttributes::default().bytes(1, &verdict.to_be_bytes());
+    let data = NetlinkAttributes::default().nested(2, &code);
+    expression("immediate", &NetlinkAttributes::default().number(1, VERDICT_REGISTER).nested(2, &data))
 }
 
-fn redirect(port: u16) -> Vec<Attributes> {
-    let load = Attributes::default().number(1, DATA).nested(2, &value(&port.to_be_bytes()));
-    vec![expression("immediate", &load), expression("redir", &Attributes::default().number(1, DATA))]
+fn redirect(port: u16) -> Vec<NetlinkAttributes> {
+    let load = NetlinkAttributes::default().number(1, DATA_REGISTER).nested(2, &value(&port.to_be_bytes()));
+    vec![
+        expression("immediate", &load),
+        expression("redir", &NetlinkAttributes::default().number(1, DATA_REGISTER)),
+    ]
 }
 
 /// Matches destinations in a range.
-fn within(family: Family, network: IpAddr, bits: u8) -> Vec<Attributes> {
+fn match_range(family: NftFamily, network: IpAddr, bits: u8) -> Vec<NetlinkAttributes> {
     let octets = match network {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
-    let kept: Vec<u8> =
-        (0..octets.len()).map(|at| leading(usize::from(bits).saturating_sub(at * 8))).collect();
-    let network: Vec<u8> = octets.iter().zip(&kept).map(|(octet, kept)| octet & kept).collect();
-    vec![field(NETWORK_HEADER, family.target()), mask(&kept), compare(EQUAL, &network)]
+    let netmask: Vec<u8> =
+        (0..octets.len()).map(|at| prefix_mask(usize::from(bits).saturating_sub(at * 8))).collect();
+    let network: Vec<u8> = octets.iter().zip(&netmask).map(|(octet, netmask)| octet & netmask).collect();
+    vec![field(NETWORK_HEADER, family.target()), mask(&netmask), compare(CMP_EQUAL, &network)]
 }
 
 /// A byte with its first `bits` bits set, at most eight.
-fn leading(bits: usize) -> u8 {
+fn prefix_mask(bits: usize) -> u8 {
     match bits {
         0 => 0,
         1..8 => u8::MAX << (8 - bits),
@@ -331,8 +367,8 @@ mod tests {
         ranges: &'a [Cidr],
         excluded_ranges: &'a [Cidr],
         excluded_ports: &'a [NonZeroU16],
-    ) -> Rules<'a> {
-        Rules {
+    ) -> CaptureRules<'a> {
+        CaptureRules {
             port: 15_001,
             user: 5678,
             ranges,
@@ -359,45 +395,57 @@ mod tests {
     }
 
     #[test]
-    fn what_is_excluded_comes_before_what_is_captured() {
+    fn exclusions_come_before_captures() {
         let range = |text: &str| text.parse::<Cidr>().unwrap();
         let (ranges, excluded) = ([range("10.96.0.5/12")], [range("10.96.7.0/24"), range("fd00::/8")]);
         let ports = [NonZeroU16::new(3306).unwrap()];
         let target = || field(NETWORK_HEADER, (16, 4));
         let expected = vec![
-            vec![meta(PROTOCOL), compare(UNEQUAL, &[6]), decide(RETURN)],
-            vec![meta(USER), compare(EQUAL, &5678_u32.to_ne_bytes()), decide(RETURN)],
-            vec![target(), mask(&[255, 0, 0, 0]), compare(EQUAL, &[127, 0, 0, 0]), decide(RETURN)],
-            vec![target(), mask(&[255, 255, 255, 0]), compare(EQUAL, &[10, 96, 7, 0]), decide(RETURN)],
+            vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[6]), decide(VERDICT_RETURN)],
+            vec![meta(META_SOCKET_UID), compare(CMP_EQUAL, &5678_u32.to_ne_bytes()), decide(VERDICT_RETURN)],
+            vec![
+                target(),
+                mask(&[255, 0, 0, 0]),
+                compare(CMP_EQUAL, &[127, 0, 0, 0]),
+                decide(VERDICT_RETURN),
+            ],
+            vec![
+                target(),
+                mask(&[255, 255, 255, 0]),
+                compare(CMP_EQUAL, &[10, 96, 7, 0]),
+                decide(VERDICT_RETURN),
+            ],
             vec![
                 field(TRANSPORT_HEADER, TARGET_PORT),
-                compare(EQUAL, &3306_u16.to_be_bytes()),
-                decide(RETURN),
+                compare(CMP_EQUAL, &3306_u16.to_be_bytes()),
+                decide(VERDICT_RETURN),
             ],
-            [vec![target(), mask(&[255, 240, 0, 0]), compare(EQUAL, &[10, 96, 0, 0])], redirect(15_001)]
+            [vec![target(), mask(&[255, 240, 0, 0]), compare(CMP_EQUAL, &[10, 96, 0, 0])], redirect(15_001)]
                 .concat(),
         ];
-        assert_eq!(rules(&ranges, &excluded, &ports).outbound(Family::V4), expected);
+        assert_eq!(rules(&ranges, &excluded, &ports).outbound(NftFamily::V4), expected);
     }
 
     #[test]
     fn the_sidecar_can_test_the_rules_from_one_port() {
-        let tested = Rules { test_port: Some(15_003), ..rules(&[], &[], &[]) }.outbound(Family::V4);
-        let user = vec![meta(USER), compare(EQUAL, &5678_u32.to_ne_bytes())];
-        let port = vec![field(TRANSPORT_HEADER, (0, 2)), compare(EQUAL, &15_003_u16.to_be_bytes())];
+        let tested = CaptureRules { test_port: Some(15_003), ..rules(&[], &[], &[]) }.outbound(NftFamily::V4);
+        let user = vec![meta(META_SOCKET_UID), compare(CMP_EQUAL, &5678_u32.to_ne_bytes())];
+        let port = vec![field(TRANSPORT_HEADER, (0, 2)), compare(CMP_EQUAL, &15_003_u16.to_be_bytes())];
         assert_eq!(tested[1], [user.clone(), port, redirect(15_001)].concat());
-        assert_eq!(tested[2], [user, vec![decide(RETURN)]].concat());
+        assert_eq!(tested[2], [user, vec![decide(VERDICT_RETURN)]].concat());
     }
 
     #[test]
-    fn whoever_connects_to_the_sidecar_waits_while_it_restarts() {
+    fn connections_to_sidecar_wait_while_it_restarts() {
         let ranges = ["10.96.0.0/12".parse::<Cidr>().unwrap()];
-        let inbound = Some(Inbound { port: 15_006, excluded_ports: &[], has_ipv6: false });
-        let messages = Rules { inbound, peer_port: Some(15_008), ..rules(&ranges, &[], &[]) }.messages();
-        let written: Vec<Attributes> = messages.into_iter().map(|message| message.attributes).collect();
+        let inbound = Some(InboundRules { port: 15_006, excluded_ports: &[], has_ipv6: false });
+        let messages =
+            CaptureRules { inbound, peer_port: Some(15_008), ..rules(&ranges, &[], &[]) }.messages();
+        let written: Vec<NetlinkAttributes> =
+            messages.into_iter().map(|message| message.attributes).collect();
         for port in [15_001, 15_006, 15_008] {
-            for expressions in restart(port) {
-                assert!(written.contains(&rule(RESTART, &expressions)), "{port}");
+            for expressions in restart_rules(port) {
+                assert!(written.contains(&rule(RESTART_CHAIN, &expressions)), "{port}");
             }
         }
     }
@@ -406,30 +454,30 @@ mod tests {
     fn inbound_connections_are_captured_for_all_addresses_that_the_pod_has() {
         let ranges = ["10.96.0.0/12".parse::<Cidr>().unwrap()];
         let families = |has_ipv6| {
-            let inbound = Some(Inbound { port: 15_006, excluded_ports: &[], has_ipv6 });
-            let messages = Rules { inbound, ..rules(&ranges, &[], &[]) }.messages();
+            let inbound = Some(InboundRules { port: 15_006, excluded_ports: &[], has_ipv6 });
+            let messages = CaptureRules { inbound, ..rules(&ranges, &[], &[]) }.messages();
             messages.iter().map(|message| message.family).collect::<BTreeSet<u8>>()
         };
         assert_eq!(families(false), BTreeSet::from([2]));
         assert_eq!(families(true), BTreeSet::from([2, 10]));
         let ports = [NonZeroU16::new(15_008).unwrap()];
         let expected = vec![
-            vec![meta(PROTOCOL), compare(UNEQUAL, &[6]), decide(RETURN)],
-            vec![meta(FROM_INTERFACE), compare(EQUAL, &1_u32.to_ne_bytes()), decide(RETURN)],
+            vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[6]), decide(VERDICT_RETURN)],
+            vec![meta(FROM_INTERFACE), compare(CMP_EQUAL, &1_u32.to_ne_bytes()), decide(VERDICT_RETURN)],
             vec![
                 field(TRANSPORT_HEADER, TARGET_PORT),
-                compare(EQUAL, &15_008_u16.to_be_bytes()),
-                decide(RETURN),
+                compare(CMP_EQUAL, &15_008_u16.to_be_bytes()),
+                decide(VERDICT_RETURN),
             ],
             redirect(15_006),
         ];
-        assert_eq!(Inbound { port: 15_006, excluded_ports: &ports, has_ipv6: false }.rules(), expected);
+        assert_eq!(InboundRules { port: 15_006, excluded_ports: &ports, has_ipv6: false }.rules(), expected);
     }
 
     #[cfg(target_endian = "little")]
     #[test]
     fn a_rule_is_written_as_the_kernel_reads_it() {
-        let written = rule("outbound", &[decide(RETURN)]);
+        let written = rule("outbound", &[decide(VERDICT_RETURN)]);
         let verdict = [8, 0, 1, 0, 0xff, 0xff, 0xff, 0xfb];
         let data = [&[16, 0, 2, 0x80, 12, 0, 2, 0x80][..], &verdict].concat();
         let immediate = [&[28, 0, 2, 0x80, 8, 0, 1, 0, 0, 0, 0, 0][..], &data].concat();
@@ -437,6 +485,6 @@ mod tests {
         let list = [&[52, 0, 4, 0x80, 48, 0, 1, 0x80][..], &name, &immediate].concat();
         let table = [&[12, 0, 1, 0][..], b"sealane\0"].concat();
         let chain = [&[13, 0, 2, 0][..], b"outbound\0\0\0\0"].concat();
-        assert_eq!(written, Attributes([&table[..], &chain, &list].concat()));
+        assert_eq!(written, NetlinkAttributes([&table[..], &chain, &list].concat()));
     }
 }

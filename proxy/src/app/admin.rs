@@ -3,11 +3,11 @@
 
 mod dump;
 
-use crate::context::Context;
-use crate::identity::turns_away;
-use crate::identity::wait_reason::Awaited;
+use crate::context::ProxyContext;
+use crate::identity::not_ready_reason;
+use crate::identity::wait_reason::IdentityWaitReason;
 use crate::io::linger::reset_on_drop;
-use crate::listen::conn_limit::{Gate, Limits};
+use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
 use crate::listen::proxy_protocol;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
@@ -16,7 +16,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sealane_core::text::visible;
+use sealane_core::text::escape_control;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -26,26 +26,26 @@ use tokio::sync::Semaphore;
 
 /// Concurrent connections; further ones wait. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can delay a
 /// probe.
-const CONNECTIONS: usize = 512;
+const MAX_CONNECTIONS: usize = 512;
 /// Timeout for reading the request headers.
-const HEAD: Duration = Duration::from_secs(2);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections are closed at this age. Scrapers reconnect.
-const CONNECTION: Duration = Duration::from_secs(300);
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
 /// State of the admin listener.
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct ProxyAdminState {
     /// The proxy's context, set once the proxy has an identity and is serving.
-    pub(crate) context: OnceLock<Arc<Context>>,
+    pub(crate) context: OnceLock<Arc<ProxyContext>>,
     /// Why `context` is not set yet.
-    pub(crate) awaited: Awaited,
+    pub(crate) wait_reason: IdentityWaitReason,
     /// The metrics, available from startup.
-    pub(crate) metrics: Arc<crate::telemetry::metrics::Metrics>,
+    pub(crate) metrics: Arc<crate::telemetry::metrics::ProxyMetrics>,
     /// The shutdown state.
     pub(crate) drain: crate::io::drain::Drain,
 }
 
-impl Shown {
+impl ProxyAdminState {
     /// Checks readiness. The error is the reason for `/readyz`.
     fn ready(&self) -> Result<(), String> {
         if self.drain.draining() {
@@ -55,18 +55,19 @@ impl Shown {
             return Err("stopping: the proxy accepts connections until the end of --linger".to_owned());
         }
         match self.context.get() {
-            None => Err(match self.awaited.told() {
+            None => Err(match self.wait_reason.get() {
                 Some(why) => format!("the proxy has no identity yet: {why}"),
                 None => "the proxy has no identity yet".to_owned(),
             }),
             Some(context) if !context.current.load().configured() => {
                 Err("the proxy has not received its configuration yet".to_owned())
             }
-            Some(context) => match turns_away(&context.identity.current(), sealane_trust::clock::now()) {
+            Some(context) => match not_ready_reason(&context.identity.current(), sealane_trust::clock::now())
+            {
                 Some(why) => Err(why),
                 None => {
-                    let doors = context.current.doors.borrow();
-                    match (doors.is_awaited, doors.trouble.as_str()) {
+                    let gateway_ports = context.current.gateway_port_status.borrow();
+                    match (gateway_ports.is_pending, gateway_ports.error.as_str()) {
                         (false, _) => Ok(()),
                         (true, "") => {
                             Err("the gateway is not listening yet for pods without a proxy".to_owned())
@@ -91,31 +92,31 @@ pub(crate) enum ProxyHeader {
 }
 
 /// Serves forever, also while the proxy drains.
-pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header: ProxyHeader) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+pub(crate) async fn serve(state: Arc<ProxyAdminState>, listener: TcpListener, proxy_header: ProxyHeader) {
+    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     // Without a limit, any remote client could use up all slots, and the kubelet would restart a healthy proxy.
-    let gate = Gate::new(Limits::of_probes());
+    let limiter = ConnectionLimiter::new(ListenerLimits::for_probe_port());
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let shown = Arc::clone(&shown);
-                let from = From::of(peer.ip());
-                let pass = (from == From::Elsewhere).then(|| gate.enter(peer.ip())).transpose();
-                let Ok(pass) = pass else {
+                let state = Arc::clone(&state);
+                let origin = ClientOrigin::of(peer.ip());
+                let permit = (origin == ClientOrigin::Remote).then(|| limiter.acquire(peer.ip())).transpose();
+                let Ok(permit) = permit else {
                     reset_on_drop(&stream);
                     continue;
                 };
                 tokio::spawn(async move {
                     let evicted = async {
-                        match &pass {
-                            Some(pass) => pass.evicted().await,
+                        match &permit {
+                            Some(permit) => permit.evicted().await,
                             None => std::future::pending().await,
                         }
                     };
                     // Cut off slow clients. They can repeat the request.
                     tokio::select! {
-                        _ = tokio::time::timeout(CONNECTION, connection(shown, stream, from, proxy_header)) => {}
+                        _ = tokio::time::timeout(MAX_CONNECTION_AGE, connection(state, stream, origin, proxy_header)) => {}
                         () = evicted => {}
                     }
                     drop(slot);
@@ -131,25 +132,31 @@ pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header
 
 /// Whether an admin client is local or remote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum From {
+enum ClientOrigin {
     /// The client is on this host, or in this pod.
-    Here,
-    Elsewhere,
+    Loopback,
+    Remote,
 }
 
-impl From {
+impl ClientOrigin {
     fn of(address: IpAddr) -> Self {
-        if address.to_canonical().is_loopback() { From::Here } else { From::Elsewhere }
+        if address.to_canonical().is_loopback() { ClientOrigin::Loopback } else { ClientOrigin::Remote }
     }
 }
 
-async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, proxy_header: ProxyHeader) {
+async fn connection(
+    state: Arc<ProxyAdminState>,
+    mut stream: TcpStream,
+    mut origin: ClientOrigin,
+    proxy_header: ProxyHeader,
+) {
     if proxy_header == ProxyHeader::Optional {
-        let skipped = tokio::time::timeout(HEAD, proxy_protocol::skip_header(&mut stream)).await;
+        let skipped =
+            tokio::time::timeout(HEADER_READ_TIMEOUT, proxy_protocol::skip_header(&mut stream)).await;
         match skipped.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             // Treat the client as remote: a load balancer on this host forwards remote clients, and the address in a PROXY
             // header can be forged.
-            Ok(true) => from = From::Elsewhere,
+            Ok(true) => origin = ClientOrigin::Remote,
             Ok(false) => {}
             Err(error) => return tracing::debug!(%error, "admin connection ended before its request"),
         }
@@ -159,13 +166,13 @@ async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, pr
             // Only browsers send `Origin`, on behalf of a web page.
             text(StatusCode::FORBIDDEN, "requests from web pages are not allowed\n")
         } else {
-            answer(&shown, from, request.method(), request.uri().path())
+            answer(&state, origin, request.method(), request.uri().path())
         };
         async move { Ok::<_, Infallible>(response) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .max_buf_size(16 * 1024)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = served.await {
@@ -173,30 +180,35 @@ async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, pr
     }
 }
 
-fn answer(shown: &Shown, from: From, method: &Method, path: &str) -> Response<Full<Bytes>> {
+fn answer(
+    state: &ProxyAdminState,
+    origin: ClientOrigin,
+    method: &Method,
+    path: &str,
+) -> Response<Full<Bytes>> {
     match (method, path) {
-        (_, "/config" | "/connections" | "/drain") if from == From::Elsewhere => {
+        (_, "/config" | "/connections" | "/drain") if origin == ClientOrigin::Remote => {
             text(StatusCode::FORBIDDEN, "this route is available only through a loopback address\n")
         }
         (&Method::GET, "/livez") => text(StatusCode::OK, "ok\n"),
-        (&Method::GET, "/readyz") => match shown.ready() {
+        (&Method::GET, "/readyz") => match state.ready() {
             Ok(()) => text(StatusCode::OK, "ok\n"),
             Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },
         (&Method::GET, "/metrics") => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-            response(StatusCode::OK, kind, shown.metrics.text())
+            response(StatusCode::OK, kind, state.metrics.text())
         }
-        (&Method::GET, "/config") => match shown.context.get() {
-            Some(context) => json(&dump::Config::of(context)),
+        (&Method::GET, "/config") => match state.context.get() {
+            Some(context) => json(&dump::ConfigDump::of(context)),
             None => text(StatusCode::SERVICE_UNAVAILABLE, "the proxy has no identity yet\n"),
         },
-        (&Method::GET, "/connections") => match shown.context.get() {
+        (&Method::GET, "/connections") => match state.context.get() {
             Some(context) => json(&context.connections.dump()),
             None => json(&[(); 0]),
         },
         (&Method::POST, "/drain") => {
-            shown.drain.begin();
+            state.drain.begin();
             text(StatusCode::ACCEPTED, "draining\n")
         }
         (_, "/livez" | "/readyz" | "/metrics" | "/config" | "/connections" | "/drain") => {
@@ -211,7 +223,7 @@ fn answer(shown: &Shown, from: From, method: &Method, path: &str) -> Response<Fu
 
 fn json(value: &impl serde::Serialize) -> Response<Full<Bytes>> {
     match serde_json::to_string_pretty(value) {
-        Ok(body) => response(StatusCode::OK, "application/json", visible(body)),
+        Ok(body) => response(StatusCode::OK, "application/json", escape_control(body)),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
 }
@@ -234,33 +246,37 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
-    fn what_is_in_use_and_the_drain_are_for_this_host_alone() {
-        let metrics = Arc::new(crate::telemetry::metrics::Metrics::new());
-        let awaited = Awaited::default();
-        let shown =
-            Shown { context: OnceLock::new(), awaited: awaited.clone(), metrics, drain: Drain::default() };
-        awaited.tell("the agent does not answer".to_owned());
+    fn config_and_drain_are_loopback_only() {
+        let metrics = Arc::new(crate::telemetry::metrics::ProxyMetrics::new());
+        let wait_reason = IdentityWaitReason::default();
+        let state = ProxyAdminState {
+            context: OnceLock::new(),
+            wait_reason: wait_reason.clone(),
+            metrics,
+            drain: Drain::default(),
+        };
+        wait_reason.set("the agent does not answer".to_owned());
         let why = "the proxy has no identity yet: the agent does not answer";
-        assert_eq!(shown.ready(), Err(why.to_owned()));
-        let asked = |from, method: &Method, path| answer(&shown, from, method, path).status();
+        assert_eq!(state.ready(), Err(why.to_owned()));
+        let asked = |origin, method: &Method, path| answer(&state, origin, method, path).status();
         for path in ["/config", "/connections"] {
-            assert_eq!(asked(From::Elsewhere, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
-            assert_ne!(asked(From::Here, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
+            assert_eq!(asked(ClientOrigin::Remote, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
+            assert_ne!(asked(ClientOrigin::Loopback, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
         }
-        assert_eq!(asked(From::Elsewhere, &Method::GET, "/livez"), StatusCode::OK);
-        assert_eq!(asked(From::Elsewhere, &Method::POST, "/drain"), StatusCode::FORBIDDEN);
-        assert!(!shown.drain.draining());
-        assert_eq!(asked(From::Here, &Method::POST, "/drain"), StatusCode::ACCEPTED);
-        assert!(shown.drain.draining());
+        assert_eq!(asked(ClientOrigin::Remote, &Method::GET, "/livez"), StatusCode::OK);
+        assert_eq!(asked(ClientOrigin::Remote, &Method::POST, "/drain"), StatusCode::FORBIDDEN);
+        assert!(!state.drain.draining());
+        assert_eq!(asked(ClientOrigin::Loopback, &Method::POST, "/drain"), StatusCode::ACCEPTED);
+        assert!(state.drain.draining());
     }
 
     /// Sends `prefix` and then a request, and returns the response status; `None` if there is no response.
     async fn status(proxy_header: ProxyHeader, prefix: &[u8], request: &str) -> Option<u16> {
-        let metrics = Arc::new(crate::telemetry::metrics::Metrics::new());
-        let (awaited, drain) = (Awaited::default(), Drain::default());
-        let shown = Arc::new(Shown { context: OnceLock::new(), awaited, metrics, drain });
+        let metrics = Arc::new(crate::telemetry::metrics::ProxyMetrics::new());
+        let (wait_reason, drain) = (IdentityWaitReason::default(), Drain::default());
+        let state = Arc::new(ProxyAdminState { context: OnceLock::new(), wait_reason, metrics, drain });
         let (listener, address) = crate::role::tests::listener().await;
-        tokio::spawn(serve(shown, listener, proxy_header));
+        tokio::spawn(serve(state, listener, proxy_header));
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = format!("{request} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         stream.write_all(&[prefix, request.as_bytes()].concat()).await.unwrap();
@@ -291,13 +307,13 @@ mod tests {
     }
 
     #[test]
-    fn this_host_is_loopback_by_any_name() {
-        let of = |address: &str| From::of(address.parse().unwrap());
+    fn every_loopback_address_form_is_local() {
+        let of = |address: &str| ClientOrigin::of(address.parse().unwrap());
         for here in ["127.0.0.1", "127.21.0.1", "::1", "::ffff:127.0.0.1"] {
-            assert_eq!(of(here), From::Here, "{here}");
+            assert_eq!(of(here), ClientOrigin::Loopback, "{here}");
         }
         for elsewhere in ["10.0.0.1", "fd00::1", "::ffff:10.0.0.1", "0.0.0.0"] {
-            assert_eq!(of(elsewhere), From::Elsewhere, "{elsewhere}");
+            assert_eq!(of(elsewhere), ClientOrigin::Remote, "{elsewhere}");
         }
     }
 }

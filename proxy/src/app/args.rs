@@ -3,7 +3,7 @@
 use crate::config::snapshot::ImportPort;
 use crate::identity::PodFiles;
 use crate::listen::app_health::probe::AppProbe;
-use crate::telemetry::capture_check::Trial;
+use crate::telemetry::capture_check::CaptureTestTarget;
 use clap::{Parser, ValueEnum};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{NameError, Namespace, ServiceKey};
@@ -53,37 +53,37 @@ pub struct Args {
     pub(crate) agent: Vec<String>,
     /// The pod that this sidecar belongs to.
     #[arg(long, value_name = "NAMESPACE/NAME")]
-    pub(crate) pod: Option<Pod>,
+    pub(crate) pod: Option<PodName>,
     /// The address to listen on for connections from other proxies. For a sidecar, the port must be the one in the
     /// pod's annotation sealane.dev/inbound-port.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) inbound: SocketAddr,
     /// The address at which other proxies reach --inbound, if it differs.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) advertise: Option<SocketAddr>,
     /// The address to listen on for /livez, /readyz and /metrics, and for clients on a loopback address also /config,
     /// /connections and POST /drain.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) admin: SocketAddr,
     /// Listen on the address and ports of every import.
     #[arg(long)]
     pub(crate) listen_imports: bool,
     /// Listen on ADDR, and forward its connections to one port of one import. Repeat the option for several imports.
     #[arg(long, value_name = "NAMESPACE/NAME:PORT=ADDR")]
-    pub(crate) outbound: Vec<Explicit>,
+    pub(crate) outbound: Vec<OutboundListenerArg>,
     /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that do not go to an import
     /// pass through unchanged. The rule must exclude the proxy's own connections: by the user that the proxy runs as, or by
     /// the mark 0x5ea1, which the proxy sets if it has CAP_NET_ADMIN.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) capture: Option<SocketAddr>,
     /// Connect from PORT to this address of a Service, at startup and then every hour, and report to the agent if the
     /// connection does not arrive at --capture. The firewall rule must redirect what the proxy sends from this port.
     #[arg(long, value_name = "PORT=HOST:PORT", requires = "capture")]
-    pub(crate) test_capture: Option<Trial>,
+    pub(crate) test_capture: Option<CaptureTestTarget>,
     /// Listen on ADDR for connections to the application's own ports that a firewall rule redirects to the proxy. They come
     /// from callers without a proxy, and the pod's access policies decide whether they are allowed, reported or denied. The
     /// rule must exclude the proxy's own ports, and connections from the pod itself.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) capture_inbound: Option<SocketAddr>,
     /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer them
     /// by probing the application (--app-probe). The kubelet uses this port in pods that reject callers without a proxy.
@@ -159,7 +159,7 @@ impl Role {
     ///
     /// # Errors
     /// The error says how to get the right identity.
-    fn takes(self, id: &SpiffeId, shown: Shown) -> anyhow::Result<()> {
+    fn check_identity(self, id: &SpiffeId, credential: CredentialKind) -> anyhow::Result<()> {
         let of_gateway = *id == SpiffeId::gateway(id.trust_domain());
         let (role, token, account) = match self {
             Role::Gateway if !of_gateway => {
@@ -170,7 +170,7 @@ impl Role {
             }
             Role::Gateway | Role::Sidecar => return Ok(()),
         };
-        if shown == Shown::ServiceAccount {
+        if credential == CredentialKind::ServiceAccount {
             anyhow::bail!("the identity {id} is not for a {role}: run its pod under {account}");
         }
         anyhow::bail!(
@@ -182,7 +182,7 @@ impl Role {
 
 /// The credential that a proxy presents to the agent to get its identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shown {
+enum CredentialKind {
     /// A workload token.
     Token,
     /// The ServiceAccount token of the proxy's pod.
@@ -191,32 +191,32 @@ enum Shown {
 
 impl Args {
     /// The first given flag that does not apply to this role, and the reason.
-    pub(crate) fn of_no_use(&self) -> Option<(&'static str, &'static str)> {
-        const OF_SIDECARS: &str = "a gateway accepts no connections from local applications";
-        const OF_GATEWAYS: &str = "load balancers are used in front of gateways, not sidecars";
+    pub(crate) fn inapplicable_flag(&self) -> Option<(&'static str, &'static str)> {
+        const SIDECAR_ONLY: &str = "a gateway accepts no connections from local applications";
+        const GATEWAY_ONLY: &str = "load balancers are used in front of gateways, not sidecars";
         let given = [
-            ("--pod", self.pod.is_some(), Role::Gateway, OF_SIDECARS),
-            ("--outbound", !self.outbound.is_empty(), Role::Gateway, OF_SIDECARS),
-            ("--listen-imports", self.listen_imports, Role::Gateway, OF_SIDECARS),
-            ("--capture", self.capture.is_some(), Role::Gateway, OF_SIDECARS),
-            ("--capture-inbound", self.capture_inbound.is_some(), Role::Gateway, OF_SIDECARS),
-            ("--probe-port", self.probe_port.is_some(), Role::Gateway, OF_SIDECARS),
-            ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), Role::Sidecar, OF_GATEWAYS),
+            ("--pod", self.pod.is_some(), Role::Gateway, SIDECAR_ONLY),
+            ("--outbound", !self.outbound.is_empty(), Role::Gateway, SIDECAR_ONLY),
+            ("--listen-imports", self.listen_imports, Role::Gateway, SIDECAR_ONLY),
+            ("--capture", self.capture.is_some(), Role::Gateway, SIDECAR_ONLY),
+            ("--capture-inbound", self.capture_inbound.is_some(), Role::Gateway, SIDECAR_ONLY),
+            ("--probe-port", self.probe_port.is_some(), Role::Gateway, SIDECAR_ONLY),
+            ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), Role::Sidecar, GATEWAY_ONLY),
         ];
-        let of_no_use = given.into_iter().find(|(_, given, role, _)| *given && self.role == *role);
-        of_no_use.map(|(flag, _, _, why)| (flag, why))
+        let inapplicable = given.into_iter().find(|(_, given, role, _)| *given && self.role == *role);
+        inapplicable.map(|(flag, _, _, why)| (flag, why))
     }
 
     /// Rejects an identity of the other role.
     ///
     /// # Errors
     /// The error says how to get the right identity.
-    pub(crate) fn takes(&self, id: &SpiffeId) -> anyhow::Result<()> {
-        let shown = match self.service_account_token_file {
-            Some(_) => Shown::ServiceAccount,
-            None => Shown::Token,
+    pub(crate) fn check_identity(&self, id: &SpiffeId) -> anyhow::Result<()> {
+        let credential = match self.service_account_token_file {
+            Some(_) => CredentialKind::ServiceAccount,
+            None => CredentialKind::Token,
         };
-        self.role.takes(id, shown)
+        self.role.check_identity(id, credential)
     }
 
     /// The ServiceAccount token file and root certificate file, if both are given.
@@ -226,7 +226,7 @@ impl Args {
     }
 
     /// Whether the proxy accepts outbound connections from local applications.
-    pub(crate) fn lets_call(&self) -> bool {
+    pub(crate) fn has_outbound(&self) -> bool {
         !self.outbound.is_empty() || self.listen_imports || self.capture.is_some()
     }
 
@@ -251,14 +251,14 @@ impl Args {
 
 /// A pod's namespace and name, as given to `--pod`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pod {
+pub(crate) struct PodName {
     /// The pod's namespace.
     pub(crate) namespace: Namespace,
     /// The pod's name.
     pub(crate) name: String,
 }
 
-impl FromStr for Pod {
+impl FromStr for PodName {
     type Err = NameError;
     fn from_str(s: &str) -> Result<Self, NameError> {
         let bad = |rule| NameError { kind: "pod", input: s.chars().take(80).collect(), rule };
@@ -267,20 +267,20 @@ impl FromStr for Pod {
         if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
             return Err(bad("its name must have 1 to 253 characters, only a-z, 0-9, '-' and '.'"));
         }
-        Ok(Pod { namespace: Namespace::parse(namespace)?, name: name.to_owned() })
+        Ok(PodName { namespace: Namespace::parse(namespace)?, name: name.to_owned() })
     }
 }
 
 /// A listener for one port of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Explicit {
+pub(crate) struct OutboundListenerArg {
     /// The import and port to forward to.
     pub(crate) import: ImportPort,
     /// The address to listen on.
     pub(crate) listen: SocketAddr,
 }
 
-impl FromStr for Explicit {
+impl FromStr for OutboundListenerArg {
     type Err = String;
     fn from_str(s: &str) -> Result<Self, String> {
         let bad = || {
@@ -290,7 +290,10 @@ impl FromStr for Explicit {
         let (service, port) = import.split_once(':').ok_or_else(bad)?;
         let service = ServiceKey::parse(service).map_err(|e| e.to_string())?;
         let port: u16 = port.parse().ok().filter(|p| *p > 0).ok_or_else(bad)?;
-        Ok(Explicit { import: ImportPort { service, port }, listen: listen.parse().map_err(|_| bad())? })
+        Ok(OutboundListenerArg {
+            import: ImportPort { service, port },
+            listen: listen.parse().map_err(|_| bad())?,
+        })
     }
 }
 
@@ -300,55 +303,57 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         Args::command().debug_assert();
     }
 
     #[test]
-    fn what_a_gateway_has_no_use_for_is_named() {
-        let of_no_use = |role, more: &[&str]| {
+    fn sidecar_flags_are_rejected_for_gateway() {
+        let inapplicable = |role, more: &[&str]| {
             let words = ["sealane-proxy", "--role", role, "--inbound", "127.0.0.1:0"];
-            Args::try_parse_from(words.iter().chain(more)).unwrap().of_no_use().map(|(flag, _)| flag)
+            Args::try_parse_from(words.iter().chain(more)).unwrap().inapplicable_flag().map(|(flag, _)| flag)
         };
         for more in [["--pod", "shop/cart-0"], ["--outbound", "shop/cart:80=127.0.0.1:1"]] {
-            assert_eq!(of_no_use("gateway", &more), Some(more[0]));
-            assert_eq!(of_no_use("sidecar", &more), None);
+            assert_eq!(inapplicable("gateway", &more), Some(more[0]));
+            assert_eq!(inapplicable("sidecar", &more), None);
         }
-        assert_eq!(of_no_use("gateway", &["--probe"]), None);
+        assert_eq!(inapplicable("gateway", &["--probe"]), None);
         let balancers = ["--proxy-protocol-from", "10.0.0.0/8"];
-        assert_eq!(of_no_use("gateway", &balancers), None);
-        assert_eq!(of_no_use("sidecar", &balancers), Some(balancers[0]));
+        assert_eq!(inapplicable("gateway", &balancers), None);
+        assert_eq!(inapplicable("sidecar", &balancers), Some(balancers[0]));
     }
 
     #[test]
-    fn an_identity_is_of_one_role() {
+    fn identity_must_match_role() {
         let domain = "east.test".parse().unwrap();
         let workload = SpiffeId::workload(&domain, &"shop".parse().unwrap(), &"cart".parse().unwrap());
         let gateway = SpiffeId::gateway(&domain);
-        for shown in [Shown::Token, Shown::ServiceAccount] {
+        for credential in [CredentialKind::Token, CredentialKind::ServiceAccount] {
             assert!(
-                Role::Gateway.takes(&gateway, shown).is_ok() && Role::Sidecar.takes(&workload, shown).is_ok()
+                Role::Gateway.check_identity(&gateway, credential).is_ok()
+                    && Role::Sidecar.check_identity(&workload, credential).is_ok()
             );
-            assert!(Role::Sidecar.takes(&gateway, shown).is_err());
+            assert!(Role::Sidecar.check_identity(&gateway, credential).is_err());
         }
-        let refusal = |shown| Role::Gateway.takes(&workload, shown).unwrap_err().to_string();
-        let of_token = refusal(Shown::Token);
+        let refusal =
+            |credential| Role::Gateway.check_identity(&workload, credential).unwrap_err().to_string();
+        let of_token = refusal(CredentialKind::Token);
         assert!(
             of_token.contains("is not for a gateway") && of_token.ends_with("with --gateway"),
             "{of_token}"
         );
         assert_eq!(
-            refusal(Shown::ServiceAccount),
+            refusal(CredentialKind::ServiceAccount),
             "the identity spiffe://east.test/ns/shop/sa/cart is not for a gateway: run its pod under the ServiceAccount \
              sealane-gateway in the agent's namespace"
         );
     }
 
     #[test]
-    fn an_explicit_listener_is_read_or_refused() {
-        let read: Explicit = "shop/cart:80=[::1]:8080".parse().unwrap();
+    fn outbound_flag_is_parsed_or_rejected() {
+        let read: OutboundListenerArg = "shop/cart:80=[::1]:8080".parse().unwrap();
         let import = ImportPort { service: ServiceKey::parse("shop/cart").unwrap(), port: 80 };
-        assert_eq!(read, Explicit { import, listen: "[::1]:8080".parse().unwrap() });
+        assert_eq!(read, OutboundListenerArg { import, listen: "[::1]:8080".parse().unwrap() });
         for bad in [
             "shop/cart:80",
             "shop/cart=127.0.0.1:1",
@@ -356,7 +361,7 @@ mod tests {
             "shop/cart:0=127.0.0.1:1",
             "a/b:1=x",
         ] {
-            assert!(bad.parse::<Explicit>().is_err(), "{bad}");
+            assert!(bad.parse::<OutboundListenerArg>().is_err(), "{bad}");
         }
     }
 }

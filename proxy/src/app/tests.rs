@@ -1,22 +1,22 @@
 //! Tests of a proxy against a mock agent: enrollment by token, the config stream, and restarts without either.
 
 use super::*;
-use crate::config::items::Item;
-use crate::role::tests::{Cluster, LOCALHOST, listener, nobody, outbound, says};
+use crate::config::items::ConfigItem;
+use crate::role::tests::{LOCALHOST, TestCluster, closed_address, greeting_app, listener, outbound};
 use clap::Parser;
-use sealane_core::diagnostics::summary::{Experience, Reason};
+use sealane_core::diagnostics::summary::{CallFailureReason, ProxyStatsReport};
 use sealane_core::identity::SpiffeId;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::config_server::{Config, ConfigServer};
 use sealane_proto::agent::v1::identity_server::{Identity as IdentityRpc, IdentityServer};
 use sealane_proto::convert::Wire;
 use sealane_proto::types::v1 as types;
-use sealane_runtime::acceptor::{Acceptor, Limits as AcceptorLimits};
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::acceptor::{AcceptorLimits, BoundedAcceptor};
+use sealane_runtime::file::{self, FileAccess};
 use sealane_trust::csr::Csr;
-use sealane_trust::issue::Leaf;
-use sealane_trust::tls::{ALPN_H2, ClientAuth, FederationPeers};
-use sealane_trust::verify::{Expiry, RENEW_GRACE};
+use sealane_trust::issue::LeafParams;
+use sealane_trust::tls::{ALPN_H2, ClientAuth, TrustDomainPolicy};
+use sealane_trust::verify::{ExpiryPolicy, RENEWAL_GRACE_PERIOD};
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -29,15 +29,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 /// A mock agent that issues one identity and sends one configuration.
-struct Agent {
-    cluster: Cluster,
+struct MockAgent {
+    cluster: TestCluster,
     spiffe_id: SpiffeId,
     lifetime: Duration,
     issued: AtomicUsize,
     /// The requests whose ServiceAccount token was accepted.
     attested: Mutex<Vec<String>>,
     /// Whether checks of ServiceAccount tokens fail.
-    blind: AtomicBool,
+    token_review_fails: AtomicBool,
     renewed: AtomicUsize,
     items: Mutex<Vec<wire::ProxyItem>>,
     origins: Mutex<Option<wire::Origins>>,
@@ -46,14 +46,14 @@ struct Agent {
     probes: AtomicUsize,
     streams: AtomicUsize,
     /// Whether the agent accepts connection stats.
-    listens: AtomicBool,
-    experiences: Mutex<Vec<Experience>>,
+    accepts_stats: AtomicBool,
+    stats: Mutex<Vec<ProxyStatsReport>>,
 }
 
 #[derive(Clone)]
-struct Service(Arc<Agent>);
+struct MockAgentService(Arc<MockAgent>);
 
-impl Agent {
+impl MockAgent {
     fn issue(&self, csr: &[u8]) -> Result<Response<wire::IssueReply>, Status> {
         self.issue_for(csr, self.spiffe_id.clone())
     }
@@ -64,7 +64,8 @@ impl Agent {
             not_before: sealane_trust::clock::now(),
             not_after: sealane_trust::clock::now().plus(self.lifetime.as_millis().try_into().unwrap()),
         };
-        let leaf = Leaf { spiffe_id: spiffe_id.clone(), cluster_id: None, validity, dns_sans: Vec::new() };
+        let leaf =
+            LeafParams { spiffe_id: spiffe_id.clone(), cluster_id: None, validity, dns_sans: Vec::new() };
         let issued = self.cluster.ca.authority().issue(csr.public_key(), &leaf).unwrap();
         Ok(Response::new(wire::IssueReply {
             spiffe_id: spiffe_id.to_string(),
@@ -76,7 +77,7 @@ impl Agent {
 }
 
 #[tonic::async_trait]
-impl IdentityRpc for Service {
+impl IdentityRpc for MockAgentService {
     async fn issue(
         &self,
         request: Request<wire::IssueRequest>,
@@ -94,7 +95,7 @@ impl IdentityRpc for Service {
         request: Request<wire::IssueToPodRequest>,
     ) -> Result<Response<wire::IssueReply>, Status> {
         let request = request.into_inner();
-        if self.0.blind.load(Ordering::Relaxed) {
+        if self.0.token_review_fails.load(Ordering::Relaxed) {
             return Err(Status::unavailable("the API server is away"));
         }
         if !request.token.starts_with("pod") {
@@ -119,7 +120,7 @@ impl IdentityRpc for Service {
 }
 
 #[tonic::async_trait]
-impl Config for Service {
+impl Config for MockAgentService {
     type WatchStream = ReceiverStream<Result<wire::ProxyReply, Status>>;
 
     async fn watch(
@@ -130,8 +131,8 @@ impl Config for Service {
         self.0.streams.fetch_add(1, Ordering::Relaxed);
         let (sender, replies) = mpsc::channel(4);
         let mut hello = sealane_proto::hello::hello(None);
-        if self.0.listens.load(Ordering::Relaxed) {
-            hello.features.push(sealane_proto::hello::SUMMARIES.to_owned());
+        if self.0.accepts_stats.load(Ordering::Relaxed) {
+            hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
         }
         let welcome = wire::ProxyWelcome {
             hello: Some(hello),
@@ -162,7 +163,7 @@ impl Config for Service {
                         agent.probes.fetch_add(p.results.len(), Ordering::Relaxed);
                     }
                     Some(wire::proxy_request::Kind::Experience(said)) => {
-                        agent.experiences.lock().unwrap().push(Experience::from_wire(said).unwrap());
+                        agent.stats.lock().unwrap().push(ProxyStatsReport::from_wire(said).unwrap());
                     }
                     _ => {}
                 }
@@ -174,35 +175,35 @@ impl Config for Service {
 }
 
 /// Runs the mock agent until the returned token is cancelled.
-fn agent_at(listener: TcpListener, agent: &Arc<Agent>) -> CancellationToken {
-    let grace = Expiry::Grace(RENEW_GRACE);
-    let peers = FederationPeers::matching(agent.cluster.ca.bundle(), |_| true).with_expiry(grace);
+fn agent_at(listener: TcpListener, agent: &Arc<MockAgent>) -> CancellationToken {
+    let grace = ExpiryPolicy::Grace(RENEWAL_GRACE_PERIOD);
+    let peers = TrustDomainPolicy::matching(agent.cluster.ca.bundle(), |_| true).with_expiry(grace);
     let auth = ClientAuth::Optional(Arc::new(peers));
     let identity = agent.cluster.ca.identity("sealane/agent");
     let stop = CancellationToken::new();
-    let acceptor = Acceptor {
+    let acceptor = BoundedAcceptor {
         listener,
         tls: sealane_trust::tls::server_config(&identity, auth, &[ALPN_H2]),
         limits: AcceptorLimits { drain: Duration::ZERO, ..AcceptorLimits::default() },
         revocations: sealane_runtime::acceptor::revocation::Revocations::default(),
         shutdown: stop.clone(),
     };
-    let service = Service(Arc::clone(agent));
+    let service = MockAgentService(Arc::clone(agent));
     let routes = tonic::service::Routes::new(IdentityServer::new(service.clone()))
         .add_service(ConfigServer::new(service));
     tokio::spawn(sealane_runtime::grpc::serve(acceptor, routes));
     stop
 }
 
-struct Setup {
-    agent: Arc<Agent>,
+struct AppFixture {
+    agent: Arc<MockAgent>,
     address: SocketAddr,
     stop: CancellationToken,
     directory: tempfile::TempDir,
 }
 
-impl Setup {
-    async fn new(lifetime: Duration, items: impl FnOnce(&Cluster) -> Vec<wire::ProxyItem>) -> Self {
+impl AppFixture {
+    async fn new(lifetime: Duration, items: impl FnOnce(&TestCluster) -> Vec<wire::ProxyItem>) -> Self {
         Self::of("ns/shop/sa/cart", lifetime, items).await
     }
 
@@ -210,15 +211,15 @@ impl Setup {
     async fn of(
         path: &str,
         lifetime: Duration,
-        items: impl FnOnce(&Cluster) -> Vec<wire::ProxyItem>,
+        items: impl FnOnce(&TestCluster) -> Vec<wire::ProxyItem>,
     ) -> Self {
-        let cluster = Cluster::new("west");
-        let agent = Arc::new(Agent {
+        let cluster = TestCluster::new("west");
+        let agent = Arc::new(MockAgent {
             spiffe_id: cluster.id(path),
             lifetime,
             issued: AtomicUsize::new(0),
             attested: Mutex::default(),
-            blind: AtomicBool::new(false),
+            token_review_fails: AtomicBool::new(false),
             renewed: AtomicUsize::new(0),
             items: Mutex::new(items(&cluster)),
             origins: Mutex::default(),
@@ -226,13 +227,13 @@ impl Setup {
             applied: Mutex::default(),
             probes: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
-            listens: AtomicBool::new(false),
-            experiences: Mutex::default(),
+            accepts_stats: AtomicBool::new(false),
+            stats: Mutex::default(),
             cluster,
         });
         let (listener, address) = listener().await;
         let stop = agent_at(listener, &agent);
-        let setup = Setup { agent, address, stop, directory: tempfile::tempdir().unwrap() };
+        let setup = AppFixture { agent, address, stop, directory: tempfile::tempdir().unwrap() };
         setup.token("c2VjcmV0");
         setup
     }
@@ -246,16 +247,16 @@ impl Setup {
         let token = serde_json::json!({
             "v": 1, "agent": [self.address.to_string()], "trust_domain": "west.test", "roots": roots, "secret": secret,
         });
-        file::write(&self.token_path(), token.to_string().as_bytes(), Access::Private).unwrap();
+        file::write(&self.token_path(), token.to_string().as_bytes(), FileAccess::Private).unwrap();
     }
 
     /// Arguments for a gateway with its pod's ServiceAccount token and no state directory.
     async fn gateway(&self) -> (Args, SocketAddr) {
         let (token, root) = (self.directory.path().join("pod.token"), self.directory.path().join("root.pem"));
         let roots = sealane_trust::pem::encode_certificates(self.agent.cluster.ca.bundle().roots());
-        file::write(&root, roots.as_bytes(), Access::Public).unwrap();
-        file::write(&token, b"pod-1", Access::Public).unwrap();
-        let (agent, admin) = (self.address.to_string(), nobody().await);
+        file::write(&root, roots.as_bytes(), FileAccess::Public).unwrap();
+        file::write(&token, b"pod-1", FileAccess::Public).unwrap();
+        let (agent, admin) = (self.address.to_string(), closed_address().await);
         let admin_text = admin.to_string();
         let mut words = vec!["sealane-proxy", "--role", "gateway", "--inbound", "127.0.0.1:0"];
         words.extend(["--admin", &admin_text, "--agent", &agent]);
@@ -307,7 +308,7 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn peer_item(cluster: &Cluster) -> wire::ProxyItem {
+fn peer_item(cluster: &TestCluster) -> wire::ProxyItem {
     let peer = cluster.peer(true);
     wire::ProxyItem {
         kind: Some(wire::proxy_item::Kind::Peer(wire::TrustedPeer {
@@ -323,8 +324,8 @@ fn peer_item(cluster: &Cluster) -> wire::ProxyItem {
 }
 
 /// An import with a gateway port and no endpoints.
-fn with_door(listen: u16) -> wire::ProxyItem {
-    let Item::Outbound(item) = outbound(Vec::new()) else { panic!("an import") };
+fn with_gateway_port(listen: u16) -> wire::ProxyItem {
+    let ConfigItem::Outbound(item) = outbound(Vec::new()) else { panic!("an import") };
     let kind = wire::proxy_item::Kind::Outbound(wire::Outbound {
         import: Some(item.import.to_wire()),
         gateway_ports: vec![wire::GatewayPort { port: 80, listen: listen.into(), endpoint: String::new() }],
@@ -339,7 +340,7 @@ fn service_key() -> Option<types::ServiceKey> {
 
 #[tokio::test]
 async fn a_proxy_gets_its_identity_and_configuration_and_restarts_without_its_agent() {
-    let app = says("hello").await;
+    let app = greeting_app("hello").await;
     let bad = wire::ProxyItem {
         kind: Some(wire::proxy_item::Kind::Inbound(wire::Inbound {
             service: service_key(),
@@ -347,7 +348,7 @@ async fn a_proxy_gets_its_identity_and_configuration_and_restarts_without_its_ag
             ..Default::default()
         })),
     };
-    let setup = Setup::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster), bad]).await;
+    let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster), bad]).await;
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     assert_eq!(get(admin, "/readyz").await, (200, "ok\n".into()));
@@ -387,8 +388,8 @@ async fn a_proxy_gets_its_identity_and_configuration_and_restarts_without_its_ag
 }
 
 #[tokio::test]
-async fn an_agent_that_went_back_takes_nothing_away() {
-    let setup = Setup::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
+async fn agent_with_older_revision_removes_nothing() {
+    let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
     let (args, _) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     let saved = setup.directory.path().join("state/config.bin");
@@ -418,8 +419,8 @@ async fn an_agent_that_went_back_takes_nothing_away() {
 }
 
 #[tokio::test]
-async fn an_address_of_the_agent_is_kept_only_once_the_agent_has_answered_there() {
-    let setup = Setup::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
+async fn agent_address_is_saved_only_after_a_response() {
+    let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
     let kept = || -> serde_json::Value {
         serde_json::from_slice(&std::fs::read(state.join("agent.json")).unwrap()).unwrap()
@@ -430,7 +431,7 @@ async fn an_address_of_the_agent_is_kept_only_once_the_agent_has_answered_there(
     eventually("the configuration is saved", || state.join("config.bin").exists()).await;
     drop(background);
 
-    let mistyped = nobody().await.to_string();
+    let mistyped = closed_address().await.to_string();
     let (args, _) = setup.args(&["--agent", &mistyped]).await;
     drop(serve(args, Drain::default()).await.unwrap());
     assert_eq!(kept()["agent"], of_token);
@@ -447,7 +448,7 @@ async fn an_address_of_the_agent_is_kept_only_once_the_agent_has_answered_there(
 
 #[tokio::test]
 async fn a_refused_token_is_final_and_says_what_to_do() {
-    let setup = Setup::new(Duration::from_secs(60), |_| Vec::new()).await;
+    let setup = AppFixture::new(Duration::from_secs(60), |_| Vec::new()).await;
     setup.token("b3RoZXI");
     let (args, _) = setup.args(&[]).await;
     let refused = serve(args, Drain::default()).await.unwrap_err().to_string();
@@ -457,8 +458,8 @@ async fn a_refused_token_is_final_and_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn another_token_brings_another_identity_or_leaves_the_one_that_is_there() {
-    let setup = Setup::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
+async fn new_token_replaces_or_keeps_identity() {
+    let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
     for (secret, issued) in [("c2VjcmV0", 1), ("c2VjcmV0LTI", 2), ("c2VjcmV0LTI", 2), ("b3RoZXI", 2)] {
         setup.token(secret);
         let background = serve(setup.args(&[]).await.0, Drain::default()).await.unwrap();
@@ -468,8 +469,8 @@ async fn another_token_brings_another_identity_or_leaves_the_one_that_is_there()
 }
 
 #[tokio::test]
-async fn a_token_that_is_not_there_yet_is_waited_for_where_that_is_asked_for() {
-    let setup = Setup::new(Duration::from_secs(60), |cluster| vec![peer_item(cluster)]).await;
+async fn wait_for_token_waits_for_missing_file() {
+    let setup = AppFixture::new(Duration::from_secs(60), |cluster| vec![peer_item(cluster)]).await;
     std::fs::remove_file(setup.token_path()).unwrap();
     let (args, _) = setup.args(&[]).await;
     let refused = serve(args, Drain::default()).await.unwrap_err().to_string();
@@ -490,12 +491,12 @@ async fn a_token_that_is_not_there_yet_is_waited_for_where_that_is_asked_for() {
 }
 
 #[tokio::test]
-async fn a_pod_gets_and_renews_its_identity_by_the_token_that_it_has_now() {
-    let setup = Setup::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
+async fn pod_enrolls_and_renews_with_current_service_account_token() {
+    let setup = AppFixture::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let (token, root) = (setup.directory.path().join("pod.token"), setup.directory.path().join("root.pem"));
     let roots = sealane_trust::pem::encode_certificates(setup.agent.cluster.ca.bundle().roots());
-    file::write(&root, roots.as_bytes(), Access::Public).unwrap();
-    let project = |text: &str| file::write(&token, text.as_bytes(), Access::Public).unwrap();
+    file::write(&root, roots.as_bytes(), FileAccess::Public).unwrap();
+    let project = |text: &str| file::write(&token, text.as_bytes(), FileAccess::Public).unwrap();
     project("pod-1\n");
     let agent = setup.address.to_string();
     let mut words = vec!["sealane-proxy", "--role", "sidecar", "--inbound", "127.0.0.1:0"];
@@ -511,10 +512,10 @@ async fn a_pod_gets_and_renews_its_identity_by_the_token_that_it_has_now() {
 
     let renewed = || setup.agent.renewed.load(Ordering::Relaxed);
     assert_eq!(renewed(), 0, "by its token, and not by its certificate");
-    setup.agent.blind.store(true, Ordering::Relaxed);
+    setup.agent.token_review_fails.store(true, Ordering::Relaxed);
     eventually("renewed by the certificate while nobody can check tokens", || renewed() > 0).await;
     drop(background);
-    setup.agent.blind.store(false, Ordering::Relaxed);
+    setup.agent.token_review_fails.store(false, Ordering::Relaxed);
     project("another");
     let refused = serve(args, Drain::default()).await.unwrap_err().to_string();
     assert_eq!(refused, "the agent refuses to issue an identity to this pod: the pod was deleted");
@@ -522,10 +523,10 @@ async fn a_pod_gets_and_renews_its_identity_by_the_token_that_it_has_now() {
 
 #[tokio::test]
 async fn the_sidecar_of_a_pod_restarts_while_no_agent_answers() {
-    let setup = Setup::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
+    let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
     let sidecar = async || {
-        let ((of_pod, admin), capture) = (setup.gateway().await, nobody().await);
+        let ((of_pod, admin), capture) = (setup.gateway().await, closed_address().await);
         let (role, dir) = (Role::Sidecar, Some(state.clone()));
         (Args { role, dir, capture: Some(capture), ..of_pod }, admin, capture)
     };
@@ -544,10 +545,10 @@ async fn the_sidecar_of_a_pod_restarts_while_no_agent_answers() {
 }
 
 #[tokio::test]
-async fn a_gateway_of_a_pod_is_ready_once_it_listens_at_each_door_and_says_what_is_in_the_way() {
+async fn gateway_is_ready_once_all_gateway_ports_are_bound_and_reports_bind_errors() {
     let (taken, door) = listener().await;
-    let import = |_: &Cluster| vec![with_door(door.port())];
-    let setup = Setup::of("sealane/gateway", Duration::from_secs(3600), import).await;
+    let import = |_: &TestCluster| vec![with_gateway_port(door.port())];
+    let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
     let (args, admin) = setup.gateway().await;
     let background = serve(args, Drain::default()).await.unwrap();
 
@@ -563,17 +564,17 @@ async fn a_gateway_of_a_pod_is_ready_once_it_listens_at_each_door_and_says_what_
 }
 
 #[tokio::test]
-async fn a_gateway_gets_the_certificate_of_whoever_calls_from_its_agent() {
-    let door = nobody().await;
-    let import = |_: &Cluster| vec![with_door(door.port())];
-    let setup = Setup::of("sealane/gateway", Duration::from_secs(3600), import).await;
+async fn gateway_gets_delegated_certificate_from_agent() {
+    let door = closed_address().await;
+    let import = |_: &TestCluster| vec![with_gateway_port(door.port())];
+    let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
     let web = wire::Workload { namespace: "shop".into(), service_account: "web".into() };
     let web = wire::Origin { address: vec![127, 0, 0, 1], workload: Some(web) };
     *setup.agent.origins.lock().unwrap() =
         Some(wire::Origins { watched: true, upserts: vec![web], ..Default::default() });
     let (args, admin) = setup.gateway().await;
     let background = serve(args, Drain::default()).await.unwrap();
-    assert!(crate::role::tests::hear(door).await.is_err());
+    assert!(crate::role::tests::read_response(door).await.is_err());
     let connections: serde_json::Value = serde_json::from_str(&get(admin, "/connections").await.1).unwrap();
     // The gateway got a certificate, but had no endpoint.
     assert_eq!(connections[0]["reason"], "this cluster has no route to any of its endpoints");
@@ -582,22 +583,24 @@ async fn a_gateway_gets_the_certificate_of_whoever_calls_from_its_agent() {
 }
 
 #[tokio::test]
-async fn an_agent_hears_what_fails_if_it_takes_that_and_a_released_one_does_not() {
+async fn connection_stats_go_only_to_agents_that_support_them() {
     for listens in [true, false] {
-        let door = nobody().await;
-        let import = |_: &Cluster| vec![with_door(door.port())];
-        let setup = Setup::of("sealane/gateway", Duration::from_secs(3600), import).await;
-        setup.agent.listens.store(listens, Ordering::Relaxed);
+        let door = closed_address().await;
+        let import = |_: &TestCluster| vec![with_gateway_port(door.port())];
+        let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
+        setup.agent.accepts_stats.store(listens, Ordering::Relaxed);
         let web = wire::Workload { namespace: "shop".into(), service_account: "web".into() };
         let web = wire::Origin { address: vec![127, 0, 0, 1], workload: Some(web) };
         *setup.agent.origins.lock().unwrap() =
             Some(wire::Origins { watched: true, upserts: vec![web], ..Default::default() });
         let (args, _) = setup.gateway().await;
         let background = serve(args, Drain::default()).await.unwrap();
-        assert!(crate::role::tests::hear(door).await.is_err());
-        let heard = || setup.agent.experiences.lock().unwrap().clone();
+        assert!(crate::role::tests::read_response(door).await.is_err());
+        let heard = || setup.agent.stats.lock().unwrap().clone();
         if listens {
-            let fails = |said: &Experience| said.failures.iter().any(|f| f.reason == Reason::NowhereToGo);
+            let fails = |said: &ProxyStatsReport| {
+                said.failures.iter().any(|f| f.reason == CallFailureReason::NowhereToGo)
+            };
             eventually("the failure is told", || heard().iter().any(fails)).await;
             assert!(heard()[0].not_after > sealane_trust::clock::now());
             assert_eq!(heard()[0].version, env!("CARGO_PKG_VERSION"));
@@ -611,7 +614,7 @@ async fn an_agent_hears_what_fails_if_it_takes_that_and_a_released_one_does_not(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_that_lingers_says_so_and_ends_at_another_signal() {
+async fn lingering_proxy_reports_not_ready_and_stops_at_second_signal() {
     let (drain, began) = (Drain::default(), Instant::now());
     linger(&drain, Duration::ZERO, std::future::pending()).await;
     assert!(!drain.leaving());
@@ -623,7 +626,7 @@ async fn a_proxy_that_lingers_says_so_and_ends_at_another_signal() {
 
 #[tokio::test]
 async fn a_certificate_is_renewed_at_half_life() {
-    let setup = Setup::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
+    let setup = AppFixture::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     let serial = |config: &str| {
@@ -638,7 +641,7 @@ async fn a_certificate_is_renewed_at_half_life() {
 
 #[tokio::test]
 async fn a_certificate_that_cannot_be_saved_is_used_all_the_same() {
-    let setup = Setup::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
+    let setup = AppFixture::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
     // A directory at this path makes the write fail, even for root.
     std::fs::create_dir_all(state.join("svid.pem")).unwrap();
@@ -664,7 +667,7 @@ async fn a_certificate_that_expired_while_the_agent_was_away_is_renewed_when_it_
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let setup = Setup::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
+    let setup = AppFixture::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     let saved = setup.directory.path().join("state/config.bin");
@@ -690,8 +693,8 @@ async fn a_certificate_that_expired_while_the_agent_was_away_is_renewed_when_it_
 }
 
 #[tokio::test]
-async fn draining_is_told_before_it_is_done() {
-    let setup = Setup::new(Duration::from_secs(60), |cluster| vec![peer_item(cluster)]).await;
+async fn drain_is_reported_before_it_completes() {
+    let setup = AppFixture::new(Duration::from_secs(60), |cluster| vec![peer_item(cluster)]).await;
     let (args, admin) = setup.args(&[]).await;
     let drain = Drain::default();
     let background = serve(args, drain.clone()).await.unwrap();

@@ -11,11 +11,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 /// The maximum number of entries, which is also the limit of one report to the agent.
-const MOST: usize = 64;
+const MAX_ENTRIES: usize = 64;
 
 /// The outcome of an audited call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Outcome {
+pub(crate) enum AuditOutcome {
     /// The call was denied or terminated.
     Refused,
     /// The call was allowed, because the policy is in audit mode.
@@ -24,7 +24,7 @@ pub(crate) enum Outcome {
 
 /// A call that violates a policy.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Call<'a> {
+pub(crate) struct AuditEvent<'a> {
     /// The called service; `None` for a plaintext caller, which names no service.
     pub(crate) service: Option<&'a ServiceKey>,
     /// The caller's SPIFFE ID, or the address of a plaintext caller.
@@ -32,21 +32,21 @@ pub(crate) struct Call<'a> {
     /// The violated policies; empty if the call violates the pod's mTLS mode.
     pub(crate) policies: &'a [String],
     /// Whether the call was denied.
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: AuditOutcome,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct AuditKey {
     service: Option<ServiceKey>,
     caller: String,
     policy: String,
-    outcome: Outcome,
+    outcome: AuditOutcome,
     /// Why a gateway did not forward the call; empty for policy and mTLS violations.
     reason: String,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Count {
+struct AuditEntry {
     calls: u64,
     last: Millis,
     /// Sequence number of the last call, for LRU eviction.
@@ -54,48 +54,48 @@ struct Count {
 }
 
 #[derive(Debug, Default)]
-struct Counts {
-    by: BTreeMap<Key, Count>,
-    all: u64,
+struct AuditEntries {
+    entries: BTreeMap<AuditKey, AuditEntry>,
+    sequence: u64,
 }
 
-impl Counts {
-    fn add(&mut self, key: Key, now: Millis) {
-        self.all += 1;
-        let order = self.all;
-        let count = self.by.entry(key).or_default();
-        *count = Count { calls: count.calls + 1, last: now, order };
-        if self.by.len() > MOST {
-            let oldest = self.by.iter().min_by_key(|(_, count)| count.order).map(|(key, _)| key.clone());
-            self.by.retain(|key, _| oldest.as_ref() != Some(key));
+impl AuditEntries {
+    fn add(&mut self, key: AuditKey, now: Millis) {
+        self.sequence += 1;
+        let order = self.sequence;
+        let count = self.entries.entry(key).or_default();
+        *count = AuditEntry { calls: count.calls + 1, last: now, order };
+        if self.entries.len() > MAX_ENTRIES {
+            let oldest = self.entries.iter().min_by_key(|(_, count)| count.order).map(|(key, _)| key.clone());
+            self.entries.retain(|key, _| oldest.as_ref() != Some(key));
         }
     }
 }
 
 /// Recent denied and audited calls, counted by caller and policy. The least recently seen entry is evicted first.
 #[derive(Debug, Default)]
-pub(crate) struct Judged {
-    counts: Mutex<Counts>,
-    news: watch::Sender<()>,
+pub(crate) struct AuthzAudit {
+    counts: Mutex<AuditEntries>,
+    changes: watch::Sender<()>,
     /// The number of denied calls.
     pub(crate) refused: Counter,
     /// Calls that were allowed, because the policies are in audit mode.
     pub(crate) passed: Counter,
 }
 
-impl Judged {
-    fn counts(&self) -> MutexGuard<'_, Counts> {
+impl AuthzAudit {
+    fn counts(&self) -> MutexGuard<'_, AuditEntries> {
         // Ignore lock poisoning: after a panic at most one count is missing.
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a call once for each policy.
-    pub(crate) fn note(&self, call: Call<'_>, now: Millis) {
+    pub(crate) fn record(&self, call: AuditEvent<'_>, now: Millis) {
         match call.outcome {
-            Outcome::Refused => self.refused.inc(),
-            Outcome::Passed => self.passed.inc(),
+            AuditOutcome::Refused => self.refused.inc(),
+            AuditOutcome::Passed => self.passed.inc(),
         };
-        let key = |policy: &str| Key {
+        let key = |policy: &str| AuditKey {
             service: call.service.cloned(),
             caller: call.caller.to_owned(),
             policy: policy.to_owned(),
@@ -110,34 +110,40 @@ impl Judged {
             counts.add(key(policy), now);
         }
         drop(counts);
-        self.news.send_replace(());
+        self.changes.send_replace(());
     }
 
     /// Counts a call from a pod without a proxy that a gateway did not forward. No policy is involved, so the denial metrics
     /// do not change.
-    pub(crate) fn turned_away(&self, service: &ServiceKey, caller: String, reason: String, now: Millis) {
-        let (policy, outcome) = (String::new(), Outcome::Refused);
-        self.counts().add(Key { service: Some(service.clone()), caller, policy, outcome, reason }, now);
-        self.news.send_replace(());
+    pub(crate) fn record_gateway_rejection(
+        &self,
+        service: &ServiceKey,
+        caller: String,
+        reason: String,
+        now: Millis,
+    ) {
+        let (policy, outcome) = (String::new(), AuditOutcome::Refused);
+        self.counts().add(AuditKey { service: Some(service.clone()), caller, policy, outcome, reason }, now);
+        self.changes.send_replace(());
     }
 
     /// Subscribes to a notification for each recorded call.
-    pub(crate) fn news(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// The report for the agent.
     pub(crate) fn report(&self) -> Vec<wire::JudgedCalls> {
-        let told = |(key, count): (&Key, &Count)| wire::JudgedCalls {
+        let to_wire = |(key, count): (&AuditKey, &AuditEntry)| wire::JudgedCalls {
             service: key.service.as_ref().map(Wire::to_wire),
             caller: key.caller.clone(),
             policy: key.policy.clone(),
-            passed: key.outcome == Outcome::Passed,
+            passed: key.outcome == AuditOutcome::Passed,
             calls: count.calls,
             last_ms: count.last.0,
             reason: key.reason.clone(),
         };
-        self.counts().by.iter().map(told).collect()
+        self.counts().entries.iter().map(to_wire).collect()
     }
 }
 
@@ -147,30 +153,31 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_caller_and_policy_and_outcome() {
-        let (judged, service) = (Judged::default(), ServiceKey::parse("shop/cart").unwrap());
-        let mut news = judged.news();
+        let (judged, service) = (AuthzAudit::default(), ServiceKey::parse("shop/cart").unwrap());
+        let mut news = judged.changes();
         let policies = ["shop/a".to_owned(), "shop/b".to_owned()];
-        let call = |policies, outcome| Call { service: Some(&service), caller: "x", policies, outcome };
-        judged.note(call(&policies, Outcome::Refused), Millis(1));
-        judged.note(call(&policies[..1], Outcome::Refused), Millis(2));
-        judged.note(call(&policies[..1], Outcome::Passed), Millis(3));
-        judged.note(Call { service: None, ..call(&[], Outcome::Passed) }, Millis(4));
+        let call = |policies, outcome| AuditEvent { service: Some(&service), caller: "x", policies, outcome };
+        judged.record(call(&policies, AuditOutcome::Refused), Millis(1));
+        judged.record(call(&policies[..1], AuditOutcome::Refused), Millis(2));
+        judged.record(call(&policies[..1], AuditOutcome::Passed), Millis(3));
+        judged.record(AuditEvent { service: None, ..call(&[], AuditOutcome::Passed) }, Millis(4));
         assert!(news.has_changed().unwrap());
         news.mark_unchanged();
-        let told = |service: Option<&ServiceKey>, policy: &str, passed, calls, last_ms| wire::JudgedCalls {
-            service: service.map(Wire::to_wire),
-            caller: "x".to_owned(),
-            policy: policy.to_owned(),
-            passed,
-            calls,
-            last_ms,
-            reason: String::new(),
-        };
+        let to_wire =
+            |service: Option<&ServiceKey>, policy: &str, passed, calls, last_ms| wire::JudgedCalls {
+                service: service.map(Wire::to_wire),
+                caller: "x".to_owned(),
+                policy: policy.to_owned(),
+                passed,
+                calls,
+                last_ms,
+                reason: String::new(),
+            };
         let expected = [
-            told(None, "", true, 1, 4),
-            told(Some(&service), "shop/a", false, 2, 2),
-            told(Some(&service), "shop/a", true, 1, 3),
-            told(Some(&service), "shop/b", false, 1, 1),
+            to_wire(None, "", true, 1, 4),
+            to_wire(Some(&service), "shop/a", false, 2, 2),
+            to_wire(Some(&service), "shop/a", true, 1, 3),
+            to_wire(Some(&service), "shop/b", false, 1, 1),
         ];
         assert_eq!(judged.report(), expected);
         assert_eq!((judged.refused.get(), judged.passed.get()), (2, 2));
@@ -178,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_a_gateway_does_not_lead_on_is_told_with_the_reason_and_counts_for_no_policy() {
-        let (judged, service) = (Judged::default(), ServiceKey::parse("shop/cart").unwrap());
-        let news = judged.news();
+    fn gateway_rejection_is_reported_with_reason_and_without_policy() {
+        let (judged, service) = (AuthzAudit::default(), ServiceKey::parse("shop/cart").unwrap());
+        let news = judged.changes();
         for (reason, at) in [("no pod", 1), ("no certificate", 2), ("no pod", 3)] {
-            judged.turned_away(&service, "10.0.0.9".to_owned(), reason.to_owned(), Millis(at));
+            judged.record_gateway_rejection(&service, "10.0.0.9".to_owned(), reason.to_owned(), Millis(at));
         }
         assert!(news.has_changed().unwrap());
-        let told = |reason: &str, calls, last_ms| wire::JudgedCalls {
+        let to_wire = |reason: &str, calls, last_ms| wire::JudgedCalls {
             service: Some(service.to_wire()),
             caller: "10.0.0.9".to_owned(),
             calls,
@@ -193,21 +200,26 @@ mod tests {
             reason: reason.to_owned(),
             ..Default::default()
         };
-        assert_eq!(judged.report(), [told("no certificate", 1, 2), told("no pod", 2, 3)]);
+        assert_eq!(judged.report(), [to_wire("no certificate", 1, 2), to_wire("no pod", 2, 3)]);
         assert_eq!((judged.refused.get(), judged.passed.get()), (0, 0));
     }
 
     #[test]
-    fn of_too_many_callers_the_one_that_called_longest_ago_is_forgotten() {
-        let judged = Judged::default();
-        let callers: Vec<String> = (0..=MOST).map(|n| format!("caller-{n:03}")).collect();
+    fn evicts_least_recently_seen_caller() {
+        let judged = AuthzAudit::default();
+        let callers: Vec<String> = (0..=MAX_ENTRIES).map(|n| format!("caller-{n:03}")).collect();
         let call = |n: usize| {
-            let call = Call { service: None, caller: &callers[n], policies: &[], outcome: Outcome::Refused };
-            judged.note(call, Millis(7));
+            let call = AuditEvent {
+                service: None,
+                caller: &callers[n],
+                policies: &[],
+                outcome: AuditOutcome::Refused,
+            };
+            judged.record(call, Millis(7));
         };
-        (0..MOST).for_each(call);
+        (0..MAX_ENTRIES).for_each(call);
         call(0);
-        call(MOST);
+        call(MAX_ENTRIES);
         let kept: Vec<String> = judged.report().into_iter().map(|calls| calls.caller).collect();
         let expected: Vec<String> = callers.iter().filter(|c| **c != callers[1]).cloned().collect();
         assert_eq!(kept, expected);

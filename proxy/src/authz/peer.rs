@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 /// A cluster that this proxy calls, is called by, or probes.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct PeerCluster {
     /// The pod's name.
     pub(crate) name: ClusterName,
     /// The peer cluster's trust domain.
@@ -24,5 +24,5 @@ pub(crate) struct Peer {
     /// The addresses of its gateways, which are probed.
     pub(crate) probes: Vec<GatewayAddress>,
     /// Cancelled when the cluster is removed, which terminates its connections.
-    pub(crate) gone: CancellationToken,
+    pub(crate) removed: CancellationToken,
 }

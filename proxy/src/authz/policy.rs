@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// What a policy does with callers that it does not match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum PolicyMode {
     /// Deny them.
     Enforce,
     /// Allow and report them.
@@ -19,7 +19,7 @@ pub(crate) enum Mode {
 
 /// How a pod treats plaintext callers, which reach the application's ports without a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Mtls {
+pub(crate) enum MtlsMode {
     /// Allow plaintext callers.
     #[default]
     Permissive,
@@ -31,19 +31,19 @@ pub(crate) enum Mtls {
 
 /// The callers that may reach the selected pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Policy {
+pub(crate) struct AccessPolicy {
     /// The policy's namespace and name.
     pub(crate) name: String,
     /// Whether unmatched callers are denied or only reported.
-    pub(crate) mode: Mode,
+    pub(crate) mode: PolicyMode,
     /// A caller must match one rule. A policy without rules matches no caller.
-    pub(crate) rules: Vec<Rule>,
+    pub(crate) rules: Vec<AccessRule>,
 }
 
 /// A caller matches if each list has a matching entry or is empty. An invalid entry matches no caller, so it never grants
 /// access.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Rule {
+pub(crate) struct AccessRule {
     /// SPIFFE IDs, in which `*` matches any run of characters. An ID that a gateway attests differs from the workload's own.
     pub(crate) identities: Vec<String>,
     /// The caller clusters that the rule matches.
@@ -56,7 +56,7 @@ pub(crate) struct Rule {
 
 /// A caller, as identified by its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subject {
+pub(crate) struct CallerIdentity {
     identity: String,
     cluster: String,
     namespace: Option<String>,
@@ -64,40 +64,40 @@ pub(crate) struct Subject {
 
 /// The result of evaluating a pod's policies for a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum AccessDecision {
     /// The caller is allowed.
-    Admitted,
+    Allowed,
     /// The caller is allowed, but these audit policies would deny it if enforced.
-    Tried(Vec<String>),
+    Audited(Vec<String>),
     /// None of these enforced policies matches the caller.
-    Refused(Vec<String>),
+    Denied(Vec<String>),
 }
 
-impl Mtls {
+impl MtlsMode {
     /// Converts from the wire value. An unknown value means `Strict`.
-    pub(crate) fn told(number: i32) -> Self {
+    pub(crate) fn from_wire(number: i32) -> Self {
         match wire::Mtls::try_from(number) {
-            Ok(wire::Mtls::Unspecified | wire::Mtls::Permissive) => Mtls::Permissive,
-            Ok(wire::Mtls::Audit) => Mtls::Audit,
-            Ok(wire::Mtls::Strict) | Err(_) => Mtls::Strict,
+            Ok(wire::Mtls::Unspecified | wire::Mtls::Permissive) => MtlsMode::Permissive,
+            Ok(wire::Mtls::Audit) => MtlsMode::Audit,
+            Ok(wire::Mtls::Strict) | Err(_) => MtlsMode::Strict,
         }
     }
 
     /// Converts to the wire value.
-    pub(crate) fn number(self) -> i32 {
-        let told = match self {
-            Mtls::Permissive => wire::Mtls::Permissive,
-            Mtls::Audit => wire::Mtls::Audit,
-            Mtls::Strict => wire::Mtls::Strict,
+    pub(crate) fn wire_value(self) -> i32 {
+        let mode_on_wire = match self {
+            MtlsMode::Permissive => wire::Mtls::Permissive,
+            MtlsMode::Audit => wire::Mtls::Audit,
+            MtlsMode::Strict => wire::Mtls::Strict,
         };
-        told.into()
+        mode_on_wire.into()
     }
 }
 
-impl Subject {
+impl CallerIdentity {
     /// Creates a caller from a verified identity and its cluster.
     pub(crate) fn new(id: &SpiffeId, cluster: &ClusterName) -> Self {
-        Subject {
+        CallerIdentity {
             identity: id.to_string(),
             cluster: cluster.as_str().to_owned(),
             namespace: id.caller().map(|(namespace, _)| namespace.as_str().to_owned()),
@@ -110,22 +110,22 @@ impl Subject {
     }
 }
 
-impl Policy {
-    fn names(&self, caller: &Subject, port: u16) -> bool {
-        self.rules.iter().any(|rule| rule.names(caller, port))
+impl AccessPolicy {
+    fn allows(&self, caller: &CallerIdentity, port: u16) -> bool {
+        self.rules.iter().any(|rule| rule.allows(caller, port))
     }
 }
 
-impl Rule {
-    fn names(&self, caller: &Subject, port: u16) -> bool {
-        fits(&self.identities, |pattern| matches(pattern, &caller.identity))
-            && fits(&self.clusters, |cluster| *cluster == caller.cluster)
-            && fits(&self.namespaces, |namespace| caller.namespace.as_ref() == Some(namespace))
-            && fits(&self.ports, |own| *own == u32::from(port))
+impl AccessRule {
+    fn allows(&self, caller: &CallerIdentity, port: u16) -> bool {
+        matches_any(&self.identities, |pattern| matches(pattern, &caller.identity))
+            && matches_any(&self.clusters, |cluster| *cluster == caller.cluster)
+            && matches_any(&self.namespaces, |namespace| caller.namespace.as_ref() == Some(namespace))
+            && matches_any(&self.ports, |own| *own == u32::from(port))
     }
 }
 
-fn fits<T>(list: &[T], entry: impl Fn(&T) -> bool) -> bool {
+fn matches_any<T>(list: &[T], entry: impl Fn(&T) -> bool) -> bool {
     list.is_empty() || list.iter().any(entry)
 }
 
@@ -143,15 +143,15 @@ fn matches(pattern: &str, text: &str) -> bool {
 }
 
 /// Decides whether these policies allow a caller at a port of a pod.
-pub(crate) fn judge(policies: &[Arc<Policy>], caller: &Subject, port: u16) -> Judgement {
-    let of = |mode: Mode| policies.iter().filter(move |policy| policy.mode == mode);
-    let names = |mode: Mode| -> Vec<String> { of(mode).map(|policy| policy.name.clone()).collect() };
-    let admits = |mode: Mode| of(mode).any(|policy| policy.names(caller, port));
-    let is_set = |mode: Mode| of(mode).next().is_some();
-    match (is_set(Mode::Enforce), is_set(Mode::Audit)) {
-        (true, _) if !admits(Mode::Enforce) => Judgement::Refused(names(Mode::Enforce)),
-        (false, true) if !admits(Mode::Audit) => Judgement::Tried(names(Mode::Audit)),
-        _ => Judgement::Admitted,
+pub(crate) fn evaluate(policies: &[Arc<AccessPolicy>], caller: &CallerIdentity, port: u16) -> AccessDecision {
+    let of = |mode: PolicyMode| policies.iter().filter(move |policy| policy.mode == mode);
+    let names = |mode: PolicyMode| -> Vec<String> { of(mode).map(|policy| policy.name.clone()).collect() };
+    let admits = |mode: PolicyMode| of(mode).any(|policy| policy.allows(caller, port));
+    let is_set = |mode: PolicyMode| of(mode).next().is_some();
+    match (is_set(PolicyMode::Enforce), is_set(PolicyMode::Audit)) {
+        (true, _) if !admits(PolicyMode::Enforce) => AccessDecision::Denied(names(PolicyMode::Enforce)),
+        (false, true) if !admits(PolicyMode::Audit) => AccessDecision::Audited(names(PolicyMode::Audit)),
+        _ => AccessDecision::Allowed,
     }
 }
 

@@ -10,14 +10,14 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-const FIRST_MS: u64 = 1_000;
-const LONGEST_MS: u64 = 30_000;
+const INITIAL_EJECTION_PERIOD_MS: u64 = 1_000;
+const MAX_EJECTION_PERIOD_MS: u64 = 30_000;
 /// How long a trial connection may take before another one may start.
-const TRIAL_MS: u64 = 5_000;
+const TRIAL_TIMEOUT_MS: u64 = 5_000;
 
 /// The ejection state of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum EjectionState {
     /// No recent failure.
     Healthy,
     /// The ejection period is over, and a trial connection is allowed.
@@ -28,48 +28,52 @@ pub(crate) enum Standing {
 
 /// The outlier detection state of one endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Health {
+pub(crate) struct EndpointHealth {
     failures: AtomicU32,
     /// The end of the ejection or of the running trial; 0 = healthy.
-    until: AtomicU64,
+    ejected_until: AtomicU64,
     /// When the last ejection ends.
-    over: AtomicU64,
+    last_ejection_end: AtomicU64,
     /// Whether a background probe is running, which decides when the ejection ends.
     is_probing: AtomicBool,
 }
 
-impl Health {
+impl EndpointHealth {
     /// The ejection state at `now`.
-    pub(crate) fn standing(&self, now: u64) -> Standing {
-        match self.until.load(Ordering::Relaxed) {
-            0 => Standing::Healthy,
-            until if now < until || self.is_probing.load(Ordering::Relaxed) => Standing::Ejected,
-            _ => Standing::HalfOpen,
+    pub(crate) fn state(&self, now: u64) -> EjectionState {
+        match self.ejected_until.load(Ordering::Relaxed) {
+            0 => EjectionState::Healthy,
+            until if now < until || self.is_probing.load(Ordering::Relaxed) => EjectionState::Ejected,
+            _ => EjectionState::HalfOpen,
         }
     }
 
     /// Claims the trial of a half-open endpoint; false if another connection has it.
     pub(crate) fn claim_trial(&self, now: u64) -> bool {
-        let until = self.until.load(Ordering::Relaxed);
+        let until = self.ejected_until.load(Ordering::Relaxed);
         until != 0
             && now >= until
             && self
-                .until
-                .compare_exchange(until, now + TRIAL_MS, Ordering::Relaxed, Ordering::Relaxed)
+                .ejected_until
+                .compare_exchange(until, now + TRIAL_TIMEOUT_MS, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
     }
 
     /// Records the failure of a connection that started at `began`. Returns true if this ejects a healthy endpoint.
-    pub(crate) fn failed(&self, began: u64, now: u64) -> bool {
-        let over = self.over.load(Ordering::Relaxed);
-        let pause = (FIRST_MS << self.failures.load(Ordering::Relaxed).min(16)).min(LONGEST_MS);
-        let first =
-            || self.over.compare_exchange(over, now + pause, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+    pub(crate) fn record_failure(&self, began: u64, now: u64) -> bool {
+        let over = self.last_ejection_end.load(Ordering::Relaxed);
+        let period = (INITIAL_EJECTION_PERIOD_MS << self.failures.load(Ordering::Relaxed).min(16))
+            .min(MAX_EJECTION_PERIOD_MS);
+        let first = || {
+            self.last_ejection_end
+                .compare_exchange(over, now + period, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+        };
         if began < over || !first() {
             return false;
         }
         self.failures.fetch_add(1, Ordering::Relaxed);
-        self.until.swap(now + pause, Ordering::Relaxed) == 0
+        self.ejected_until.swap(now + period, Ordering::Relaxed) == 0
     }
 
     /// Claims the background probe; false if one is running.
@@ -84,22 +88,25 @@ impl Health {
 
     /// Whether the endpoint is ejected because it did not respond.
     pub(crate) fn is_silent(&self) -> bool {
-        self.until.load(Ordering::Relaxed) != 0 && self.is_probing.load(Ordering::Relaxed)
+        self.ejected_until.load(Ordering::Relaxed) != 0 && self.is_probing.load(Ordering::Relaxed)
     }
 
     /// Records a success, which ends the ejection.
-    pub(crate) fn served(&self) {
+    pub(crate) fn record_success(&self) {
         // The endpoint is almost always healthy already. Avoid writing to a cache line that all connections share.
-        if self.until.load(Ordering::Relaxed) != 0 {
+        if self.ejected_until.load(Ordering::Relaxed) != 0 {
             self.failures.store(0, Ordering::Relaxed);
-            self.over.store(0, Ordering::Relaxed);
-            self.until.store(0, Ordering::Relaxed);
+            self.last_ejection_end.store(0, Ordering::Relaxed);
+            self.ejected_until.store(0, Ordering::Relaxed);
         }
     }
 
     /// The consecutive failures, and the remaining ejection time in milliseconds.
-    pub(crate) fn shown(&self, now: u64) -> (u32, u64) {
-        (self.failures.load(Ordering::Relaxed), self.until.load(Ordering::Relaxed).saturating_sub(now))
+    pub(crate) fn stats(&self, now: u64) -> (u32, u64) {
+        (
+            self.failures.load(Ordering::Relaxed),
+            self.ejected_until.load(Ordering::Relaxed).saturating_sub(now),
+        )
     }
 }
 
@@ -109,39 +116,42 @@ mod tests {
 
     #[test]
     fn ejection_doubles_and_one_trial_at_a_time_ends_it() {
-        let health = Health::default();
-        assert_eq!(health.standing(1), Standing::Healthy);
-        assert!(health.failed(900, 1_000));
-        assert_eq!((health.standing(1_999), health.standing(2_000)), (Standing::Ejected, Standing::HalfOpen));
+        let health = EndpointHealth::default();
+        assert_eq!(health.state(1), EjectionState::Healthy);
+        assert!(health.record_failure(900, 1_000));
+        assert_eq!(
+            (health.state(1_999), health.state(2_000)),
+            (EjectionState::Ejected, EjectionState::HalfOpen)
+        );
         assert!(!health.claim_trial(1_999));
         assert!(health.claim_trial(2_000));
         assert!(!health.claim_trial(2_000), "the trial is taken");
-        assert_eq!(health.standing(2_001), Standing::Ejected);
-        assert!(!health.failed(2_000, 2_100));
-        assert_eq!(health.shown(2_100), (2, 2_000));
+        assert_eq!(health.state(2_001), EjectionState::Ejected);
+        assert!(!health.record_failure(2_000, 2_100));
+        assert_eq!(health.stats(2_100), (2, 2_000));
         assert!(health.claim_trial(4_100));
-        health.served();
-        assert_eq!((health.standing(4_101), health.shown(4_101)), (Standing::Healthy, (0, 0)));
+        health.record_success();
+        assert_eq!((health.state(4_101), health.stats(4_101)), (EjectionState::Healthy, (0, 0)));
     }
 
     #[test]
     fn connections_that_fail_together_eject_once() {
-        let health = Health::default();
-        let failed: Vec<bool> = (0..12).map(|n| health.failed(900 + n, 1_000 + n)).collect();
+        let health = EndpointHealth::default();
+        let failed: Vec<bool> = (0..12).map(|n| health.record_failure(900 + n, 1_000 + n)).collect();
         assert_eq!((failed[0], failed[1..].contains(&true)), (true, false));
-        assert_eq!(health.shown(1_000), (1, 1_000));
+        assert_eq!(health.stats(1_000), (1, 1_000));
         // A fallback attempt during the ejection does not extend it either.
-        health.failed(1_500, 1_600);
-        assert_eq!(health.shown(1_000), (1, 1_000));
+        health.record_failure(1_500, 1_600);
+        assert_eq!(health.stats(1_000), (1, 1_000));
     }
 
     #[test]
-    fn the_pause_has_a_ceiling() {
-        let health = Health::default();
-        for time in (0..100).map(|n| n * LONGEST_MS) {
-            health.failed(time, time);
-            assert!(health.shown(time).1 <= LONGEST_MS);
+    fn ejection_period_is_capped() {
+        let health = EndpointHealth::default();
+        for time in (0..100).map(|n| n * MAX_EJECTION_PERIOD_MS) {
+            health.record_failure(time, time);
+            assert!(health.stats(time).1 <= MAX_EJECTION_PERIOD_MS);
         }
-        assert_eq!(health.shown(99 * LONGEST_MS), (100, LONGEST_MS));
+        assert_eq!(health.stats(99 * MAX_EJECTION_PERIOD_MS), (100, MAX_EJECTION_PERIOD_MS));
     }
 }

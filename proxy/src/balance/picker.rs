@@ -1,43 +1,43 @@
 //! Load balancing: a pure function of the candidates' state and one random number, or the client's address with ClientIP
 //! affinity.
 
-use crate::balance::Standing;
-use sealane_core::model::service::Turn;
+use crate::balance::EjectionState;
+use sealane_core::model::service::FailoverPriority;
 
 /// The load balancer's input for one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct CandidateState {
     /// The priority; lower values are used first.
-    pub(crate) turn: Turn,
+    pub(crate) priority: FailoverPriority,
     /// The weight within its priority; 0 gets no traffic.
     pub(crate) weight: u32,
     /// The ejection state.
-    pub(crate) standing: Standing,
+    pub(crate) state: EjectionState,
     /// Whether this connection has already tried the candidate.
     pub(crate) tried: bool,
     /// Its hash for session affinity: see [`stable_hash`].
-    pub(crate) mark: u64,
+    pub(crate) affinity_hash: u64,
 }
 
 /// The input that selects one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lot {
+pub(crate) enum PickSeed {
     /// A random number, for a weighted random choice.
-    Roll(u64),
+    Random(u64),
     /// A client's hash. It selects the same endpoint each time, in every proxy.
     Client(u64),
 }
 
 /// A well-distributed hash that is the same in every process and version (FNV-1a, then mixed).
-pub(crate) fn mark(bytes: &[u8]) -> u64 {
+pub(crate) fn stable_hash(bytes: &[u8]) -> u64 {
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    stir(hash)
+    mix(hash)
 }
 
 /// The last step of SplitMix64: each bit of the result depends on every bit.
-pub(crate) fn stir(mut x: u64) -> u64 {
+pub(crate) fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
@@ -45,29 +45,35 @@ pub(crate) fn stir(mut x: u64) -> u64 {
 
 /// Picks the candidate for the next attempt: by weight, from the first priority that has one that is not ejected. If all are
 /// ejected, picks the best of those.
-pub(crate) fn pick(candidates: &[Seen], lot: Lot) -> Option<usize> {
-    let open = |c: &Seen| !c.tried && c.weight > 0;
-    weighted(candidates, lot, |c| open(c) && c.standing != Standing::Ejected)
-        .or_else(|| weighted(candidates, lot, open))
+pub(crate) fn pick(candidates: &[CandidateState], seed: PickSeed) -> Option<usize> {
+    let open = |c: &CandidateState| !c.tried && c.weight > 0;
+    weighted(candidates, seed, |c| open(c) && c.state != EjectionState::Ejected)
+        .or_else(|| weighted(candidates, seed, open))
 }
 
-fn weighted(candidates: &[Seen], lot: Lot, eligible: impl Fn(&Seen) -> bool) -> Option<usize> {
-    let turn = candidates.iter().filter(|c| eligible(c)).map(|c| c.turn).min()?;
-    let of_turn = || candidates.iter().enumerate().filter(|(_, c)| eligible(c) && c.turn == turn);
-    let roll = match lot {
-        Lot::Roll(roll) => roll,
-        Lot::Client(client) => {
+fn weighted(
+    candidates: &[CandidateState],
+    seed: PickSeed,
+    eligible: impl Fn(&CandidateState) -> bool,
+) -> Option<usize> {
+    let priority = candidates.iter().filter(|c| eligible(c)).map(|c| c.priority).min()?;
+    let of_priority = || candidates.iter().enumerate().filter(|(_, c)| eligible(c) && c.priority == priority);
+    let random = match seed {
+        PickSeed::Random(random) => random,
+        PickSeed::Client(client) => {
             // All routes to one endpoint have the same hash. Spread clients over them.
-            let way = |at: usize| stir(client ^ at as u64);
-            let nearest = of_turn().min_by(|(at, a), (bt, b)| {
-                distance(client, a).total_cmp(&distance(client, b)).then_with(|| way(*at).cmp(&way(*bt)))
+            let tie_break = |at: usize| mix(client ^ at as u64);
+            let nearest = of_priority().min_by(|(at, a), (bt, b)| {
+                distance(client, a)
+                    .total_cmp(&distance(client, b))
+                    .then_with(|| tie_break(*at).cmp(&tie_break(*bt)))
             });
             return nearest.map(|(at, _)| at);
         }
     };
-    let total: u64 = of_turn().map(|(_, c)| u64::from(c.weight)).sum();
-    let mut left = roll % total;
-    of_turn().find_map(|(at, c)| {
+    let total: u64 = of_priority().map(|(_, c)| u64::from(c.weight)).sum();
+    let mut left = random % total;
+    of_priority().find_map(|(at, c)| {
         let weight = u64::from(c.weight);
         if left < weight {
             return Some(at);
@@ -80,17 +86,17 @@ fn weighted(candidates: &[Seen], lot: Lot, eligible: impl Fn(&Seen) -> bool) -> 
 /// The distance in weighted rendezvous hashing. A client goes to the nearest candidate, so adding or removing one moves only
 /// its own clients. The distance is exponentially distributed with the weight as its rate, so each candidate is nearest in
 /// proportion to its weight.
-fn distance(client: u64, candidate: &Seen) -> f64 {
+fn distance(client: u64, candidate: &CandidateState) -> f64 {
     // The upper 53 bits, which a float holds exactly, as a number above 0 and up to 1.
-    let uniform = ((stir(client ^ candidate.mark) >> 11) + 1) as f64 / (1u64 << 53) as f64;
+    let uniform = ((mix(client ^ candidate.affinity_hash) >> 11) + 1) as f64 / (1u64 << 53) as f64;
     -uniform.ln() / f64::from(candidate.weight)
 }
 
 /// The load balancer's input for one backend of the proxy's own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BackendState {
     /// The ejection state.
-    pub(crate) standing: Standing,
+    pub(crate) state: EjectionState,
     /// The number of open connections from this proxy.
     pub(crate) load: u32,
     /// Whether this connection has already tried the backend.
@@ -99,10 +105,10 @@ pub(crate) struct Place {
 
 /// Picks the backend for the next attempt by power of two choices (P2C): the less loaded of two random ones. Ejected
 /// backends count only if all are ejected.
-pub(crate) fn pick_place(places: &[Place], roll: u64) -> Option<usize> {
+pub(crate) fn pick_backend(backends: &[BackendState], random: u64) -> Option<usize> {
     let candidates = |ejected: bool| -> Vec<usize> {
-        let open = |p: &Place| !p.tried && (ejected || p.standing != Standing::Ejected);
-        places.iter().enumerate().filter(|(_, p)| open(p)).map(|(at, _)| at).collect()
+        let open = |p: &BackendState| !p.tried && (ejected || p.state != EjectionState::Ejected);
+        backends.iter().enumerate().filter(|(_, p)| open(p)).map(|(at, _)| at).collect()
     };
     let mut open = candidates(false);
     if open.is_empty() {
@@ -113,46 +119,51 @@ pub(crate) fn pick_place(places: &[Place], roll: u64) -> Option<usize> {
         0 => return None,
         1 => return open.first().copied(),
         _ => {
-            let first = roll % n;
+            let first = random % n;
             // The second choice always differs from the first.
-            (first, (first + 1 + (roll >> 32) % (n - 1)) % n)
+            (first, (first + 1 + (random >> 32) % (n - 1)) % n)
         }
     };
     let at = |i: u64| usize::try_from(i).ok().and_then(|i| open.get(i).copied());
     let (first, second) = (at(first)?, at(second)?);
-    Some(if places[second].load < places[first].load { second } else { first })
+    Some(if backends[second].load < backends[first].load { second } else { first })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Standing::{Ejected, HalfOpen, Healthy};
-    use Turn::{First, Last, Next};
+    use EjectionState::{Ejected, HalfOpen, Healthy};
+    use FailoverPriority::{First, Last, Next};
     use proptest::prelude::*;
 
-    fn seen(turn: Turn, weight: u32, standing: Standing, tried: bool) -> Seen {
-        Seen { turn, weight, standing, tried, mark: 0 }
+    fn candidate(
+        priority: FailoverPriority,
+        weight: u32,
+        state: EjectionState,
+        tried: bool,
+    ) -> CandidateState {
+        CandidateState { priority, weight, state, tried, affinity_hash: 0 }
     }
 
     /// Candidates with these weights and distinct hashes.
-    fn places(weights: &[u32]) -> Vec<Seen> {
-        let place = |(at, weight): (usize, &u32)| Seen {
-            mark: mark(format!("west gateway 192.0.2.{at}:15443").as_bytes()),
-            ..seen(Next, *weight, Healthy, false)
+    fn candidates(weights: &[u32]) -> Vec<CandidateState> {
+        let place = |(at, weight): (usize, &u32)| CandidateState {
+            affinity_hash: stable_hash(format!("west gateway 192.0.2.{at}:15443").as_bytes()),
+            ..candidate(Next, *weight, Healthy, false)
         };
         weights.iter().enumerate().map(place).collect()
     }
 
-    fn client(number: u32) -> Lot {
-        Lot::Client(mark(&number.to_be_bytes()))
+    fn client(number: u32) -> PickSeed {
+        PickSeed::Client(stable_hash(&number.to_be_bytes()))
     }
 
     #[test]
-    fn clients_that_keep_their_place_are_spread_by_weight() {
-        let places = places(&[1, 1, 2]);
+    fn affinity_clients_are_spread_by_weight() {
+        let backends = candidates(&[1, 1, 2]);
         let mut chosen = [0u32; 3];
         for number in 0..8_000 {
-            chosen[pick(&places, client(number)).unwrap()] += 1;
+            chosen[pick(&backends, client(number)).unwrap()] += 1;
         }
         for (chosen, expected) in chosen.into_iter().zip([2_000u32, 2_000, 4_000]) {
             assert!(chosen.abs_diff(expected) < 400, "{chosen} of {expected}");
@@ -160,8 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn a_client_keeps_its_endpoint_by_whichever_gateway() {
-        let end = |name: &str, tried| Seen { mark: mark(name.as_bytes()), ..seen(Next, 1, Healthy, tried) };
+    fn affinity_holds_across_gateways() {
+        let end = |name: &str, tried| CandidateState {
+            affinity_hash: stable_hash(name.as_bytes()),
+            ..candidate(Next, 1, Healthy, tried)
+        };
         let mut by = [0u32; 4];
         for number in 0..1_000 {
             let ways = [end("a", false), end("b", false), end("a", false), end("b", false)];
@@ -185,10 +199,10 @@ mod tests {
             lost in 0usize..9,
             from in any::<u32>(),
         ) {
-            let before = places(&weights);
+            let before = candidates(&weights);
             let lost = lost % before.len();
             let mut after = before.clone();
-            after[lost].standing = Ejected;
+            after[lost].state = Ejected;
             let mut gone = before.clone();
             gone.remove(lost);
             for number in (0..50).map(|n| from.wrapping_add(n)) {
@@ -203,47 +217,51 @@ mod tests {
     }
 
     #[test]
-    fn the_first_turn_with_a_working_candidate_is_taken() {
-        let local = seen(First, 1, Healthy, false);
-        let remote = seen(Next, 3, Healthy, false);
-        let avoided = seen(Last, 1, Healthy, false);
-        let ejected = |c: Seen| Seen { standing: Ejected, ..c };
-        let tried = |c: Seen| Seen { tried: true, ..c };
+    fn picks_first_priority_with_a_working_candidate() {
+        let local = candidate(First, 1, Healthy, false);
+        let remote = candidate(Next, 3, Healthy, false);
+        let avoided = candidate(Last, 1, Healthy, false);
+        let ejected = |c: CandidateState| CandidateState { state: Ejected, ..c };
+        let tried = |c: CandidateState| CandidateState { tried: true, ..c };
         for (name, candidates, expected) in [
             ("local first", vec![remote, local], Some(1)),
             ("remote when local is ejected", vec![ejected(local), remote], Some(1)),
             ("remote when local was tried", vec![tried(local), remote], Some(1)),
-            ("half-open counts as working", vec![Seen { standing: HalfOpen, ..local }, remote], Some(0)),
+            (
+                "half-open counts as working",
+                vec![CandidateState { state: HalfOpen, ..local }, remote],
+                Some(0),
+            ),
             ("avoided rather than ejected", vec![ejected(remote), avoided], Some(1)),
             ("ejected rather than nothing", vec![tried(avoided), ejected(remote)], Some(1)),
             ("the best of the ejected", vec![ejected(remote), ejected(local)], Some(1)),
-            ("no weight takes nothing", vec![Seen { weight: 0, ..local }], None),
+            ("no weight takes nothing", vec![CandidateState { weight: 0, ..local }], None),
             ("all tried", vec![tried(local), tried(remote)], None),
             ("none", vec![], None),
         ] {
-            assert_eq!(pick(&candidates, Lot::Roll(0)), expected, "{name}");
+            assert_eq!(pick(&candidates, PickSeed::Random(0)), expected, "{name}");
         }
     }
 
     #[test]
     fn shares_follow_weights() {
-        let candidates = [seen(Next, 3, Healthy, false), seen(Next, 1, Healthy, false)];
-        let chosen: Vec<_> = (0..8).map(|roll| pick(&candidates, Lot::Roll(roll))).collect();
+        let candidates = [candidate(Next, 3, Healthy, false), candidate(Next, 1, Healthy, false)];
+        let chosen: Vec<_> = (0..8).map(|random| pick(&candidates, PickSeed::Random(random))).collect();
         assert_eq!(chosen, [0, 0, 0, 1, 0, 0, 0, 1].map(Some));
     }
 
     #[test]
-    fn the_less_loaded_of_two_is_taken() {
-        let place = |load, standing, tried| Place { standing, load, tried };
-        let places = [place(5, Healthy, false), place(1, Healthy, false)];
-        assert!((0..20).all(|roll| pick_place(&places, roll) == Some(1)));
-        let places = [place(0, Ejected, false), place(9, Healthy, false), place(0, Healthy, true)];
-        assert_eq!(pick_place(&places, 7), Some(1));
-        let places = [place(0, Ejected, false), place(0, Healthy, true)];
-        assert_eq!(pick_place(&places, 7), Some(0), "ejected rather than none");
-        assert_eq!(pick_place(&[], 7), None);
+    fn p2c_picks_less_loaded_backend() {
+        let place = |load, state, tried| BackendState { state, load, tried };
+        let backends = [place(5, Healthy, false), place(1, Healthy, false)];
+        assert!((0..20).all(|random| pick_backend(&backends, random) == Some(1)));
+        let backends = [place(0, Ejected, false), place(9, Healthy, false), place(0, Healthy, true)];
+        assert_eq!(pick_backend(&backends, 7), Some(1));
+        let backends = [place(0, Ejected, false), place(0, Healthy, true)];
+        assert_eq!(pick_backend(&backends, 7), Some(0), "ejected rather than none");
+        assert_eq!(pick_backend(&[], 7), None);
         let three = [place(0, Healthy, false); 3];
-        let mut taken: Vec<_> = (0..9u64).filter_map(|r| pick_place(&three, r)).collect();
+        let mut taken: Vec<_> = (0..9u64).filter_map(|r| pick_backend(&three, r)).collect();
         taken.sort_unstable();
         taken.dedup();
         assert_eq!(taken, [0, 1, 2], "each of three is taken at times");

@@ -10,50 +10,50 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// The limit for pending plus empty connections. MySQL may block a host after ten.
-const MOST: u32 = 3;
+const MAX_PREAUTH_CONNECTS: u32 = 3;
 
 /// Whether the caller has authenticated when the proxy connects to the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub(crate) enum CallerAuth {
     /// The caller is authenticated and authorized.
-    Proven,
+    Authenticated,
     /// The caller's handshake has not finished.
-    Unknown,
+    Unauthenticated,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Count {
+struct PreauthCounts {
     /// Open connections whose caller has not authenticated yet.
-    waiting: u32,
+    pending: u32,
     /// Connections whose caller failed to authenticate, since the last success.
     empty: u32,
 }
 
-impl Count {
+impl PreauthCounts {
     /// Counts a new connection; `None` if the caller must authenticate first.
-    fn enter(self, caller: Caller) -> Option<Self> {
+    fn enter(self, caller: CallerAuth) -> Option<Self> {
         match caller {
-            Caller::Proven => Some(self),
-            Caller::Unknown if self.waiting + self.empty >= MOST => None,
-            Caller::Unknown => Some(Count { waiting: self.waiting + 1, ..self }),
+            CallerAuth::Authenticated => Some(self),
+            CallerAuth::Unauthenticated if self.pending + self.empty >= MAX_PREAUTH_CONNECTS => None,
+            CallerAuth::Unauthenticated => Some(PreauthCounts { pending: self.pending + 1, ..self }),
         }
     }
 
     /// Counts the outcome of a connection.
-    fn leave(self, caller: Caller, visit: Was) -> Self {
-        let unknown = u32::from(caller == Caller::Unknown);
-        let empty = match visit {
-            Was::Harmless => 0,
-            Was::Empty => self.empty + unknown,
-            Was::Connecting => self.empty,
+    fn leave(self, caller: CallerAuth, preauth_permit: ConnectOutcome) -> Self {
+        let unknown = u32::from(caller == CallerAuth::Unauthenticated);
+        let empty = match preauth_permit {
+            ConnectOutcome::Harmless => 0,
+            ConnectOutcome::Empty => self.empty + unknown,
+            ConnectOutcome::Connecting => self.empty,
         };
-        Count { waiting: self.waiting - unknown, empty }
+        PreauthCounts { pending: self.pending - unknown, empty }
     }
 }
 
 /// How a connection looked to the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Was {
+enum ConnectOutcome {
     /// The caller was authorized, or the application is not listening. Either resets the application's count of empty
     /// connections.
     Harmless,
@@ -65,8 +65,8 @@ enum Was {
 
 /// The pre-authentication limiter of one application, shared by all its services.
 #[derive(Debug, Default)]
-pub(crate) struct Strangers {
-    count: Mutex<Count>,
+pub(crate) struct PreauthLimiter {
+    count: Mutex<PreauthCounts>,
     /// The number of pending connects.
     connecting: AtomicU32,
     /// The number of successful connects; the counter wraps.
@@ -74,33 +74,38 @@ pub(crate) struct Strangers {
     connect_ended: Notify,
 }
 
-impl Strangers {
-    fn count(&self) -> MutexGuard<'_, Count> {
+impl PreauthLimiter {
+    fn count(&self) -> MutexGuard<'_, PreauthCounts> {
         // Both counts are replaced in one assignment, so a poisoned lock holds a consistent value.
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes a permit to connect to the application; `None` if the caller must authenticate first.
-    fn visit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
+    fn try_acquire(self: &Arc<Self>, caller: CallerAuth) -> Option<PreauthPermit> {
         let mut count = self.count();
         *count = count.enter(caller)?;
         self.connecting.fetch_add(1, Ordering::SeqCst);
-        Some(Visit { to: Arc::clone(self), caller, was: Was::Connecting, is_connecting: true })
+        Some(PreauthPermit {
+            limiter: Arc::clone(self),
+            caller,
+            outcome: ConnectOutcome::Connecting,
+            is_connecting: true,
+        })
     }
 
     /// Like `try_acquire`, but delays `None` while connects are pending, until one succeeds. A finished handshake ties the
     /// caller to this endpoint, so it must not finish while the application may be dead or hung.
-    pub(crate) async fn admit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
+    pub(crate) async fn acquire(self: &Arc<Self>, caller: CallerAuth) -> Option<PreauthPermit> {
         let connected = self.connected.load(Ordering::SeqCst);
         loop {
             let connect_ended = self.connect_ended.notified();
-            if let Some(visit) = self.visit(caller) {
-                return Some(visit);
+            if let Some(preauth_permit) = self.try_acquire(caller) {
+                return Some(preauth_permit);
             }
             if self.connecting.load(Ordering::SeqCst) == 0
                 || self.connected.load(Ordering::SeqCst) != connected
             {
-                return self.visit(caller);
+                return self.try_acquire(caller);
             }
             connect_ended.await;
         }
@@ -114,34 +119,34 @@ impl Strangers {
 
 /// A permit for one connection to an application. Once connected, it counts as empty unless `mark_harmless` is called.
 #[derive(Debug)]
-pub(crate) struct Visit {
-    to: Arc<Strangers>,
-    caller: Caller,
-    was: Was,
+pub(crate) struct PreauthPermit {
+    limiter: Arc<PreauthLimiter>,
+    caller: CallerAuth,
+    outcome: ConnectOutcome,
     is_connecting: bool,
 }
 
-impl Visit {
+impl PreauthPermit {
     /// Records that the application's kernel accepted the connection.
     pub(crate) fn connected(&mut self) {
-        (self.was, self.is_connecting) = (Was::Empty, false);
-        self.to.connected.fetch_add(1, Ordering::SeqCst);
-        self.to.end_connect();
+        (self.outcome, self.is_connecting) = (ConnectOutcome::Empty, false);
+        self.limiter.connected.fetch_add(1, Ordering::SeqCst);
+        self.limiter.end_connect();
     }
 
     /// Records that the caller authenticated, or that the application is not listening.
-    pub(crate) fn was_harmless(mut self) {
-        self.was = Was::Harmless;
+    pub(crate) fn mark_harmless(mut self) {
+        self.outcome = ConnectOutcome::Harmless;
     }
 }
 
-impl Drop for Visit {
+impl Drop for PreauthPermit {
     fn drop(&mut self) {
-        let mut count = self.to.count();
-        *count = count.leave(self.caller, self.was);
+        let mut count = self.limiter.count();
+        *count = count.leave(self.caller, self.outcome);
         drop(count);
         if self.is_connecting {
-            self.to.end_connect();
+            self.limiter.end_connect();
         }
     }
 }
@@ -149,45 +154,46 @@ impl Drop for Visit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Caller::{Proven, Unknown};
+    use CallerAuth::{Authenticated, Unauthenticated};
 
     #[test]
-    fn few_are_let_in_before_they_proved_themselves_whether_at_once_or_in_a_row() {
-        let count = |waiting, empty| Count { waiting, empty };
+    fn limits_concurrent_and_consecutive_unauthenticated_connects() {
+        let count = |pending, empty| PreauthCounts { pending, empty };
         for (before, caller, after) in [
-            (count(0, 0), Unknown, Some(count(1, 0))),
-            (count(2, 0), Unknown, Some(count(3, 0))),
-            (count(3, 0), Unknown, None),
-            (count(0, 3), Unknown, None),
-            (count(1, 2), Unknown, None),
-            (count(0, 3), Proven, Some(count(0, 3))),
+            (count(0, 0), Unauthenticated, Some(count(1, 0))),
+            (count(2, 0), Unauthenticated, Some(count(3, 0))),
+            (count(3, 0), Unauthenticated, None),
+            (count(0, 3), Unauthenticated, None),
+            (count(1, 2), Unauthenticated, None),
+            (count(0, 3), Authenticated, Some(count(0, 3))),
         ] {
             assert_eq!(before.enter(caller), after, "{before:?} {caller:?}");
         }
         for (before, caller, was, after) in [
-            (count(2, 1), Unknown, Was::Empty, count(1, 2)),
-            (count(2, 1), Unknown, Was::Harmless, count(1, 0)),
-            (count(2, 1), Proven, Was::Harmless, count(2, 0)),
-            (count(2, 1), Proven, Was::Empty, count(2, 1)),
+            (count(2, 1), Unauthenticated, ConnectOutcome::Empty, count(1, 2)),
+            (count(2, 1), Unauthenticated, ConnectOutcome::Harmless, count(1, 0)),
+            (count(2, 1), Authenticated, ConnectOutcome::Harmless, count(2, 0)),
+            (count(2, 1), Authenticated, ConnectOutcome::Empty, count(2, 1)),
         ] {
             assert_eq!(before.leave(caller, was), after, "{before:?} {caller:?} {was:?}");
         }
     }
 
     #[test]
-    fn whoever_proves_itself_or_finds_nobody_ends_the_distrust() {
-        let application = Arc::new(Strangers::default());
-        let visit = |caller| {
-            let mut visit = application.visit(caller)?;
-            visit.connected();
-            Some(visit)
+    fn successful_auth_or_refused_connect_resets_limit() {
+        let application = Arc::new(PreauthLimiter::default());
+        let preauth_permit = |caller| {
+            let mut preauth_permit = application.try_acquire(caller)?;
+            preauth_permit.connected();
+            Some(preauth_permit)
         };
-        let crowd: Vec<Visit> = (0..MOST).map(|_| visit(Unknown).unwrap()).collect();
-        assert!(visit(Unknown).is_none(), "at once");
+        let crowd: Vec<PreauthPermit> =
+            (0..MAX_PREAUTH_CONNECTS).map(|_| preauth_permit(Unauthenticated).unwrap()).collect();
+        assert!(preauth_permit(Unauthenticated).is_none(), "at once");
         drop(crowd);
-        assert!(visit(Unknown).is_none(), "in a row");
-        visit(Proven).unwrap().was_harmless();
-        visit(Unknown).unwrap().was_harmless();
-        assert_eq!(*application.count(), Count::default());
+        assert!(preauth_permit(Unauthenticated).is_none(), "in a row");
+        preauth_permit(Authenticated).unwrap().mark_harmless();
+        preauth_permit(Unauthenticated).unwrap().mark_harmless();
+        assert_eq!(*application.count(), PreauthCounts::default());
     }
 }

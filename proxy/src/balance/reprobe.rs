@@ -3,7 +3,7 @@
 //! A probe repeats the connection attempt that got no response, without carrying a call. An application sees one empty
 //! connection when its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it cheaply.
 
-use super::{Health, Standing};
+use super::{EjectionState, EndpointHealth};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps an ejected endpoint ejected until `probe` succeeds, or fails faster than `hedge_delay`.
 ///
 /// At most one probe runs for each endpoint. It ends when the endpoint leaves the configuration, so it must not hold `health`.
-pub(crate) fn spawn<F>(health: &Arc<Health>, hedge_delay: Duration, probe: impl Fn() -> F + Send + 'static)
-where
+pub(crate) fn spawn<F>(
+    health: &Arc<EndpointHealth>,
+    hedge_delay: Duration,
+    probe: impl Fn() -> F + Send + 'static,
+) where
     F: Future<Output = bool> + Send,
 {
     if !health.start_probing() {
@@ -26,12 +29,12 @@ where
     tokio::spawn(async move {
         loop {
             sleep(PROBE_INTERVAL).await;
-            if weak.upgrade().is_none_or(|health| health.standing(now_ms()) == Standing::Healthy) {
+            if weak.upgrade().is_none_or(|health| health.state(now_ms()) == EjectionState::Healthy) {
                 break;
             }
             let started = Instant::now();
             if probe().await {
-                weak.upgrade().inspect(|health| health.served());
+                weak.upgrade().inspect(|health| health.record_success());
                 break;
             }
             if started.elapsed() < hedge_delay {
@@ -51,9 +54,9 @@ mod tests {
     const LATER: Duration = Duration::from_secs(600);
 
     /// An ejected endpoint, and a sender for its probe results: `None` means no response.
-    fn ejected() -> (Arc<Health>, watch::Sender<Option<bool>>) {
-        let (health, (answer, answers)) = (Arc::<Health>::default(), watch::channel(None));
-        health.failed(1, 1);
+    fn ejected() -> (Arc<EndpointHealth>, watch::Sender<Option<bool>>) {
+        let (health, (answer, answers)) = (Arc::<EndpointHealth>::default(), watch::channel(None));
+        health.record_failure(1, 1);
         spawn(&health, HEDGE_DELAY, move || {
             let answer = *answers.borrow();
             async move {
@@ -68,13 +71,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_endpoint_gets_no_trial_call_until_it_answers_a_probe() {
-        for (found, expected) in [(true, Standing::Healthy), (false, Standing::HalfOpen)] {
+        for (found, expected) in [(true, EjectionState::Healthy), (false, EjectionState::HalfOpen)] {
             let (health, answer) = ejected();
             sleep(LATER).await;
-            assert_eq!(health.standing(u64::MAX), Standing::Ejected);
+            assert_eq!(health.state(u64::MAX), EjectionState::Ejected);
             answer.send_replace(Some(found));
             sleep(LATER).await;
-            assert_eq!((health.standing(u64::MAX), answer.is_closed()), (expected, true));
+            assert_eq!((health.state(u64::MAX), answer.is_closed()), (expected, true));
         }
     }
 

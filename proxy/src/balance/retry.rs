@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use std::io;
 
 /// Whether the error is local resource exhaustion: file descriptors, memory or local ports.
-pub(crate) fn is_ours(error: &io::Error) -> bool {
+pub(crate) fn is_local_exhaustion(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM))
         || error.kind() == io::ErrorKind::AddrNotAvailable
@@ -13,53 +13,56 @@ pub(crate) fn is_ours(error: &io::Error) -> bool {
 
 /// Why a connection to a peer failed after our side of the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Broke {
+pub(crate) enum FailureCause {
     /// The local application's side failed.
     Application,
     /// The peer rejected our certificate, which has expired.
-    Expired,
+    CertExpired,
     /// The peer rejected this proxy's certificate, although it is valid.
-    Refused,
+    CertRejected,
     /// A pooled session closed before the peer had accepted the stream.
-    Session,
+    SessionClosed,
     /// Any other failure on the peer's side.
     Peer,
 }
 
 /// Whether the data already read from the application can be replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum ReplayState {
     /// No data has been read.
-    Nothing,
+    NothingRead,
     /// All data read is still in the replay buffer.
-    Kept,
+    Buffered,
     /// The data exceeded the replay buffer, or the peer has responded.
-    Lost,
+    Unreplayable,
 }
 
 /// What to do after a connection failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum RetryDecision {
     /// Eject the endpoint, and retry on another one.
-    Elsewhere,
+    EjectAndRetry,
     /// Retry the same endpoint on another session, without ejecting it.
-    Again,
+    RetrySameEndpoint,
     /// Eject the endpoint. It is too late to retry.
-    Blamed,
+    EjectAndFail,
     /// Fail the connection, and eject no endpoint.
-    Over,
+    Fail,
 }
 
 /// Decides on a retry. A peer that rejects our certificate has forwarded nothing, so the data can be replayed. After any
 /// other peer failure that is unknown.
-pub(crate) fn judge(broke: Broke, taken: Taken) -> Then {
-    match (broke, taken) {
-        (Broke::Application | Broke::Expired, _) => Then::Over,
-        (Broke::Session, Taken::Nothing | Taken::Kept) => Then::Again,
-        (Broke::Session, Taken::Lost) => Then::Over,
-        (Broke::Refused | Broke::Peer, Taken::Nothing) | (Broke::Refused, Taken::Kept) => Then::Elsewhere,
-        (Broke::Refused, Taken::Lost) => Then::Blamed,
-        (Broke::Peer, Taken::Kept | Taken::Lost) => Then::Over,
+pub(crate) fn decide_retry(cause: FailureCause, replay: ReplayState) -> RetryDecision {
+    match (cause, replay) {
+        (FailureCause::Application | FailureCause::CertExpired, _) => RetryDecision::Fail,
+        (FailureCause::SessionClosed, ReplayState::NothingRead | ReplayState::Buffered) => {
+            RetryDecision::RetrySameEndpoint
+        }
+        (FailureCause::SessionClosed, ReplayState::Unreplayable) => RetryDecision::Fail,
+        (FailureCause::CertRejected | FailureCause::Peer, ReplayState::NothingRead)
+        | (FailureCause::CertRejected, ReplayState::Buffered) => RetryDecision::EjectAndRetry,
+        (FailureCause::CertRejected, ReplayState::Unreplayable) => RetryDecision::EjectAndFail,
+        (FailureCause::Peer, ReplayState::Buffered | ReplayState::Unreplayable) => RetryDecision::Fail,
     }
 }
 
@@ -68,28 +71,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_blamed_for_what_it_did_alone() {
-        use Taken::{Kept, Lost, Nothing};
-        use Then::{Again, Blamed, Elsewhere, Over};
-        for (broke, expected) in [
-            (Broke::Application, [Over, Over, Over]),
-            (Broke::Expired, [Over, Over, Over]),
-            (Broke::Refused, [Elsewhere, Elsewhere, Blamed]),
-            (Broke::Session, [Again, Again, Over]),
-            (Broke::Peer, [Elsewhere, Over, Over]),
+    fn endpoint_is_ejected_only_for_its_own_failures() {
+        use ReplayState::{Buffered, NothingRead, Unreplayable};
+        use RetryDecision::{EjectAndFail, EjectAndRetry, Fail, RetrySameEndpoint};
+        for (cause, expected) in [
+            (FailureCause::Application, [Fail, Fail, Fail]),
+            (FailureCause::CertExpired, [Fail, Fail, Fail]),
+            (FailureCause::CertRejected, [EjectAndRetry, EjectAndRetry, EjectAndFail]),
+            (FailureCause::SessionClosed, [RetrySameEndpoint, RetrySameEndpoint, Fail]),
+            (FailureCause::Peer, [EjectAndRetry, Fail, Fail]),
         ] {
-            assert_eq!([Nothing, Kept, Lost].map(|taken| judge(broke, taken)), expected, "{broke:?}");
+            assert_eq!(
+                [NothingRead, Buffered, Unreplayable].map(|replay| decide_retry(cause, replay)),
+                expected,
+                "{cause:?}"
+            );
         }
     }
 
     #[test]
-    fn what_this_side_lacks_is_no_places_fault() {
-        let ours = |errno: Errno| is_ours(&io::Error::from(errno));
+    fn local_exhaustion_is_not_an_endpoint_failure() {
+        let ours = |errno: Errno| is_local_exhaustion(&io::Error::from(errno));
         assert!(
             [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM, Errno::ADDRNOTAVAIL].map(ours)
                 == [true; 5]
         );
         assert!([Errno::CONNREFUSED, Errno::TIMEDOUT, Errno::HOSTUNREACH].map(ours) == [false; 3]);
-        assert!(!is_ours(&io::ErrorKind::TimedOut.into()));
+        assert!(!is_local_exhaustion(&io::ErrorKind::TimedOut.into()));
     }
 }

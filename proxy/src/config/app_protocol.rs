@@ -8,12 +8,12 @@ use sealane_core::model::service::Port;
 
 /// An application protocol that the proxy handles specifically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum AppProtocol {
     /// Opaque TCP: bytes are relayed without inspection.
     Opaque,
 }
 
 /// The declared protocol of an import's port.
-pub(crate) fn declared(_port: &Port) -> Speaks {
-    Speaks::Opaque
+pub(crate) fn declared(_port: &Port) -> AppProtocol {
+    AppProtocol::Opaque
 }

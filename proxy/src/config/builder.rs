@@ -3,34 +3,36 @@
 
 mod gateway_ports;
 
-use super::items::{Change, InboundItem, Item, Key, OutboundItem, PeerItem, TargetItem};
-use crate::authz::peer::Peer;
-use crate::authz::policy::Mtls;
-use crate::authz::{Admits, Domains};
-use crate::balance::{Health, Strangers, picker};
+use super::items::{ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem};
+use crate::authz::peer::PeerCluster;
+use crate::authz::policy::MtlsMode;
+use crate::authz::{CallerFilter, PeersByDomain};
+use crate::balance::{EndpointHealth, PreauthLimiter, picker};
 use crate::config::app_protocol;
 use crate::config::snapshot::{
-    Choice, Dial, Inbound, Outbound, OutboundPort, Place, SHARE, Snapshot, Unusable, Via, gateway_identity,
-    share, tls_name,
+    Backend, ConfigSnapshot, DialConfig, ENDPOINT_SHARE, InboundConfig, OutboundConfig, OutboundPort,
+    UndialableReason, UpstreamChoice, UpstreamRoute, gateway_identity, share, tls_name,
 };
-use crate::session::pool::Shelf;
+use crate::session::pool::SessionPool;
 use crate::tls;
-use crate::tls::expected_peer::Answerer;
-use crate::tls::server::Admission;
-use gateway_ports::Doors;
+use crate::tls::expected_peer::TlsTerminator;
+use crate::tls::server::CallerVerifier;
+use gateway_ports::GatewayPortTable;
 use imbl::OrdMap;
 use rustls::pki_types::CertificateDer;
 use sealane_core::apply::MAX_PROBES;
-use sealane_core::compute::reachability::{self, Door};
+use sealane_core::compute::reachability::{self, EndpointIngress};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
-use sealane_core::model::service::{Port, Protocol, ServiceType, SessionAffinity, Traffic, Turn};
+use sealane_core::model::service::{
+    FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, TrafficPolicy,
+};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
-use sealane_core::net::sni::{self, ServerName, Target};
+use sealane_core::net::sni::{self, ServerName, SniTarget};
 use sealane_core::time::Revision;
-use sealane_core::view::{Answered, Candidate, MILLI, Path};
+use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTerminationCounts};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU32;
@@ -38,60 +40,60 @@ use std::sync::{Arc, Weak};
 use tokio_util::sync::CancellationToken;
 
 /// The cache size below which unused entries are not swept.
-const SWEEP: usize = 256;
+const MIN_SWEEP_THRESHOLD: usize = 256;
 
 type HealthKey = (String, ClusterName, ServiceKey, u16);
-type DialKey = (ClusterName, BTreeSet<SpiffeId>, Answerer);
-type ShelfKey = (GatewayAddress, Target, BTreeSet<SpiffeId>, Answerer);
+type ClientTlsKey = (ClusterName, BTreeSet<SpiffeId>, TlsTerminator);
+type PoolCacheKey = (GatewayAddress, SniTarget, BTreeSet<SpiffeId>, TlsTerminator);
 
 /// Holds the config items, and builds snapshots from them.
 #[derive(Debug)]
-pub(crate) struct Builder {
-    identity: Identity,
+pub(crate) struct SnapshotBuilder {
+    identity: TlsIdentity,
     cluster: Option<ClusterName>,
     on_kubernetes: bool,
     /// This proxy's region and zone.
     locality: Locality,
     /// Whether the locality changed since the choices were built.
-    moved: bool,
+    locality_changed: bool,
     version: u64,
     revision: Revision,
-    mtls: Mtls,
+    mtls: MtlsMode,
     gateway_drain: Option<u32>,
     outbound_items: BTreeMap<ServiceKey, OutboundItem>,
     inbound_items: BTreeMap<ServiceKey, InboundItem>,
-    outbound: OrdMap<ServiceKey, Arc<Outbound>>,
-    inbound: OrdMap<ServiceKey, Arc<Inbound>>,
-    peers: OrdMap<ClusterName, Arc<Peer>>,
+    outbound: OrdMap<ServiceKey, Arc<OutboundConfig>>,
+    inbound: OrdMap<ServiceKey, Arc<InboundConfig>>,
+    peers: OrdMap<ClusterName, Arc<PeerCluster>>,
     by_socket: OrdMap<SocketAddr, ServiceKey>,
-    domains: Arc<Domains>,
+    domains: Arc<PeersByDomain>,
     probe_tls: Option<Arc<rustls::ServerConfig>>,
     /// The imports that claim each address. An agent assigns an address to one import; on a conflict the first by name wins.
     claims: BTreeMap<SocketAddr, BTreeSet<ServiceKey>>,
-    doors: Doors,
-    dials: BTreeMap<DialKey, Weak<rustls::ClientConfig>>,
+    gateway_ports: GatewayPortTable,
+    client_tls: BTreeMap<ClientTlsKey, Weak<rustls::ClientConfig>>,
     /// Each session pool, with its TLS configuration. New roots need new sessions.
-    shelves: BTreeMap<ShelfKey, (Weak<Shelf>, Weak<rustls::ClientConfig>)>,
-    health: BTreeMap<HealthKey, Weak<Health>>,
+    pools: BTreeMap<PoolCacheKey, (Weak<SessionPool>, Weak<rustls::ClientConfig>)>,
+    health: BTreeMap<HealthKey, Weak<EndpointHealth>>,
     loads: BTreeMap<SocketAddr, Weak<AtomicU32>>,
     /// The pre-authentication connection limiters, keyed by application address.
-    strangers: BTreeMap<SocketAddr, Weak<Strangers>>,
+    preauth: BTreeMap<SocketAddr, Weak<PreauthLimiter>>,
     /// The cache size at which unused entries are next swept.
     sweep_at: usize,
 }
 
-impl Builder {
+impl SnapshotBuilder {
     /// Creates a builder without items.
-    pub(crate) fn new(identity: Identity) -> Self {
-        Builder {
+    pub(crate) fn new(identity: TlsIdentity) -> Self {
+        SnapshotBuilder {
             identity,
             cluster: None,
             on_kubernetes: false,
             locality: Locality::default(),
-            moved: false,
+            locality_changed: false,
             version: 0,
             revision: Revision::default(),
-            mtls: Mtls::default(),
+            mtls: MtlsMode::default(),
             gateway_drain: None,
             outbound_items: BTreeMap::new(),
             inbound_items: BTreeMap::new(),
@@ -102,41 +104,41 @@ impl Builder {
             domains: Arc::default(),
             probe_tls: None,
             claims: BTreeMap::new(),
-            doors: Doors::default(),
-            dials: BTreeMap::new(),
-            shelves: BTreeMap::new(),
+            gateway_ports: GatewayPortTable::default(),
+            client_tls: BTreeMap::new(),
+            pools: BTreeMap::new(),
             health: BTreeMap::new(),
             loads: BTreeMap::new(),
-            strangers: BTreeMap::new(),
-            sweep_at: SWEEP,
+            preauth: BTreeMap::new(),
+            sweep_at: MIN_SWEEP_THRESHOLD,
         }
     }
 
     /// Sets this proxy's cluster.
-    pub(crate) fn welcome(&mut self, cluster: ClusterName) {
+    pub(crate) fn set_cluster(&mut self, cluster: ClusterName) {
         self.cluster = Some(cluster);
     }
 
     /// Sets whether the cluster is a Kubernetes cluster.
-    pub(crate) fn settle(&mut self, on_kubernetes: bool) {
+    pub(crate) fn set_on_kubernetes(&mut self, on_kubernetes: bool) {
         self.on_kubernetes = on_kubernetes;
     }
 
     /// Sets this proxy's locality.
-    pub(crate) fn stand(&mut self, locality: Locality) {
-        self.moved |= self.locality != locality;
+    pub(crate) fn set_locality(&mut self, locality: Locality) {
+        self.locality_changed |= self.locality != locality;
         self.locality = locality;
     }
 
     /// Applies a delta atomically, and terminates the connections of removed clusters.
-    pub(crate) fn apply(&mut self, change: Change) -> Snapshot {
+    pub(crate) fn apply(&mut self, change: ConfigDelta) -> ConfigSnapshot {
         (self.version, self.revision) = (change.version, change.revision);
         (self.mtls, self.gateway_drain) = (change.mtls, change.gateway_drain);
-        let mut dirty = Dirty::default();
+        let mut dirty = DirtySet::default();
         if change.full {
-            self.drop_unnamed(&change, &mut dirty);
+            self.delete_missing(&change, &mut dirty);
         }
-        let refused = change.refused.into_iter().filter_map(|(key, _)| key);
+        let refused = change.rejected.into_iter().filter_map(|(key, _)| key);
         for key in change.deletes.into_iter().chain(refused) {
             self.delete(&key, &mut dirty);
         }
@@ -147,71 +149,72 @@ impl Builder {
         self.snapshot()
     }
 
-    fn drop_unnamed(&mut self, change: &Change, dirty: &mut Dirty) {
-        let named: BTreeSet<&Key> = change.upserts.iter().map(|(key, ..)| key).collect();
-        let outbound = self.outbound_items.keys().cloned().map(Key::Outbound);
-        let inbound = self.inbound_items.keys().cloned().map(Key::Inbound);
-        let peers = self.peers.keys().cloned().map(Key::Peer);
-        let gone: Vec<Key> = outbound.chain(inbound).chain(peers).filter(|k| !named.contains(k)).collect();
+    fn delete_missing(&mut self, change: &ConfigDelta, dirty: &mut DirtySet) {
+        let named: BTreeSet<&ConfigKey> = change.upserts.iter().map(|(key, ..)| key).collect();
+        let outbound = self.outbound_items.keys().cloned().map(ConfigKey::Outbound);
+        let inbound = self.inbound_items.keys().cloned().map(ConfigKey::Inbound);
+        let peers = self.peers.keys().cloned().map(ConfigKey::Peer);
+        let gone: Vec<ConfigKey> =
+            outbound.chain(inbound).chain(peers).filter(|k| !named.contains(k)).collect();
         for key in gone {
             self.delete(&key, dirty);
         }
     }
 
-    fn delete(&mut self, key: &Key, dirty: &mut Dirty) {
+    fn delete(&mut self, key: &ConfigKey, dirty: &mut DirtySet) {
         match key {
-            Key::Outbound(service) => {
+            ConfigKey::Outbound(service) => {
                 self.outbound_items.remove(service);
                 self.set_outbound(service, None);
             }
-            Key::Inbound(service) => {
+            ConfigKey::Inbound(service) => {
                 self.inbound_items.remove(service);
                 self.inbound.remove(service);
             }
-            Key::Peer(cluster) => {
+            ConfigKey::Peer(cluster) => {
                 if let Some(peer) = self.peers.remove(cluster) {
                     tracing::info!(%cluster, "closing the connections of a cluster that is no longer a member");
-                    peer.gone.cancel();
-                    self.dials.retain(|(of, ..), _| of != cluster);
+                    peer.removed.cancel();
+                    self.client_tls.retain(|(of, ..), _| of != cluster);
                     dirty.peers = true;
                 }
             }
         }
     }
 
-    fn upsert(&mut self, item: Item, dirty: &mut Dirty) {
+    fn upsert(&mut self, item: ConfigItem, dirty: &mut DirtySet) {
         match item {
-            Item::Outbound(item) => {
+            ConfigItem::Outbound(item) => {
                 let service = item.import.service.clone();
                 if self.outbound_items.get(&service) != Some(&item) {
                     self.outbound_items.insert(service.clone(), item);
                     dirty.outbound.insert(service);
                 }
             }
-            Item::Inbound(item) => {
+            ConfigItem::Inbound(item) => {
                 let service = item.service.clone();
                 if self.inbound_items.get(&service) != Some(&item) {
                     self.inbound_items.insert(service.clone(), item);
                     dirty.inbound.insert(service);
                 }
             }
-            Item::Peer(item) => self.upsert_peer(item, dirty),
+            ConfigItem::Peer(item) => self.upsert_peer(item, dirty),
         }
     }
 
-    fn upsert_peer(&mut self, item: PeerItem, dirty: &mut Dirty) {
-        let former = self.peers.get(&item.name).filter(|p| p.trust_domain == item.trust_domain);
-        if let Some(stranger) = self.peers.get(&item.name).filter(|p| p.trust_domain != item.trust_domain) {
+    fn upsert_peer(&mut self, item: PeerItem, dirty: &mut DirtySet) {
+        let previous = self.peers.get(&item.name).filter(|p| p.trust_domain == item.trust_domain);
+        if let Some(replaced) = self.peers.get(&item.name).filter(|p| p.trust_domain != item.trust_domain) {
             // A new cluster reuses the name of a removed one.
-            stranger.gone.cancel();
+            replaced.removed.cancel();
         }
         let bundle = item.bundle.as_ref().and_then(bundle);
-        let same_bundle = former.is_some_and(|f| f.bundle == bundle);
-        let gone = former.map_or_else(CancellationToken::new, |f| f.gone.clone());
+        let same_bundle = previous.is_some_and(|f| f.bundle == bundle);
+        let removed = previous.map_or_else(CancellationToken::new, |f| f.removed.clone());
         if !same_bundle {
-            self.dials.retain(|(of, ..), _| *of != item.name);
+            self.client_tls.retain(|(of, ..), _| *of != item.name);
         }
-        let peer = Peer {
+        let peer = PeerCluster {
             name: item.name.clone(),
             trust_domain: item.trust_domain,
             bundle,
@@ -220,18 +223,18 @@ impl Builder {
             imports_from_us: item.imports_from_us,
             own: item.own,
             probes: item.probes,
-            gone,
+            removed,
         };
         self.peers.insert(item.name, Arc::new(peer));
         dirty.peers = true;
     }
 
-    fn rebuild(&mut self, dirty: &Dirty) {
+    fn rebuild(&mut self, dirty: &DirtySet) {
         if dirty.peers {
             let by_domain = self.peers.values().map(|p| (p.trust_domain.clone(), Arc::clone(p)));
             self.domains = Arc::new(by_domain.collect());
         }
-        let outbound: Vec<OutboundItem> = if std::mem::take(&mut self.moved) || dirty.peers {
+        let outbound: Vec<OutboundItem> = if std::mem::take(&mut self.locality_changed) || dirty.peers {
             self.outbound_items.values().cloned().collect()
         } else {
             dirty.outbound.iter().filter_map(|s| self.outbound_items.get(s)).cloned().collect()
@@ -250,7 +253,7 @@ impl Builder {
             self.inbound.insert(item.service, built);
         }
         if dirty.peers || self.probe_tls.is_none() {
-            let admits = Admits::Known;
+            let admits = CallerFilter::AnyPeer;
             self.probe_tls = Some(tls::server::config(&self.identity, Arc::clone(&self.domains), admits));
         }
         self.sweep();
@@ -258,31 +261,31 @@ impl Builder {
 
     /// Drops unused cache entries, once they could be as many as the used ones.
     fn sweep(&mut self) {
-        let remembered = |b: &Builder| {
-            let places = b.health.len().max(b.loads.len()).max(b.strangers.len());
-            places.max(b.dials.len()).max(b.shelves.len())
+        let cached = |b: &SnapshotBuilder| {
+            let backends = b.health.len().max(b.loads.len()).max(b.preauth.len());
+            backends.max(b.client_tls.len()).max(b.pools.len())
         };
-        if remembered(self) < self.sweep_at {
+        if cached(self) < self.sweep_at {
             return;
         }
         self.health.retain(|_, health| health.strong_count() > 0);
         self.loads.retain(|_, load| load.strong_count() > 0);
-        self.strangers.retain(|_, strangers| strangers.strong_count() > 0);
-        self.dials.retain(|_, dial| dial.strong_count() > 0);
-        self.shelves.retain(|_, (shelf, _)| shelf.strong_count() > 0);
-        self.sweep_at = SWEEP + 2 * remembered(self);
+        self.preauth.retain(|_, preauth| preauth.strong_count() > 0);
+        self.client_tls.retain(|_, dial| dial.strong_count() > 0);
+        self.pools.retain(|_, (pool, _)| pool.strong_count() > 0);
+        self.sweep_at = MIN_SWEEP_THRESHOLD + 2 * cached(self);
     }
 
-    fn set_outbound(&mut self, service: &ServiceKey, outbound: Option<Arc<Outbound>>) {
+    fn set_outbound(&mut self, service: &ServiceKey, outbound: Option<Arc<OutboundConfig>>) {
         let sockets = outbound.as_ref().map(|o| o.sockets()).unwrap_or_default();
-        let doors = outbound.as_ref().map(|o| o.doors.clone()).unwrap_or_default();
-        let former = match outbound {
+        let gateway_ports = outbound.as_ref().map(|o| o.gateway_ports.clone()).unwrap_or_default();
+        let previous = match outbound {
             Some(outbound) => self.outbound.insert(service.clone(), outbound),
             None => self.outbound.remove(service),
         };
-        self.doors.replace(former.as_ref().map(|o| &o.doors), &doors);
-        let former = former.map(|o| o.sockets()).unwrap_or_default();
-        for socket in former.symmetric_difference(&sockets) {
+        self.gateway_ports.replace(previous.as_ref().map(|o| &o.gateway_ports), &gateway_ports);
+        let previous = previous.map(|o| o.sockets()).unwrap_or_default();
+        for socket in previous.symmetric_difference(&sockets) {
             let claims = self.claims.entry(*socket).or_default();
             if sockets.contains(socket) {
                 claims.insert(service.clone())
@@ -300,14 +303,14 @@ impl Builder {
         }
     }
 
-    fn snapshot(&self) -> Snapshot {
-        Snapshot {
+    fn snapshot(&self) -> ConfigSnapshot {
+        ConfigSnapshot {
             version: self.version,
             revision: self.revision,
             cluster: self.cluster.clone(),
             on_kubernetes: self.on_kubernetes,
             by_socket: self.by_socket.clone(),
-            doors: self.doors.open(),
+            gateway_ports: self.gateway_ports.open(),
             outbound: self.outbound.clone(),
             inbound: self.inbound.clone(),
             peers: self.peers.clone(),
@@ -317,72 +320,74 @@ impl Builder {
         }
     }
 
-    fn inbound(&mut self, item: &InboundItem) -> Inbound {
+    fn inbound(&mut self, item: &InboundItem) -> InboundConfig {
         let cluster = self.cluster.clone();
         let mut ports = BTreeMap::new();
         for (port, targets) in &item.ports {
-            let places = targets.iter().map(|t| self.place(cluster.as_ref(), &item.service, *port, t));
-            ports.insert(*port, places.collect());
+            let backends = targets.iter().map(|t| self.backend(cluster.as_ref(), &item.service, *port, t));
+            ports.insert(*port, backends.collect());
         }
-        let admits = Admits::Importers(item.importers.clone());
-        let admission = Admission::new(Arc::clone(&self.domains), admits);
-        Inbound {
+        let admits = CallerFilter::Importers(item.importers.clone());
+        let verifier = CallerVerifier::new(Arc::clone(&self.domains), admits);
+        InboundConfig {
             service: item.service.clone(),
             importers: item.importers.clone(),
             ports,
-            tls: tls::server::admitting(&self.identity, admission.clone(), item.carries),
-            admission,
-            carries: item.carries,
+            tls: tls::server::config_with_policy(&self.identity, verifier.clone(), item.multiplex_mode),
+            verifier,
+            multiplex_mode: item.multiplex_mode,
         }
     }
 
-    fn place(
+    fn backend(
         &mut self,
         own: Option<&ClusterName>,
         service: &ServiceKey,
         port: u16,
         target: &TargetItem,
-    ) -> Arc<Place> {
+    ) -> Arc<Backend> {
         let TargetItem { endpoint, address, app_port, inbound_port, ready, access } = target.clone();
         let dialled = SocketAddr::new(address, inbound_port.unwrap_or(app_port));
         let health = match own {
             Some(own) => self.health(dialled.to_string(), own, service, port),
             None => Arc::default(),
         };
-        let kept = self.loads.get(&dialled).and_then(Weak::upgrade);
-        let load = kept.unwrap_or_default();
+        let existing = self.loads.get(&dialled).and_then(Weak::upgrade);
+        let load = existing.unwrap_or_default();
         self.loads.insert(dialled, Arc::downgrade(&load));
         let application = SocketAddr::new(address, app_port);
-        let kept = self.strangers.get(&application).and_then(Weak::upgrade);
-        let strangers = kept.unwrap_or_default();
-        self.strangers.insert(application, Arc::downgrade(&strangers));
-        Arc::new(Place { endpoint, address, app_port, inbound_port, ready, access, load, health, strangers })
+        let existing = self.preauth.get(&application).and_then(Weak::upgrade);
+        let preauth = existing.unwrap_or_default();
+        self.preauth.insert(application, Arc::downgrade(&preauth));
+        Arc::new(Backend { endpoint, address, app_port, inbound_port, ready, access, load, health, preauth })
     }
 
-    fn outbound(&mut self, item: &OutboundItem) -> Outbound {
+    fn outbound(&mut self, item: &OutboundItem) -> OutboundConfig {
         let mut ports = BTreeMap::new();
         for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
-                let kept = self.kept(item, port, candidate);
+                let existing = self.affinity_choices(item, port, candidate);
                 // Pods that started while no server was reachable are behind the same gateway. If no known endpoint answers,
                 // let the gateway choose.
-                let rest = (!kept.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
-                choices.extend(kept);
+                let rest = (!existing.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
+                choices.extend(existing);
                 let candidate = rest.as_ref().unwrap_or(candidate);
                 self.choices(&item.import.service, port, (candidate, item.traffic), &mut choices);
             }
-            choices.sort_by_key(|c: &Arc<Choice>| (c.turn, c.tier));
+            choices.sort_by_key(|c: &Arc<UpstreamChoice>| (c.priority, c.tier));
             let endpoints = self.endpoints(item, port, &choices);
-            ports
-                .insert(port.port, OutboundPort { speaks: app_protocol::declared(port), choices, endpoints });
+            ports.insert(
+                port.port,
+                OutboundPort { protocol: app_protocol::declared(port), choices, endpoints },
+            );
         }
-        Outbound {
+        OutboundConfig {
             service: item.import.service.clone(),
             addresses: item.addresses.clone(),
             ports,
             affinity: item.import.session_affinity,
-            doors: item.doors.clone(),
+            gateway_ports: item.gateway_ports.clone(),
         }
     }
 
@@ -391,22 +396,22 @@ impl Builder {
         &mut self,
         item: &OutboundItem,
         port: &Port,
-        choices: &[Arc<Choice>],
-    ) -> BTreeMap<EndpointId, Vec<Arc<Choice>>> {
-        let of_port = item.doors.values().filter(|door| door.port == port.port);
-        let wanted: BTreeSet<&EndpointId> = of_port.filter_map(|door| door.endpoint.as_ref()).collect();
+        choices: &[Arc<UpstreamChoice>],
+    ) -> BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>> {
+        let of_port = item.gateway_ports.values().filter(|door| door.port == port.port);
+        let spec: BTreeSet<&EndpointId> = of_port.filter_map(|door| door.endpoint.as_ref()).collect();
         let mut ends = BTreeMap::new();
-        for endpoint in wanted {
-            let leads = |choice: &&Arc<Choice>| choice.via.endpoint() == Some(endpoint);
-            let mut ways: Vec<Arc<Choice>> = choices.iter().filter(leads).cloned().collect();
+        for endpoint in spec {
+            let leads = |choice: &&Arc<UpstreamChoice>| choice.via.endpoint() == Some(endpoint);
+            let mut routes: Vec<Arc<UpstreamChoice>> = choices.iter().filter(leads).cloned().collect();
             for candidate in &item.import.candidates {
-                let Path::Gateway { weights, endpoints, .. } = &candidate.path else { continue };
+                let CandidateRoute::Gateway { weights, endpoints, .. } = &candidate.path else { continue };
                 if weights.contains_key(&port.name) && endpoints.iter().any(|(id, _)| id == endpoint) {
-                    ways.extend(self.way_to(item, port, candidate, endpoint));
+                    routes.extend(self.choice_for_endpoint(item, port, candidate, endpoint));
                 }
             }
-            ways.sort_by_key(|way| (way.turn, way.tier));
-            ends.insert(endpoint.clone(), ways);
+            routes.sort_by_key(|route| (route.priority, route.tier));
+            ends.insert(endpoint.clone(), routes);
         }
         ends
     }
@@ -414,39 +419,46 @@ impl Builder {
     /// With ClientIP affinity, returns one choice for each endpoint behind a gateway, since the gateway does not know the
     /// client. Returns none if the gateway picks the endpoint. That includes a gateway that terminates TLS for some
     /// endpoints, as only it knows which.
-    fn kept(&mut self, item: &OutboundItem, port: &Port, candidate: &Candidate) -> Vec<Arc<Choice>> {
-        let Path::Gateway { weights, answered, endpoints, .. } = &candidate.path else { return Vec::new() };
+    fn affinity_choices(
+        &mut self,
+        item: &OutboundItem,
+        port: &Port,
+        candidate: &Candidate,
+    ) -> Vec<Arc<UpstreamChoice>> {
+        let CandidateRoute::Gateway { weights, answered, endpoints, .. } = &candidate.path else {
+            return Vec::new();
+        };
         let import = &item.import;
         let is_kept = import.session_affinity == SessionAffinity::ClientIp
             && import.service_type == ServiceType::ClusterSetIp;
         if !is_kept || answered.contains_key(&port.name) || !weights.contains_key(&port.name) {
             return Vec::new();
         }
-        endpoints.iter().filter_map(|(id, _)| self.way_to(item, port, candidate, id)).collect()
+        endpoints.iter().filter_map(|(id, _)| self.choice_for_endpoint(item, port, candidate, id)).collect()
     }
 
     /// The choice that reaches exactly one endpoint through a gateway.
-    fn way_to(
+    fn choice_for_endpoint(
         &mut self,
         item: &OutboundItem,
         port: &Port,
         candidate: &Candidate,
         endpoint: &EndpointId,
-    ) -> Option<Arc<Choice>> {
-        let Path::Gateway { address, identities, .. } = &candidate.path else { return None };
-        let wanted = Wanted {
-            via: Via::GatewayTo(endpoint.clone()),
-            share: SHARE,
-            place: Ok(address.clone()),
+    ) -> Option<Arc<UpstreamChoice>> {
+        let CandidateRoute::Gateway { address, identities, .. } = &candidate.path else { return None };
+        let spec = ChoiceSpec {
+            via: UpstreamRoute::GatewayTo(endpoint.clone()),
+            share: ENDPOINT_SHARE,
+            address: Ok(address.clone()),
             identities: identities.clone(),
         };
-        let turn = self.turn(candidate, item.traffic);
-        Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, turn), wanted)))
+        let turn = self.priority(candidate, item.traffic);
+        Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, turn), spec)))
     }
 
     /// The priority of a candidate.
-    fn turn(&self, candidate: &Candidate, traffic: Traffic) -> Turn {
-        let turn = traffic.turn(candidate.tier, self.is_near(&candidate.path));
+    fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
+        let turn = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
         if candidate.draining { turn.of_draining() } else { turn }
     }
 
@@ -455,84 +467,92 @@ impl Builder {
         &mut self,
         service: &ServiceKey,
         port: &Port,
-        (candidate, traffic): (&Candidate, Traffic),
-        into: &mut Vec<Arc<Choice>>,
+        (candidate, traffic): (&Candidate, TrafficPolicy),
+        into: &mut Vec<Arc<UpstreamChoice>>,
     ) {
-        let mut wanted = Vec::new();
+        let mut spec = Vec::new();
         match &candidate.path {
-            Path::Direct { id, address, ports, spiffe_id, inbound_port, stray, .. } => {
+            CandidateRoute::Direct { id, address, ports, spiffe_id, inbound_port, stray, .. } => {
                 if !ports.contains_key(&port.name) {
                     return;
                 }
-                let has_gateway = |peer: &Arc<Peer>| !peer.probes.is_empty();
+                let has_gateway = |peer: &Arc<PeerCluster>| !peer.probes.is_empty();
                 let stands_in = !stray && self.peers.get(&candidate.cluster).is_some_and(has_gateway);
-                match reachability::door(*inbound_port, stands_in) {
-                    Some(Door::Inbound(port)) => wanted.push(Wanted {
-                        via: Via::Direct(id.clone()),
-                        share: SHARE,
-                        place: Ok(GatewayAddress { host: GatewayHost::Ip(*address), port }),
+                match reachability::endpoint_ingress(*inbound_port, stands_in) {
+                    Some(EndpointIngress::Inbound(port)) => spec.push(ChoiceSpec {
+                        via: UpstreamRoute::Direct(id.clone()),
+                        share: ENDPOINT_SHARE,
+                        address: Ok(GatewayAddress { host: GatewayHost::Ip(*address), port }),
                         identities: spiffe_id.iter().cloned().collect(),
                     }),
-                    Some(Door::StandIn) => self.stand_ins(candidate, id, &mut wanted),
-                    None => wanted.push(Wanted {
-                        via: Via::GatewayFor(id.clone()),
-                        share: SHARE,
-                        place: Err(Unusable::NoProxy),
+                    Some(EndpointIngress::TerminatingGateway) => {
+                        self.terminating_gateway_choices(candidate, id, &mut spec)
+                    }
+                    None => spec.push(ChoiceSpec {
+                        via: UpstreamRoute::GatewayFor(id.clone()),
+                        share: ENDPOINT_SHARE,
+                        address: Err(UndialableReason::NoProxy),
                         identities: BTreeSet::new(),
                     }),
                 }
             }
-            Path::Gateway { address, weights, milli_weights, identities, answered, .. } => {
-                let whole = || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI));
+            CandidateRoute::Gateway { address, weights, milli_weights, identities, answered, .. } => {
+                let whole =
+                    || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI_WEIGHT));
                 let milli_weight = milli_weights.get(&port.name).copied().unwrap_or_else(whole);
                 let by = answered.get(&port.name).copied();
-                self.led(candidate, (address, identities), milli_weight, by, &mut wanted);
+                self.gateway_choices(candidate, (address, identities), milli_weight, by, &mut spec);
             }
         }
-        let turn = self.turn(candidate, traffic);
-        for wanted in wanted.into_iter().filter(|w| w.share > 0) {
-            into.push(Arc::new(self.choice(service, port.port, (candidate, turn), wanted)));
+        let turn = self.priority(candidate, traffic);
+        for spec in spec.into_iter().filter(|w| w.share > 0) {
+            into.push(Arc::new(self.choice(service, port.port, (candidate, turn), spec)));
         }
     }
 
     /// Whether a path ends in this proxy's zone.
-    fn is_near(&self, path: &Path) -> bool {
-        let (Path::Direct { locality, .. } | Path::Gateway { locality, .. }) = path;
+    fn is_same_zone(&self, path: &CandidateRoute) -> bool {
+        let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) = path;
         locality.zone.is_some() && *locality == self.locality
     }
 
     /// Adds the choices for a gateway. If it terminates TLS for only some endpoints, its own identity is accepted only for
     /// their share of the calls.
-    fn led(
+    fn gateway_choices(
         &self,
         candidate: &Candidate,
         (address, identities): (&GatewayAddress, &BTreeSet<SpiffeId>),
         milli_weight: u32,
-        by: Option<Answered>,
-        into: &mut Vec<Wanted>,
+        by: Option<TlsTerminationCounts>,
+        into: &mut Vec<ChoiceSpec>,
     ) {
         let mut add = |via, share, identities| {
-            into.push(Wanted { via, share, place: Ok(address.clone()), identities });
+            into.push(ChoiceSpec { via, share, address: Ok(address.clone()), identities });
         };
-        let Some(Answered { by_proxies, by_gateway }) = by else {
-            return add(Via::Gateway, share(milli_weight, 1, MILLI), identities.clone());
+        let Some(TlsTerminationCounts { by_proxies, by_gateway }) = by else {
+            return add(UpstreamRoute::Gateway, share(milli_weight, 1, MILLI_WEIGHT), identities.clone());
         };
-        let all = by_proxies.saturating_add(by_gateway).saturating_mul(MILLI);
+        let all = by_proxies.saturating_add(by_gateway).saturating_mul(MILLI_WEIGHT);
         let gateway = self.peers.get(&candidate.cluster).map(|peer| gateway_identity(peer));
         let proxies = identities.iter().filter(|id| gateway.as_ref() != Some(*id)).cloned().collect();
-        add(Via::Gateway, share(milli_weight, by_proxies, all), proxies);
-        add(Via::GatewayItself, share(milli_weight, by_gateway, all), identities.clone());
+        add(UpstreamRoute::Gateway, share(milli_weight, by_proxies, all), proxies);
+        add(UpstreamRoute::GatewayItself, share(milli_weight, by_gateway, all), identities.clone());
     }
 
     /// Adds the choices for an endpoint without an inbound proxy: its cluster's gateways, which terminate TLS for it.
-    fn stand_ins(&self, candidate: &Candidate, endpoint: &EndpointId, into: &mut Vec<Wanted>) {
+    fn terminating_gateway_choices(
+        &self,
+        candidate: &Candidate,
+        endpoint: &EndpointId,
+        into: &mut Vec<ChoiceSpec>,
+    ) {
         let Some(peer) = self.peers.get(&candidate.cluster) else { return };
         let gateways = &peer.probes[..peer.probes.len().min(MAX_PROBES)];
         let several = u32::try_from(gateways.len()).unwrap_or(u32::MAX);
-        into.extend(gateways.iter().map(|address| Wanted {
-            via: Via::GatewayFor(endpoint.clone()),
+        into.extend(gateways.iter().map(|address| ChoiceSpec {
+            via: UpstreamRoute::GatewayFor(endpoint.clone()),
             share: share(1, 1, several),
-            place: Ok(address.clone()),
+            address: Ok(address.clone()),
             identities: BTreeSet::from([gateway_identity(peer)]),
         }));
     }
@@ -542,66 +562,74 @@ impl Builder {
         &mut self,
         service: &ServiceKey,
         port: u16,
-        (candidate, turn): (&Candidate, Turn),
-        wanted: Wanted,
-    ) -> Choice {
-        let Wanted { via, share, place, identities } = wanted;
+        (candidate, priority): (&Candidate, FailoverPriority),
+        spec: ChoiceSpec,
+    ) -> UpstreamChoice {
+        let ChoiceSpec { via, share, address: place, identities } = spec;
         let cluster = candidate.cluster.clone();
         let named = match &place {
             Ok(address) => format!("{via} {address}"),
             Err(_) => via.to_string(),
         };
-        let wanted = via.endpoint().cloned().map_or(sni::Wanted::Any, sni::Wanted::Endpoint);
-        let target = Target { wanted, port, service: service.clone() };
+        let spec =
+            via.endpoint().cloned().map_or(sni::EndpointSelector::Any, sni::EndpointSelector::Endpoint);
+        let target = SniTarget { selector: spec, port, service: service.clone() };
         // Several gateways can reach one endpoint. Leave the gateway out of the hash, so that affinity holds through any of
         // them.
-        let kept = if matches!(via, Via::GatewayTo(_)) { via.to_string() } else { named.clone() };
-        let mark = picker::mark(format!("{cluster} {kept}").as_bytes());
+        let existing =
+            if matches!(via, UpstreamRoute::GatewayTo(_)) { via.to_string() } else { named.clone() };
+        let affinity_hash = picker::stable_hash(format!("{cluster} {existing}").as_bytes());
         let health = self.health(named, &cluster, service, port);
         let dial = place.and_then(|address| self.dial(&cluster, address, target, identities, &via));
-        Choice { cluster, tier: candidate.tier, turn, share, via, dial, health, mark }
+        UpstreamChoice { cluster, tier: candidate.tier, priority, share, via, dial, health, affinity_hash }
     }
 
     fn dial(
         &mut self,
         cluster: &ClusterName,
         address: GatewayAddress,
-        target: Target,
+        target: SniTarget,
         identities: BTreeSet<SpiffeId>,
-        via: &Via,
-    ) -> Result<Dial, Unusable> {
-        let peer = self.peers.get(cluster).ok_or(Unusable::UnknownCluster)?;
-        let bundle = peer.bundle.clone().ok_or(Unusable::NoBundle)?;
+        via: &UpstreamRoute,
+    ) -> Result<DialConfig, UndialableReason> {
+        let peer = self.peers.get(cluster).ok_or(UndialableReason::UnknownCluster)?;
+        let bundle = peer.bundle.clone().ok_or(UndialableReason::NoBundle)?;
         let ours = |id: &SpiffeId| id.trust_domain() == &peer.trust_domain;
         let accepted: BTreeSet<SpiffeId> = identities.into_iter().filter(ours).collect();
         if accepted.is_empty() {
-            return Err(Unusable::NoIdentity);
+            return Err(UndialableReason::NoIdentity);
         }
-        let server_name = tls_name(&ServerName::Service(target.clone())).ok_or(Unusable::Name)?;
-        let gone = peer.gone.clone();
-        let answerer = match via {
-            Via::Gateway | Via::GatewayTo(_) if !accepted.contains(&gateway_identity(peer)) => {
-                Answerer::Proxy
+        let server_name =
+            tls_name(&ServerName::Service(target.clone())).ok_or(UndialableReason::NameTooLong)?;
+        let cluster_removed = peer.removed.clone();
+        let terminator = match via {
+            UpstreamRoute::Gateway | UpstreamRoute::GatewayTo(_)
+                if !accepted.contains(&gateway_identity(peer)) =>
+            {
+                TlsTerminator::Proxy
             }
-            Via::GatewayItself => Answerer::Gateway,
-            Via::Gateway | Via::GatewayTo(_) | Via::GatewayFor(_) | Via::Direct(_) => Answerer::Anyone,
+            UpstreamRoute::GatewayItself => TlsTerminator::Gateway,
+            UpstreamRoute::Gateway
+            | UpstreamRoute::GatewayTo(_)
+            | UpstreamRoute::GatewayFor(_)
+            | UpstreamRoute::Direct(_) => TlsTerminator::Any,
         };
-        let made = |accepted| tls::client::config(&self.identity, bundle, accepted, answerer);
-        let key = (cluster.clone(), accepted.clone(), answerer);
-        let kept = self.dials.get(&key).and_then(Weak::upgrade);
-        let tls = kept.unwrap_or_else(|| made(accepted.clone()));
-        self.dials.insert(key, Arc::downgrade(&tls));
-        let shelf = self.shelf((address.clone(), target.clone(), accepted.clone(), answerer), &tls);
-        Ok(Dial { address, target, server_name, accepted, tls, gone, shelf })
+        let made = |accepted| tls::client::config(&self.identity, bundle, accepted, terminator);
+        let key = (cluster.clone(), accepted.clone(), terminator);
+        let existing = self.client_tls.get(&key).and_then(Weak::upgrade);
+        let tls = existing.unwrap_or_else(|| made(accepted.clone()));
+        self.client_tls.insert(key, Arc::downgrade(&tls));
+        let pool = self.pool((address.clone(), target.clone(), accepted.clone(), terminator), &tls);
+        Ok(DialConfig { address, target, server_name, accepted, tls, cluster_removed, pool })
     }
 
     /// The session pool for this key and TLS configuration.
-    fn shelf(&mut self, key: ShelfKey, tls: &Arc<rustls::ClientConfig>) -> Arc<Shelf> {
-        let (shelf, by) = self.shelves.get(&key).cloned().unwrap_or_default();
+    fn pool(&mut self, key: PoolCacheKey, tls: &Arc<rustls::ClientConfig>) -> Arc<SessionPool> {
+        let (pool, by) = self.pools.get(&key).cloned().unwrap_or_default();
         let is_same = by.upgrade().is_some_and(|by| Arc::ptr_eq(&by, tls));
-        let shelf = shelf.upgrade().filter(|_| is_same).unwrap_or_default();
-        self.shelves.insert(key, (Arc::downgrade(&shelf), Arc::downgrade(tls)));
-        shelf
+        let pool = pool.upgrade().filter(|_| is_same).unwrap_or_default();
+        self.pools.insert(key, (Arc::downgrade(&pool), Arc::downgrade(tls)));
+        pool
     }
 
     fn health(
@@ -610,26 +638,26 @@ impl Builder {
         cluster: &ClusterName,
         service: &ServiceKey,
         port: u16,
-    ) -> Arc<Health> {
+    ) -> Arc<EndpointHealth> {
         let key = (place, cluster.clone(), service.clone(), port);
-        let kept = self.health.get(&key).and_then(Weak::upgrade);
-        let health = kept.unwrap_or_default();
+        let existing = self.health.get(&key).and_then(Weak::upgrade);
+        let health = existing.unwrap_or_default();
         self.health.insert(key, Arc::downgrade(&health));
         health
     }
 }
 
 #[derive(Debug, Default)]
-struct Dirty {
+struct DirtySet {
     outbound: BTreeSet<ServiceKey>,
     inbound: BTreeSet<ServiceKey>,
     peers: bool,
 }
 
-struct Wanted {
-    via: Via,
+struct ChoiceSpec {
+    via: UpstreamRoute,
     share: u32,
-    place: Result<GatewayAddress, Unusable>,
+    address: Result<GatewayAddress, UndialableReason>,
     identities: BTreeSet<SpiffeId>,
 }
 

@@ -1,16 +1,16 @@
 //! Parses the agent's config items. An item is parsed whole, or rejected with the name of the invalid field.
 
-use crate::authz::policy::{Mode, Mtls, Policy, Rule};
-use crate::config::snapshot::Door;
-use crate::config::workload_index::{Told, Workload};
-use crate::tls::server::Carries;
+use crate::authz::policy::{AccessPolicy, AccessRule, MtlsMode, PolicyMode};
+use crate::config::snapshot::GatewayPortTarget;
+use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
+use crate::tls::server::MultiplexMode;
 use sealane_core::model::endpoint::GatewayAddress;
-use sealane_core::model::service::Traffic;
+use sealane_core::model::service::TrafficPolicy;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;
 use sealane_core::view::Import;
-use sealane_proto::Invalid;
+use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The key of a config item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Key {
+pub(crate) enum ConfigKey {
     /// The key of an imported service.
     Outbound(ServiceKey),
     /// The key of a service that this proxy serves.
@@ -30,7 +30,7 @@ pub(crate) enum Key {
 
 /// A config item.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Item {
+pub(crate) enum ConfigItem {
     /// An import.
     Outbound(OutboundItem),
     /// A service that we serve.
@@ -47,9 +47,9 @@ pub(crate) struct OutboundItem {
     /// The import's virtual IP addresses.
     pub(crate) addresses: Vec<IpAddr>,
     /// The traffic policy: which endpoints callers prefer.
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: TrafficPolicy,
     /// The import's gateway ports, by listen port.
-    pub(crate) doors: BTreeMap<u16, Arc<Door>>,
+    pub(crate) gateway_ports: BTreeMap<u16, Arc<GatewayPortTarget>>,
 }
 
 /// The configuration of a service that this proxy serves.
@@ -62,7 +62,7 @@ pub(crate) struct InboundItem {
     /// The clusters that may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
     /// Whether callers may use sessions.
-    pub(crate) carries: Carries,
+    pub(crate) multiplex_mode: MultiplexMode,
 }
 
 /// An endpoint that serves a port.
@@ -79,7 +79,7 @@ pub(crate) struct TargetItem {
     /// Whether the endpoint accepts new connections.
     pub(crate) ready: bool,
     /// The access policies that apply to the endpoint.
-    pub(crate) access: Vec<Arc<Policy>>,
+    pub(crate) access: Vec<Arc<AccessPolicy>>,
 }
 
 /// A peer cluster.
@@ -103,7 +103,7 @@ pub(crate) struct PeerItem {
 
 /// A parsed delta, including the items that were rejected.
 #[derive(Debug, Default)]
-pub(crate) struct Change {
+pub(crate) struct ConfigDelta {
     /// The agent's config version after this delta.
     pub(crate) version: u64,
     /// The revision of the view that it was built from.
@@ -111,39 +111,39 @@ pub(crate) struct Change {
     /// Whether this is a full delta, which deletes all items that it does not contain.
     pub(crate) full: bool,
     /// How the proxy's own pod treats plaintext callers.
-    pub(crate) mtls: Mtls,
+    pub(crate) mtls: MtlsMode,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
     /// New and changed items, with their original messages.
-    pub(crate) upserts: Vec<(Key, Item, wire::ProxyItem)>,
+    pub(crate) upserts: Vec<(ConfigKey, ConfigItem, wire::ProxyItem)>,
     /// Deleted items.
-    pub(crate) deletes: Vec<Key>,
+    pub(crate) deletes: Vec<ConfigKey>,
     /// Invalid items. They are deleted, and the rest is applied.
-    pub(crate) refused: Vec<(Option<Key>, Invalid)>,
+    pub(crate) rejected: Vec<(Option<ConfigKey>, InvalidMessage)>,
     /// Changes to the mapping of source addresses to workloads, if any.
-    pub(crate) origins: Option<Told>,
+    pub(crate) origins: Option<OriginsUpdate>,
 }
 
-impl Change {
+impl ConfigDelta {
     /// Parses a delta.
     ///
     /// # Errors
     /// Fails if the revision or a deleted key is invalid. Invalid items go to `rejected`.
-    pub(crate) fn parse(delta: wire::ProxyDelta) -> Result<Self, Invalid> {
-        let mut change = Change {
+    pub(crate) fn parse(delta: wire::ProxyDelta) -> Result<Self, InvalidMessage> {
+        let mut change = ConfigDelta {
             version: delta.version,
-            revision: field::present(delta.revision, "revision")?,
+            revision: field::required(delta.revision, "revision")?,
             full: delta.full,
             origins: delta.origins.map(origins),
-            mtls: Mtls::told(delta.mtls),
+            mtls: MtlsMode::from_wire(delta.mtls),
             gateway_drain: delta.gateway_drain_s,
-            ..Change::default()
+            ..ConfigDelta::default()
         };
         for (at, message) in delta.upserts.into_iter().enumerate() {
             let key = item_key(&message);
             match item(message.clone()) {
                 Ok((key, item)) => change.upserts.push((key, item, message)),
-                Err(e) => change.refused.push((key, e.within(&format!("upserts[{at}]")))),
+                Err(e) => change.rejected.push((key, e.within(&format!("upserts[{at}]")))),
             }
         }
         for (at, message) in delta.deletes.into_iter().enumerate() {
@@ -155,18 +155,18 @@ impl Change {
 
 /// The items that were rejected. Each stays until a later delta replaces or deletes it.
 #[derive(Debug, Default)]
-pub(crate) struct Refused(BTreeMap<Option<Key>, Invalid>);
+pub(crate) struct RejectedItems(BTreeMap<Option<ConfigKey>, InvalidMessage>);
 
-impl Refused {
+impl RejectedItems {
     /// Updates the set from a delta.
-    pub(crate) fn follow(&mut self, change: &Change) {
+    pub(crate) fn update(&mut self, change: &ConfigDelta) {
         if change.full {
             self.0.clear();
         }
         for key in change.upserts.iter().map(|(key, ..)| key).chain(&change.deletes) {
             self.0.remove(&Some(key.clone()));
         }
-        self.0.extend(change.refused.iter().cloned());
+        self.0.extend(change.rejected.iter().cloned());
     }
 
     /// The rejections as one bounded text; empty if there are none.
@@ -183,135 +183,143 @@ impl Refused {
 }
 
 /// The key of a possibly invalid item, so that its previous version can be deleted.
-fn item_key(message: &wire::ProxyItem) -> Option<Key> {
+fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
     use wire::proxy_item::Kind;
     let service = |s: &Option<sealane_proto::types::v1::ServiceKey>| {
-        field::present::<ServiceKey>(s.clone(), "service").ok()
+        field::required::<ServiceKey>(s.clone(), "service").ok()
     };
     match message.kind.as_ref()? {
-        Kind::Outbound(o) => service(&o.import.as_ref()?.service).map(Key::Outbound),
-        Kind::Inbound(i) => service(&i.service).map(Key::Inbound),
-        Kind::Peer(p) => ClusterName::parse(&p.name).ok().map(Key::Peer),
+        Kind::Outbound(o) => service(&o.import.as_ref()?.service).map(ConfigKey::Outbound),
+        Kind::Inbound(i) => service(&i.service).map(ConfigKey::Inbound),
+        Kind::Peer(p) => ClusterName::parse(&p.name).ok().map(ConfigKey::Peer),
     }
 }
 
-fn key(message: wire::ProxyItemKey) -> Result<Key, Invalid> {
+fn key(message: wire::ProxyItemKey) -> Result<ConfigKey, InvalidMessage> {
     use wire::proxy_item_key::Kind;
     match message.kind {
-        Some(Kind::Outbound(service)) => Ok(Key::Outbound(field::inner(service, "outbound")?)),
-        Some(Kind::Inbound(service)) => Ok(Key::Inbound(field::inner(service, "inbound")?)),
-        Some(Kind::Peer(name)) => Ok(Key::Peer(field::name(&name, "peer")?)),
-        None => Err(Invalid::new("kind", "is missing, or comes from a newer version")),
+        Some(Kind::Outbound(service)) => Ok(ConfigKey::Outbound(field::inner(service, "outbound")?)),
+        Some(Kind::Inbound(service)) => Ok(ConfigKey::Inbound(field::inner(service, "inbound")?)),
+        Some(Kind::Peer(name)) => Ok(ConfigKey::Peer(field::name(&name, "peer")?)),
+        None => Err(InvalidMessage::new("kind", "is missing, or comes from a newer version")),
     }
 }
 
-fn item(message: wire::ProxyItem) -> Result<(Key, Item), Invalid> {
+fn item(message: wire::ProxyItem) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
     use wire::proxy_item::Kind;
     match message.kind {
         Some(Kind::Outbound(o)) => outbound(o).map_err(|e| e.within("outbound")),
         Some(Kind::Inbound(i)) => inbound(i).map_err(|e| e.within("inbound")),
         Some(Kind::Peer(p)) => peer(p).map_err(|e| e.within("peer")),
-        None => Err(Invalid::new("kind", "is missing, or comes from a newer version")),
+        None => Err(InvalidMessage::new("kind", "is missing, or comes from a newer version")),
     }
 }
 
-fn outbound(message: wire::Outbound) -> Result<(Key, Item), Invalid> {
-    let import: Import = field::present(message.import, "import")?;
+fn outbound(message: wire::Outbound) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
+    let import: Import = field::required(message.import, "import")?;
     let addresses =
         message.addresses.iter().map(|a| field::address(a, "addresses")).collect::<Result<Vec<_>, _>>()?;
     // An older agent omits the field. An unknown value from a newer agent must not fail connections.
-    let traffic = Traffic::from_number(message.traffic, "traffic").unwrap_or_default();
-    let doors = doors(&import.service, message.gateway_ports)?;
-    let key = Key::Outbound(import.service.clone());
-    Ok((key, Item::Outbound(OutboundItem { import, addresses, traffic, doors })))
+    let traffic = TrafficPolicy::from_number(message.traffic, "traffic").unwrap_or_default();
+    let doors = gateway_ports(&import.service, message.gateway_ports)?;
+    let key = ConfigKey::Outbound(import.service.clone());
+    Ok((key, ConfigItem::Outbound(OutboundItem { import, addresses, traffic, gateway_ports: doors })))
 }
 
-fn doors(
+fn gateway_ports(
     service: &ServiceKey,
     messages: Vec<wire::GatewayPort>,
-) -> Result<BTreeMap<u16, Arc<Door>>, Invalid> {
-    let mut doors = BTreeMap::new();
+) -> Result<BTreeMap<u16, Arc<GatewayPortTarget>>, InvalidMessage> {
+    let mut gateway_ports = BTreeMap::new();
     for wire::GatewayPort { port, listen, endpoint } in messages {
         let listen = field::port(listen, "gateway_ports.listen")?;
         let endpoint = Some(endpoint).filter(|e| !e.is_empty());
-        let door = Door {
+        let gateway_port = GatewayPortTarget {
             service: service.clone(),
             port: field::port(port, "gateway_ports.port")?,
             endpoint: field::optional_name(endpoint.as_deref(), "gateway_ports.endpoint")?,
         };
-        if doors.insert(listen, Arc::new(door)).is_some() {
-            return Err(Invalid::new("gateway_ports", format!("lists port {listen} twice")));
+        if gateway_ports.insert(listen, Arc::new(gateway_port)).is_some() {
+            return Err(InvalidMessage::new("gateway_ports", format!("lists port {listen} twice")));
         }
     }
-    Ok(doors)
+    Ok(gateway_ports)
 }
 
 /// Parses origins. An address with an invalid workload is deleted, so that its callers are not taken for the previous owner.
-fn origins(message: wire::Origins) -> Told {
+fn origins(message: wire::Origins) -> OriginsUpdate {
     let address = |bytes: &[u8]| field::address(bytes, "origins.address").map(|ip| ip.to_canonical());
-    let mut told = Told { watched: message.watched, ..Told::default() };
-    told.deletes = message.deletes.iter().filter_map(|bytes| address(bytes).ok()).collect();
+    let mut update = OriginsUpdate { watched: message.watched, ..OriginsUpdate::default() };
+    update.deletes = message.deletes.iter().filter_map(|bytes| address(bytes).ok()).collect();
     for origin in message.upserts {
         let Ok(address) = address(&origin.address) else {
             tracing::warn!("the agent sent an invalid origin address");
             continue;
         };
         match origin.workload.map(workload).transpose() {
-            Ok(workload) => told.upserts.push((address, workload)),
+            Ok(workload) => update.upserts.push((address, workload)),
             Err(error) => {
                 tracing::warn!(%address, %error, "the agent sent an invalid workload");
-                told.deletes.push(address);
+                update.deletes.push(address);
             }
         }
     }
-    told
+    update
 }
 
-fn workload(message: wire::Workload) -> Result<Workload, Invalid> {
-    Ok(Workload {
+fn workload(message: wire::Workload) -> Result<SourceWorkload, InvalidMessage> {
+    Ok(SourceWorkload {
         namespace: field::name(&message.namespace, "workload.namespace")?,
         account: field::name(&message.service_account, "workload.service_account")?,
     })
 }
 
-fn inbound(message: wire::Inbound) -> Result<(Key, Item), Invalid> {
-    let service: ServiceKey = field::present(message.service, "service")?;
+fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
+    let service: ServiceKey = field::required(message.service, "service")?;
     let access = message.access.into_iter().map(policy).collect::<Result<Vec<_>, _>>()?;
     let mut ports = BTreeMap::new();
     for port in message.ports {
         let number = field::port(port.port, "ports.port")?;
         let targets = port.targets.into_iter().map(|t| target(t, &access)).collect::<Result<Vec<_>, _>>()?;
         if ports.insert(number, targets).is_some() {
-            return Err(Invalid::new("ports", format!("lists port {number} twice")));
+            return Err(InvalidMessage::new("ports", format!("lists port {number} twice")));
         }
     }
     let importers = field::names(&message.importers, "importers")?;
-    let carries = if message.without_sessions { Carries::Single } else { Carries::Sessions };
-    let item = InboundItem { service: service.clone(), ports, importers, carries };
-    Ok((Key::Inbound(service), Item::Inbound(item)))
+    let multiplex_mode =
+        if message.without_sessions { MultiplexMode::Dedicated } else { MultiplexMode::Sessions };
+    let item = InboundItem { service: service.clone(), ports, importers, multiplex_mode };
+    Ok((ConfigKey::Inbound(service), ConfigItem::Inbound(item)))
 }
 
 /// Parses a policy. An unknown mode rejects the whole service, since dropping only the policy would allow every caller.
-fn policy(message: wire::AccessPolicy) -> Result<Arc<Policy>, Invalid> {
+fn policy(message: wire::AccessPolicy) -> Result<Arc<AccessPolicy>, InvalidMessage> {
     let mode = match wire::AccessMode::try_from(message.mode) {
-        Ok(wire::AccessMode::Enforce) => Mode::Enforce,
-        Ok(wire::AccessMode::Audit) => Mode::Audit,
+        Ok(wire::AccessMode::Enforce) => PolicyMode::Enforce,
+        Ok(wire::AccessMode::Audit) => PolicyMode::Audit,
         Ok(wire::AccessMode::Unspecified) | Err(_) => {
             let rule = format!("is not known to this proxy: upgrade the proxy (policy {})", message.name);
-            return Err(Invalid::new("access.mode", rule));
+            return Err(InvalidMessage::new("access.mode", rule));
         }
     };
     let rule = |rule: wire::AccessRule| {
         let wire::AccessRule { identities, clusters, namespaces, ports } = rule;
-        Rule { identities, clusters, namespaces, ports }
+        AccessRule { identities, clusters, namespaces, ports }
     };
-    Ok(Arc::new(Policy { name: message.name, mode, rules: message.rules.into_iter().map(rule).collect() }))
+    Ok(Arc::new(AccessPolicy {
+        name: message.name,
+        mode,
+        rules: message.rules.into_iter().map(rule).collect(),
+    }))
 }
 
-fn target(message: wire::InboundTarget, policies: &[Arc<Policy>]) -> Result<TargetItem, Invalid> {
+fn target(
+    message: wire::InboundTarget,
+    policies: &[Arc<AccessPolicy>],
+) -> Result<TargetItem, InvalidMessage> {
     let policy = |at: &u32| {
         let policy = usize::try_from(*at).ok().and_then(|at| policies.get(at));
-        policy.cloned().ok_or_else(|| Invalid::new("targets.access", format!("names no policy: {at}")))
+        policy.cloned().ok_or_else(|| InvalidMessage::new("targets.access", format!("names no policy: {at}")))
     };
     Ok(TargetItem {
         access: message.access.iter().map(policy).collect::<Result<_, _>>()?,
@@ -323,7 +331,7 @@ fn target(message: wire::InboundTarget, policies: &[Arc<Policy>]) -> Result<Targ
     })
 }
 
-fn peer(message: wire::TrustedPeer) -> Result<(Key, Item), Invalid> {
+fn peer(message: wire::TrustedPeer) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
     let name: ClusterName = field::name(&message.name, "name")?;
     let peer = PeerItem {
         name: name.clone(),
@@ -335,9 +343,9 @@ fn peer(message: wire::TrustedPeer) -> Result<(Key, Item), Invalid> {
         own: message.own,
     };
     if peer.bundle.as_ref().is_some_and(|b| b.trust_domain != peer.trust_domain) {
-        return Err(Invalid::new("bundle.trust_domain", "is not the peer's own trust domain"));
+        return Err(InvalidMessage::new("bundle.trust_domain", "is not the peer's own trust domain"));
     }
-    Ok((Key::Peer(name), Item::Peer(peer)))
+    Ok((ConfigKey::Peer(name), ConfigItem::Peer(peer)))
 }
 
 #[cfg(test)]
@@ -365,17 +373,18 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_is_not_understood_takes_its_service_out_of_use() {
+    fn unknown_policy_rejects_its_service() {
         let parse = |mode, access| {
             let revision = Some(Default::default());
             let upserts = vec![guarded(mode, access)];
-            let change = Change::parse(wire::ProxyDelta { revision, upserts, ..Default::default() }).unwrap();
-            let refused = change.refused.into_iter().map(|(key, invalid)| (key, invalid.to_string()));
+            let change =
+                ConfigDelta::parse(wire::ProxyDelta { revision, upserts, ..Default::default() }).unwrap();
+            let refused = change.rejected.into_iter().map(|(key, invalid)| (key, invalid.to_string()));
             (change.upserts.len(), refused.collect::<Vec<_>>())
         };
         let enforce = wire::AccessMode::Enforce.into();
         assert_eq!(parse(enforce, 0), (1, vec![]));
-        let key = || Some(Key::Inbound(ServiceKey::parse("shop/cart").unwrap()));
+        let key = || Some(ConfigKey::Inbound(ServiceKey::parse("shop/cart").unwrap()));
         let unknown = "upserts[0].inbound.access.mode: is not known to this proxy: upgrade the proxy (policy \
                        shop/callers)";
         for mode in [0, 99] {
@@ -386,17 +395,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_use_is_told_until_something_else_is_said_of_it() {
-        let key = |name: &str| Key::Outbound(ServiceKey::parse(name).unwrap());
-        let refusal = |name: &str| (Some(key(name)), Invalid::new("ports", "are bad"));
-        let mut refused = Refused::default();
-        refused.follow(&Change { refused: vec![refusal("shop/a"), refusal("shop/b")], ..Change::default() });
+    fn rejected_item_is_reported_until_replaced() {
+        let key = |name: &str| ConfigKey::Outbound(ServiceKey::parse(name).unwrap());
+        let refusal = |name: &str| (Some(key(name)), InvalidMessage::new("ports", "are bad"));
+        let mut refused = RejectedItems::default();
+        refused.update(&ConfigDelta {
+            rejected: vec![refusal("shop/a"), refusal("shop/b")],
+            ..ConfigDelta::default()
+        });
         assert_eq!(refused.error(), "ports: are bad; ports: are bad");
-        refused.follow(&Change::default());
+        refused.update(&ConfigDelta::default());
         assert_eq!(refused.error(), "ports: are bad; ports: are bad", "a mere revision changes nothing");
-        refused.follow(&Change { deletes: vec![key("shop/a")], ..Change::default() });
+        refused.update(&ConfigDelta { deletes: vec![key("shop/a")], ..ConfigDelta::default() });
         assert_eq!(refused.error(), "ports: are bad");
-        refused.follow(&Change { full: true, ..Change::default() });
+        refused.update(&ConfigDelta { full: true, ..ConfigDelta::default() });
         assert_eq!(refused.error(), "");
     }
 }

@@ -3,24 +3,24 @@
 //! One file: the SHA-256 of the rest, then two length-delimited messages, the welcome and a full delta. A damaged file is
 //! logged and ignored; it is never used in part.
 
-use super::items::Key;
+use super::items::ConfigKey;
 use prost::Message;
 use sealane_proto::agent::v1::{ProxyDelta, ProxyItem, ProxyWelcome};
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "config.bin";
-const MAX_FILE: u64 = 256 * 1024 * 1024;
+const SAVED_CONFIG_FILE: &str = "config.bin";
+const MAX_FILE_SIZE: u64 = 256 * 1024 * 1024;
 
 /// Reads and writes the saved configuration file.
 #[derive(Debug, Clone)]
-pub(crate) struct Store(PathBuf);
+pub(crate) struct ConfigStore(PathBuf);
 
-impl Store {
+impl ConfigStore {
     /// Creates a store in an existing directory.
     pub(crate) fn new(directory: &Path) -> Self {
-        Store(directory.join(FILE))
+        ConfigStore(directory.join(SAVED_CONFIG_FILE))
     }
 
     /// Loads the saved configuration, if it is intact.
@@ -28,7 +28,7 @@ impl Store {
         if !self.0.exists() {
             return None;
         }
-        let bytes = file::read_private(&self.0, MAX_FILE)
+        let bytes = file::read_private(&self.0, MAX_FILE_SIZE)
             .inspect_err(|error| tracing::warn!(%error, "cannot read the saved configuration"))
             .ok()?;
         let loaded = decode(&bytes);
@@ -40,7 +40,7 @@ impl Store {
 
     /// Saves the configuration. It blocks on fsync, so do not call it on a runtime worker.
     pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) {
-        if let Err(error) = file::write(&self.0, &encode(welcome, delta), Access::Private) {
+        if let Err(error) = file::write(&self.0, &encode(welcome, delta), FileAccess::Private) {
             tracing::warn!(%error, "cannot save the configuration");
         }
     }
@@ -50,7 +50,7 @@ impl Store {
 pub(crate) fn full(
     version: u64,
     revision: sealane_core::time::Revision,
-    items: &BTreeMap<Key, ProxyItem>,
+    items: &BTreeMap<ConfigKey, ProxyItem>,
 ) -> ProxyDelta {
     use sealane_proto::convert::Wire;
     ProxyDelta {
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_saved_is_loaded_and_damage_is_noticed() {
+    fn saved_config_round_trips_and_damage_is_detected() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::new(directory.path());
+        let store = ConfigStore::new(directory.path());
         assert_eq!(store.load(), None);
         let welcome = ProxyWelcome { cluster: "west".into(), ..ProxyWelcome::default() };
         let delta = full(7, sealane_core::time::Revision { generation: 1, index: 9 }, &BTreeMap::new());

@@ -3,20 +3,20 @@
 //!
 //! Expensive values (TLS configurations, names) are built once per change, not per connection.
 
-use crate::authz::peer::Peer;
-use crate::authz::policy::{Mtls, Policy};
-use crate::balance::{Health, Strangers};
-use crate::config::app_protocol::Speaks;
-use crate::config::workload_index::Origins;
-use crate::session::pool::Shelf;
-use crate::tls::server::{Admission, Carries};
+use crate::authz::peer::PeerCluster;
+use crate::authz::policy::{AccessPolicy, MtlsMode};
+use crate::balance::{EndpointHealth, PreauthLimiter};
+use crate::config::app_protocol::AppProtocol;
+use crate::config::workload_index::OriginTable;
+use crate::session::pool::SessionPool;
+use crate::tls::server::{CallerVerifier, MultiplexMode};
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
-use sealane_core::model::service::{SessionAffinity, Tier, Turn};
+use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
-use sealane_core::net::sni::{ServerName, Target};
+use sealane_core::net::sni::{ServerName, SniTarget};
 use sealane_core::time::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 /// The agent's configuration, prepared for use. Its maps share structure with the previous snapshot, so a change costs only
 /// what changed.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct ConfigSnapshot {
     /// The agent's config version.
     pub(crate) version: u64,
     /// The revision of the view that it was built from.
@@ -39,26 +39,26 @@ pub(crate) struct Snapshot {
     /// Whether it is a Kubernetes cluster, whose nodes are shared by many pods.
     pub(crate) on_kubernetes: bool,
     /// The imported services.
-    pub(crate) outbound: OrdMap<ServiceKey, Arc<Outbound>>,
+    pub(crate) outbound: OrdMap<ServiceKey, Arc<OutboundConfig>>,
     /// The services that we serve.
-    pub(crate) inbound: OrdMap<ServiceKey, Arc<Inbound>>,
+    pub(crate) inbound: OrdMap<ServiceKey, Arc<InboundConfig>>,
     /// The peer clusters.
-    pub(crate) peers: OrdMap<ClusterName, Arc<Peer>>,
+    pub(crate) peers: OrdMap<ClusterName, Arc<PeerCluster>>,
     /// The TLS configuration for probes. It accepts any known cluster.
     pub(crate) probe_tls: Option<Arc<rustls::ServerConfig>>,
     /// The imported services, keyed by their addresses and ports.
     pub(crate) by_socket: OrdMap<SocketAddr, ServiceKey>,
     /// The gateway ports for pods without a proxy, by listen port.
-    pub(crate) doors: OrdMap<u16, Arc<Door>>,
+    pub(crate) gateway_ports: OrdMap<u16, Arc<GatewayPortTarget>>,
     /// How our own pod treats plaintext callers.
-    pub(crate) mtls: Mtls,
+    pub(crate) mtls: MtlsMode,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
 }
 
 /// The target of a gateway port, on which a gateway listens for pods without a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Door {
+pub(crate) struct GatewayPortTarget {
     /// The imported service.
     pub(crate) service: ServiceKey,
     /// The service port.
@@ -69,7 +69,7 @@ pub(crate) struct Door {
 
 /// The outbound configuration of an imported service.
 #[derive(Debug)]
-pub(crate) struct Outbound {
+pub(crate) struct OutboundConfig {
     /// The imported service.
     pub(crate) service: ServiceKey,
     /// The import's virtual IP addresses.
@@ -79,45 +79,45 @@ pub(crate) struct Outbound {
     /// The session affinity.
     pub(crate) affinity: SessionAffinity,
     /// The import's gateway ports, by listen port.
-    pub(crate) doors: BTreeMap<u16, Arc<Door>>,
+    pub(crate) gateway_ports: BTreeMap<u16, Arc<GatewayPortTarget>>,
 }
 
 /// A port of an import.
 #[derive(Debug)]
 pub(crate) struct OutboundPort {
     /// The application protocol.
-    pub(crate) speaks: Speaks,
+    pub(crate) protocol: AppProtocol,
     /// The candidates, ordered by priority.
-    pub(crate) choices: Vec<Arc<Choice>>,
+    pub(crate) choices: Vec<Arc<UpstreamChoice>>,
     /// For each endpoint with its own gateway port, the choices that reach only that endpoint.
-    pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<Choice>>>,
+    pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
 }
 
 /// One possible upstream for connections to an import.
 #[derive(Debug)]
-pub(crate) struct Choice {
+pub(crate) struct UpstreamChoice {
     /// The cluster that the candidate belongs to.
     pub(crate) cluster: ClusterName,
     /// The candidate's tier.
     pub(crate) tier: Tier,
     /// The priority; lower values are used first.
-    pub(crate) turn: Turn,
+    pub(crate) priority: FailoverPriority,
     /// The weight within its priority, in units of [`ENDPOINT_SHARE`]. Every endpoint has the same total, however many
     /// routes reach it.
     pub(crate) share: u32,
     /// The route to the candidate: direct or through a gateway.
-    pub(crate) via: Via,
+    pub(crate) via: UpstreamRoute,
     /// The candidate's dial configuration, or the reason why it cannot be dialled.
-    pub(crate) dial: Result<Dial, Unusable>,
+    pub(crate) dial: Result<DialConfig, UndialableReason>,
     /// The outlier detection state.
-    pub(crate) health: Arc<Health>,
+    pub(crate) health: Arc<EndpointHealth>,
     /// The hash for ClientIP affinity, which is the same in every proxy.
-    pub(crate) mark: u64,
+    pub(crate) affinity_hash: u64,
 }
 
 /// How an upstream is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Via {
+pub(crate) enum UpstreamRoute {
     /// The endpoint's own inbound proxy.
     Direct(EndpointId),
     /// A gateway of its cluster, which picks the endpoint.
@@ -132,11 +132,11 @@ pub(crate) enum Via {
 
 /// The settings for dialling an upstream.
 #[derive(Debug)]
-pub(crate) struct Dial {
+pub(crate) struct DialConfig {
     /// The address to dial.
     pub(crate) address: GatewayAddress,
     /// The target to name in the SNI.
-    pub(crate) target: Target,
+    pub(crate) target: SniTarget,
     /// The same target as a rustls server name.
     pub(crate) server_name: rustls::pki_types::ServerName<'static>,
     /// The server identities that are accepted.
@@ -144,14 +144,14 @@ pub(crate) struct Dial {
     /// The TLS configuration, which accepts only those identities under their cluster's roots.
     pub(crate) tls: Arc<rustls::ClientConfig>,
     /// Cancelled when the cluster is removed.
-    pub(crate) gone: CancellationToken,
+    pub(crate) cluster_removed: CancellationToken,
     /// The session pool of this upstream.
-    pub(crate) shelf: Arc<Shelf>,
+    pub(crate) pool: Arc<SessionPool>,
 }
 
 /// Why a candidate can not be dialled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unusable {
+pub(crate) enum UndialableReason {
     /// Its cluster is not in the configuration.
     #[error("its cluster is not among the trusted peers")]
     UnknownCluster,
@@ -166,29 +166,29 @@ pub(crate) enum Unusable {
     NoProxy,
     /// The server name is too long for a ClientHello.
     #[error("its name is too long for a TLS server name")]
-    Name,
+    NameTooLong,
 }
 
 /// A service for which we accept connections.
 #[derive(Debug)]
-pub(crate) struct Inbound {
+pub(crate) struct InboundConfig {
     /// The exported service.
     pub(crate) service: ServiceKey,
     /// The clusters whose workloads may call it.
     pub(crate) importers: BTreeSet<ClusterName>,
     /// The backends of each Service port.
-    pub(crate) ports: BTreeMap<u16, Vec<Arc<Place>>>,
+    pub(crate) ports: BTreeMap<u16, Vec<Arc<Backend>>>,
     /// Authorizes exactly the importers.
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) verifier: Arc<CallerVerifier>,
     /// The TLS configuration with that check, for backends without access policies.
     pub(crate) tls: Arc<rustls::ServerConfig>,
     /// Whether callers may use sessions.
-    pub(crate) carries: Carries,
+    pub(crate) multiplex_mode: MultiplexMode,
 }
 
 /// An endpoint of our own cluster that serves an inbound service.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Backend {
     /// The backend's endpoint id.
     pub(crate) endpoint: EndpointId,
     /// The backend's IP address.
@@ -200,21 +200,21 @@ pub(crate) struct Place {
     /// Whether it accepts new connections.
     pub(crate) ready: bool,
     /// The access policies that apply to the backend.
-    pub(crate) access: Vec<Arc<Policy>>,
+    pub(crate) access: Vec<Arc<AccessPolicy>>,
     /// The number of open connections from this proxy.
     pub(crate) load: Arc<AtomicU32>,
     /// The outlier detection state.
-    pub(crate) health: Arc<Health>,
+    pub(crate) health: Arc<EndpointHealth>,
     /// Limits connections to its application for unauthenticated callers.
-    pub(crate) strangers: Arc<Strangers>,
+    pub(crate) preauth: Arc<PreauthLimiter>,
 }
 
 /// The weight of one endpoint. It is divisible by each possible number of gateways that terminate for it.
-pub(crate) const SHARE: u32 = 120;
+pub(crate) const ENDPOINT_SHARE: u32 = 120;
 
 /// The weight of a choice that stands for `part` in `of` of these endpoints.
 pub(crate) fn share(endpoints: u32, part: u32, of: u32) -> u32 {
-    let share = u128::from(endpoints) * u128::from(SHARE) * u128::from(part) / u128::from(of.max(1));
+    let share = u128::from(endpoints) * u128::from(ENDPOINT_SHARE) * u128::from(part) / u128::from(of.max(1));
     match (endpoints, part) {
         (0, _) | (_, 0) => 0,
         // At least 1, since a choice with weight 0 is never tried.
@@ -222,14 +222,14 @@ pub(crate) fn share(endpoints: u32, part: u32, of: u32) -> u32 {
     }
 }
 
-impl Choice {
+impl UpstreamChoice {
     /// The number of endpoints that the candidate represents, rounded up.
     pub(crate) fn weight(&self) -> u32 {
-        self.share.div_ceil(SHARE)
+        self.share.div_ceil(ENDPOINT_SHARE)
     }
 }
 
-impl Place {
+impl Backend {
     /// The application's address.
     pub(crate) fn application(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.app_port)
@@ -241,40 +241,42 @@ impl Place {
     }
 }
 
-impl Via {
+impl UpstreamRoute {
     /// The label for the config dump.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
-            Via::Direct(_) => "direct",
-            Via::Gateway => "gateway",
-            Via::GatewayItself => "gateway-itself",
-            Via::GatewayFor(_) => "gateway-for-endpoint",
-            Via::GatewayTo(_) => "gateway-to-endpoint",
+            UpstreamRoute::Direct(_) => "direct",
+            UpstreamRoute::Gateway => "gateway",
+            UpstreamRoute::GatewayItself => "gateway-itself",
+            UpstreamRoute::GatewayFor(_) => "gateway-for-endpoint",
+            UpstreamRoute::GatewayTo(_) => "gateway-to-endpoint",
         }
     }
 
     /// The endpoint, if the route is to a specific one.
     pub(crate) fn endpoint(&self) -> Option<&EndpointId> {
         match self {
-            Via::Direct(endpoint) | Via::GatewayFor(endpoint) | Via::GatewayTo(endpoint) => Some(endpoint),
-            Via::Gateway | Via::GatewayItself => None,
+            UpstreamRoute::Direct(endpoint)
+            | UpstreamRoute::GatewayFor(endpoint)
+            | UpstreamRoute::GatewayTo(endpoint) => Some(endpoint),
+            UpstreamRoute::Gateway | UpstreamRoute::GatewayItself => None,
         }
     }
 }
 
-impl fmt::Display for Via {
+impl fmt::Display for UpstreamRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Via::Direct(endpoint) => write!(f, "direct {endpoint}"),
-            Via::Gateway => f.write_str("gateway"),
-            Via::GatewayItself => f.write_str("gateway itself"),
-            Via::GatewayFor(endpoint) => write!(f, "gateway for {endpoint}"),
-            Via::GatewayTo(endpoint) => write!(f, "gateway to {endpoint}"),
+            UpstreamRoute::Direct(endpoint) => write!(f, "direct {endpoint}"),
+            UpstreamRoute::Gateway => f.write_str("gateway"),
+            UpstreamRoute::GatewayItself => f.write_str("gateway itself"),
+            UpstreamRoute::GatewayFor(endpoint) => write!(f, "gateway for {endpoint}"),
+            UpstreamRoute::GatewayTo(endpoint) => write!(f, "gateway to {endpoint}"),
         }
     }
 }
 
-impl Outbound {
+impl OutboundConfig {
     /// Every combination of the import's addresses and ports.
     pub(crate) fn sockets(&self) -> BTreeSet<SocketAddr> {
         let ports = || self.ports.keys().copied();
@@ -282,14 +284,14 @@ impl Outbound {
     }
 }
 
-impl Snapshot {
+impl ConfigSnapshot {
     /// Whether a configuration has been received.
     pub(crate) fn configured(&self) -> bool {
         self.cluster.is_some()
     }
 
     /// The import that an address and port belong to.
-    pub(crate) fn import_at(&self, address: SocketAddr) -> Option<&Arc<Outbound>> {
+    pub(crate) fn import_at(&self, address: SocketAddr) -> Option<&Arc<OutboundConfig>> {
         self.outbound.get(self.by_socket.get(&address)?)
     }
 }
@@ -300,39 +302,39 @@ pub(crate) fn tls_name(name: &ServerName) -> Option<rustls::pki_types::ServerNam
 }
 
 /// The trust domain's gateway identity.
-pub(crate) fn gateway_identity(peer: &Peer) -> SpiffeId {
+pub(crate) fn gateway_identity(peer: &PeerCluster) -> SpiffeId {
     SpiffeId::gateway(&peer.trust_domain)
 }
 
 /// The active snapshot, and notifications of its changes.
 #[derive(Debug)]
-pub(crate) struct Current {
-    snapshot: ArcSwap<Snapshot>,
+pub(crate) struct SharedConfig {
+    snapshot: ArcSwap<ConfigSnapshot>,
     version: watch::Sender<u64>,
     /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
-    pub(crate) origins: Origins,
+    pub(crate) origins: OriginTable,
     /// The bind status of the gateway ports.
-    pub(crate) doors: watch::Sender<Opened>,
+    pub(crate) gateway_port_status: watch::Sender<GatewayPortStatus>,
 }
 
-impl Current {
+impl SharedConfig {
     /// Creates an empty configuration.
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Current {
-            snapshot: ArcSwap::from_pointee(Snapshot::default()),
+        Arc::new(SharedConfig {
+            snapshot: ArcSwap::from_pointee(ConfigSnapshot::default()),
             version: watch::Sender::new(0),
-            origins: Origins::default(),
-            doors: watch::Sender::new(Opened::default()),
+            origins: OriginTable::default(),
+            gateway_port_status: watch::Sender::new(GatewayPortStatus::default()),
         })
     }
 
     /// The active snapshot.
-    pub(crate) fn load(&self) -> Arc<Snapshot> {
+    pub(crate) fn load(&self) -> Arc<ConfigSnapshot> {
         self.snapshot.load_full()
     }
 
     /// Replaces the snapshot. Open connections keep the old one.
-    pub(crate) fn store(&self, snapshot: Snapshot) {
+    pub(crate) fn store(&self, snapshot: ConfigSnapshot) {
         self.snapshot.store(Arc::new(snapshot));
         self.version.send_modify(|n| *n += 1);
     }
@@ -345,11 +347,11 @@ impl Current {
 
 /// The bind status of the gateway ports, for the agent and for `/readyz`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Opened {
+pub(crate) struct GatewayPortStatus {
     /// Whether some port of the first configuration has never been bound.
-    pub(crate) is_awaited: bool,
+    pub(crate) is_pending: bool,
     /// The ports that cannot be bound, and why; empty if all are bound.
-    pub(crate) trouble: String,
+    pub(crate) error: String,
 }
 
 /// One port of an imported service.

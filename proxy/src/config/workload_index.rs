@@ -18,25 +18,25 @@ use tokio_util::sync::CancellationToken;
 
 /// How long the mapping is trusted while the agent does not watch the pods. Long enough for an agent restart, and shorter
 /// than a cluster usually takes to reuse a pod's address.
-const BELIEVED: Duration = Duration::from_secs(60);
+const STALE_ORIGIN_TTL: Duration = Duration::from_secs(60);
 
 /// A namespace and a ServiceAccount in it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Workload {
+pub(crate) struct SourceWorkload {
     /// The workload's namespace.
     pub(crate) namespace: Namespace,
     /// The workload's ServiceAccount.
     pub(crate) account: ServiceAccount,
 }
 
-impl Workload {
+impl SourceWorkload {
     /// Whether `id` is a gateway's delegated identity for this workload.
-    pub(crate) fn is_called_for_by(&self, id: &SpiffeId, domain: &TrustDomain) -> bool {
+    pub(crate) fn matches_delegated_id(&self, id: &SpiffeId, domain: &TrustDomain) -> bool {
         *id == SpiffeId::gateway_for(domain, &self.namespace, &self.account)
     }
 }
 
-impl fmt::Display for Workload {
+impl fmt::Display for SourceWorkload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.account)
     }
@@ -44,27 +44,27 @@ impl fmt::Display for Workload {
 
 /// The owner of a source address.
 #[derive(Debug)]
-pub(crate) struct Origin {
+pub(crate) struct AddressOwner {
     /// The workload; `None` for an agent, which only checks that the port is open.
-    pub(crate) workload: Option<Workload>,
+    pub(crate) workload: Option<SourceWorkload>,
     /// Cancelled when the address is released or reassigned to another workload.
-    pub(crate) over: CancellationToken,
+    pub(crate) revoked: CancellationToken,
 }
 
 /// The address changes in a delta.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct OriginsUpdate {
     /// Whether the agent currently watches the pods.
     pub(crate) watched: bool,
     /// Addresses with their workloads.
-    pub(crate) upserts: Vec<(IpAddr, Option<Workload>)>,
+    pub(crate) upserts: Vec<(IpAddr, Option<SourceWorkload>)>,
     /// Addresses that were released.
     pub(crate) deletes: Vec<IpAddr>,
 }
 
 /// Why a source address has no known owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Stranger {
+pub(crate) enum UnknownSource {
     /// The address belongs to no pod.
     #[error(
         "its address belongs to no pod: it runs on the host network, or its source address was translated (NAT)"
@@ -75,7 +75,7 @@ pub(crate) enum Stranger {
         "its address belonged to a pod that is gone, and the agent does not know the new owner yet: a new \
          pod can call within seconds"
     )]
-    Former,
+    PodGone,
     /// The agent has not watched the pods for too long.
     #[error(
         "the agent has not reported the pods for a minute: check that it runs and reaches its API server"
@@ -84,106 +84,109 @@ pub(crate) enum Stranger {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Known {
-    told: OrdMap<IpAddr, Arc<Origin>>,
+struct OriginMap {
+    current: OrdMap<IpAddr, Arc<AddressOwner>>,
     /// Entries from before the last full delta that it did not repeat. An agent that does not watch the pods yet cannot
     /// delete them.
-    former: OrdMap<IpAddr, Arc<Origin>>,
+    previous: OrdMap<IpAddr, Arc<AddressOwner>>,
     /// When each address lost its pod. Entries are kept for `STALE_ORIGIN_TTL`.
-    left: OrdMap<IpAddr, Instant>,
+    removed_at: OrdMap<IpAddr, Instant>,
     /// When the agent stopped watching the pods.
-    unwatched: Option<Instant>,
+    unwatched_since: Option<Instant>,
 }
 
-impl Known {
-    fn apply(&mut self, told: Told, full: bool, now: Instant) {
+impl OriginMap {
+    fn apply(&mut self, update: OriginsUpdate, full: bool, now: Instant) {
         if full {
             // For an address in both maps, the newer entry wins.
-            self.former = std::mem::take(&mut self.told).union(std::mem::take(&mut self.former));
+            self.previous = std::mem::take(&mut self.current).union(std::mem::take(&mut self.previous));
         }
-        let is_past = |at: &Instant| now.saturating_duration_since(*at) > BELIEVED;
-        let past: Vec<IpAddr> = self.left.iter().filter(|&(_, at)| is_past(at)).map(|(a, _)| *a).collect();
+        let is_past = |at: &Instant| now.saturating_duration_since(*at) > STALE_ORIGIN_TTL;
+        let past: Vec<IpAddr> =
+            self.removed_at.iter().filter(|&(_, at)| is_past(at)).map(|(a, _)| *a).collect();
         for address in &past {
-            self.left.remove(address);
+            self.removed_at.remove(address);
         }
-        for address in &told.deletes {
+        for address in &update.deletes {
             if let Some(origin) = self.take(address) {
-                origin.over.cancel();
-                self.left.insert(*address, now);
+                origin.revoked.cancel();
+                self.removed_at.insert(*address, now);
             }
         }
-        for (address, workload) in told.upserts {
-            self.left.remove(&address);
+        for (address, workload) in update.upserts {
+            self.removed_at.remove(&address);
             let origin = match self.take(&address) {
                 Some(origin) if origin.workload == workload => origin,
-                former => {
-                    former.into_iter().for_each(|origin| origin.over.cancel());
-                    Arc::new(Origin { workload, over: CancellationToken::new() })
+                previous => {
+                    previous.into_iter().for_each(|origin| origin.revoked.cancel());
+                    Arc::new(AddressOwner { workload, revoked: CancellationToken::new() })
                 }
             };
-            self.told.insert(address, origin);
+            self.current.insert(address, origin);
         }
-        if told.watched {
-            std::mem::take(&mut self.former).values().for_each(|origin| origin.over.cancel());
-            self.unwatched = None;
+        if update.watched {
+            std::mem::take(&mut self.previous).values().for_each(|origin| origin.revoked.cancel());
+            self.unwatched_since = None;
         } else {
-            self.unwatched.get_or_insert(now);
+            self.unwatched_since.get_or_insert(now);
         }
     }
 
-    fn take(&mut self, address: &IpAddr) -> Option<Arc<Origin>> {
-        let former = self.former.remove(address);
-        self.told.remove(address).or(former)
+    fn take(&mut self, address: &IpAddr) -> Option<Arc<AddressOwner>> {
+        let previous = self.previous.remove(address);
+        self.current.remove(address).or(previous)
     }
 
-    fn whose(&self, address: IpAddr, now: Instant) -> Result<Arc<Origin>, Stranger> {
+    fn lookup(&self, address: IpAddr, now: Instant) -> Result<Arc<AddressOwner>, UnknownSource> {
         // A listener on `[::]` also gets IPv4 connections, with mapped addresses.
         let address = address.to_canonical();
-        if self.unwatched.is_some_and(|since| now.saturating_duration_since(since) > BELIEVED) {
-            return Err(Stranger::Unwatched);
+        if self.unwatched_since.is_some_and(|since| now.saturating_duration_since(since) > STALE_ORIGIN_TTL) {
+            return Err(UnknownSource::Unwatched);
         }
-        let origin = self.told.get(&address).or_else(|| self.former.get(&address)).cloned();
-        origin.ok_or_else(|| match self.left.get(&address) {
-            Some(since) if now.saturating_duration_since(*since) <= BELIEVED => Stranger::Former,
-            _ => Stranger::NoPod,
+        let origin = self.current.get(&address).or_else(|| self.previous.get(&address)).cloned();
+        origin.ok_or_else(|| match self.removed_at.get(&address) {
+            Some(since) if now.saturating_duration_since(*since) <= STALE_ORIGIN_TTL => {
+                UnknownSource::PodGone
+            }
+            _ => UnknownSource::NoPod,
         })
     }
 }
 
 /// The shared address mapping. One task updates it, and connections read it without a lock.
 #[derive(Debug, Default)]
-pub(crate) struct Origins {
-    known: ArcSwap<Known>,
+pub(crate) struct OriginTable {
+    map: ArcSwap<OriginMap>,
     /// Wakes lookups that wait for a change.
-    news: Notify,
+    changed: Notify,
 }
 
-impl Origins {
+impl OriginTable {
     /// Applies an update, and terminates connections from addresses whose owner changed.
-    pub(crate) fn apply(&self, told: Told, full: bool) {
-        let mut known = Known::clone(&self.known.load());
-        known.apply(told, full, Instant::now());
-        self.known.store(Arc::new(known));
-        self.news.notify_waiters();
+    pub(crate) fn apply(&self, update: OriginsUpdate, full: bool) {
+        let mut known = OriginMap::clone(&self.map.load());
+        known.apply(update, full, Instant::now());
+        self.map.store(Arc::new(known));
+        self.changed.notify_waiters();
     }
 
     /// Records that the stream from the agent was lost.
-    pub(crate) fn lost(&self) {
-        self.apply(Told::default(), false);
+    pub(crate) fn agent_disconnected(&self) {
+        self.apply(OriginsUpdate::default(), false);
     }
 
     /// Looks up the owner of an address.
     ///
     /// # Errors
     /// Fails if the address has no known owner.
-    pub(crate) fn whose(&self, address: IpAddr) -> Result<Arc<Origin>, Stranger> {
-        self.known.load().whose(address, Instant::now())
+    pub(crate) fn lookup(&self, address: IpAddr) -> Result<Arc<AddressOwner>, UnknownSource> {
+        self.map.load().lookup(address, Instant::now())
     }
 
     /// Any workload that has a pod now, preferably in this namespace.
-    pub(crate) fn example(&self, namespace: &Namespace) -> Option<Workload> {
-        let known = self.known.load();
-        let all = || known.told.values().filter_map(|origin| origin.workload.as_ref());
+    pub(crate) fn example(&self, namespace: &Namespace) -> Option<SourceWorkload> {
+        let known = self.map.load();
+        let all = || known.current.values().filter_map(|origin| origin.workload.as_ref());
         all().find(|workload| workload.namespace == *namespace).or_else(|| all().next()).cloned()
     }
 
@@ -192,22 +195,22 @@ impl Origins {
     ///
     /// # Errors
     /// Fails if the address has no known owner after the wait.
-    pub(crate) async fn whose_soon(
+    pub(crate) async fn lookup_or_wait(
         &self,
         address: IpAddr,
-        patience: Duration,
-    ) -> Result<Arc<Origin>, Stranger> {
+        max_wait: Duration,
+    ) -> Result<Arc<AddressOwner>, UnknownSource> {
         let known = async {
             loop {
                 // Subscribe before the lookup, so that no change is missed.
-                let news = self.news.notified();
-                match self.whose(address) {
-                    Err(Stranger::NoPod) => news.await,
+                let changed = self.changed.notified();
+                match self.lookup(address) {
+                    Err(UnknownSource::NoPod) => changed.await,
                     known => return known,
                 }
             }
         };
-        timeout(patience, known).await.unwrap_or(Err(Stranger::NoPod))
+        timeout(max_wait, known).await.unwrap_or(Err(UnknownSource::NoPod))
     }
 }
 
@@ -219,81 +222,84 @@ mod tests {
         IpAddr::from([10, 0, 0, last])
     }
 
-    fn workload(account: &str) -> Option<Workload> {
-        Some(Workload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
+    fn workload(account: &str) -> Option<SourceWorkload> {
+        Some(SourceWorkload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
     }
 
-    fn told(watched: bool, upserts: &[(u8, &str)], deletes: &[u8]) -> Told {
+    fn update(watched: bool, upserts: &[(u8, &str)], deletes: &[u8]) -> OriginsUpdate {
         let upserts = upserts.iter().map(|(last, account)| (ip(*last), workload(account))).collect();
-        Told { watched, upserts, deletes: deletes.iter().map(|last| ip(*last)).collect() }
+        OriginsUpdate { watched, upserts, deletes: deletes.iter().map(|last| ip(*last)).collect() }
     }
 
     /// The ServiceAccounts of the first five addresses.
-    fn accounts(known: &Known, now: Instant) -> Vec<Result<String, Stranger>> {
-        let account = |origin: Arc<Origin>| origin.workload.as_ref().unwrap().account.to_string();
-        (1..=5).map(|last| known.whose(ip(last), now).map(account)).collect()
+    fn accounts(known: &OriginMap, now: Instant) -> Vec<Result<String, UnknownSource>> {
+        let account = |origin: Arc<AddressOwner>| origin.workload.as_ref().unwrap().account.to_string();
+        (1..=5).map(|last| known.lookup(ip(last), now).map(account)).collect()
     }
 
     #[test]
-    fn connections_of_an_address_end_when_it_changes_hands_and_only_then() {
-        let (mut known, now) = (Known::default(), Instant::now());
-        known.apply(told(true, &[(1, "web"), (2, "web"), (3, "web"), (4, "web")], &[]), true, now);
-        let before: Vec<_> = (1..=4).map(|last| known.whose(ip(last), now).unwrap()).collect();
-        known.apply(told(true, &[(1, "web"), (2, "other")], &[3]), false, now);
-        let over = || before.iter().map(|origin| origin.over.is_cancelled()).collect::<Vec<_>>();
+    fn connections_end_only_when_their_address_changes_owner() {
+        let (mut known, now) = (OriginMap::default(), Instant::now());
+        known.apply(update(true, &[(1, "web"), (2, "web"), (3, "web"), (4, "web")], &[]), true, now);
+        let before: Vec<_> = (1..=4).map(|last| known.lookup(ip(last), now).unwrap()).collect();
+        known.apply(update(true, &[(1, "web"), (2, "other")], &[3]), false, now);
+        let over = || before.iter().map(|origin| origin.revoked.is_cancelled()).collect::<Vec<_>>();
         assert_eq!(over(), [false, true, true, false]);
         let named = |name: &str| Ok(name.to_owned());
-        let nobody = |why| [named("web"), named("other"), Err(why), named("web"), Err(Stranger::NoPod)];
-        assert_eq!(accounts(&known, now), nobody(Stranger::Former));
-        let later = now + BELIEVED + Duration::from_millis(1);
-        assert_eq!(accounts(&known, later), nobody(Stranger::NoPod), "that was long ago");
-        known.apply(told(true, &[(1, "web")], &[]), true, later);
-        assert!(known.left.is_empty());
+        let nobody = |why| [named("web"), named("other"), Err(why), named("web"), Err(UnknownSource::NoPod)];
+        assert_eq!(accounts(&known, now), nobody(UnknownSource::PodGone));
+        let later = now + STALE_ORIGIN_TTL + Duration::from_millis(1);
+        assert_eq!(accounts(&known, later), nobody(UnknownSource::NoPod), "that was long ago");
+        known.apply(update(true, &[(1, "web")], &[]), true, later);
+        assert!(known.removed_at.is_empty());
         assert_eq!(over(), [false, true, true, true], "a full delta names all");
         let mapped = "::ffff:10.0.0.1".parse().unwrap();
-        assert_eq!(known.whose(mapped, now).unwrap().workload, workload("web"));
+        assert_eq!(known.lookup(mapped, now).unwrap().workload, workload("web"));
     }
 
     #[test]
-    fn an_agent_that_sees_no_pods_takes_nothing_back_and_is_believed_for_a_minute() {
-        let (mut known, start) = (Known::default(), Instant::now());
-        known.apply(told(true, &[(1, "web"), (2, "web")], &[]), true, start);
+    fn agent_without_pod_watch_deletes_nothing_and_is_trusted_for_a_minute() {
+        let (mut known, start) = (OriginMap::default(), Instant::now());
+        known.apply(update(true, &[(1, "web"), (2, "web")], &[]), true, start);
         let later = start + Duration::from_secs(3600);
-        known.apply(Told::default(), false, later);
+        known.apply(OriginsUpdate::default(), false, later);
         // The agent restarts twice, and has seen one pod so far.
-        known.apply(told(false, &[], &[]), true, later + BELIEVED / 2);
-        known.apply(told(false, &[(1, "web")], &[]), true, later + BELIEVED);
+        known.apply(update(false, &[], &[]), true, later + STALE_ORIGIN_TTL / 2);
+        known.apply(update(false, &[(1, "web")], &[]), true, later + STALE_ORIGIN_TTL);
         let web = || Ok("web".to_owned());
-        assert_eq!(accounts(&known, later + BELIEVED)[..2], [web(), web()]);
-        let after = later + BELIEVED + Duration::from_millis(1);
-        assert_eq!(accounts(&known, after)[..2], [Err(Stranger::Unwatched), Err(Stranger::Unwatched)]);
-        let second = known.former.get(&ip(2)).unwrap().clone();
-        known.apply(told(true, &[], &[]), false, after);
-        assert_eq!(accounts(&known, after)[..2], [web(), Err(Stranger::NoPod)]);
-        assert!(second.over.is_cancelled());
+        assert_eq!(accounts(&known, later + STALE_ORIGIN_TTL)[..2], [web(), web()]);
+        let after = later + STALE_ORIGIN_TTL + Duration::from_millis(1);
+        assert_eq!(
+            accounts(&known, after)[..2],
+            [Err(UnknownSource::Unwatched), Err(UnknownSource::Unwatched)]
+        );
+        let second = known.previous.get(&ip(2)).unwrap().clone();
+        known.apply(update(true, &[], &[]), false, after);
+        assert_eq!(accounts(&known, after)[..2], [web(), Err(UnknownSource::NoPod)]);
+        assert!(second.revoked.is_cancelled());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pod_that_calls_before_it_is_known_waits_for_that() {
-        let (origins, patience) = (Origins::default(), Duration::from_secs(5));
-        origins.apply(told(true, &[], &[]), true);
-        let (found, ()) = tokio::join!(origins.whose_soon(ip(1), patience), async {
+    async fn lookup_waits_for_a_new_pod() {
+        let (origins, max_wait) = (OriginTable::default(), Duration::from_secs(5));
+        origins.apply(update(true, &[], &[]), true);
+        let (found, ()) = tokio::join!(origins.lookup_or_wait(ip(1), max_wait), async {
             for (last, account) in [(2, "other"), (1, "web")] {
                 tokio::task::yield_now().await;
-                origins.apply(told(true, &[(last, account)], &[]), false);
+                origins.apply(update(true, &[(last, account)], &[]), false);
             }
         });
         assert_eq!(found.unwrap().workload, workload("web"));
-        assert_eq!(origins.whose_soon(ip(3), patience).await.unwrap_err(), Stranger::NoPod);
-        origins.apply(told(true, &[], &[1]), false);
-        assert_eq!(origins.whose_soon(ip(1), patience).await.unwrap_err(), Stranger::Former);
+        assert_eq!(origins.lookup_or_wait(ip(3), max_wait).await.unwrap_err(), UnknownSource::NoPod);
+        origins.apply(update(true, &[], &[1]), false);
+        assert_eq!(origins.lookup_or_wait(ip(1), max_wait).await.unwrap_err(), UnknownSource::PodGone);
     }
 
     #[test]
-    fn a_gateway_calls_for_one_workload_of_its_own_cluster() {
+    fn delegated_id_matches_one_workload_of_own_cluster() {
         let web = workload("web").unwrap();
         let domain = "east.test".parse().unwrap();
-        let calls = |id: &str| web.is_called_for_by(&id.parse().unwrap(), &domain);
+        let calls = |id: &str| web.matches_delegated_id(&id.parse().unwrap(), &domain);
         assert!(calls("spiffe://east.test/sealane/gateway/ns/shop/sa/web"));
         for other in [
             "spiffe://west.test/sealane/gateway/ns/shop/sa/web",

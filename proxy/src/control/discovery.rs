@@ -3,19 +3,19 @@
 //! Lost, it is opened again after a pause of full jitter; meanwhile the last configuration stays in use. An agent that
 //! is away takes nothing from anyone, but for its word on whom addresses belong to: see [`crate::config::workload_index`].
 
-use crate::config::builder::Builder;
-use crate::config::items::{Change, Key, Refused};
-use crate::config::persist::Store;
-use crate::config::snapshot::Current;
-use crate::control::lane_probe::Round;
-use crate::control::queries::Answers;
-use crate::inbound::capture::AppPorts;
+use crate::config::builder::SnapshotBuilder;
+use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems};
+use crate::config::persist::ConfigStore;
+use crate::config::snapshot::SharedConfig;
+use crate::control::lane_probe::ProbeRound;
+use crate::control::queries::ProxyQueryHandler;
+use crate::inbound::capture::InboundCapture;
 use crate::io::drain::Drain;
-use crate::telemetry::connection_stats::Teller;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::connection_stats::StatsReporter;
+use crate::telemetry::metrics::ProxyMetrics;
 use sealane_core::name::{ClusterName, NameError};
 use sealane_core::time::Revision;
-use sealane_proto::Invalid;
+use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::config_client::ConfigClient;
 use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
@@ -34,93 +34,93 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 /// Capacity of the request queue. A healthy agent reads requests at once.
-const REQUESTS: usize = 64;
+const REQUEST_QUEUE_LEN: usize = 64;
 /// Capacity of the separate queue for query responses, so that a long log does not look like a stuck agent.
-const ANSWERS: usize = 2;
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const ANSWER_QUEUE_LEN: usize = 2;
+const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(5);
 /// A stream that lasted this long resets the reconnect backoff.
-const GOOD_STREAM: Duration = Duration::from_secs(10);
+const BACKOFF_RESET_AGE: Duration = Duration::from_secs(10);
 /// Minimum interval between reports of the applied version. The latest report supersedes all earlier ones.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum interval between reports of denied calls, since any client can trigger denials repeatedly.
-const JUDGED_INTERVAL: Duration = Duration::from_secs(1);
+const AUDIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often connection stats are reported to the agent.
-const EXPERIENCE_INTERVAL: Duration = Duration::from_secs(5);
+const STATS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between saves of the configuration to disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The size limit of a delta. It must fit a full delta with many imports.
-const MAX_MESSAGE: usize = 64 * 1024 * 1024;
+const MAX_MESSAGE_SIZE: usize = 64 * 1024 * 1024;
 
 /// The reason why the config stream ended.
 #[derive(Debug, thiserror::Error)]
-enum StreamError {
-    #[error("{}", sealane_runtime::error_text::causes(.0))]
+enum ConfigStreamError {
+    #[error("{}", sealane_runtime::error_text::error_chain(.0))]
     Rpc(#[from] tonic::Status),
     #[error("the agent ended the stream")]
     Ended,
     #[error("the agent sent an invalid message: {0}")]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidMessage),
     #[error("the agent sent an invalid name: {0}")]
     Name(#[from] NameError),
     #[error(transparent)]
-    Incompatible(#[from] hello::Incompatible),
+    Incompatible(#[from] hello::IncompatibleProtocol),
     #[error("the agent's stream did not begin with a Welcome message")]
     NoWelcome,
     #[error("the agent is not reading this proxy's reports")]
     Stuck,
-    #[error("the agent is at revision {found}, but this proxy already uses the newer {held}")]
-    Behind { found: Revision, held: Revision },
+    #[error("the agent is at revision {found}, but this proxy already uses the newer {current}")]
+    Behind { found: Revision, current: Revision },
 }
 
 /// Receives the configuration from the agent, applies it and saves it.
 #[derive(Debug)]
-pub(crate) struct Discovery {
+pub(crate) struct DiscoveryClient {
     channel: Channel,
     hello: wire::ProxyHello,
-    current: Arc<Current>,
-    metrics: Arc<Metrics>,
-    store: Option<Store>,
-    builder: Builder,
-    teller: Option<Teller>,
-    items: BTreeMap<Key, wire::ProxyItem>,
-    refused: Refused,
+    current: Arc<SharedConfig>,
+    metrics: Arc<ProxyMetrics>,
+    store: Option<ConfigStore>,
+    builder: SnapshotBuilder,
+    stats_reporter: Option<StatsReporter>,
+    items: BTreeMap<ConfigKey, wire::ProxyItem>,
+    rejected: RejectedItems,
     welcome: wire::ProxyWelcome,
     applied: (u64, Revision),
     unsaved_since: Option<Instant>,
-    answered: CancellationToken,
-    app_ports: AppPorts,
+    welcomed: CancellationToken,
+    app_ports: InboundCapture,
     /// Handles the diagnostic queries that the agent forwards.
-    answers: Option<Answers>,
+    query_handler: Option<ProxyQueryHandler>,
     drain: Drain,
 }
 
-impl Discovery {
+impl DiscoveryClient {
     /// Creates a client that uses this channel to the agent.
     pub(crate) fn new(
         channel: Channel,
         hello: wire::ProxyHello,
-        builder: Builder,
-        current: Arc<Current>,
-        metrics: Arc<Metrics>,
-        store: Option<Store>,
+        builder: SnapshotBuilder,
+        current: Arc<SharedConfig>,
+        metrics: Arc<ProxyMetrics>,
+        store: Option<ConfigStore>,
     ) -> Self {
-        Discovery {
+        DiscoveryClient {
             channel,
             hello,
             current,
             metrics,
             store,
             builder,
-            teller: None,
+            stats_reporter: None,
             items: BTreeMap::new(),
-            refused: Refused::default(),
+            rejected: RejectedItems::default(),
             welcome: wire::ProxyWelcome::default(),
             applied: (0, Revision::default()),
             unsaved_since: None,
-            answered: CancellationToken::new(),
-            app_ports: AppPorts::Open,
-            answers: None,
+            welcomed: CancellationToken::new(),
+            app_ports: InboundCapture::Disabled,
+            query_handler: None,
             drain: Drain::default(),
         }
     }
@@ -131,28 +131,28 @@ impl Discovery {
     }
 
     /// Sets the handler for diagnostic queries.
-    pub(crate) fn answer_by(&mut self, answers: Answers) {
-        self.answers = Some(answers);
+    pub(crate) fn set_query_handler(&mut self, answers: ProxyQueryHandler) {
+        self.query_handler = Some(answers);
     }
 
     /// Sets whether connections to the application's own ports are captured.
-    pub(crate) fn has(&mut self, app_ports: AppPorts) {
+    pub(crate) fn set_app_ports(&mut self, app_ports: InboundCapture) {
         self.app_ports = app_ports;
     }
 
     /// Enables reports of connection stats, if the agent supports them.
-    pub(crate) fn tells(&mut self, teller: Teller) {
-        self.teller = Some(teller);
+    pub(crate) fn set_stats_reporter(&mut self, stats_reporter: StatsReporter) {
+        self.stats_reporter = Some(stats_reporter);
     }
 
     /// A token that is cancelled once the agent's `Welcome` message arrives.
-    pub(crate) fn answered(&self) -> CancellationToken {
-        self.answered.clone()
+    pub(crate) fn welcomed(&self) -> CancellationToken {
+        self.welcomed.clone()
     }
 
     /// Applies the saved configuration, if there is one.
     pub(crate) fn restore(&mut self) {
-        let Some((welcome, delta)) = self.store.as_ref().and_then(Store::load) else { return };
+        let Some((welcome, delta)) = self.store.as_ref().and_then(ConfigStore::load) else { return };
         match self.welcome(welcome).and_then(|()| self.apply(delta)) {
             Ok(_) => {
                 tracing::info!(version = self.applied.0, revision = %self.applied.1, "using the saved configuration")
@@ -162,90 +162,95 @@ impl Discovery {
     }
 
     /// Runs the stream forever, reconnecting as needed, and forwards probe results.
-    pub(crate) async fn run(mut self, mut probes: mpsc::Receiver<Round>) {
-        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).with_jitter(Jitter::Full);
+    pub(crate) async fn run(mut self, mut probes: mpsc::Receiver<ProbeRound>) {
+        let mut backoff =
+            Backoff::new(INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF).with_jitter(Jitter::Full);
         loop {
             let began = Instant::now();
             let Err(error) = self.stream(&mut probes).await;
-            self.current.origins.lost();
+            self.current.origins.agent_disconnected();
             self.metrics.agent_connected.set(0);
-            if began.elapsed() > GOOD_STREAM {
+            if began.elapsed() > BACKOFF_RESET_AGE {
                 backoff.reset();
             }
             let failures = backoff.failures();
             tracing::warn!(%error, failures, "no config stream from the agent; the last configuration stays in use");
             self.save().await;
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
     async fn stream(
         &mut self,
-        probes: &mut mpsc::Receiver<Round>,
-    ) -> Result<std::convert::Infallible, StreamError> {
-        let (requests, outgoing) = mpsc::channel(REQUESTS);
+        probes: &mut mpsc::Receiver<ProbeRound>,
+    ) -> Result<std::convert::Infallible, ConfigStreamError> {
+        let (requests, outgoing) = mpsc::channel(REQUEST_QUEUE_LEN);
         send(&requests, Request::Hello(self.hello.clone()))?;
-        let (said, answers) = mpsc::channel(ANSWERS);
+        let (outgoing_message, answers) = mpsc::channel(ANSWER_QUEUE_LEN);
         let answers = ReceiverStream::new(answers)
             .map(|answer| wire::ProxyRequest { kind: Some(Request::Answer(answer)) });
         let outgoing = ReceiverStream::new(outgoing).merge(answers);
-        let mut client = ConfigClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let mut client = ConfigClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
         let mut replies = client.watch(outgoing).await?.into_inner();
         match replies.message().await?.and_then(|r| r.kind) {
             Some(Reply::Welcome(welcome)) => self.welcome(welcome)?,
-            _ => return Err(StreamError::NoWelcome),
+            _ => return Err(ConfigStreamError::NoWelcome),
         }
         tracing::info!(cluster = self.welcome.cluster, "config stream from the agent established");
         self.metrics.agent_connected.set(1);
-        self.answered.cancel();
+        self.welcomed.cancel();
         // Drop stale probe results. Each address is probed again within a second.
         while probes.try_recv().is_ok() {}
-        let mut report = Report { applied: None, error: String::new(), next: Instant::now() };
-        let mut doors = self.current.doors.subscribe();
-        let mut judged = self.metrics.judged.news();
-        let mut proved = self.metrics.proof.news();
-        let mut judged_next = Instant::now();
+        let mut report = ReportThrottle { applied: None, error: String::new(), next: Instant::now() };
+        let mut gateway_ports = self.current.gateway_port_status.subscribe();
+        let mut audit_changes = self.metrics.authz_audit.changes();
+        let mut capture_test_changes = self.metrics.capture_test.changes();
+        let mut next_audit_report = Instant::now();
         // Send no report before the first delta: the agent could not match it to a version.
         let mut has_delta = false;
         let mut drain_reported = false;
-        let listens = self.welcome.hello.as_ref().is_some_and(|theirs| hello::has(theirs, hello::SUMMARIES));
-        if let Some(teller) = &mut self.teller {
-            teller.begin();
+        let accepts_stats = self
+            .welcome
+            .hello
+            .as_ref()
+            .is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_SUMMARIES));
+        if let Some(stats_reporter) = &mut self.stats_reporter {
+            stats_reporter.reset();
         }
-        let mut experience = interval(EXPERIENCE_INTERVAL);
-        experience.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut stats_timer = interval(STATS_REPORT_INTERVAL);
+        stats_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             if let Some(applied) = report.due(Instant::now()) {
                 send(&requests, Request::Applied(applied))?;
             }
             let save_at = self.unsaved_since.map(|at| at + SAVE_INTERVAL);
             tokio::select! {
-                reply = replies.message() => match reply?.ok_or(StreamError::Ended)?.kind {
+                reply = replies.message() => match reply?.ok_or(ConfigStreamError::Ended)?.kind {
                     Some(Reply::Delta(delta)) => {
                         report.applied = Some(self.apply(delta)?);
                         has_delta = true;
                     }
                     Some(Reply::Ask(ask)) => {
-                        if let Some(answers) = &self.answers {
-                            answers.take(ask, said.clone());
+                        if let Some(answers) = &self.query_handler {
+                            answers.handle(ask, outgoing_message.clone());
                         }
                     }
-                    Some(Reply::Welcome(_)) | None => return Err(StreamError::NoWelcome),
+                    Some(Reply::Welcome(_)) | None => return Err(ConfigStreamError::NoWelcome),
                 },
                 () = tokio::time::sleep_until(report.next), if report.applied.is_some() => {}
-                Ok(()) = doors.changed(), if has_delta => report.applied = Some(self.report()),
-                Ok(()) = proved.changed(), if has_delta => report.applied = Some(self.report()),
+                Ok(()) = gateway_ports.changed(), if has_delta => report.applied = Some(self.report()),
+                Ok(()) = capture_test_changes.changed(), if has_delta => report.applied = Some(self.report()),
                 () = self.drain.wait_leaving(), if has_delta && !drain_reported => {
                     drain_reported = true;
                     report.applied = Some(self.report());
                 }
-                Ok(()) = after(judged_next, judged.changed()), if has_delta => {
-                    judged_next = Instant::now() + JUDGED_INTERVAL;
+                Ok(()) = after(next_audit_report, audit_changes.changed()), if has_delta => {
+                    next_audit_report = Instant::now() + AUDIT_REPORT_INTERVAL;
                     report.applied = Some(self.report());
                 }
-                _ = experience.tick(), if listens => {
-                    if let Some(said) = self.teller.as_mut().and_then(Teller::say) {
-                        send(&requests, Request::Experience(said.to_wire()))?;
+                _ = stats_timer.tick(), if accepts_stats => {
+                    if let Some(outgoing_message) = self.stats_reporter.as_mut().and_then(StatsReporter::take_report) {
+                        send(&requests, Request::Experience(outgoing_message.to_wire()))?;
                     }
                 }
                 Some(results) = probes.recv() => {
@@ -256,28 +261,28 @@ impl Discovery {
         }
     }
 
-    fn welcome(&mut self, welcome: wire::ProxyWelcome) -> Result<(), StreamError> {
+    fn welcome(&mut self, welcome: wire::ProxyWelcome) -> Result<(), ConfigStreamError> {
         let theirs = welcome.hello.clone().unwrap_or_default();
         hello::negotiate(&hello::hello(None), &theirs)?;
-        self.builder.welcome(ClusterName::parse(&welcome.cluster)?);
-        self.builder.settle(welcome.on_kubernetes);
-        self.builder.stand(field::optional(welcome.locality.clone(), "locality")?.unwrap_or_default());
+        self.builder.set_cluster(ClusterName::parse(&welcome.cluster)?);
+        self.builder.set_on_kubernetes(welcome.on_kubernetes);
+        self.builder.set_locality(field::optional(welcome.locality.clone(), "locality")?.unwrap_or_default());
         self.welcome = welcome;
         Ok(())
     }
 
-    fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, StreamError> {
-        let mut change = Change::parse(delta)?;
+    fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
+        let mut change = ConfigDelta::parse(delta)?;
         // Reject an older revision: an agent may have restarted from an older disk while the store is unreachable.
         if change.full && change.revision < self.applied.1 {
-            return Err(StreamError::Behind { found: change.revision, held: self.applied.1 });
+            return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
-        self.refused.follow(&change);
-        if !change.refused.is_empty() {
-            let error = self.refused.error();
+        self.rejected.update(&change);
+        if !change.rejected.is_empty() {
+            let error = self.rejected.error();
             tracing::error!(error, "ignoring items from the agent that this proxy does not understand");
         }
-        self.remember(&change);
+        self.update_items(&change);
         let applied = (change.version, change.revision);
         let (full, origins) = (change.full, change.origins.take());
         let snapshot = self.builder.apply(change);
@@ -296,24 +301,24 @@ impl Discovery {
     /// Builds the report: the applied version, errors and denied calls.
     fn report(&self) -> wire::ProxyApplied {
         let (version, revision) = self.applied;
-        let wrong = [self.refused.error(), self.current.doors.borrow().trouble.clone()];
-        let error = wrong.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
+        let errors = [self.rejected.error(), self.current.gateway_port_status.borrow().error.clone()];
+        let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
         wire::ProxyApplied {
             revision: Some(revision.to_wire()),
             version,
             error,
-            capture: self.app_ports.gap(self.current.load().mtls).to_owned(),
-            judged: self.metrics.judged.report(),
-            bypass: self.metrics.proof.gap().to_owned(),
+            capture: self.app_ports.enforcement_gap(self.current.load().mtls).to_owned(),
+            judged: self.metrics.authz_audit.report(),
+            bypass: self.metrics.capture_test.bypass().to_owned(),
             draining: self.drain.leaving(),
         }
     }
 
-    fn remember(&mut self, change: &Change) {
+    fn update_items(&mut self, change: &ConfigDelta) {
         if change.full {
             self.items.clear();
         }
-        for key in change.deletes.iter().chain(change.refused.iter().filter_map(|(key, _)| key.as_ref())) {
+        for key in change.deletes.iter().chain(change.rejected.iter().filter_map(|(key, _)| key.as_ref())) {
             self.items.remove(key);
         }
         self.items.extend(change.upserts.iter().map(|(key, _, message)| (key.clone(), message.clone())));
@@ -323,7 +328,7 @@ impl Discovery {
             || (change.mtls, change.gateway_drain) != (current.mtls, current.gateway_drain)
             || !change.upserts.is_empty()
             || !change.deletes.is_empty()
-            || !change.refused.is_empty()
+            || !change.rejected.is_empty()
         {
             self.unsaved_since.get_or_insert_with(Instant::now);
         }
@@ -333,7 +338,7 @@ impl Discovery {
         let (Some(store), Some(_)) = (self.store.clone(), self.unsaved_since.take()) else { return };
         let (mtls, gateway_drain_s) = {
             let current = self.current.load();
-            (current.mtls.number(), current.gateway_drain)
+            (current.mtls.wire_value(), current.gateway_drain)
         };
         let full = crate::config::persist::full(self.applied.0, self.applied.1, &self.items);
         let delta = wire::ProxyDelta { mtls, gateway_drain_s, ..full };
@@ -346,7 +351,7 @@ impl Discovery {
 
 /// The pending report for the agent, and its rate limit.
 #[derive(Debug)]
-struct Report {
+struct ReportThrottle {
     applied: Option<wire::ProxyApplied>,
     /// The error text of the last report.
     error: String,
@@ -354,7 +359,7 @@ struct Report {
     next: Instant,
 }
 
-impl Report {
+impl ReportThrottle {
     /// Takes the report if it is due. A changed error is due at once.
     fn due(&mut self, now: Instant) -> Option<wire::ProxyApplied> {
         let applied = self.applied.take_if(|applied| now >= self.next || applied.error != self.error)?;
@@ -370,14 +375,14 @@ async fn after<T>(then: Instant, what: impl Future<Output = T>) -> T {
     what.await
 }
 
-fn send(requests: &mpsc::Sender<wire::ProxyRequest>, kind: Request) -> Result<(), StreamError> {
-    requests.try_send(wire::ProxyRequest { kind: Some(kind) }).map_err(|_| StreamError::Stuck)
+fn send(requests: &mpsc::Sender<wire::ProxyRequest>, kind: Request) -> Result<(), ConfigStreamError> {
+    requests.try_send(wire::ProxyRequest { kind: Some(kind) }).map_err(|_| ConfigStreamError::Stuck)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authz::policy::Mtls;
+    use crate::authz::policy::MtlsMode;
 
     fn delta(index: u64, full: bool) -> wire::ProxyDelta {
         let revision = Some(Revision { generation: 1, index }.to_wire());
@@ -385,12 +390,12 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_wrong_is_told_at_once_and_of_the_rest_the_latest() {
+    fn errors_are_reported_at_once_and_other_reports_are_coalesced() {
         let applied = |version, error: &str| {
             Some(wire::ProxyApplied { version, error: error.to_owned(), ..wire::ProxyApplied::default() })
         };
         let now = Instant::now();
-        let mut report = Report { applied: applied(1, ""), error: String::new(), next: now };
+        let mut report = ReportThrottle { applied: applied(1, ""), error: String::new(), next: now };
         assert_eq!(report.due(now), applied(1, ""));
         for version in 2..5 {
             report.applied = applied(version, "");
@@ -404,16 +409,16 @@ mod tests {
         assert_eq!(report.due(now + REPORT_INTERVAL), None, "it is known");
     }
 
-    fn discovery(current: &Arc<Current>) -> Discovery {
-        let builder = Builder::new(crate::tls::tests::identity("east.test", "ns/shop/sa/web"));
+    fn discovery(current: &Arc<SharedConfig>) -> DiscoveryClient {
+        let builder = SnapshotBuilder::new(crate::tls::tests::identity("east.test", "ns/shop/sa/web"));
         let channel = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let (hello, metrics) = (wire::ProxyHello::default(), Arc::new(Metrics::new()));
-        Discovery::new(channel, hello, builder, Arc::clone(current), metrics, None)
+        let (hello, metrics) = (wire::ProxyHello::default(), Arc::new(ProxyMetrics::new()));
+        DiscoveryClient::new(channel, hello, builder, Arc::clone(current), metrics, None)
     }
 
     #[tokio::test]
-    async fn the_agent_says_whether_the_cluster_is_one_of_kubernetes() {
-        let current = Current::new();
+    async fn welcome_sets_on_kubernetes() {
+        let current = SharedConfig::new();
         let mut discovery = discovery(&current);
         for on_kubernetes in [true, false] {
             let hello = Some(sealane_proto::hello::hello(None));
@@ -426,30 +431,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_that_restarts_without_its_agent_still_asks_for_mtls() {
+    async fn mtls_mode_survives_restart_without_agent() {
         let directory = tempfile::tempdir().unwrap();
-        let [before, restarted] = [Current::new(), Current::new()];
+        let [before, restarted] = [SharedConfig::new(), SharedConfig::new()];
         let mut first = discovery(&before);
-        first.store = Some(Store::new(directory.path()));
+        first.store = Some(ConfigStore::new(directory.path()));
         let hello = Some(sealane_proto::hello::hello(None));
         let welcome = wire::ProxyWelcome { hello, cluster: "east".to_owned(), ..Default::default() };
         first.welcome(welcome).unwrap();
         first.apply(wire::ProxyDelta { mtls: wire::Mtls::Strict.into(), ..delta(7, true) }).unwrap();
         first.save().await;
         let mut second = discovery(&restarted);
-        second.store = Some(Store::new(directory.path()));
+        second.store = Some(ConfigStore::new(directory.path()));
         second.restore();
-        assert_eq!(restarted.load().mtls, Mtls::Strict);
+        assert_eq!(restarted.load().mtls, MtlsMode::Strict);
     }
 
     #[tokio::test]
-    async fn what_an_agent_took_back_to_an_older_disk_is_refused() {
-        let current = Current::new();
+    async fn older_revision_from_agent_is_rejected() {
+        let current = SharedConfig::new();
         let mut discovery = discovery(&current);
         discovery.apply(delta(7, true)).unwrap();
         discovery.apply(delta(9, false)).unwrap();
         let refused = discovery.apply(delta(8, true)).unwrap_err();
-        assert!(matches!(refused, StreamError::Behind { .. }), "{refused}");
+        assert!(matches!(refused, ConfigStreamError::Behind { .. }), "{refused}");
         assert_eq!(current.load().revision.index, 9, "the last configuration stays in use");
         discovery.apply(delta(9, true)).unwrap();
     }

@@ -3,13 +3,13 @@
 //! A probe checks the whole path of real traffic: address, port, certificate and roots. The agent receives and debounces the
 //! results. A probe that fails from local resource exhaustion has no result.
 
-use crate::authz::peer::Peer;
-use crate::balance::retry::is_ours;
+use crate::authz::peer::PeerCluster;
+use crate::balance::retry::is_local_exhaustion;
 use crate::config::snapshot::{gateway_identity, tls_name};
-use crate::context::Context;
-use crate::io::tcp_stream::Wire;
+use crate::context::ProxyContext;
+use crate::io::tcp_stream::BufferedTcpStream;
 use crate::tls;
-use crate::tls::expected_peer::Answerer;
+use crate::tls::expected_peer::TlsTerminator;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::ClusterName;
 use sealane_core::net::sni::ServerName;
@@ -25,35 +25,35 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 /// The interval between two probes of an address, with 10 % jitter.
-const INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one probe of a cluster.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of probed addresses per cluster.
 const MAX_ADDRESSES: usize = 16;
 
 /// The results of probing each of a cluster's addresses once.
-pub(crate) type Round = Vec<ProbeResult>;
+pub(crate) type ProbeRound = Vec<ProbeResult>;
 
-struct Running {
-    peer: Arc<Peer>,
+struct ProbeTask {
+    peer: Arc<PeerCluster>,
     task: AbortHandle,
 }
 
-impl Drop for Running {
+impl Drop for ProbeTask {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// Probes every peer, following the configuration, until the proxy drains.
-pub(crate) async fn follow(context: Arc<Context>, results: mpsc::Sender<Round>) {
+pub(crate) async fn run_probes(context: Arc<ProxyContext>, results: mpsc::Sender<ProbeRound>) {
     let mut changes = context.current.changes();
-    let mut running: BTreeMap<ClusterName, Running> = BTreeMap::new();
+    let mut running: BTreeMap<ClusterName, ProbeTask> = BTreeMap::new();
     loop {
         changes.mark_unchanged();
         let snapshot = context.current.load();
-        let wanted = |peer: &&Arc<Peer>| !peer.own && !peer.probes.is_empty();
-        let wanted: BTreeMap<&ClusterName, &Arc<Peer>> =
+        let wanted = |peer: &&Arc<PeerCluster>| !peer.own && !peer.probes.is_empty();
+        let wanted: BTreeMap<&ClusterName, &Arc<PeerCluster>> =
             snapshot.peers.iter().filter(|(_, peer)| wanted(peer)).collect();
         running.retain(|cluster, task| {
             let peer = wanted.get(cluster);
@@ -64,66 +64,70 @@ pub(crate) async fn follow(context: Arc<Context>, results: mpsc::Sender<Round>) 
         });
         for (cluster, peer) in wanted {
             if !running.contains_key(cluster) {
-                let task = tokio::spawn(probing(Arc::clone(&context), Arc::clone(peer), results.clone()));
-                let task = Running { peer: Arc::clone(peer), task: task.abort_handle() };
+                let task = tokio::spawn(probe_peer(Arc::clone(&context), Arc::clone(peer), results.clone()));
+                let task = ProbeTask { peer: Arc::clone(peer), task: task.abort_handle() };
                 running.insert(cluster.clone(), task);
             }
         }
         tokio::select! {
-            () = context.drain.began() => return,
+            () = context.drain.wait_draining() => return,
             changed = changes.changed() => if changed.is_err() { return },
         }
     }
 }
 
-async fn probing(context: Arc<Context>, peer: Arc<Peer>, results: mpsc::Sender<Round>) {
+async fn probe_peer(context: Arc<ProxyContext>, peer: Arc<PeerCluster>, results: mpsc::Sender<ProbeRound>) {
     let config = peer.bundle.clone().map(|bundle| {
         let accepted = BTreeSet::from([gateway_identity(&peer)]);
-        tls::client::config(&context.identity, bundle, accepted, Answerer::Anyone)
+        tls::client::config(&context.identity, bundle, accepted, TlsTerminator::Any)
     });
     // Start at a random offset, so that proxies that learn of a cluster together do not probe it together.
-    tokio::time::sleep(INTERVAL.mul_f64(rand::random())).await;
+    tokio::time::sleep(PROBE_INTERVAL.mul_f64(rand::random())).await;
     loop {
         let began = Instant::now();
-        let round = peer.probes.iter().take(MAX_ADDRESSES).map(|a| one(&context, &peer, a, config.as_ref()));
-        let round: Round = futures::future::join_all(round).await.into_iter().flatten().collect();
+        let round = peer
+            .probes
+            .iter()
+            .take(MAX_ADDRESSES)
+            .map(|a| probe_address(&context, &peer, a, config.as_ref()));
+        let round: ProbeRound = futures::future::join_all(round).await.into_iter().flatten().collect();
         if !round.is_empty() {
             // While the agent is down the channel fills up. Drop further rounds, which would be stale anyway.
             let _ = results.try_send(round);
         }
-        let pause = INTERVAL.mul_f64(rand::random_range(0.9..1.1));
-        tokio::time::sleep(pause.saturating_sub(began.elapsed())).await;
+        let delay = PROBE_INTERVAL.mul_f64(rand::random_range(0.9..1.1));
+        tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
     }
 }
 
 /// Why a probe failed.
-enum Failed {
+enum PeerProbeError {
     /// The failure is evidence about the peer.
-    Theirs(String),
+    Remote(String),
     /// This proxy lacked a local resource.
-    Ours(String),
+    Local(String),
 }
 
-impl Failed {
+impl PeerProbeError {
     fn of(error: &io::Error) -> Self {
-        let why = tls::why(error);
-        if is_ours(error) { Failed::Ours(why) } else { Failed::Theirs(why) }
+        let why = tls::error_text(error);
+        if is_local_exhaustion(error) { PeerProbeError::Local(why) } else { PeerProbeError::Remote(why) }
     }
 }
 
 /// Runs one probe; `None` if it failed for a local reason.
-async fn one(
-    context: &Context,
-    peer: &Peer,
+async fn probe_address(
+    context: &ProxyContext,
+    peer: &PeerCluster,
     address: &GatewayAddress,
     config: Option<&Arc<rustls::ClientConfig>>,
 ) -> Option<ProbeResult> {
     let began = Instant::now();
     let outcome = match config {
-        Some(config) => match timeout(TIMEOUT, probe(context, peer, address, config)).await {
+        Some(config) => match timeout(PROBE_TIMEOUT, probe(context, peer, address, config)).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(Failed::Theirs(why))) => Err(why),
-            Ok(Err(Failed::Ours(why))) => {
+            Ok(Err(PeerProbeError::Remote(why))) => Err(why),
+            Ok(Err(PeerProbeError::Local(why))) => {
                 tracing::debug!(cluster = %peer.name, %address, why, "cannot probe a cluster");
                 return None;
             }
@@ -133,43 +137,44 @@ async fn one(
     };
     let rtt_us = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
     let address = address.to_string();
-    context.metrics.probed(peer.name.as_str(), &address, outcome.is_ok());
+    context.metrics.record_probe(peer.name.as_str(), &address, outcome.is_ok());
     let (ok, error) = (outcome.is_ok(), outcome.err().unwrap_or_default());
     Some(ProbeResult { cluster: peer.name.to_string(), address, ok, rtt_us, error })
 }
 
 async fn probe(
-    context: &Context,
-    peer: &Peer,
+    context: &ProxyContext,
+    peer: &PeerCluster,
     address: &GatewayAddress,
     config: &Arc<rustls::ClientConfig>,
-) -> Result<(), Failed> {
-    let theirs = |why: &str| Failed::Theirs(why.to_owned());
+) -> Result<(), PeerProbeError> {
+    let remote_error = |why: &str| PeerProbeError::Remote(why.to_owned());
     let name = tls_name(&ServerName::Probe(peer.name.clone()));
-    let name = name.ok_or_else(|| theirs("its name is too long for a TLS server name"))?;
+    let name = name.ok_or_else(|| remote_error("its name is too long for a TLS server name"))?;
     let on_kubernetes = context.current.load().on_kubernetes;
     let resolved = tls::client::resolve(address, on_kubernetes).await;
-    let addresses = resolved.map_err(|error| match error.is_ours() {
-        true => Failed::Ours(error.to_string()),
-        false => Failed::Theirs(error.to_string()),
+    let addresses = resolved.map_err(|error| match error.is_local_exhaustion() {
+        true => PeerProbeError::Local(error.to_string()),
+        false => PeerProbeError::Remote(error.to_string()),
     })?;
     if addresses.is_empty() {
-        return Err(theirs("DNS has no address for its name"));
+        return Err(remote_error("DNS has no address for its name"));
     }
     // Traffic fails over between addresses, so the cluster is reachable if any of them answers.
-    let shakes = addresses.into_iter().map(|to| Box::pin(shake(context, to, name.clone(), config)));
-    futures::future::select_ok(shakes).await.map(|((), _)| ())
+    let handshakes = addresses.into_iter().map(|to| Box::pin(handshake(context, to, name.clone(), config)));
+    futures::future::select_ok(handshakes).await.map(|((), _)| ())
 }
 
-async fn shake(
-    context: &Context,
+async fn handshake(
+    context: &ProxyContext,
     to: SocketAddr,
     name: rustls::pki_types::ServerName<'static>,
     config: &Arc<rustls::ClientConfig>,
-) -> Result<(), Failed> {
-    let stream = tls::client::connect(to, context.mark).await.map_err(|e| Failed::of(&e))?;
+) -> Result<(), PeerProbeError> {
+    let stream = tls::client::connect(to, context.mark).await.map_err(|e| PeerProbeError::of(&e))?;
     let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-    let mut stream = connector.connect(name, Wire::new(stream)).await.map_err(|e| Failed::of(&e))?;
+    let mut stream =
+        connector.connect(name, BufferedTcpStream::new(stream)).await.map_err(|e| PeerProbeError::of(&e))?;
     // The handshake is the result. A failed shutdown does not change it.
     let _ = stream.shutdown().await;
     Ok(())

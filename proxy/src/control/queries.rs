@@ -3,9 +3,9 @@
 //! Invariant: a query is cheap and changes nothing. Concurrency is limited and each query has a timeout. A test call can
 //! reach only imports, which local applications can call too.
 
-use crate::context::Context;
-use crate::identity::Behalves;
-use crate::outbound::test_call::{self, Trail, Wanted};
+use crate::context::ProxyContext;
+use crate::identity::DelegatedCertCache;
+use crate::outbound::test_call::{self, TestCallRequest, TestCallTrace};
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
 use sealane_proto::convert::field;
@@ -19,45 +19,50 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 /// Queries beyond this number are refused.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_QUERIES: usize = 4;
 /// Total timeout of a test call. The agent's timeout is slightly longer.
-const LONGEST: Duration = Duration::from_secs(20);
+const TEST_CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum length of a test call's HTTP path.
-const PATH: usize = 1024;
+const MAX_PATH_LEN: usize = 1024;
 
 /// Handles diagnostic queries.
 #[derive(Clone)]
-pub(crate) struct Answers {
-    context: Arc<Context>,
+pub(crate) struct ProxyQueryHandler {
+    context: Arc<ProxyContext>,
     /// In a gateway: the delegated certificates for test calls.
-    behalves: Option<Arc<Behalves>>,
-    turns: Arc<Semaphore>,
+    delegated_certs: Option<Arc<DelegatedCertCache>>,
+    permits: Arc<Semaphore>,
 }
 
-impl fmt::Debug for Answers {
+impl fmt::Debug for ProxyQueryHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Answers").finish_non_exhaustive()
     }
 }
 
-impl Answers {
+impl ProxyQueryHandler {
     /// Creates the handler.
-    pub(crate) fn new(context: Arc<Context>, behalves: Option<Arc<Behalves>>) -> Self {
-        Answers { context, behalves, turns: Arc::new(Semaphore::new(AT_ONCE)) }
+    pub(crate) fn new(context: Arc<ProxyContext>, delegated_certs: Option<Arc<DelegatedCertCache>>) -> Self {
+        ProxyQueryHandler {
+            context,
+            delegated_certs,
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
+        }
     }
 
     /// Handles a query in the background. The response has one or more parts, which are dropped if the receiver is closed.
-    pub(crate) fn take(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
+    pub(crate) fn handle(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
         let number = ask.number;
-        let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned() else {
-            let busy = format!("the proxy handles at most {AT_ONCE} queries at a time: try again");
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+            let busy =
+                format!("the proxy handles at most {MAX_CONCURRENT_QUERIES} queries at a time: try again");
             // If the reply channel is full, drop the refusal.
             let _ = reply.try_send(refused(number, busy));
             return;
         };
         let answers = self.clone();
         tokio::spawn(async move {
-            let _turn = turn;
+            let _turn = permit;
             for part in answers.answer(ask).await {
                 if reply.send(part).await.is_err() {
                     return;
@@ -75,9 +80,9 @@ impl Answers {
                 log(number, sealane_log::last(usize::try_from(asked.lines).unwrap_or(usize::MAX)))
             }
             Some(Asked::Call(call)) => match parse(call) {
-                Ok(wanted) => {
-                    tracing::info!(by, service = %wanted.service, http = wanted.http_path, "test call requested");
-                    vec![self.call(number, &wanted).await]
+                Ok(request) => {
+                    tracing::info!(by, service = %request.service, http = request.http_path, "test call requested");
+                    vec![self.call(number, &request).await]
                 }
                 Err(why) => vec![refused(number, why)],
             },
@@ -85,11 +90,11 @@ impl Answers {
         }
     }
 
-    async fn call(&self, number: u64, wanted: &Wanted) -> Answer {
-        let mut trail = Trail::new();
-        let calling = test_call::call(&self.context, self.behalves.as_ref(), wanted, &mut trail);
-        if timeout(LONGEST, calling).await.is_err() {
-            trail.failed("time", "", format!("the call timed out after {} s", LONGEST.as_secs()));
+    async fn call(&self, number: u64, request: &TestCallRequest) -> Answer {
+        let mut trail = TestCallTrace::new();
+        let calling = test_call::call(&self.context, self.delegated_certs.as_ref(), request, &mut trail);
+        if timeout(TEST_CALL_TIMEOUT, calling).await.is_err() {
+            trail.failed("time", "", format!("the call timed out after {} s", TEST_CALL_TIMEOUT.as_secs()));
         }
         let proxy = self.context.identity.current().spiffe_id.to_string();
         Answer { number, more: false, kind: Some(Said::Hops(Hops { proxy, hops: trail.hops() })) }
@@ -97,29 +102,31 @@ impl Answers {
 }
 
 /// Validates a test call request.
-fn parse(call: Call) -> Result<Wanted, String> {
+fn parse(call: Call) -> Result<TestCallRequest, String> {
     let Call { service, port, cluster, http_path, proxy: _ } = call;
-    let invalid = |error: sealane_proto::Invalid| format!("invalid query: {error}");
-    let service = field::present(service, "service").map_err(invalid)?;
+    let invalid = |error: sealane_proto::InvalidMessage| format!("invalid query: {error}");
+    let service = field::required(service, "service").map_err(invalid)?;
     let port = field::optional_port(port, "port").map_err(invalid)?;
     let cluster = field::optional_name(cluster.as_deref(), "cluster").map_err(invalid)?;
     // The path goes into an HTTP request line.
     let is_path = |path: &String| {
-        path.starts_with('/') && path.len() <= PATH && path.bytes().all(|byte| byte.is_ascii_graphic())
+        path.starts_with('/')
+            && path.len() <= MAX_PATH_LEN
+            && path.bytes().all(|byte| byte.is_ascii_graphic())
     };
     if http_path.as_ref().is_some_and(|path| !is_path(path)) {
         return Err(format!(
-            "the request path is valid only if it begins with `/`, has at most {PATH} characters and \
+            "the request path is valid only if it begins with `/`, has at most {MAX_PATH_LEN} characters and \
              contains no spaces: percent-encode other characters, as in %20"
         ));
     }
-    Ok(Wanted { service, port, cluster, http_path })
+    Ok(TestCallRequest { service, port, cluster, http_path })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::role::tests::{Chain, echo_at_end, service};
+    use crate::role::tests::{ProxyChain, echo_at_end, service};
     use sealane_proto::Wire;
 
     fn call(http_path: Option<&str>) -> Call {
@@ -128,9 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_becomes_no_request() {
+    fn invalid_http_path_is_rejected() {
         assert_eq!(parse(call(Some("/a?b=%20"))).unwrap().http_path.as_deref(), Some("/a?b=%20"));
-        for path in ["", "a", "/a b", "/a\r\nHost: other", "/ü", &format!("/{}", "a".repeat(PATH))] {
+        for path in ["", "a", "/a b", "/a\r\nHost: other", "/ü", &format!("/{}", "a".repeat(MAX_PATH_LEN))] {
             assert!(parse(call(Some(path))).unwrap_err().contains("begins with `/`"), "{path}");
         }
         assert!(parse(Call { port: Some(0), ..call(None) }).unwrap_err().contains("port"));
@@ -138,12 +145,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_question_is_answered_or_refused() {
-        let chain = Chain::to(echo_at_end().await).await;
-        let answers = Answers::new(Arc::clone(&chain.client.context), None);
+    async fn each_query_is_answered_or_refused() {
+        let chain = ProxyChain::to(echo_at_end().await).await;
+        let answers = ProxyQueryHandler::new(Arc::clone(&chain.client.context), None);
         let ask = async |kind: Option<Asked>| {
             let (reply, mut said) = mpsc::channel(1);
-            answers.take(Ask { number: 7, by: "ann".to_owned(), kind }, reply);
+            answers.handle(Ask { number: 7, by: "ann".to_owned(), kind }, reply);
             let answer = said.recv().await.unwrap();
             assert_eq!((answer.number, answer.more), (7, false));
             answer.kind.unwrap()

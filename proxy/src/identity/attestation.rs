@@ -2,9 +2,9 @@
 //! ServiceAccount token, which the kubelet refreshes. The pod's files are reread on every use. Their roots show when a
 //! compromised root was dropped, which invalidates the certificate early.
 
-use super::expiry::stands;
-use super::token_file::Token;
-use super::{CALL, LOOK, beside};
+use super::expiry::is_trusted_by;
+use super::token_file::ProxyToken;
+use super::{AGENT_RPC_TIMEOUT, RENEWAL_POLL_INTERVAL, run_blocking};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
 use sealane_runtime::file::{self, FileError};
@@ -12,13 +12,13 @@ use sealane_trust::bundle::Bundle;
 use sealane_trust::csr::Csr;
 use sealane_trust::oidc::MAX_TOKEN;
 use sealane_trust::pem;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const MAX_ROOTS_FILE: u64 = 256 * 1024;
+const MAX_ROOTS_FILE_SIZE: u64 = 256 * 1024;
 
 /// The files with which a pod gets its identity.
 #[derive(Debug, Clone)]
@@ -56,33 +56,33 @@ impl PodFiles {
     }
 
     /// Reads the current roots, and adds those received from the agent.
-    pub(crate) fn roots(&self, told: Option<&Bundle>) -> Result<Bundle, PodFileError> {
-        let text = file::read(&self.roots, MAX_ROOTS_FILE)?;
+    pub(crate) fn roots(&self, agent_roots: Option<&Bundle>) -> Result<Bundle, PodFileError> {
+        let text = file::read(&self.roots, MAX_ROOTS_FILE_SIZE)?;
         let mut roots = pem::certificates(&text).map_err(|e| unusable(&self.roots, e))?;
-        for root in told.map(Bundle::roots).unwrap_or_default() {
+        for root in agent_roots.map(Bundle::roots).unwrap_or_default() {
             if !roots.contains(root) {
                 roots.push(root.clone());
             }
         }
-        Bundle::of_roots(roots).map_err(|e| unusable(&self.roots, e))
+        Bundle::from_roots(roots).map_err(|e| unusable(&self.roots, e))
     }
 
     /// Reads the current roots; `None` if they are unusable.
-    pub(super) async fn given(&self) -> Option<Bundle> {
+    pub(super) async fn current_roots(&self) -> Option<Bundle> {
         let files = self.clone();
-        beside(move || files.roots(None).ok()).await.ok().flatten()
+        run_blocking(move || files.roots(None).ok()).await.ok().flatten()
     }
 
     /// Waits until the roots change and none of them verifies our certificate.
-    pub(super) async fn disown(&self, ours: &Identity, before: &mut Option<Bundle>) {
+    pub(super) async fn wait_root_dropped(&self, ours: &TlsIdentity, before: &mut Option<Bundle>) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            let Some(given) = self.given().await else { continue };
+            tokio::time::sleep(RENEWAL_POLL_INTERVAL).await;
+            let Some(current) = self.current_roots().await else { continue };
             // Require a change: a new certificate may come from a root that the kubelet has not delivered yet.
-            if before.as_ref().is_some_and(|before| *before != given) && !stands(ours, &given) {
+            if before.as_ref().is_some_and(|before| *before != current) && !is_trusted_by(ours, &current) {
                 return;
             }
-            *before = Some(given);
+            *before = Some(current);
         }
     }
 }
@@ -93,14 +93,14 @@ fn unusable(path: &Path, why: impl fmt::Display) -> PodFileError {
 
 /// Why the agent issued no certificate.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Unissued {
+pub(super) enum IssueFailure {
     /// The agent refuses permanently.
     Refused(String),
     /// The agent cannot issue now, or does not answer.
-    Later(String),
+    Transient(String),
 }
 
-impl Unissued {
+impl IssueFailure {
     /// Classifies a gRPC status.
     pub(super) fn of(status: &Status) -> Self {
         match status.code() {
@@ -109,46 +109,50 @@ impl Unissued {
             | Code::Unauthenticated
             | Code::NotFound
             | Code::FailedPrecondition
-            | Code::AlreadyExists => Unissued::Refused(status.message().to_owned()),
+            | Code::AlreadyExists => IssueFailure::Refused(status.message().to_owned()),
             // Every release supports workload tokens, so this is about ServiceAccount tokens.
-            Code::Unimplemented => {
-                Unissued::Later("the agent is too old for ServiceAccount tokens: upgrade it".to_owned())
-            }
-            _ => Unissued::Later(sealane_runtime::error_text::causes(status)),
+            Code::Unimplemented => IssueFailure::Transient(
+                "the agent is too old for ServiceAccount tokens: upgrade it".to_owned(),
+            ),
+            _ => IssueFailure::Transient(sealane_runtime::error_text::error_chain(status)),
         }
     }
 }
 
 /// The credential that the proxy presents to the agent.
 #[derive(Debug)]
-pub(super) enum Proof<'a> {
+pub(super) enum EnrollCredential<'a> {
     /// A workload token.
-    Token(&'a Token),
+    Token(&'a ProxyToken),
     /// The ServiceAccount token of our pod.
     Pod(&'a PodFiles),
 }
 
-impl Proof<'_> {
+impl EnrollCredential<'_> {
     /// Sends one certificate request.
-    pub(super) async fn show(&self, channel: Channel, csr: &Csr) -> Result<wire::IssueReply, Unissued> {
+    pub(super) async fn request_cert(
+        &self,
+        channel: Channel,
+        csr: &Csr,
+    ) -> Result<wire::IssueReply, IssueFailure> {
         let (mut client, csr) = (IdentityClient::new(channel), csr.der().to_vec());
         let answer = match self {
-            Proof::Token(token) => {
+            EnrollCredential::Token(token) => {
                 let request = wire::IssueRequest { token: token.secret().to_vec(), csr };
-                tokio::time::timeout(CALL, client.issue(request)).await
+                tokio::time::timeout(AGENT_RPC_TIMEOUT, client.issue(request)).await
             }
-            Proof::Pod(files) => {
+            EnrollCredential::Pod(files) => {
                 let files = PodFiles::clone(files);
-                let token = beside(move || files.token().map_err(|e| e.to_string())).await;
-                let token = token.flatten().map_err(Unissued::Later)?;
+                let token = run_blocking(move || files.token().map_err(|e| e.to_string())).await;
+                let token = token.flatten().map_err(IssueFailure::Transient)?;
                 let request = wire::IssueToPodRequest { token, csr };
-                tokio::time::timeout(CALL, client.issue_to_pod(request)).await
+                tokio::time::timeout(AGENT_RPC_TIMEOUT, client.issue_to_pod(request)).await
             }
         };
         match answer {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) => Err(Unissued::of(&status)),
-            Err(_) => Err(Unissued::Later("the agent does not answer".to_owned())),
+            Ok(Err(status)) => Err(IssueFailure::of(&status)),
+            Err(_) => Err(IssueFailure::Transient("the agent does not answer".to_owned())),
         }
     }
 }
@@ -159,7 +163,7 @@ mod tests {
     use crate::tls::tests::Ca;
 
     #[test]
-    fn what_a_pod_is_given_is_read_as_it_is_now() {
+    fn pod_files_are_reread_on_every_use() {
         let directory = tempfile::tempdir().unwrap();
         let (token, roots) = (directory.path().join("token"), directory.path().join("root.pem"));
         let files = PodFiles { token: token.clone(), roots: roots.clone() };
@@ -183,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_certificate_ends_with_its_root_and_not_while_that_is_being_exchanged() {
+    async fn certificate_is_invalid_once_its_root_is_dropped_but_not_during_rotation() {
         let directory = tempfile::tempdir().unwrap();
         let [token, roots] = ["token", "root.pem"].map(|name| directory.path().join(name));
         let files = PodFiles { token, roots: roots.clone() };
@@ -194,11 +198,13 @@ mod tests {
         let (former, latter) = (Ca::new("west.test"), Ca::new("west.test"));
         let ours = former.identity("ns/shop/sa/cart");
         give(&[&former]);
-        let mut before = files.given().await;
+        let mut before = files.current_roots().await;
         give(&[&latter, &former]);
-        let ended = tokio::time::timeout(LOOK * 5, files.disown(&ours, &mut before)).await;
+        let ended =
+            tokio::time::timeout(RENEWAL_POLL_INTERVAL * 5, files.wait_root_dropped(&ours, &mut before))
+                .await;
         assert!(ended.is_err(), "both are trusted");
         give(&[&latter]);
-        files.disown(&ours, &mut before).await;
+        files.wait_root_dropped(&ours, &mut before).await;
     }
 }

@@ -3,21 +3,21 @@
 
 use data_encoding::{BASE64URL, BASE64URL_NOPAD, HEXLOWER};
 use sealane_core::name::{NameError, TrustDomain};
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::pem::{self, PemError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "agent.json";
-const MAX_FILE: u64 = 256 * 1024;
+const AGENT_FILE: &str = "agent.json";
+const MAX_FILE_SIZE: u64 = 256 * 1024;
 /// The file with the hash of the secret that obtained the identity.
-const SPENT: &str = "token.spent";
+const SPENT_TOKEN_FILE: &str = "token.spent";
 
 /// Why a token file is unusable.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TokenError {
+pub(crate) enum WorkloadTokenError {
     /// No token file was given.
     #[error(
         "the proxy has no identity yet: create a token with `sealane agent workload-token`, and pass its \
@@ -40,20 +40,20 @@ pub(crate) enum TokenError {
     Name(#[from] NameError),
 }
 
-impl TokenError {
+impl WorkloadTokenError {
     /// Whether the token is missing, as opposed to invalid.
     pub(crate) fn is_absent(&self) -> bool {
         match self {
-            TokenError::Absent => true,
-            TokenError::File(error) => error.is_missing(),
-            TokenError::Format { .. } | TokenError::Name(_) => false,
+            WorkloadTokenError::Absent => true,
+            WorkloadTokenError::File(error) => error.is_missing(),
+            WorkloadTokenError::Format { .. } | WorkloadTokenError::Name(_) => false,
         }
     }
 }
 
 /// The agent's addresses, and the roots that verify it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Agent {
+pub(crate) struct AgentContact {
     /// The agent's addresses, each as HOST:PORT.
     pub(crate) addresses: Vec<String>,
     /// The cluster's trust domain.
@@ -77,26 +77,26 @@ struct TokenFile {
 }
 
 /// A single-use workload token.
-pub(crate) struct Token {
+pub(crate) struct ProxyToken {
     /// The agent that accepts the token.
-    pub(crate) agent: Agent,
+    pub(crate) agent: AgentContact,
     secret: Vec<u8>,
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for ProxyToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Token").field("agent", &self.agent).finish_non_exhaustive()
     }
 }
 
-impl Token {
+impl ProxyToken {
     /// Reads and parses a workload token file.
     ///
     /// # Errors
     /// Fails if other users can read the file, or it is not a token.
-    pub(crate) fn read(path: &Path) -> Result<Self, TokenError> {
-        let text = file::read_private_text(path, MAX_FILE)?;
-        let other = |why: String| TokenError::Format { path: path.to_owned(), why };
+    pub(crate) fn read(path: &Path) -> Result<Self, WorkloadTokenError> {
+        let text = file::read_private_text(path, MAX_FILE_SIZE)?;
+        let other = |why: String| WorkloadTokenError::Format { path: path.to_owned(), why };
         let token: TokenFile = serde_json::from_str(&text).map_err(|e| other(e.to_string()))?;
         if token.v != 1 {
             return Err(other(format!("it has version {}, but this proxy knows only version 1", token.v)));
@@ -104,7 +104,7 @@ impl Token {
         let text = token.secret.as_bytes();
         let secret = BASE64URL_NOPAD.decode(text).or_else(|_| BASE64URL.decode(text));
         let secret = secret.map_err(|_| other("its secret is not base64url".to_owned()))?;
-        Ok(Token { agent: token.agent.try_into()?, secret })
+        Ok(ProxyToken { agent: token.agent.try_into()?, secret })
     }
 
     /// The secret to send to the agent.
@@ -115,10 +115,10 @@ impl Token {
     /// Whether this token differs from the one that obtained the directory's identity. A directory without that record
     /// adopts this token.
     pub(crate) fn is_new(&self, directory: &Path) -> bool {
-        match file::read(&directory.join(SPENT), 64) {
+        match file::read(&directory.join(SPENT_TOKEN_FILE), 64) {
             Ok(spent) => spent != self.hash().as_bytes(),
             Err(_) => {
-                if let Err(error) = self.spend(directory) {
+                if let Err(error) = self.mark_spent(directory) {
                     tracing::warn!(%error, "cannot record which token was used");
                 }
                 false
@@ -130,8 +130,8 @@ impl Token {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(crate) fn spend(&self, directory: &Path) -> Result<(), FileError> {
-        file::write(&directory.join(SPENT), self.hash().as_bytes(), Access::Private)
+    pub(crate) fn mark_spent(&self, directory: &Path) -> Result<(), FileError> {
+        file::write(&directory.join(SPENT_TOKEN_FILE), self.hash().as_bytes(), FileAccess::Private)
     }
 
     fn hash(&self) -> String {
@@ -139,10 +139,10 @@ impl Token {
     }
 }
 
-impl TryFrom<AgentFile> for Agent {
-    type Error = TokenError;
-    fn try_from(file: AgentFile) -> Result<Self, TokenError> {
-        Ok(Agent {
+impl TryFrom<AgentFile> for AgentContact {
+    type Error = WorkloadTokenError;
+    fn try_from(file: AgentFile) -> Result<Self, WorkloadTokenError> {
+        Ok(AgentContact {
             addresses: file.agent,
             trust_domain: TrustDomain::parse(&file.trust_domain)?,
             roots: file.roots,
@@ -150,21 +150,21 @@ impl TryFrom<AgentFile> for Agent {
     }
 }
 
-impl Agent {
+impl AgentContact {
     /// Creates a contact from explicit addresses and roots.
-    pub(crate) fn known(addresses: Vec<String>, bundle: &Bundle) -> Self {
+    pub(crate) fn new(addresses: Vec<String>, bundle: &Bundle) -> Self {
         let roots = vec![pem::encode_certificates(bundle.roots())];
-        Agent { addresses, trust_domain: bundle.trust_domain().clone(), roots }
+        AgentContact { addresses, trust_domain: bundle.trust_domain().clone(), roots }
     }
 
     /// Overrides the addresses, unless the list is empty.
-    pub(crate) fn at(self, addresses: Vec<String>) -> Self {
-        if addresses.is_empty() { self } else { Agent { addresses, ..self } }
+    pub(crate) fn with_addresses(self, addresses: Vec<String>) -> Self {
+        if addresses.is_empty() { self } else { AgentContact { addresses, ..self } }
     }
 
     /// Replaces the roots.
     pub(crate) fn with_roots(self, bundle: &Bundle) -> Self {
-        Agent { roots: vec![pem::encode_certificates(bundle.roots())], ..self }
+        AgentContact { roots: vec![pem::encode_certificates(bundle.roots())], ..self }
     }
 
     /// The agent's root certificates.
@@ -180,7 +180,7 @@ impl Agent {
 
     /// Loads the saved contact.
     pub(crate) fn load(directory: &Path) -> Option<Self> {
-        let bytes = file::read(&directory.join(FILE), MAX_FILE).ok()?;
+        let bytes = file::read(&directory.join(AGENT_FILE), MAX_FILE_SIZE).ok()?;
         serde_json::from_slice::<AgentFile>(&bytes).ok()?.try_into().ok()
     }
 
@@ -188,16 +188,16 @@ impl Agent {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(crate) fn save(self, directory: &Path) -> Result<(), TokenError> {
+    pub(crate) fn save(self, directory: &Path) -> Result<(), WorkloadTokenError> {
         let file = AgentFile {
             agent: self.addresses,
             trust_domain: self.trust_domain.to_string(),
             roots: self.roots,
         };
-        let path = directory.join(FILE);
+        let path = directory.join(AGENT_FILE);
         match serde_json::to_vec_pretty(&file) {
-            Ok(text) => Ok(file::write(&path, &text, Access::Private)?),
-            Err(error) => Err(TokenError::Format { path, why: error.to_string() }),
+            Ok(text) => Ok(file::write(&path, &text, FileAccess::Private)?),
+            Err(error) => Err(WorkloadTokenError::Format { path, why: error.to_string() }),
         }
     }
 }
@@ -208,7 +208,7 @@ mod tests {
     use crate::tls::tests::Ca;
 
     #[test]
-    fn a_token_is_read_and_its_agent_kept_without_the_secret() {
+    fn token_is_parsed_and_agent_is_saved_without_the_secret() {
         let directory = tempfile::tempdir().unwrap();
         let ca = Ca::new("west.test");
         let roots = vec![pem::encode_certificates(ca.bundle().roots())];
@@ -216,14 +216,14 @@ mod tests {
             "v": 1, "agent": ["127.0.0.1:9"], "trust_domain": "west.test", "roots": roots, "secret": "AAEC",
         });
         let path = directory.path().join("token");
-        file::write(&path, text.to_string().as_bytes(), Access::Private).unwrap();
-        let token = Token::read(&path).unwrap();
+        file::write(&path, text.to_string().as_bytes(), FileAccess::Private).unwrap();
+        let token = ProxyToken::read(&path).unwrap();
         assert_eq!((token.secret(), token.agent.bundle().unwrap()), (&[0u8, 1, 2][..], ca.bundle()));
         token.agent.clone().save(directory.path()).unwrap();
-        assert_eq!(Agent::load(directory.path()), Some(token.agent));
-        let kept = std::fs::read_to_string(directory.path().join(FILE)).unwrap();
+        assert_eq!(AgentContact::load(directory.path()), Some(token.agent));
+        let kept = std::fs::read_to_string(directory.path().join(AGENT_FILE)).unwrap();
         assert!(!kept.contains("AAEC"));
-        file::write(&path, text.to_string().as_bytes(), Access::Public).unwrap();
-        assert!(matches!(Token::read(&path), Err(TokenError::File(FileError::Exposed { .. }))));
+        file::write(&path, text.to_string().as_bytes(), FileAccess::Public).unwrap();
+        assert!(matches!(ProxyToken::read(&path), Err(WorkloadTokenError::File(FileError::Exposed { .. }))));
     }
 }

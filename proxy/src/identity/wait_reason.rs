@@ -4,15 +4,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Why the proxy has no identity yet. Clones share the value.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Awaited(Arc<Mutex<Option<String>>>);
+pub(crate) struct IdentityWaitReason(Arc<Mutex<Option<String>>>);
 
-impl Awaited {
+impl IdentityWaitReason {
     /// Replaces the reason.
-    pub(crate) fn tell(&self, why: String) {
+    pub(crate) fn set(&self, why: String) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
     }
 
-    pub(crate) fn told(&self) -> Option<String> {
+    pub(crate) fn get(&self) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -4,19 +4,19 @@
 //! Backends that fail or are overtaken are ejected. The calling code records success, because a proxy that accepts
 //! connections may have a dead application.
 
-use crate::balance::Standing;
-use crate::balance::picker::{self, pick_place};
-use crate::balance::retry::is_ours;
-use crate::config::snapshot::Place;
-use crate::context::Context;
-use crate::telemetry::connection_stats::{End, Failure};
+use crate::balance::EjectionState;
+use crate::balance::picker::{self, pick_backend};
+use crate::balance::retry::is_local_exhaustion;
+use crate::config::snapshot::Backend;
+use crate::context::ProxyContext;
+use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
 use crate::timeouts::{
     APP_CONNECT_TIMEOUT, APP_HEDGE_DELAY, FALLBACK_TIMEOUT, PROXY_CONNECT_TIMEOUT, SIDECAR_HEDGE_DELAY,
     SIDECAR_TIMEOUT,
 };
 use crate::tls;
-use sealane_core::diagnostics::summary::Reason;
-use sealane_runtime::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::io;
 use std::net::SocketAddr;
@@ -29,11 +29,11 @@ use tokio::time::{Instant, timeout_at};
 const MAX_ATTEMPTS: usize = 8;
 
 /// The explanation for an `internal_error` TLS alert from an inbound proxy.
-const UNABLE: &str = "its application is not responding, or its proxy's certificate has expired";
+const UNAVAILABLE_MESSAGE: &str = "its application is not responding, or its proxy's certificate has expired";
 
 /// The fallback for a connection if none of these endpoints responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fallback {
+pub(crate) enum BackendFallback {
     /// There is no fallback, so a busy endpoint gets the full timeout.
     None,
     /// Fall back to the gateway's other group of endpoints: those with a sidecar, or those without.
@@ -44,11 +44,11 @@ pub(crate) enum Fallback {
 
 /// Why an attempt did not succeed.
 #[derive(Debug)]
-pub(crate) enum AttemptError {
+pub(crate) enum BackendAttemptError {
     /// The connection failed or timed out.
     Connect(io::Error),
     /// The inbound proxy reported that it cannot serve.
-    Unable,
+    Unavailable,
     /// The connection broke before a response. An unauthenticated peer can cause that, so it does not count against the
     /// endpoint.
     Broken(io::Error),
@@ -71,50 +71,55 @@ pub(crate) enum StopReason {
 
 /// The connect attempts of one inbound connection, and their results.
 #[derive(Debug)]
-pub(crate) struct Tries<'a> {
-    context: &'a Context,
-    places: &'a [Arc<Place>],
+pub(crate) struct BackendAttempts<'a> {
+    context: &'a ProxyContext,
+    backends: &'a [Arc<Backend>],
     /// Whether the attempts go to the applications or to their sidecars.
-    end: End,
-    fallback: Fallback,
+    target_kind: TargetKind,
+    fallback: BackendFallback,
     tried: Vec<bool>,
     /// The index of the backend to try first.
-    first: Option<usize>,
-    left: usize,
+    prefer: Option<usize>,
+    attempts_left: usize,
     deadline: Instant,
     reasons: Vec<String>,
-    failures: Vec<Failure>,
+    failures: Vec<ConnectFailure>,
 }
 
 /// Why no backend accepted the connection.
 #[derive(Debug)]
-pub(crate) struct Unserved {
+pub(crate) struct AttemptsFailed {
     /// The reason why no more backends were tried.
     pub(crate) stop: StopReason,
     /// The reasons as text.
     pub(crate) why: String,
     /// The failure at each backend.
-    pub(crate) failures: Vec<Failure>,
+    pub(crate) failures: Vec<ConnectFailure>,
 }
 
-type EndpointAttempt<'a> = Attempt<(&'a Arc<Place>, SocketAddr)>;
+type EndpointAttempt<'a> = HedgedAttempt<(&'a Arc<Backend>, SocketAddr)>;
 
-impl<'a> Tries<'a> {
+impl<'a> BackendAttempts<'a> {
     /// Creates the state before the first attempt.
-    pub(crate) fn new(context: &'a Context, places: &'a [Arc<Place>], end: End, fallback: Fallback) -> Self {
-        let timeout = match (fallback, end) {
-            (Fallback::None, End::Application) => APP_CONNECT_TIMEOUT,
-            (Fallback::None, End::Proxy) => SIDECAR_TIMEOUT,
-            (Fallback::OtherEndpoints | Fallback::CallerRetry, _) => FALLBACK_TIMEOUT,
+    pub(crate) fn new(
+        context: &'a ProxyContext,
+        backends: &'a [Arc<Backend>],
+        target_kind: TargetKind,
+        fallback: BackendFallback,
+    ) -> Self {
+        let timeout = match (fallback, target_kind) {
+            (BackendFallback::None, TargetKind::Application) => APP_CONNECT_TIMEOUT,
+            (BackendFallback::None, TargetKind::Proxy) => SIDECAR_TIMEOUT,
+            (BackendFallback::OtherEndpoints | BackendFallback::CallerRetry, _) => FALLBACK_TIMEOUT,
         };
-        Tries {
+        BackendAttempts {
             context,
-            places,
-            end,
+            backends,
+            target_kind,
             fallback,
-            tried: vec![false; places.len()],
-            first: None,
-            left: MAX_ATTEMPTS,
+            tried: vec![false; backends.len()],
+            prefer: None,
+            attempts_left: MAX_ATTEMPTS,
             deadline: Instant::now() + timeout,
             reasons: Vec::new(),
             failures: Vec::new(),
@@ -122,8 +127,8 @@ impl<'a> Tries<'a> {
     }
 
     /// Tries this backend first, unless it is ejected.
-    pub(crate) fn first(self, first: Option<usize>) -> Self {
-        Tries { first, ..self }
+    pub(crate) fn prefer(self, prefer: Option<usize>) -> Self {
+        BackendAttempts { prefer, ..self }
     }
 
     /// Runs `connect` for one endpoint after another until one succeeds. Calls `reprobe` for each that was ejected as
@@ -133,17 +138,18 @@ impl<'a> Tries<'a> {
     /// Fails if no attempt succeeded.
     pub(crate) async fn run<T, F>(
         mut self,
-        connect: impl Fn(&'a Arc<Place>, SocketAddr) -> F,
-        reprobe: impl Fn(&Place, SocketAddr),
-    ) -> Result<T, Unserved>
+        connect: impl Fn(&'a Arc<Backend>, SocketAddr) -> F,
+        reprobe: impl Fn(&Backend, SocketAddr),
+    ) -> Result<T, AttemptsFailed>
     where
-        F: Future<Output = Result<T, AttemptError>> + Send + 'a,
+        F: Future<Output = Result<T, BackendAttemptError>> + Send + 'a,
     {
-        let hedge_delay = if self.end == End::Proxy { SIDECAR_HEDGE_DELAY } else { APP_HEDGE_DELAY };
+        let hedge_delay =
+            if self.target_kind == TargetKind::Proxy { SIDECAR_HEDGE_DELAY } else { APP_HEDGE_DELAY };
         let mut attempts = HedgedAttempts::new();
         loop {
-            if let Some((place, to)) = self.choose() {
-                attempts.start((place, to), hedge_delay, timeout_at(self.deadline, connect(place, to)));
+            if let Some((backend, to)) = self.choose() {
+                attempts.start((backend, to), hedge_delay, timeout_at(self.deadline, connect(backend, to)));
             }
             let (attempt, result) = match attempts.next().await {
                 HedgeEvent::Finished(attempt, result) => (attempt, result),
@@ -158,31 +164,35 @@ impl<'a> Tries<'a> {
                     }
                     return Ok(connected);
                 }
-                Ok(Err(AttemptError::Connect(error))) => {
-                    if !is_ours(&error) {
-                        self.eject(&attempt, &tls::why(&error), &reprobe);
+                Ok(Err(BackendAttemptError::Connect(error))) => {
+                    if !is_local_exhaustion(&error) {
+                        self.eject(&attempt, &tls::error_text(&error), &reprobe);
                     }
                     self.record_error(to, &error);
                 }
-                Ok(Err(AttemptError::Unable)) => {
-                    self.eject(&attempt, UNABLE, &reprobe);
-                    self.record(to, UNABLE, Failure::new(Reason::FarEnd, UNABLE).at(to));
+                Ok(Err(BackendAttemptError::Unavailable)) => {
+                    self.eject(&attempt, UNAVAILABLE_MESSAGE, &reprobe);
+                    self.record(
+                        to,
+                        UNAVAILABLE_MESSAGE,
+                        ConnectFailure::new(CallFailureReason::FarEnd, UNAVAILABLE_MESSAGE).at(to),
+                    );
                 }
-                Ok(Err(AttemptError::Broken(error))) => {
-                    self.reasons.push(format!("{to}: {}", tls::why(&error)))
+                Ok(Err(BackendAttemptError::Broken(error))) => {
+                    self.reasons.push(format!("{to}: {}", tls::error_text(&error)))
                 }
-                Ok(Err(AttemptError::Cancelled(error))) => {
+                Ok(Err(BackendAttemptError::Cancelled(error))) => {
                     if attempt.elapsed() >= PROXY_CONNECT_TIMEOUT {
                         self.record_error(to, &io::ErrorKind::TimedOut.into());
                     }
-                    self.reasons.push(tls::why(&error));
+                    self.reasons.push(tls::error_text(&error));
                     return Err(self.unserved(StopReason::Cancelled));
                 }
-                Ok(Err(AttemptError::Unauthenticated)) => {
+                Ok(Err(BackendAttemptError::Unauthenticated)) => {
                     return Err(self.unserved(StopReason::Unauthenticated));
                 }
                 Err(_) => {
-                    if attempt.is_slow() && self.fallback != Fallback::CallerRetry {
+                    if attempt.is_slow() && self.fallback != BackendFallback::CallerRetry {
                         self.eject(&attempt, "it did not answer in time", &reprobe);
                     }
                     self.record_error(to, &io::ErrorKind::TimedOut.into());
@@ -192,70 +202,75 @@ impl<'a> Tries<'a> {
     }
 
     /// The endpoint to try next, with its address; `None` when there is no other, no attempt left or no time.
-    fn choose(&mut self) -> Option<(&'a Arc<Place>, SocketAddr)> {
+    fn choose(&mut self) -> Option<(&'a Arc<Backend>, SocketAddr)> {
         while Instant::now() < self.deadline {
-            let place = self.pick()?;
-            let to = match self.end {
-                End::Application => Some(place.application()),
-                End::Proxy => place.inbound_proxy(),
+            let backend = self.pick()?;
+            let to = match self.target_kind {
+                TargetKind::Application => Some(backend.application()),
+                TargetKind::Proxy => backend.inbound_proxy(),
             };
             match to {
                 Some(to) if self.context.is_own(to) => {
                     let why = format!("{to} is this proxy itself");
-                    self.failures.push(Failure::new(Reason::NowhereToGo, &why).at(to));
+                    self.failures.push(ConnectFailure::new(CallFailureReason::NowhereToGo, &why).at(to));
                     self.reasons.push(why);
                 }
-                Some(to) => return Some((place, to)),
+                Some(to) => return Some((backend, to)),
                 None => {}
             }
         }
         None
     }
 
-    fn pick(&mut self) -> Option<&'a Arc<Place>> {
-        self.left = self.left.checked_sub(1)?;
+    fn pick(&mut self) -> Option<&'a Arc<Backend>> {
+        self.attempts_left = self.attempts_left.checked_sub(1)?;
         let now = now_ms();
-        let seen: Vec<picker::Place> = (self.places.iter().zip(&self.tried))
-            .map(|(place, tried)| picker::Place {
-                standing: place.health.standing(now),
-                load: place.load.load(Ordering::Relaxed),
+        let states: Vec<picker::BackendState> = (self.backends.iter().zip(&self.tried))
+            .map(|(backend, tried)| picker::BackendState {
+                state: backend.health.state(now),
+                load: backend.load.load(Ordering::Relaxed),
                 tried: *tried,
             })
             .collect();
-        let first = self.first.take().filter(|at| seen[*at].standing != Standing::Ejected);
-        let at = first.or_else(|| pick_place(&seen, rand::random()))?;
-        let place = &self.places[at];
+        let first = self.prefer.take().filter(|at| states[*at].state != EjectionState::Ejected);
+        let at = first.or_else(|| pick_backend(&states, rand::random()))?;
+        let backend = &self.backends[at];
         self.tried[at] = true;
-        if seen[at].standing == Standing::HalfOpen {
+        if states[at].state == EjectionState::HalfOpen {
             // Use this backend even if another connection has the trial: it is the best one left.
-            let _ = place.health.claim_trial(now);
+            let _ = backend.health.claim_trial(now);
         }
-        Some(place)
+        Some(backend)
     }
 
-    fn eject(&self, attempt: &EndpointAttempt<'_>, why: &str, reprobe: &impl Fn(&Place, SocketAddr)) {
-        let (place, to) = attempt.key;
-        if place.health.failed(attempt.started_ms, now_ms()) {
+    fn eject(&self, attempt: &EndpointAttempt<'_>, why: &str, reprobe: &impl Fn(&Backend, SocketAddr)) {
+        let (backend, to) = attempt.key;
+        if backend.health.record_failure(attempt.started_ms, now_ms()) {
             self.context.metrics.ejections.inc();
-            tracing::info!(endpoint = %place.endpoint, address = %to, why, "ejected an endpoint after a failure");
+            tracing::info!(endpoint = %backend.endpoint, address = %to, why, "ejected an endpoint after a failure");
         }
         // A sole endpoint gets every call anyway, so a probe would only cost its application an extra connection.
-        if attempt.is_slow() && (self.places.len() > 1 || self.fallback == Fallback::OtherEndpoints) {
-            reprobe(place, to);
+        if attempt.is_slow() && (self.backends.len() > 1 || self.fallback == BackendFallback::OtherEndpoints)
+        {
+            reprobe(backend, to);
         }
     }
 
     fn record_error(&mut self, to: SocketAddr, error: &io::Error) {
-        self.record(to, &tls::why(error), Failure::connecting(self.end, to, error));
+        self.record(
+            to,
+            &tls::error_text(error),
+            ConnectFailure::from_connect_error(self.target_kind, to, error),
+        );
     }
 
-    fn record(&mut self, to: SocketAddr, why: &str, failure: Failure) {
+    fn record(&mut self, to: SocketAddr, why: &str, failure: ConnectFailure) {
         self.reasons.push(format!("{to}: {why}"));
         self.failures.push(failure);
     }
 
-    fn unserved(self, stop: StopReason) -> Unserved {
-        Unserved { stop, why: self.reasons.join("; "), failures: self.failures }
+    fn unserved(self, stop: StopReason) -> AttemptsFailed {
+        AttemptsFailed { stop, why: self.reasons.join("; "), failures: self.failures }
     }
 }
 
@@ -272,17 +287,17 @@ pub(crate) async fn more_from_caller(caller: &TcpStream) -> io::Result<()> {
 
 /// Counts one connection in a backend's load until dropped.
 #[derive(Debug)]
-pub(crate) struct Load(Arc<AtomicU32>);
+pub(crate) struct LoadGuard(Arc<AtomicU32>);
 
-impl Load {
+impl LoadGuard {
     /// Increments the backend's load.
-    pub(crate) fn on(place: &Place) -> Self {
-        place.load.fetch_add(1, Ordering::Relaxed);
-        Load(Arc::clone(&place.load))
+    pub(crate) fn acquire(backend: &Backend) -> Self {
+        backend.load.fetch_add(1, Ordering::Relaxed);
+        LoadGuard(Arc::clone(&backend.load))
     }
 }
 
-impl Drop for Load {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

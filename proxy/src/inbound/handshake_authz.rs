@@ -3,36 +3,36 @@
 //!
 //! Only connections to backends with policies need an authorizer. All others share their service's TLS configuration.
 
-use crate::authz::policy::{Judgement, Subject, judge};
-use crate::config::snapshot::{Inbound, Place};
-use crate::tls::server::{Admission, Carries, admitting};
+use crate::authz::policy::{AccessDecision, CallerIdentity, evaluate};
+use crate::config::snapshot::{Backend, InboundConfig};
+use crate::tls::server::{CallerVerifier, MultiplexMode, config_with_policy};
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
-use sealane_trust::tls::{Identity, PeerPolicy};
-use sealane_trust::verify::{Usage, Verified, VerifyError};
+use sealane_trust::tls::{PeerPolicy, TlsIdentity};
+use sealane_trust::verify::{CertificateUsage, VerifiedSvid, VerifyError};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 /// The access decision for one caller at each backend that it could be routed to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ruling {
+pub(crate) struct BackendDecisions {
     /// The caller's SPIFFE ID.
     pub(crate) caller: String,
-    judgements: Vec<Judgement>,
+    decisions: Vec<AccessDecision>,
 }
 
-impl Ruling {
-    fn of(places: &[Arc<Place>], caller: &Subject) -> Self {
-        let judgements = places.iter().map(|place| judge(&place.access, caller, place.app_port));
-        Ruling { caller: caller.identity().to_owned(), judgements: judgements.collect() }
+impl BackendDecisions {
+    fn of(backends: &[Arc<Backend>], caller: &CallerIdentity) -> Self {
+        let judgements = backends.iter().map(|backend| evaluate(&backend.access, caller, backend.app_port));
+        BackendDecisions { caller: caller.identity().to_owned(), decisions: judgements.collect() }
     }
 
     /// The policies that deny the caller, if all backends deny it.
-    pub(crate) fn refusal(&self) -> Option<Vec<String>> {
+    pub(crate) fn denying_policies(&self) -> Option<Vec<String>> {
         let mut refusing = BTreeSet::new();
-        for judgement in &self.judgements {
-            let Judgement::Refused(policies) = judgement else { return None };
+        for decision in &self.decisions {
+            let AccessDecision::Denied(policies) = decision else { return None };
             refusing.extend(policies.iter().cloned());
         }
         Some(refusing.into_iter().collect())
@@ -41,69 +41,77 @@ impl Ruling {
 
 /// Authorizes the caller of one connection during its handshake.
 #[derive(Debug)]
-pub(crate) struct Hearing {
-    admission: Arc<Admission>,
-    carries: Carries,
-    places: Vec<Arc<Place>>,
-    ruling: OnceLock<Ruling>,
+pub(crate) struct HandshakeAuthorizer {
+    verifier: Arc<CallerVerifier>,
+    multiplex_mode: MultiplexMode,
+    backends: Vec<Arc<Backend>>,
+    decisions: OnceLock<BackendDecisions>,
 }
 
-impl Hearing {
+impl HandshakeAuthorizer {
     /// Creates an authorizer for these backends; `None` if none of them has a policy.
-    pub(crate) fn new(service: &Inbound, places: &[Arc<Place>]) -> Option<Arc<Self>> {
-        let is_guarded = places.iter().any(|place| !place.access.is_empty());
+    pub(crate) fn new(service: &InboundConfig, backends: &[Arc<Backend>]) -> Option<Arc<Self>> {
+        let is_guarded = backends.iter().any(|backend| !backend.access.is_empty());
         is_guarded.then(|| {
-            let (admission, carries) = (Arc::clone(&service.admission), service.carries);
-            Arc::new(Hearing { admission, carries, places: places.to_vec(), ruling: OnceLock::new() })
+            let (verifier, multiplex_mode) = (Arc::clone(&service.verifier), service.multiplex_mode);
+            Arc::new(HandshakeAuthorizer {
+                verifier,
+                multiplex_mode,
+                backends: backends.to_vec(),
+                decisions: OnceLock::new(),
+            })
         })
     }
 
     /// The TLS configuration for this connection alone.
-    pub(crate) fn config(self: &Arc<Self>, identity: &Identity) -> Arc<rustls::ServerConfig> {
-        admitting(identity, Arc::clone(self) as Arc<dyn PeerPolicy>, self.carries)
+    pub(crate) fn config(self: &Arc<Self>, identity: &TlsIdentity) -> Arc<rustls::ServerConfig> {
+        config_with_policy(identity, Arc::clone(self) as Arc<dyn PeerPolicy>, self.multiplex_mode)
     }
 
     /// Whether at least one backend allows this verified identity.
-    pub(crate) fn hears(&self, id: &SpiffeId) -> bool {
-        let Some(cluster) = self.admission.cluster_of(id) else { return false };
-        let caller = Subject::new(id, &cluster.name);
-        self.ruling.get_or_init(|| Ruling::of(&self.places, &caller)).refusal().is_none()
+    pub(crate) fn allows(&self, id: &SpiffeId) -> bool {
+        let Some(cluster) = self.verifier.cluster_of(id) else { return false };
+        let caller = CallerIdentity::new(id, &cluster.name);
+        self.decisions
+            .get_or_init(|| BackendDecisions::of(&self.backends, &caller))
+            .denying_policies()
+            .is_none()
     }
 
     /// The decisions; `None` until the caller has presented a valid certificate.
-    pub(crate) fn ruling(&self) -> Option<&Ruling> {
-        self.ruling.get()
+    pub(crate) fn decisions(&self) -> Option<&BackendDecisions> {
+        self.decisions.get()
     }
 
     /// The backends that allow the caller.
-    pub(crate) fn open(&self) -> Vec<Arc<Place>> {
-        let Some(ruling) = self.ruling() else { return Vec::new() };
-        let judged = self.places.iter().zip(&ruling.judgements);
+    pub(crate) fn allowed_backends(&self) -> Vec<Arc<Backend>> {
+        let Some(decisions) = self.decisions() else { return Vec::new() };
+        let judged = self.backends.iter().zip(&decisions.decisions);
         judged
-            .filter(|(_, said)| !matches!(said, Judgement::Refused(_)))
+            .filter(|(_, decision)| !matches!(decision, AccessDecision::Denied(_)))
             .map(|(p, _)| Arc::clone(p))
             .collect()
     }
 
     /// The audit policies that would deny the caller at this backend.
-    pub(crate) fn tried(&self, place: &Arc<Place>) -> &[String] {
-        let at = self.places.iter().position(|one| Arc::ptr_eq(one, place));
-        match at.and_then(|at| self.ruling()?.judgements.get(at)) {
-            Some(Judgement::Tried(policies)) => policies,
+    pub(crate) fn audit_violations(&self, backend: &Arc<Backend>) -> &[String] {
+        let at = self.backends.iter().position(|one| Arc::ptr_eq(one, backend));
+        match at.and_then(|at| self.decisions()?.decisions.get(at)) {
+            Some(AccessDecision::Audited(policies)) => policies,
             _ => &[],
         }
     }
 }
 
-impl PeerPolicy for Hearing {
+impl PeerPolicy for HandshakeAuthorizer {
     fn check(
         &self,
         chain: &[CertificateDer<'_>],
         now: Millis,
-        usage: Usage,
-    ) -> Result<Verified, VerifyError> {
-        let verified = self.admission.check(chain, now, usage)?;
-        match self.hears(&verified.spiffe_id) {
+        usage: CertificateUsage,
+    ) -> Result<VerifiedSvid, VerifyError> {
+        let verified = self.verifier.check(chain, now, usage)?;
+        match self.allows(&verified.spiffe_id) {
             false => Err(VerifyError::WrongIdentity(verified.spiffe_id.clone())),
             true => Ok(verified),
         }

@@ -1,23 +1,23 @@
 //! Inbound routing by SNI: a pure function of the configuration and the server name.
 
-use crate::config::snapshot::{Inbound, Place, Snapshot};
-use crate::tls::client_hello::Alert;
+use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
+use crate::tls::client_hello::TlsAlert;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
-use sealane_core::net::sni::{ServerName, Slot, Target, Wanted};
+use sealane_core::net::sni::{EndpointSelector, EndpointSlot, ServerName, SniTarget};
 use std::sync::Arc;
 
 /// The target of a server name.
 #[derive(Debug)]
-pub(crate) enum Routed {
+pub(crate) enum InboundRoute {
     /// An exported service, its ready backends, and the slot that the caller prefers.
-    Service(Arc<Inbound>, Vec<Arc<Place>>, Option<Slot>),
+    Service(Arc<InboundConfig>, Vec<Arc<Backend>>, Option<EndpointSlot>),
     /// This cluster's probe endpoint.
     Probe,
 }
 
 /// Why a server name has no route. The peer is wrong, or out of date: the service may just have been removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Lost {
+pub(crate) enum RouteError {
     /// No server name was sent.
     #[error("the client sent no server name")]
     NoName,
@@ -44,20 +44,22 @@ pub(crate) enum Lost {
     NotOurProbe(ClusterName),
 }
 
-impl Lost {
+impl RouteError {
     /// The TLS alert for the peer.
-    pub(crate) fn alert(&self) -> Alert {
+    pub(crate) fn alert(&self) -> TlsAlert {
         match self {
             // The name is valid, so a retry elsewhere may help.
-            Lost::NoneReady(..) | Lost::NoProxy(_) => Alert::InternalError,
-            _ => Alert::UnrecognizedName,
+            RouteError::NoneReady(..) | RouteError::NoProxy(_) => TlsAlert::InternalError,
+            _ => TlsAlert::UnrecognizedName,
         }
     }
 
     /// The requested service, if it is a configured one and so safe as a metric label.
     pub(crate) fn service(&self) -> Option<&ServiceKey> {
         match self {
-            Lost::NoPort(service, _) | Lost::NoneReady(service, _) | Lost::NoProxy(service) => Some(service),
+            RouteError::NoPort(service, _)
+            | RouteError::NoneReady(service, _)
+            | RouteError::NoProxy(service) => Some(service),
             _ => None,
         }
     }
@@ -65,7 +67,7 @@ impl Lost {
 
 /// Whether this proxy answers its cluster's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Probes {
+pub(crate) enum ProbeHandling {
     /// A gateway answers them.
     Answered,
     /// A sidecar refuses them.
@@ -76,46 +78,50 @@ pub(crate) enum Probes {
 ///
 /// # Errors
 /// Fails if the name has no route.
-pub(crate) fn route(snapshot: &Snapshot, name: Option<&str>, probes: Probes) -> Result<Routed, Lost> {
-    match ServerName::parse(name.ok_or(Lost::NoName)?)? {
+pub(crate) fn route(
+    snapshot: &ConfigSnapshot,
+    name: Option<&str>,
+    probes: ProbeHandling,
+) -> Result<InboundRoute, RouteError> {
+    match ServerName::parse(name.ok_or(RouteError::NoName)?)? {
         ServerName::Probe(cluster)
-            if probes == Probes::Answered && snapshot.cluster.as_ref() == Some(&cluster) =>
+            if probes == ProbeHandling::Answered && snapshot.cluster.as_ref() == Some(&cluster) =>
         {
-            Ok(Routed::Probe)
+            Ok(InboundRoute::Probe)
         }
-        ServerName::Probe(cluster) => Err(Lost::NotOurProbe(cluster)),
+        ServerName::Probe(cluster) => Err(RouteError::NotOurProbe(cluster)),
         ServerName::Service(target) => service(snapshot, target),
     }
 }
 
-fn service(snapshot: &Snapshot, target: Target) -> Result<Routed, Lost> {
-    let Target { wanted, port, service } = target;
-    let (endpoint, slot) = match wanted {
-        Wanted::Any => (None, None),
-        Wanted::Endpoint(endpoint) => (Some(endpoint), None),
-        Wanted::Slot(slot) => (None, Some(slot)),
+fn service(snapshot: &ConfigSnapshot, target: SniTarget) -> Result<InboundRoute, RouteError> {
+    let SniTarget { selector, port, service } = target;
+    let (endpoint, slot) = match selector {
+        EndpointSelector::Any => (None, None),
+        EndpointSelector::Endpoint(endpoint) => (Some(endpoint), None),
+        EndpointSelector::EndpointSlot(slot) => (None, Some(slot)),
     };
-    let Some(inbound) = snapshot.inbound.get(&service) else { return Err(Lost::NotExported(service)) };
-    let Some(places) = inbound.ports.get(&port) else { return Err(Lost::NoPort(service, port)) };
-    let wanted = |p: &&Arc<Place>| p.ready && endpoint.as_ref().is_none_or(|e| *e == p.endpoint);
-    let places: Vec<Arc<Place>> = places.iter().filter(wanted).cloned().collect();
-    match (places.is_empty(), endpoint) {
-        (false, _) => Ok(Routed::Service(Arc::clone(inbound), places, slot)),
-        (true, Some(endpoint)) => Err(Lost::NoEndpoint(endpoint)),
-        (true, None) => Err(Lost::NoneReady(service, port)),
+    let Some(inbound) = snapshot.inbound.get(&service) else { return Err(RouteError::NotExported(service)) };
+    let Some(backends) = inbound.ports.get(&port) else { return Err(RouteError::NoPort(service, port)) };
+    let selector = |p: &&Arc<Backend>| p.ready && endpoint.as_ref().is_none_or(|e| *e == p.endpoint);
+    let backends: Vec<Arc<Backend>> = backends.iter().filter(selector).cloned().collect();
+    match (backends.is_empty(), endpoint) {
+        (false, _) => Ok(InboundRoute::Service(Arc::clone(inbound), backends, slot)),
+        (true, Some(endpoint)) => Err(RouteError::NoEndpoint(endpoint)),
+        (true, None) => Err(RouteError::NoneReady(service, port)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::snapshot::Place;
+    use crate::config::snapshot::Backend;
     use crate::tls;
     use sealane_core::name::EndpointId;
     use std::collections::{BTreeMap, BTreeSet};
 
-    fn place(endpoint: &str, ready: bool) -> Arc<Place> {
-        Arc::new(Place {
+    fn backend(endpoint: &str, ready: bool) -> Arc<Backend> {
+        Arc::new(Backend {
             endpoint: EndpointId::parse(endpoint).unwrap(),
             address: "127.0.0.1".parse().unwrap(),
             app_port: 8080,
@@ -124,7 +130,7 @@ mod tests {
             access: Vec::new(),
             load: Arc::default(),
             health: Arc::default(),
-            strangers: Arc::default(),
+            preauth: Arc::default(),
         })
     }
 
@@ -132,39 +138,40 @@ mod tests {
     const TWO: &str = "e-bbbbbbbbbbbbb";
     const UNREADY: &str = "e-ccccccccccccc";
 
-    fn snapshot() -> Snapshot {
+    fn snapshot() -> ConfigSnapshot {
         let service = ServiceKey::parse("shop/cart").unwrap();
         let ports = BTreeMap::from([
-            (80, vec![place(ONE, true), place(TWO, true), place(UNREADY, false)]),
-            (81, vec![place(UNREADY, false)]),
+            (80, vec![backend(ONE, true), backend(TWO, true), backend(UNREADY, false)]),
+            (81, vec![backend(UNREADY, false)]),
         ]);
         let identity = tls::tests::identity("us.test", "ns/shop/sa/cart");
-        let admission = tls::server::Admission::new(Arc::default(), crate::authz::Admits::Known);
-        let carries = tls::server::Carries::Sessions;
-        let tls = tls::server::admitting(&identity, admission.clone(), carries);
+        let verifier = tls::server::CallerVerifier::new(Arc::default(), crate::authz::CallerFilter::AnyPeer);
+        let multiplex_mode = tls::server::MultiplexMode::Sessions;
+        let tls = tls::server::config_with_policy(&identity, verifier.clone(), multiplex_mode);
         let importers = BTreeSet::new();
-        let inbound = Inbound { service: service.clone(), importers, ports, admission, tls, carries };
-        Snapshot {
+        let inbound =
+            InboundConfig { service: service.clone(), importers, ports, verifier, tls, multiplex_mode };
+        ConfigSnapshot {
             cluster: Some(ClusterName::parse("us").unwrap()),
             inbound: imbl::OrdMap::from_iter([(service, Arc::new(inbound))]),
-            ..Snapshot::default()
+            ..ConfigSnapshot::default()
         }
     }
 
     /// Routes a server name and returns the eligible endpoints, `probe`, or the error, as text.
-    fn routed(name: Option<&str>, probes: Probes) -> String {
+    fn routed(name: Option<&str>, probes: ProbeHandling) -> String {
         match route(&snapshot(), name, probes) {
-            Ok(Routed::Probe) => "probe".into(),
-            Ok(Routed::Service(_, places, slot)) => {
-                let places = places.iter().map(|p| p.endpoint.to_string());
-                places.chain(slot.map(|slot| slot.to_string())).collect::<Vec<_>>().join(" ")
+            Ok(InboundRoute::Probe) => "probe".into(),
+            Ok(InboundRoute::Service(_, backends, slot)) => {
+                let backends = backends.iter().map(|p| p.endpoint.to_string());
+                backends.chain(slot.map(|slot| slot.to_string())).collect::<Vec<_>>().join(" ")
             }
             Err(lost) => format!("{}: {lost}", lost.alert()),
         }
     }
 
     #[test]
-    fn a_name_leads_to_ready_places_of_our_own_exports_only() {
+    fn sni_routes_only_to_ready_backends_of_own_exports() {
         let cases = [
             ("p80.cart.shop.svc.clusterset.local", "e-aaaaaaaaaaaaa e-bbbbbbbbbbbbb"),
             ("P80.CART.shop.svc.clusterset.local", "e-aaaaaaaaaaaaa e-bbbbbbbbbbbbb"),
@@ -184,13 +191,19 @@ mod tests {
             ("probe.west.sealane.internal", "unrecognized_name: only the gateway of west answers its probes"),
         ];
         for (name, expected) in cases {
-            assert_eq!(routed(Some(name), Probes::Answered), expected, "{name}");
+            assert_eq!(routed(Some(name), ProbeHandling::Answered), expected, "{name}");
         }
-        assert_eq!(routed(None, Probes::Answered), "unrecognized_name: the client sent no server name");
         assert_eq!(
-            routed(Some("probe.us.sealane.internal"), Probes::Refused),
+            routed(None, ProbeHandling::Answered),
+            "unrecognized_name: the client sent no server name"
+        );
+        assert_eq!(
+            routed(Some("probe.us.sealane.internal"), ProbeHandling::Refused),
             "unrecognized_name: only the gateway of us answers its probes"
         );
-        assert!(matches!(route(&snapshot(), Some("example.com"), Probes::Answered), Err(Lost::BadName(_))));
+        assert!(matches!(
+            route(&snapshot(), Some("example.com"), ProbeHandling::Answered),
+            Err(RouteError::BadName(_))
+        ));
     }
 }

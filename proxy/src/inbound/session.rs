@@ -4,37 +4,37 @@
 //! configuration. A session accepts no new streams once its certificate has expired, its root is gone, or its service has
 //! disabled sessions; the caller then reconnects. The same applies while applications leave much data unread.
 
-use super::{Dialled, Undialled, dial, heard, refused};
-use crate::authz::peer::Peer;
-use crate::config::snapshot::{Inbound, Place, Snapshot};
-use crate::context::Context;
-use crate::inbound::connect_retry::Fallback;
-use crate::inbound::handshake_authz::Hearing;
-use crate::inbound::route::{Lost, Probes, Routed, route};
-use crate::io::poll_on_wake::on_call;
+use super::{AppConnectError, AppConnection, dial, dial_allowed_backend, record_denial};
+use crate::authz::peer::PeerCluster;
+use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
+use crate::context::ProxyContext;
+use crate::inbound::connect_retry::BackendFallback;
+use crate::inbound::handshake_authz::HandshakeAuthorizer;
+use crate::inbound::route::{InboundRoute, ProbeHandling, RouteError, route};
+use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::tcp_stream::ServerStream;
-use crate::listen::conn_limit::{Gate, Pass};
-use crate::session::flow_control::Windows;
-use crate::session::frames::Frames;
-use crate::session::memory_budget::{Guest, Holder};
-use crate::session::migration::{Movable, offer};
-use crate::session::proxy_status::Refusal;
-use crate::session::rapid_reset::{Conduct, Consequence};
-use crate::session::recv_buffer::Stock;
-use crate::session::transport::{Carrier, Told};
+use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
+use crate::session::flow_control::WindowSizer;
+use crate::session::frames::FrameScanner;
+use crate::session::memory_budget::{BufferAccount, SessionPermit};
+use crate::session::migration::{MigratableStream, offer_migration};
+use crate::session::proxy_status::StreamRefusal;
+use crate::session::rapid_reset::{RapidResetAction, RapidResetGuard};
+use crate::session::recv_buffer::RecvBuffer;
+use crate::session::transport::{SessionTransport, TransportState};
 use crate::session::tunnel::Tunnel;
-use crate::session::{self, LIFE, TUNNEL, max_age};
-use crate::telemetry::connection_stats::Failure;
-use crate::telemetry::connections::{Connection, Over};
-use crate::telemetry::metrics::{Direction, Route, Verdict};
-use crate::timeouts::HANDSHAKE;
+use crate::session::{self, MAX_SESSION_AGE, TUNNEL_PROTOCOL, max_age};
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
+use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls;
-use crate::tls::server::Carries;
+use crate::tls::server::MultiplexMode;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Method, Request};
-use sealane_core::diagnostics::summary::Reason as Cause;
+use sealane_core::diagnostics::summary::CallFailureReason as Cause;
 use sealane_core::time::Millis;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::clock;
@@ -51,19 +51,19 @@ use tokio_util::sync::CancellationToken;
 
 /// How long the application connection that was dialled for the first stream is held. That stream normally follows the
 /// handshake at once.
-const FIRST: Duration = Duration::from_secs(1);
+const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval of the idle check, and so the minimum idle timeout of a session. Callers close theirs sooner.
-const LOOK: Duration = Duration::from_secs(60);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long to try to deliver the final GOAWAY. Without this limit, a caller that reads nothing would hold its permit
 /// forever.
-const LAST_WORD: Duration = Duration::from_secs(5);
+const GOAWAY_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason recorded for a stream that its caller cancelled.
-const TAKEN_BACK: &str = "the caller disconnected before the application accepted the connection";
+const CANCELLED_BY_CALLER: &str = "the caller disconnected before the application accepted the connection";
 
 /// The caller and target of a session.
-struct Opened {
+struct SessionOrigin {
     /// The server name (SNI) from the session's TLS handshake.
     name: Option<String>,
     /// The source address.
@@ -71,333 +71,368 @@ struct Opened {
     /// The caller's verified certificate.
     caller: Svid,
     /// The caller's cluster at the time of the handshake.
-    peer: Arc<Peer>,
+    peer: Arc<PeerCluster>,
     /// Whether the session's backends have their own proxies. A gateway terminates only sessions for backends without one.
     is_proxied: bool,
 }
 
 /// A stream's application connection. For the first stream it is dialled before the handshake finishes.
-pub(super) struct First {
-    pub(super) connection: Connection,
-    pub(super) dialled: Dialled,
+pub(super) struct FirstStream {
+    pub(super) connection: ConnectionGuard,
+    pub(super) dialled: AppConnection,
 }
 
-struct Session {
-    opened: Opened,
+struct InboundSession {
+    origin: SessionOrigin,
     /// The caller's SPIFFE ID, the key for memory accounting.
-    whom: Arc<str>,
-    told: Arc<Told>,
-    conduct: Mutex<Conduct>,
+    caller_id: Arc<str>,
+    transport_state: Arc<TransportState>,
+    reset_guard: Mutex<RapidResetGuard>,
     /// Cancelled to stop accepting new streams.
-    leaves: CancellationToken,
+    goaway: CancellationToken,
     /// Cancelled to close the session at once.
-    ends: CancellationToken,
+    abort: CancellationToken,
 }
 
 /// Serves a session until it ends.
 pub(super) async fn serve(
-    context: &Arc<Context>,
-    pass: &Pass,
+    context: &Arc<ProxyContext>,
+    permit: &ConnectionPermit,
     stream: ServerStream,
-    (name, from, peer): (Option<String>, SocketAddr, Arc<Peer>),
-    first: First,
+    (name, from, peer): (Option<String>, SocketAddr, Arc<PeerCluster>),
+    first: FirstStream,
 ) {
     let Some(caller) = tls::server::svid(&stream) else {
-        return first.unused(Verdict::Failed, "the caller's certificate cannot be read");
+        return first.unused(ConnectionResult::Failed, "the caller's certificate cannot be read");
     };
-    let is_proxied = first.dialled.place.inbound_port.is_some();
-    let opened = Opened { name, from, caller, peer, is_proxied };
-    let session = Arc::new(Session::new(opened));
-    let carrier = Carrier::new(stream, Frames::of_caller(), Arc::clone(&session.told));
+    let is_proxied = first.dialled.backend.inbound_port.is_some();
+    let opened = SessionOrigin { name, from, caller, peer, is_proxied };
+    let session = Arc::new(InboundSession::new(opened));
+    let carrier =
+        SessionTransport::new(stream, FrameScanner::for_client_bytes(), Arc::clone(&session.transport_state));
     // Boxed, so that the session does not keep memory for its handshake.
-    match Box::pin(timeout(HANDSHAKE, session::server().handshake(carrier))).await {
-        Ok(Ok(streams)) => drive(context, pass, &session, streams, first).await,
-        Ok(Err(error)) => first.unused(Verdict::Failed, &format!("session setup failed: {error}")),
-        Err(_) => first.unused(Verdict::Failed, "session setup timed out after 5 s"),
+    match Box::pin(timeout(HANDSHAKE_TIMEOUT, session::server().handshake(carrier))).await {
+        Ok(Ok(streams)) => drive(context, permit, &session, streams, first).await,
+        Ok(Err(error)) => first.unused(ConnectionResult::Failed, &format!("session setup failed: {error}")),
+        Err(_) => first.unused(ConnectionResult::Failed, "session setup timed out after 5 s"),
     }
 }
 
 /// Drives an established session and accepts its streams.
 async fn drive(
-    context: &Arc<Context>,
-    pass: &Pass,
-    session: &Arc<Session>,
-    mut streams: h2::server::Connection<Carrier<ServerStream>, Bytes>,
-    first: First,
+    context: &Arc<ProxyContext>,
+    permit: &ConnectionPermit,
+    session: &Arc<InboundSession>,
+    mut streams: h2::server::Connection<SessionTransport<ServerStream>, Bytes>,
+    first: FirstStream,
 ) {
-    let _active = context.metrics.sessions.session(Direction::Inbound);
-    let guest = context.held.enter(&session.whom);
+    let _active = context.metrics.sessions.session(TrafficDirection::Inbound);
+    let caller_slot = context.memory_budget.admit_session(&session.caller_id);
     let mut first = Some(first);
-    let mut patience = pin!(sleep(FIRST));
-    let mut leaves = pin!(on_call(async {
+    let mut first_stream_timer = pin!(sleep(FIRST_STREAM_TIMEOUT));
+    let mut goaway = pin!(poll_on_wake(async {
         tokio::select! {
-            () = context.drain.began() => {}
-            () = session.leaves.cancelled() => {}
+            () = context.drain.wait_draining() => {}
+            () = session.goaway.cancelled() => {}
         }
     }));
-    let mut ends = pin!(on_call(session.over(Duration::ZERO)));
+    let mut abort = pin!(poll_on_wake(session.wait_aborted(Duration::ZERO)));
     let (mut is_leaving, mut is_ending, mut is_used, mut is_busy) = (false, false, false, false);
-    let mut due = pin!(on_call(Windows::of(&context.held, Arc::clone(&session.whom)).due()));
-    let mut pace = pin!(on_call(session.told.pace.keep(streams.ping_pong())));
+    let mut due = pin!(poll_on_wake(
+        WindowSizer::of(&context.memory_budget, Arc::clone(&session.caller_id)).next_change()
+    ));
+    let mut pacer = pin!(poll_on_wake(session.transport_state.pacer.run_rounds(streams.ping_pong())));
     let began = Instant::now();
-    let mut looks = interval_at(began + LOOK, LOOK);
+    let mut idle_checks = interval_at(began + IDLE_CHECK_INTERVAL, IDLE_CHECK_INTERVAL);
     loop {
         tokio::select! {
             // Check shutdown first, so that a flood of streams cannot delay it.
             biased;
-            () = &mut leaves, if !is_leaving => {
+            () = &mut goaway, if !is_leaving => {
                 is_leaving = true;
                 streams.graceful_shutdown();
             }
-            () = &mut ends => {
+            () = &mut abort => {
                 if is_ending {
                     break;
                 }
                 is_ending = true;
                 streams.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
-                ends.set(on_call(session.over(LAST_WORD)));
+                abort.set(poll_on_wake(session.wait_aborted(GOAWAY_FLUSH_TIMEOUT)));
             }
             (windows, size) = &mut due => {
-                let told = streams.set_initial_window_size(size);
-                due.set(on_call(windows.tried(size, told).due()));
+                let window_result = streams.set_initial_window_size(size);
+                due.set(poll_on_wake(windows.record_result(size, window_result).next_change()));
             }
-            () = &mut pace => break,
-            came = streams.accept() => match came {
+            () = &mut pacer => break,
+            inbound = streams.accept() => match inbound {
                 Some(Ok((request, respond))) => {
-                    let counted = guest.as_ref().and_then(Guest::stream);
-                    if counted.is_none() {
+                    let stream_permit = caller_slot.as_ref().and_then(SessionPermit::stream);
+                    if stream_permit.is_none() {
                         // A caller over its limits gets only the stream that it opened the session for.
-                        session.leaves.cancel();
+                        session.goaway.cancel();
                     }
-                    let is_late = is_used && session.leaves.is_cancelled();
+                    let is_late = is_used && session.goaway.is_cancelled();
                     (is_used, is_busy) = (true, true);
-                    let stream = Stream { request, respond, first: first.take(), is_late, counted };
-                    let begin = Box::pin(stream.begin(Arc::clone(context), Arc::clone(session), pass.gate()));
-                    context.drain.serve(live(begin, Arc::clone(&session.opened.peer)));
+                    let stream = NewStream { request, respond, first: first.take(), is_late, stream_permit };
+                    let begin = Box::pin(stream.begin(Arc::clone(context), Arc::clone(session), permit.limiter()));
+                    context.drain.serve(run_stream(begin, Arc::clone(&session.origin.peer)));
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(from = %session.opened.from, %error, "an inbound session from another proxy failed");
+                    tracing::debug!(from = %session.origin.from, %error, "an inbound session from another proxy failed");
                     break;
                 }
                 None => break,
             },
-            () = &mut patience, if first.is_some() => {
+            () = &mut first_stream_timer, if first.is_some() => {
                 if let Some(first) = first.take() {
-                    first.unused(Verdict::Closed, "the session began without a stream");
+                    first.unused(ConnectionResult::Closed, "the session began without a stream");
                 }
             }
-            _ = looks.tick() => {
+            _ = idle_checks.tick() => {
                 // A session without streams now may have had many since the last check.
-                let rests = !std::mem::take(&mut is_busy) && !streams.has_streams();
-                if rests && is_leaving {
+                let is_idle = !std::mem::take(&mut is_busy) && !streams.has_streams();
+                if is_idle && is_leaving {
                     // h2 would wait forever for the caller to acknowledge the graceful shutdown.
-                    session.ends.cancel();
-                } else if rests || began.elapsed() > LIFE {
-                    session.leaves.cancel();
+                    session.abort.cancel();
+                } else if is_idle || began.elapsed() > MAX_SESSION_AGE {
+                    session.goaway.cancel();
                 }
             }
         }
     }
     if let Some(first) = first.take() {
-        first.unused(Verdict::Closed, "the session ended without a stream");
+        first.unused(ConnectionResult::Closed, "the session ended without a stream");
     }
 }
 
-impl First {
+impl FirstStream {
     /// Discards the unused application connection. Its caller was authorized, so it does not count against the
     /// pre-authentication limit.
-    fn unused(self, verdict: Verdict, why: &str) {
-        let First { connection, dialled } = self;
-        dialled.visit.was_harmless();
+    fn unused(self, verdict: ConnectionResult, why: &str) {
+        let FirstStream { connection, dialled } = self;
+        dialled.preauth_permit.mark_harmless();
         connection.end(verdict, why);
     }
 }
 
-impl Session {
-    fn new(opened: Opened) -> Self {
-        Session {
-            whom: opened.caller.spiffe_id.to_string().into(),
-            opened,
-            told: Arc::default(),
-            conduct: Mutex::default(),
-            leaves: CancellationToken::new(),
-            ends: CancellationToken::new(),
+impl InboundSession {
+    fn new(origin: SessionOrigin) -> Self {
+        InboundSession {
+            caller_id: origin.caller.spiffe_id.to_string().into(),
+            origin,
+            transport_state: Arc::default(),
+            reset_guard: Mutex::default(),
+            goaway: CancellationToken::new(),
+            abort: CancellationToken::new(),
         }
     }
 
     /// Waits until the session must end, and then for `delay`.
-    async fn over(&self, pause: Duration) {
+    async fn wait_aborted(&self, delay: Duration) {
         tokio::select! {
-            () = self.opened.peer.gone.cancelled() => {}
-            () = self.ends.cancelled() => {}
+            () = self.origin.peer.removed.cancelled() => {}
+            () = self.abort.cancelled() => {}
         }
-        sleep(pause).await;
+        sleep(delay).await;
     }
 
     /// Counts a stream that was cancelled or refused. Too many of them end the session (rapid reset protection). Our own
     /// proxies abandon a session at the first refusal.
-    fn goes_too_far(&self, context: &Context) {
-        let mut conduct = self.conduct.lock().unwrap_or_else(PoisonError::into_inner);
-        match conduct.takes_back(now_ms()) {
+    fn record_wasted_stream(&self, context: &ProxyContext) {
+        let mut reset_guard = self.reset_guard.lock().unwrap_or_else(PoisonError::into_inner);
+        match reset_guard.record_reset(now_ms()) {
             None => {}
-            Some(Consequence::Leaves) => {
-                context.metrics.turned_away("session_abused");
-                self.leaves.cancel();
+            Some(RapidResetAction::GoAway) => {
+                context.metrics.rejected("session_abused");
+                self.goaway.cancel();
             }
-            Some(Consequence::Ends) => self.ends.cancel(),
+            Some(RapidResetAction::Abort) => self.abort.cancel(),
         }
     }
 
     /// Routes a new stream by the current configuration.
-    fn find(&self, snapshot: &Snapshot) -> Result<(Arc<Inbound>, Vec<Arc<Place>>), Turned> {
-        let (service, mut places) = match route(snapshot, self.opened.name.as_deref(), Probes::Refused) {
-            Ok(Routed::Service(service, places, _)) => (service, places),
-            Err(Lost::NoneReady(..)) => return Err(Turned::Refused(Refusal::Application)),
-            Ok(Routed::Probe) | Err(_) => return Err(Turned::Refused(Refusal::Unknown)),
-        };
-        let peer = snapshot.peers.get(&self.opened.peer.name);
-        if !stands(&self.opened, peer, service.carries, clock::now()) {
-            return Err(Turned::Again);
+    fn route_stream(
+        &self,
+        snapshot: &ConfigSnapshot,
+    ) -> Result<(Arc<InboundConfig>, Vec<Arc<Backend>>), StreamRejection> {
+        let (service, mut backends) =
+            match route(snapshot, self.origin.name.as_deref(), ProbeHandling::Refused) {
+                Ok(InboundRoute::Service(service, backends, _)) => (service, backends),
+                Err(RouteError::NoneReady(..)) => {
+                    return Err(StreamRejection::Refused(StreamRefusal::Application));
+                }
+                Ok(InboundRoute::Probe) | Err(_) => {
+                    return Err(StreamRejection::Refused(StreamRefusal::Unknown));
+                }
+            };
+        let peer = snapshot.peers.get(&self.origin.peer.name);
+        if !accepts_new_streams(&self.origin, peer, service.multiplex_mode, clock::now()) {
+            return Err(StreamRejection::Reconnect);
         }
-        places.retain(|place| place.inbound_port.is_some() == self.opened.is_proxied);
-        match places.is_empty() {
-            true => Err(Turned::Refused(Refusal::Application)),
-            false => Ok((service, places)),
+        backends.retain(|backend| backend.inbound_port.is_some() == self.origin.is_proxied);
+        match backends.is_empty() {
+            true => Err(StreamRejection::Refused(StreamRefusal::Application)),
+            false => Ok((service, backends)),
         }
     }
 
-    fn record(&self, context: &Context, service: &Inbound) -> Connection {
-        let Opened { name, from, caller, peer, .. } = &self.opened;
-        let connection = context.connections.begin(Direction::Inbound, Some(&service.service), *from);
-        connection.note(|facts| {
-            facts.sni.clone_from(name);
-            facts.route = Some(Route::Terminated);
-            facts.local = Some(context.identity.current().spiffe_id);
-            facts.peer = Some(caller.spiffe_id.clone());
-            facts.cluster = Some(peer.name.clone());
+    fn record(&self, context: &ProxyContext, service: &InboundConfig) -> ConnectionGuard {
+        let SessionOrigin { name, from, caller, peer, .. } = &self.origin;
+        let connection = context.connections.begin(TrafficDirection::Inbound, Some(&service.service), *from);
+        connection.update(|info| {
+            info.sni.clone_from(name);
+            info.route = Some(ConnectionPath::Terminated);
+            info.local = Some(context.identity.current().spiffe_id);
+            info.peer = Some(caller.spiffe_id.clone());
+            info.cluster = Some(peer.name.clone());
         });
         connection
     }
 
     /// The memory account for a stream, which terminates its connection if the budget is exceeded.
-    fn holder(&self, context: &Context, connection: &Connection) -> Holder {
-        Holder {
-            held: Arc::clone(&context.held),
-            peer: Arc::clone(&self.whom),
-            is_ours: false,
-            end: connection.revoked(),
+    fn buffer_account(&self, context: &ProxyContext, connection: &ConnectionGuard) -> BufferAccount {
+        BufferAccount {
+            budget: Arc::clone(&context.memory_budget),
+            peer: Arc::clone(&self.caller_id),
+            is_outbound: false,
+            revocation: connection.revoked(),
         }
     }
 
     /// Authorizes the caller, and dials the application.
-    async fn lead(
+    async fn authorize_and_dial(
         &self,
-        context: &Context,
-        service: &Inbound,
-        places: &[Arc<Place>],
-        connection: &Connection,
-    ) -> Result<Dialled, Barred> {
-        let caller = &self.opened.caller.spiffe_id;
-        if !service.admission.admits(caller) {
-            return Err(Barred::Denied(format!(
+        context: &ProxyContext,
+        service: &InboundConfig,
+        backends: &[Arc<Backend>],
+        connection: &ConnectionGuard,
+    ) -> Result<AppConnection, StreamDialError> {
+        let caller = &self.origin.caller.spiffe_id;
+        if !service.verifier.admits(caller) {
+            return Err(StreamDialError::Denied(format!(
                 "{caller} is no longer authorized to call {}",
                 service.service
             )));
         }
-        let dialled = match Hearing::new(service, places) {
-            None => dial(context, places, connection, Fallback::CallerRetry, None).await,
-            Some(hearing) if hearing.hears(caller) => {
-                heard(context, service, &hearing, None, connection, Fallback::CallerRetry).await
+        let dialled = match HandshakeAuthorizer::new(service, backends) {
+            None => dial(context, backends, connection, BackendFallback::CallerRetry, None).await,
+            Some(authorizer) if authorizer.allows(caller) => {
+                dial_allowed_backend(
+                    context,
+                    service,
+                    &authorizer,
+                    None,
+                    connection,
+                    BackendFallback::CallerRetry,
+                )
+                .await
             }
-            Some(hearing) => {
-                let why = refused(context, service, &hearing);
-                return Err(Barred::Denied(why.unwrap_or_else(|| format!("{caller} is not authorized"))));
+            Some(authorizer) => {
+                let why = record_denial(context, service, &authorizer);
+                return Err(StreamDialError::Denied(
+                    why.unwrap_or_else(|| format!("{caller} is not authorized")),
+                ));
             }
         };
-        dialled.map_err(Barred::Dead)
+        dialled.map_err(StreamDialError::Unreachable)
     }
 }
 
 /// Whether a session may accept new streams: its certificate is valid, its cluster's roots are unchanged, and the service
 /// still allows sessions.
-fn stands(opened: &Opened, peer: Option<&Arc<Peer>>, carries: Carries, now: Millis) -> bool {
-    let knows = |peer: &Arc<Peer>| Arc::ptr_eq(peer, &opened.peer) || peer.bundle == opened.peer.bundle;
-    carries == Carries::Sessions && !opened.caller.is_expired(now) && peer.is_some_and(knows)
+fn accepts_new_streams(
+    opened: &SessionOrigin,
+    peer: Option<&Arc<PeerCluster>>,
+    multiplex_mode: MultiplexMode,
+    now: Millis,
+) -> bool {
+    let knows =
+        |peer: &Arc<PeerCluster>| Arc::ptr_eq(peer, &opened.peer) || peer.bundle == opened.peer.bundle;
+    multiplex_mode == MultiplexMode::Sessions && !opened.caller.is_expired(now) && peer.is_some_and(knows)
 }
 
 /// Why a stream is rejected before authorization.
 #[derive(Debug, PartialEq, Eq)]
-enum Turned {
+enum StreamRejection {
     /// The caller gets this refusal.
-    Refused(Refusal),
+    Refused(StreamRefusal),
     /// The session is closing. The caller may retry on a new connection.
-    Again,
+    Reconnect,
 }
 
 /// Why a stream reached no application.
-enum Barred {
+enum StreamDialError {
     /// The caller is not authorized.
     Denied(String),
     /// No application answers.
-    Dead(Undialled),
+    Unreachable(AppConnectError),
 }
 
 /// A newly opened stream.
-struct Stream {
+struct NewStream {
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
-    first: Option<First>,
+    first: Option<FirstStream>,
     /// The stream arrived after GOAWAY. The final stream ID is sent only once the caller answers a ping, so a caller could
     /// otherwise open streams forever.
     is_late: bool,
     /// The permit within the caller's stream limit.
-    counted: Option<OwnedSemaphorePermit>,
+    stream_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A stream that is connected to an application.
-struct Taken {
-    stream: Movable<ServerStream>,
-    connection: Connection,
-    dialled: Dialled,
+struct AcceptedStream {
+    stream: MigratableStream<ServerStream>,
+    connection: ConnectionGuard,
+    dialled: AppConnection,
     /// The permits of the caller's stream limit and of the connection limiter.
-    _places: (Option<OwnedSemaphorePermit>, Option<Pass>),
+    _permits: (Option<OwnedSemaphorePermit>, Option<ConnectionPermit>),
 }
 
 /// Runs a stream: authorize, dial, relay. The setup future is boxed, so that an idle stream stays small.
-async fn live(begin: Pin<Box<impl Future<Output = Option<Box<Taken>>>>>, peer: Arc<Peer>) {
-    let Some(mut taken) = begin.await else { return };
-    taken.dialled.carry(&mut taken.stream, &peer, taken.connection).await;
+async fn run_stream(
+    begin: Pin<Box<impl Future<Output = Option<Box<AcceptedStream>>>>>,
+    peer: Arc<PeerCluster>,
+) {
+    let Some(mut accepted) = begin.await else { return };
+    accepted.dialled.relay_to_app(&mut accepted.stream, &peer, accepted.connection).await;
 }
 
-impl Stream {
+impl NewStream {
     /// Authorizes the caller and dials the application; `None` if the stream was refused.
     async fn begin(
         self,
-        context: Arc<Context>,
-        session: Arc<Session>,
-        gate: Arc<Gate>,
-    ) -> Option<Box<Taken>> {
-        let taken = self.take(&context, &session, &gate).await;
-        if taken.is_none() {
-            session.goes_too_far(&context);
+        context: Arc<ProxyContext>,
+        session: Arc<InboundSession>,
+        limiter: Arc<ConnectionLimiter>,
+    ) -> Option<Box<AcceptedStream>> {
+        let accepted = self.accept(&context, &session, &limiter).await;
+        if accepted.is_none() {
+            session.record_wasted_stream(&context);
         }
-        taken
+        accepted
     }
 
-    async fn take(self, context: &Context, session: &Session, gate: &Arc<Gate>) -> Option<Box<Taken>> {
-        let Stream { request, mut respond, first, is_late, counted } = self;
-        let open = context.metrics.sessions.stream(Direction::Inbound);
+    async fn accept(
+        self,
+        context: &ProxyContext,
+        session: &InboundSession,
+        limiter: &Arc<ConnectionLimiter>,
+    ) -> Option<Box<AcceptedStream>> {
+        let NewStream { request, mut respond, first, is_late, stream_permit } = self;
+        let open = context.metrics.sessions.stream(TrafficDirection::Inbound);
         if !is_tunnel(&request) {
             if let Some(first) = first {
-                first.unused(Verdict::Refused, "the session began with an unsupported request");
+                first.unused(ConnectionResult::Refused, "the session began with an unsupported request");
             }
-            refuse(&mut respond, Refusal::Request);
+            refuse(&mut respond, StreamRefusal::Request);
             return None;
         }
-        let mut came = (request.into_body(), Stock::default());
+        let mut inbound = (request.into_body(), RecvBuffer::default());
         // Only the first response needs to carry the gateway drain time.
         let drain = first.as_ref().and_then(|_| context.current.load().gateway_drain);
-        let (First { connection, dialled }, pass) = match first {
+        let (FirstStream { connection, dialled }, permit) = match first {
             // The first stream uses the session's own connection permit.
             Some(first) => (first, None),
             None if is_late => {
@@ -405,83 +440,92 @@ impl Stream {
                 return None;
             }
             None => {
-                let pass = match gate.enter(session.opened.from.ip()) {
-                    Ok(pass) => pass,
-                    Err(closed) => {
-                        context.metrics.turned_away(closed.reason());
-                        refuse(&mut respond, Refusal::Full);
+                let permit = match limiter.acquire(session.origin.from.ip()) {
+                    Ok(permit) => permit,
+                    Err(rejection) => {
+                        context.metrics.rejected(rejection.reason());
+                        refuse(&mut respond, StreamRefusal::Full);
                         return None;
                     }
                 };
-                pass.settle();
-                (next(context, session, &mut respond, &mut came).await?, Some(pass))
+                permit.end_handshake();
+                (dial_for_stream(context, session, &mut respond, &mut inbound).await?, Some(permit))
             }
         };
-        let offered = offer(max_age::taken(drain), &context.expected, &session.whom, &dialled.place.endpoint);
+        let offered = offer_migration(
+            max_age::accepted_response(drain),
+            &context.pending_migrations,
+            &session.caller_id,
+            &dialled.backend.endpoint,
+        );
         let (answer, own) = offered;
         let Ok(send) = respond.send_response(answer, false) else {
-            dialled.visit.was_harmless();
-            connection.end(Verdict::Closed, TAKEN_BACK);
+            dialled.preauth_permit.mark_harmless();
+            connection.end(ConnectionResult::Closed, CANCELLED_BY_CALLER);
             return None;
         };
-        let holder = session.holder(context, &connection);
-        let stream = Movable::called(Tunnel::taken(came, send, Arc::clone(&session.told), holder), open, own);
-        Some(Box::new(Taken { stream, connection, dialled, _places: (counted, pass) }))
+        let holder = session.buffer_account(context, &connection);
+        let stream = MigratableStream::inbound(
+            Tunnel::inbound(inbound, send, Arc::clone(&session.transport_state), holder),
+            open,
+            own,
+        );
+        Some(Box::new(AcceptedStream { stream, connection, dialled, _permits: (stream_permit, permit) }))
     }
 }
 
 /// Routes, authorizes and dials for a later stream; `None` if it was refused.
-async fn next(
-    context: &Context,
-    session: &Session,
+async fn dial_for_stream(
+    context: &ProxyContext,
+    session: &InboundSession,
     respond: &mut SendResponse<Bytes>,
-    (receive, stock): &mut (RecvStream, Stock),
-) -> Option<First> {
-    let found = match context.held.is_much() {
-        true => Err(Turned::Again),
-        false => session.find(&context.current.load()),
+    (receive, recv_buffer): &mut (RecvStream, RecvBuffer),
+) -> Option<FirstStream> {
+    let found = match context.memory_budget.under_pressure() {
+        true => Err(StreamRejection::Reconnect),
+        false => session.route_stream(&context.current.load()),
     };
-    let (service, places) = match found {
+    let (service, backends) = match found {
         Ok(found) => found,
-        Err(Turned::Refused(refusal)) => {
+        Err(StreamRejection::Refused(refusal)) => {
             refuse(respond, refusal);
             return None;
         }
-        Err(Turned::Again) => {
-            session.leaves.cancel();
+        Err(StreamRejection::Reconnect) => {
+            session.goaway.cancel();
             respond.send_reset(Reason::REFUSED_STREAM);
             return None;
         }
     };
     let connection = session.record(context, &service);
     // A caller may send a whole window before any application accepts the stream.
-    let _counted = session.holder(context, &connection).count(receive.flow_control().clone());
-    let taken_back = poll_fn(|cx| match stock.fill(receive, cx) {
+    let _counted = session.buffer_account(context, &connection).track(receive.flow_control().clone());
+    let cancelled = poll_fn(|cx| match recv_buffer.fill(receive, cx) {
         Ok(()) => respond.poll_reset(cx).map(drop),
         Err(_) => Poll::Ready(()),
     });
-    let led = tokio::select! {
-        led = session.lead(context, &service, &places, &connection) => led,
-        () = taken_back => {
-            connection.end(Verdict::Closed, TAKEN_BACK);
+    let dial_result = tokio::select! {
+        dial_result = session.authorize_and_dial(context, &service, &backends, &connection) => dial_result,
+        () = cancelled => {
+            connection.end(ConnectionResult::Closed, CANCELLED_BY_CALLER);
             return None;
         }
-        Over { why, reason } = connection.over(&session.opened.peer.gone) => {
-            refuse(respond, if reason == Cause::OwnLimit { Refusal::Full } else { Refusal::Denied });
-            connection.fail(Verdict::Failed, why, &[Failure::new(reason, why)]);
+        RevocationReason { why, reason } = connection.wait_revoked(&session.origin.peer.removed) => {
+            refuse(respond, if reason == Cause::OwnLimit { StreamRefusal::Full } else { StreamRefusal::Denied });
+            connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
             return None;
         }
     };
-    match led {
-        Ok(dialled) => return Some(First { connection, dialled }),
-        Err(Barred::Denied(why)) => {
-            refuse(respond, Refusal::Denied);
-            let failure = Failure::new(Cause::NotAllowed, &why);
-            connection.fail(Verdict::Refused, why, &[failure]);
+    match dial_result {
+        Ok(dialled) => return Some(FirstStream { connection, dialled }),
+        Err(StreamDialError::Denied(why)) => {
+            refuse(respond, StreamRefusal::Denied);
+            let failure = ConnectFailure::new(Cause::NotAllowed, &why);
+            connection.fail(ConnectionResult::Refused, why, &[failure]);
         }
-        Err(Barred::Dead(undialled)) => {
-            refuse(respond, Refusal::Application);
-            connection.fail(Verdict::Failed, undialled.to_string(), undialled.failures());
+        Err(StreamDialError::Unreachable(undialled)) => {
+            refuse(respond, StreamRefusal::Application);
+            connection.fail(ConnectionResult::Failed, undialled.to_string(), undialled.failures());
         }
     }
     None
@@ -490,29 +534,30 @@ async fn next(
 /// Whether a stream's request is for a tunnel to the application.
 fn is_tunnel(request: &Request<RecvStream>) -> bool {
     let protocol = request.extensions().get::<h2::ext::Protocol>();
-    request.method() == Method::CONNECT && protocol.is_some_and(|protocol| protocol.as_str() == TUNNEL)
+    request.method() == Method::CONNECT
+        && protocol.is_some_and(|protocol| protocol.as_str() == TUNNEL_PROTOCOL)
 }
 
-fn refuse(respond: &mut SendResponse<Bytes>, refusal: Refusal) {
+fn refuse(respond: &mut SendResponse<Bytes>, refusal: StreamRefusal) {
     // Ignore the error: the caller has disconnected.
-    let _ = respond.send_response(refusal.answer(), true);
+    let _ = respond.send_response(refusal.response(), true);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::items::Item;
-    use crate::role::tests::{Chain, Cluster, LOCALHOST, nobody};
+    use crate::config::items::ConfigItem;
+    use crate::role::tests::{LOCALHOST, ProxyChain, TestCluster, closed_address};
     use sealane_core::name::ClusterName;
 
     #[tokio::test]
-    async fn a_session_stands_while_its_certificate_its_root_and_the_wish_for_sessions_do() {
-        let mut chain = Chain::to(nobody().await).await;
+    async fn session_accepts_streams_while_certificate_and_root_are_valid_and_sessions_enabled() {
+        let mut chain = ProxyChain::to(closed_address().await).await;
         let east: ClusterName = "east".parse().unwrap();
-        let peer = |chain: &Chain| chain.server.context.current.load().peers.get(&east).cloned();
+        let peer = |chain: &ProxyChain| chain.server.context.current.load().peers.get(&east).cloned();
         let caller = chain.client.context.identity.current();
         let (now, end) = (clock::now(), caller.not_after);
-        let opened = Opened {
+        let opened = SessionOrigin {
             name: None,
             from: (LOCALHOST, 1).into(),
             caller,
@@ -520,14 +565,20 @@ mod tests {
             is_proxied: false,
         };
         let then = peer(&chain);
-        assert!(stands(&opened, then.as_ref(), Carries::Sessions, now));
-        assert!(!stands(&opened, then.as_ref(), Carries::Single, now));
-        assert!(!stands(&opened, then.as_ref(), Carries::Sessions, Millis(end.0 + 1)));
-        assert!(!stands(&opened, None, Carries::Sessions, now));
+        assert!(accepts_new_streams(&opened, then.as_ref(), MultiplexMode::Sessions, now));
+        assert!(!accepts_new_streams(&opened, then.as_ref(), MultiplexMode::Dedicated, now));
+        assert!(!accepts_new_streams(&opened, then.as_ref(), MultiplexMode::Sessions, Millis(end.0 + 1)));
+        assert!(!accepts_new_streams(&opened, None, MultiplexMode::Sessions, now));
         let again = chain.east.peer(false);
-        chain.server.tell(vec![Item::Peer(again)]);
-        assert!(stands(&opened, peer(&chain).as_ref(), Carries::Sessions, now), "the same root");
-        chain.server.tell(vec![Item::Peer(Cluster::new("east").peer(false))]);
-        assert!(!stands(&opened, peer(&chain).as_ref(), Carries::Sessions, now), "another root");
+        chain.server.apply(vec![ConfigItem::Peer(again)]);
+        assert!(
+            accepts_new_streams(&opened, peer(&chain).as_ref(), MultiplexMode::Sessions, now),
+            "the same root"
+        );
+        chain.server.apply(vec![ConfigItem::Peer(TestCluster::new("east").peer(false))]);
+        assert!(
+            !accepts_new_streams(&opened, peer(&chain).as_ref(), MultiplexMode::Sessions, now),
+            "another root"
+        );
     }
 }

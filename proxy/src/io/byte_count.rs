@@ -7,46 +7,46 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The live byte counters of one connection.
 #[derive(Debug)]
-pub(crate) struct Traffic {
+pub(crate) struct ByteCounters {
     sent: AtomicU64,
     received: AtomicU64,
     /// When the peer sent EOF, in milliseconds.
-    heard_all: OnceLock<u64>,
-    all_sent: Counter,
-    all_received: Counter,
+    peer_eof: OnceLock<u64>,
+    sent_metric: Counter,
+    received_metric: Counter,
 }
 
-impl Traffic {
+impl ByteCounters {
     /// Starts at zero, and also adds every byte to these metrics.
-    pub(crate) fn new(all_sent: Counter, all_received: Counter) -> Self {
+    pub(crate) fn new(sent_metric: Counter, received_metric: Counter) -> Self {
         let (sent, received) = (AtomicU64::new(0), AtomicU64::new(0));
-        Traffic { sent, received, heard_all: OnceLock::new(), all_sent, all_received }
+        ByteCounters { sent, received, peer_eof: OnceLock::new(), sent_metric, received_metric }
     }
 
     /// When the other side ended its direction, in milliseconds.
     pub(crate) fn eof_at(&self) -> Option<u64> {
-        self.heard_all.get().copied()
+        self.peer_eof.get().copied()
     }
 
     /// Counts bytes from the application's side (in a gateway: the client's side) to the other side.
     pub(crate) fn sent(&self, n: usize) {
         self.sent.fetch_add(n as u64, Ordering::Relaxed);
-        self.all_sent.inc_by(n as u64);
+        self.sent_metric.inc_by(n as u64);
     }
 
     /// Counts bytes in the opposite direction.
     pub(crate) fn received(&self, n: usize) {
         self.received.fetch_add(n as u64, Ordering::Relaxed);
-        self.all_received.inc_by(n as u64);
+        self.received_metric.inc_by(n as u64);
     }
 
     /// Records that the peer closed its direction, because it finished or gave up.
-    pub(crate) fn heard_all(&self) {
-        self.heard_all.get_or_init(now_ms);
+    pub(crate) fn peer_eof(&self) {
+        self.peer_eof.get_or_init(now_ms);
     }
 
     /// The bytes sent and received so far.
-    pub(crate) fn so_far(&self) -> (u64, u64) {
+    pub(crate) fn totals(&self) -> (u64, u64) {
         (self.sent.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed))
     }
 }

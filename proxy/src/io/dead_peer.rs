@@ -8,7 +8,7 @@
 #![allow(unsafe_code)]
 
 use crate::io::linger::reset_on_drop;
-use crate::io::poll_on_wake::{OnCall, on_call};
+use crate::io::poll_on_wake::{OnCall, poll_on_wake};
 use crate::timeouts::APP_CONNECT_TIMEOUT;
 use pin_project_lite::pin_project;
 use socket2::SockRef;
@@ -20,20 +20,20 @@ use std::time::Duration;
 use tokio::time::Sleep;
 
 /// Interval between two `TCP_INFO` checks.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long retransmissions may go unacknowledged. Rerouting in a network takes less.
-const GIVE_UP: Duration = Duration::from_secs(6);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Lost retransmissions before a peer counts as dead. One or two can be random loss.
-const LOST: u32 = 3;
+const MIN_LOST_RETRANSMITS: u32 = 3;
 /// Time allowed for the ACK of the last retransmission.
-const ROUND_TRIP: Duration = Duration::from_secs(1);
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The kernel's `TCP_CLOSE` socket state.
 const TCP_CLOSE: u8 = 7;
 
 /// The relevant fields of a socket's `TCP_INFO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Seen {
+struct TcpState {
     /// Whether the connection is closed: gracefully, by a reset, or by a timeout.
     is_closed: bool,
     /// Whether the peer has acknowledged only our SYN. A full listen queue drops all later packets, so the peer may just be
@@ -44,66 +44,74 @@ struct Seen {
     /// Whether sent data is unacknowledged.
     in_flight: bool,
     /// Consecutive retransmissions without progress.
-    resent: u32,
+    retransmits: u32,
     /// Consecutive unanswered zero-window probes.
-    asked: u32,
+    window_probes: u32,
     /// How often the interval between zero-window probes has doubled.
-    doubled: u32,
+    backoff_exponent: u32,
     /// The retransmission timeout. It doubles with each retransmission, and is at its minimum without any.
-    pause: Duration,
+    rto: Duration,
     /// Time since data was last sent.
-    sent: Duration,
+    since_last_send: Duration,
     /// Time since data or an ACK was last received.
-    heard: Duration,
+    since_last_recv: Duration,
 }
 
 /// The liveness of a socket's peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Peer {
+enum PeerLiveness {
     /// No data is outstanding.
-    Settled,
+    Idle,
     /// Data is unsent or unacknowledged.
-    Owes,
+    Pending,
     /// The peer has stopped responding.
-    Gone,
+    Dead,
 }
 
-fn judge(seen: Seen) -> Peer {
-    if seen.is_closed {
-        return Peer::Settled;
+fn liveness(state: TcpState) -> PeerLiveness {
+    if state.is_closed {
+        return PeerLiveness::Idle;
     }
-    let (lost, pause) = if seen.in_flight {
+    let (lost, pause) = if state.in_flight {
         // A peer with a closed receive window acknowledges each retransmission, but accepts no data.
-        let unanswered = seen.heard > seen.sent && seen.sent >= ROUND_TRIP;
-        (if unanswered { seen.resent } else { 0 }, seen.pause)
-    } else if seen.unsent > 0 {
+        let unanswered =
+            state.since_last_recv > state.since_last_send && state.since_last_send >= ACK_TIMEOUT;
+        (if unanswered { state.retransmits } else { 0 }, state.rto)
+    } else if state.unsent > 0 {
         // The ACK of the last probe may still be in flight.
-        (seen.asked.saturating_sub(1), seen.pause.saturating_mul(2u32.saturating_pow(seen.doubled)))
+        (
+            state.window_probes.saturating_sub(1),
+            state.rto.saturating_mul(2u32.saturating_pow(state.backoff_exponent)),
+        )
     } else {
-        return Peer::Settled;
+        return PeerLiveness::Idle;
     };
     // The sum of all intervals before the current one; each is half of the next.
     let tried_for = pause - pause / 2u32.saturating_pow(lost);
-    let limit = if seen.is_unconfirmed { APP_CONNECT_TIMEOUT } else { GIVE_UP };
-    if lost >= LOST && tried_for >= limit { Peer::Gone } else { Peer::Owes }
+    let limit = if state.is_unconfirmed { APP_CONNECT_TIMEOUT } else { DEAD_PEER_TIMEOUT };
+    if lost >= MIN_LOST_RETRANSMITS && tried_for >= limit {
+        PeerLiveness::Dead
+    } else {
+        PeerLiveness::Pending
+    }
 }
 
 /// Reads `TCP_INFO`. If that fails, the default state leaves the socket to the kernel's own timeouts.
-fn look(socket: BorrowedFd<'_>) -> Seen {
-    let Some(info) = info(socket) else { return Seen::default() };
+fn tcp_state(socket: BorrowedFd<'_>) -> TcpState {
+    let Some(info) = info(socket) else { return TcpState::default() };
     let ms = |n: u32| Duration::from_millis(n.into());
-    Seen {
+    TcpState {
         in_flight: info.tcpi_unacked > 0,
         is_closed: info.tcpi_state == TCP_CLOSE,
         // The SYN counts as one byte.
         is_unconfirmed: info.tcpi_bytes_acked == 1 && info.tcpi_bytes_received == 0,
         unsent: info.tcpi_notsent_bytes,
-        resent: info.tcpi_retransmits.into(),
-        asked: info.tcpi_probes.into(),
-        doubled: info.tcpi_backoff.into(),
-        pause: Duration::from_micros(info.tcpi_rto.into()),
-        sent: ms(info.tcpi_last_data_sent),
-        heard: ms(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv)),
+        retransmits: info.tcpi_retransmits.into(),
+        window_probes: info.tcpi_probes.into(),
+        backoff_exponent: info.tcpi_backoff.into(),
+        rto: Duration::from_micros(info.tcpi_rto.into()),
+        since_last_send: ms(info.tcpi_last_data_sent),
+        since_last_recv: ms(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv)),
     }
 }
 
@@ -120,47 +128,47 @@ pub(crate) enum SendQueue {
 
 /// Asks the kernel for a socket's send queue.
 pub(crate) fn send_queue(socket: BorrowedFd<'_>) -> SendQueue {
-    let seen = look(socket);
-    match judge(seen) {
-        Peer::Settled if !seen.is_closed => SendQueue::Empty,
-        Peer::Owes => SendQueue::Pending(seen.unsent),
-        Peer::Settled | Peer::Gone => SendQueue::Dead,
+    let state = tcp_state(socket);
+    match liveness(state) {
+        PeerLiveness::Idle if !state.is_closed => SendQueue::Empty,
+        PeerLiveness::Pending => SendQueue::Pending(state.unsent),
+        PeerLiveness::Idle | PeerLiveness::Dead => SendQueue::Dead,
     }
 }
 
 /// Why a socket is dead.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum SocketFault {
     /// The peer has stopped responding.
-    Gone,
+    DeadPeer,
     /// The kernel closed the socket with this error, which no later read or write reports. Data already received can still
     /// be read.
     Closed(io::Error),
 }
 
-impl From<Fault> for io::Error {
-    fn from(fault: Fault) -> Self {
+impl From<SocketFault> for io::Error {
+    fn from(fault: SocketFault) -> Self {
         match fault {
-            Fault::Gone => gone(),
-            Fault::Closed(error) => error,
+            SocketFault::DeadPeer => dead_peer_error(),
+            SocketFault::Closed(error) => error,
         }
     }
 }
 
 /// Returns the liveness of a socket's peer, or the fault of a dead socket.
-fn check(socket: BorrowedFd<'_>) -> Result<Peer, Fault> {
-    let seen = look(socket);
+fn check(socket: BorrowedFd<'_>) -> Result<PeerLiveness, SocketFault> {
+    let state = tcp_state(socket);
     // Take the error only from a closed socket: an open one also reports ICMP errors that TCP survives.
-    if seen.is_closed
+    if state.is_closed
         && let Ok(Some(error)) = SockRef::from(&socket).take_error()
     {
-        return Err(Fault::Closed(error));
+        return Err(SocketFault::Closed(error));
     }
-    let peer = judge(seen);
-    if peer == Peer::Gone {
+    let peer = liveness(state);
+    if peer == PeerLiveness::Dead {
         // Otherwise the kernel would keep retransmitting.
         reset_on_drop(&socket);
-        return Err(Fault::Gone);
+        return Err(SocketFault::DeadPeer);
     }
     Ok(peer)
 }
@@ -193,12 +201,17 @@ pin_project! {
 impl Watch {
     /// Creates an inactive detector. Checks start with the first transferred byte.
     pub(crate) fn new() -> Self {
-        Watch { next: on_call(tokio::time::sleep(LOOK)), looking: false, is_unread: false, moved: (0, 0) }
+        Watch {
+            next: poll_on_wake(tokio::time::sleep(CHECK_INTERVAL)),
+            looking: false,
+            is_unread: false,
+            moved: (0, 0),
+        }
     }
 
     /// Keeps the checks running while a socket is not being read, since nothing else would detect its reset. Call it before
     /// each `poll_fault` during that time.
-    pub(crate) fn keep_looking(self: Pin<&mut Self>) {
+    pub(crate) fn keep_active(self: Pin<&mut Self>) {
         *self.project().is_unread = true;
     }
 
@@ -209,36 +222,36 @@ impl Watch {
         moved: (u64, u64),
         sockets: [Option<BorrowedFd<'_>>; 2],
         cx: &mut Context<'_>,
-    ) -> Poll<(usize, Fault)> {
+    ) -> Poll<(usize, SocketFault)> {
         let mut this = self.project();
         if !*this.looking {
             if moved == *this.moved && !*this.is_unread {
                 return Poll::Pending;
             }
             *this.looking = true;
-            this.next.as_mut().again(LOOK);
+            this.next.as_mut().restart(CHECK_INTERVAL);
         }
         loop {
             ready!(this.next.as_mut().poll(cx));
-            let mut rests = !std::mem::take(this.is_unread) && moved == *this.moved;
+            let mut is_idle = !std::mem::take(this.is_unread) && moved == *this.moved;
             for (at, socket) in sockets.into_iter().enumerate() {
-                match socket.map_or(Ok(Peer::Settled), check) {
-                    Ok(peer) => rests &= peer == Peer::Settled,
+                match socket.map_or(Ok(PeerLiveness::Idle), check) {
+                    Ok(peer) => is_idle &= peer == PeerLiveness::Idle,
                     Err(fault) => return Poll::Ready((at, fault)),
                 }
             }
             *this.moved = moved;
-            if rests {
+            if is_idle {
                 *this.looking = false;
                 return Poll::Pending;
             }
-            this.next.as_mut().again(LOOK);
+            this.next.as_mut().restart(CHECK_INTERVAL);
         }
     }
 }
 
 /// The error for a dead peer.
-pub(crate) fn gone() -> io::Error {
+pub(crate) fn dead_peer_error() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the peer stopped acknowledging data")
 }
 
@@ -252,67 +265,104 @@ mod tests {
     #[test]
     fn a_peer_that_has_acknowledged_only_the_syn_may_have_a_full_listen_queue() {
         let after = |seconds, is_unconfirmed| {
-            let (pause, heard) = (Duration::from_secs(seconds), Duration::from_secs(seconds));
-            let sent = ROUND_TRIP;
-            judge(Seen { is_unconfirmed, in_flight: true, resent: 6, pause, sent, heard, ..Seen::default() })
+            let (rto, since_last_recv) = (Duration::from_secs(seconds), Duration::from_secs(seconds));
+            let since_last_send = ACK_TIMEOUT;
+            liveness(TcpState {
+                is_unconfirmed,
+                in_flight: true,
+                retransmits: 6,
+                rto,
+                since_last_send,
+                since_last_recv,
+                ..TcpState::default()
+            })
         };
         assert_eq!(
             [after(13, false), after(13, true), after(52, true)],
-            [Peer::Gone, Peer::Owes, Peer::Gone]
+            [PeerLiveness::Dead, PeerLiveness::Pending, PeerLiveness::Dead]
         );
     }
 
     #[test]
-    fn only_a_peer_that_answers_no_try_is_gone() {
+    fn peer_is_dead_only_if_no_retransmission_is_acknowledged() {
         let (s, ms) = (Duration::from_secs, Duration::from_millis);
         // Retransmitted after 0.2, 0.6, 1.4, 3 and 6.2 seconds, the last time 1.5 s ago.
-        let dead = Seen {
+        let dead = TcpState {
             in_flight: true,
-            resent: 5,
-            pause: ms(6_400),
-            sent: ms(1_500),
-            heard: s(8),
-            ..Seen::default()
+            retransmits: 5,
+            rto: ms(6_400),
+            since_last_send: ms(1_500),
+            since_last_recv: s(8),
+            ..TcpState::default()
         };
         // The receive window has been closed for a while, and was probed at growing intervals.
-        let full =
-            Seen { unsent: 1, pause: ms(200), doubled: 7, sent: s(60), heard: s(9), ..Seen::default() };
-        for (name, seen, expected) in [
-            ("dead", dead, Peer::Gone),
-            ("dead, after an hour at rest", Seen { heard: s(3_600), ..dead }, Peer::Gone),
-            ("dead and far away", Seen { resent: 3, pause: s(8), ..dead }, Peer::Gone),
-            ("has no room, and says so", Seen { heard: ms(1_450), ..dead }, Peer::Owes),
+        let full = TcpState {
+            unsent: 1,
+            rto: ms(200),
+            backoff_exponent: 7,
+            since_last_send: s(60),
+            since_last_recv: s(9),
+            ..TcpState::default()
+        };
+        for (name, state, expected) in [
+            ("dead", dead, PeerLiveness::Dead),
+            (
+                "dead, after an hour at rest",
+                TcpState { since_last_recv: s(3_600), ..dead },
+                PeerLiveness::Dead,
+            ),
+            ("dead and far away", TcpState { retransmits: 3, rto: s(8), ..dead }, PeerLiveness::Dead),
+            (
+                "has no room, and says so",
+                TcpState { since_last_recv: ms(1_450), ..dead },
+                PeerLiveness::Pending,
+            ),
             (
                 "the same for long",
-                Seen { resent: 9, pause: s(100), sent: s(50), heard: s(49), ..dead },
-                Peer::Owes,
+                TcpState {
+                    retransmits: 9,
+                    rto: s(100),
+                    since_last_send: s(50),
+                    since_last_recv: s(49),
+                    ..dead
+                },
+                PeerLiveness::Pending,
             ),
-            ("may be about to answer", Seen { sent: ms(300), ..dead }, Peer::Owes),
-            ("missed a few", Seen { resent: 4, pause: ms(3_200), ..dead }, Peer::Owes),
-            ("far away, and missed one", Seen { resent: 1, pause: s(20), ..dead }, Peer::Owes),
-            ("full, and answers", full, Peer::Owes),
-            ("full, and asked just now", Seen { asked: 1, ..full }, Peer::Owes),
-            ("full, and dead", Seen { asked: 4, ..full }, Peer::Gone),
-            ("has all", Seen { in_flight: false, ..dead }, Peer::Settled),
-            ("unknown", Seen::default(), Peer::Settled),
+            ("may be about to answer", TcpState { since_last_send: ms(300), ..dead }, PeerLiveness::Pending),
+            ("missed a few", TcpState { retransmits: 4, rto: ms(3_200), ..dead }, PeerLiveness::Pending),
+            (
+                "far away, and missed one",
+                TcpState { retransmits: 1, rto: s(20), ..dead },
+                PeerLiveness::Pending,
+            ),
+            ("full, and answers", full, PeerLiveness::Pending),
+            ("full, and asked just now", TcpState { window_probes: 1, ..full }, PeerLiveness::Pending),
+            ("full, and dead", TcpState { window_probes: 4, ..full }, PeerLiveness::Dead),
+            ("has all", TcpState { in_flight: false, ..dead }, PeerLiveness::Idle),
+            ("unknown", TcpState::default(), PeerLiveness::Idle),
         ] {
-            assert_eq!(judge(seen), expected, "{name}");
+            assert_eq!(liveness(state), expected, "{name}");
         }
     }
 
     #[tokio::test]
-    async fn the_kernel_tells_of_a_peer_that_reads_nothing() {
+    async fn tcp_info_shows_a_peer_that_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        assert_eq!(judge(look(client.as_fd())), Peer::Settled);
+        assert_eq!(liveness(tcp_state(client.as_fd())), PeerLiveness::Idle);
         let message = vec![7u8; 64 * 1024];
         let full = async { while client.write_all(&message).await.is_ok() {} };
         assert!(
             tokio::time::timeout(Duration::from_secs(1), full).await.is_err(),
             "it takes no end of bytes"
         );
-        assert_eq!(judge(look(client.as_fd())), Peer::Owes, "{:?}", look(client.as_fd()));
+        assert_eq!(
+            liveness(tcp_state(client.as_fd())),
+            PeerLiveness::Pending,
+            "{:?}",
+            tcp_state(client.as_fd())
+        );
         drop(server);
     }
 }

@@ -18,13 +18,13 @@ pub(crate) struct Drain {
     kill: CancellationToken,
     connections: TaskTracker,
     /// The number of connections ever started.
-    begun: Arc<AtomicU64>,
+    total_started: Arc<AtomicU64>,
 }
 
 impl Drain {
     /// Spawns a connection task, which runs until it ends or is killed.
     pub(crate) fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
-        self.begun.fetch_add(1, Ordering::Relaxed);
+        self.total_started.fetch_add(1, Ordering::Relaxed);
         self.connections.spawn(until(connection, self.kill.clone().cancelled_owned()));
     }
 
@@ -66,20 +66,20 @@ impl Drain {
     }
 
     /// Waits until the drain has begun.
-    pub(crate) async fn began(&self) {
+    pub(crate) async fn wait_draining(&self) {
         self.stop.cancelled().await;
     }
 
     /// Waits until the drain is over, including the application's outbound connections.
-    pub(crate) async fn over(&self) {
+    pub(crate) async fn wait_killed(&self) {
         self.kill.cancelled().await;
     }
 
     /// Waits until no connection was open for `idle_period`, at most for `deadline`, then terminates the rest.
-    pub(crate) async fn finish(&self, deadline: Duration, quiet: Duration) {
+    pub(crate) async fn finish(&self, deadline: Duration, idle_period: Duration) {
         self.connections.close();
         tokio::select! {
-            () = self.at_rest(quiet) => {}
+            () = self.wait_idle(idle_period) => {}
             () = self.kill.cancelled() => {}
             () = tokio::time::sleep(deadline) => {
                 tracing::info!(open = self.connections.len(), "closing the connections that did not end in time");
@@ -89,15 +89,15 @@ impl Drain {
         self.connections.wait().await;
     }
 
-    async fn at_rest(&self, quiet: Duration) {
+    async fn wait_idle(&self, idle_period: Duration) {
         loop {
             self.connections.wait().await;
-            if quiet.is_zero() {
+            if idle_period.is_zero() {
                 return;
             }
-            let begun = self.begun.load(Ordering::Relaxed);
-            tokio::time::sleep(quiet).await;
-            if self.connections.is_empty() && self.begun.load(Ordering::Relaxed) == begun {
+            let begun = self.total_started.load(Ordering::Relaxed);
+            tokio::time::sleep(idle_period).await;
+            if self.connections.is_empty() && self.total_started.load(Ordering::Relaxed) == begun {
                 return;
             }
         }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_application_may_still_call_for_as_long_as_its_calls_follow_each_other() {
+    async fn drain_continues_while_outbound_calls_keep_coming() {
         let drain = Drain::default();
         drain.begin();
         let began = Instant::now();
@@ -130,7 +130,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(800)).await;
                 drain.serve(async {});
             }
-            drain.over().await;
+            drain.wait_killed().await;
         };
         tokio::join!(drain.finish(Duration::from_secs(30), Duration::from_secs(1)), calls);
         // The last call came after four seconds, and the drain ended one idle second later.
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_open_waits_for_nothing_and_kill_cuts_short() {
+    async fn idle_drain_ends_at_once_and_kill_ends_it_early() {
         let drain = Drain::default();
         let began = Instant::now();
         drain.begin();

@@ -13,18 +13,18 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// Whether a future was woken, and the waker of its task.
-struct Call {
-    came: AtomicBool,
+struct WakeFlag {
+    woken: AtomicBool,
     task: Mutex<Waker>,
 }
 
-impl Wake for Call {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.came.store(true, Ordering::Release);
+        self.woken.store(true, Ordering::Release);
         self.task.lock().unwrap_or_else(PoisonError::into_inner).wake_by_ref();
     }
 }
@@ -34,7 +34,7 @@ pin_project! {
     pub(crate) struct OnCall<F> {
         #[pin]
         future: F,
-        call: Arc<Call>,
+        call: Arc<WakeFlag>,
         waker: Waker,
         // A copy of the task's waker in `WakeFlag`, to compare without a lock.
         task: Waker,
@@ -42,18 +42,18 @@ pin_project! {
 }
 
 /// Wraps a future so that wakeups of other futures in its task do not poll it.
-pub(crate) fn on_call<F: Future>(future: F) -> OnCall<F> {
+pub(crate) fn poll_on_wake<F: Future>(future: F) -> OnCall<F> {
     let task = Waker::noop().clone();
-    let call = Arc::new(Call { came: AtomicBool::new(true), task: Mutex::new(task.clone()) });
+    let call = Arc::new(WakeFlag { woken: AtomicBool::new(true), task: Mutex::new(task.clone()) });
     OnCall { future, waker: Waker::from(Arc::clone(&call)), call, task }
 }
 
 impl OnCall<Sleep> {
     /// Restarts the timer from now. Poll it afterwards.
-    pub(crate) fn again(self: Pin<&mut Self>, pause: Duration) {
+    pub(crate) fn restart(self: Pin<&mut Self>, duration: Duration) {
         let this = self.project();
-        this.future.reset(Instant::now() + pause);
-        this.call.came.store(true, Ordering::Release);
+        this.future.reset(Instant::now() + duration);
+        this.call.woken.store(true, Ordering::Release);
     }
 }
 
@@ -66,7 +66,7 @@ impl<F: Future> Future for OnCall<F> {
             this.task.clone_from(cx.waker());
             this.call.task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
         }
-        if !this.call.came.load(Ordering::Relaxed) || !this.call.came.swap(false, Ordering::Acquire) {
+        if !this.call.woken.load(Ordering::Relaxed) || !this.call.woken.swap(false, Ordering::Acquire) {
             return Poll::Pending;
         }
         this.future.poll(&mut Context::from_waker(this.waker))
@@ -85,7 +85,7 @@ pin_project! {
 
 /// Runs `work`. If the cancellation future completes first, returns its output as the error.
 pub(crate) fn until<W: Future, E: Future>(work: W, word: E) -> Until<W, E> {
-    Until { work, word: on_call(word) }
+    Until { work, word: poll_on_wake(word) }
 }
 
 impl<W: Future, E: Future> Future for Until<W, E> {
@@ -109,7 +109,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test]
-    async fn the_word_is_heard_at_once_and_asked_for_no_more_often_than_it_comes() {
+    async fn cancellation_is_immediate_and_polled_only_when_woken() {
         let (token, message, asked) = (CancellationToken::new(), Notify::new(), Cell::new(0));
         let word = async {
             let mut cancelled = pin!(token.cancelled());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_is_done_comes_before_the_word_and_either_may_change_its_task() {
+    async fn finished_work_wins_over_cancellation_and_task_may_change() {
         assert_eq!(until(async { 1 }, async { 2 }).await, Ok(1));
         assert_eq!(until(std::future::pending::<()>(), async { 2 }).await, Err(2));
         let token = CancellationToken::new();

@@ -7,15 +7,15 @@ use std::os::fd::AsRawFd;
 
 /// A socket's low-water mark, which can be raised to batch wakeups. Dropping this resets it.
 #[derive(Debug)]
-pub(crate) struct LowWater<'a> {
+pub(crate) struct LowWaterMark<'a> {
     socket: &'a TcpStream,
     raised: bool,
 }
 
-impl<'a> LowWater<'a> {
+impl<'a> LowWaterMark<'a> {
     /// Starts with the default mark of one byte.
     pub(crate) fn of(socket: &'a TcpStream) -> Self {
-        LowWater { socket, raised: false }
+        LowWaterMark { socket, raised: false }
     }
 
     /// Whether the mark is raised.
@@ -43,7 +43,7 @@ impl<'a> LowWater<'a> {
     }
 }
 
-impl Drop for LowWater<'_> {
+impl Drop for LowWaterMark<'_> {
     fn drop(&mut self) {
         self.lower();
     }
@@ -54,7 +54,7 @@ impl Drop for LowWater<'_> {
 ///
 /// # Errors
 /// Fails if `setsockopt` fails.
-pub(crate) fn make_room(socket: &impl AsRawFd, bytes: i32) -> io::Result<()> {
+pub(crate) fn grow_recv_buffer(socket: &impl AsRawFd, bytes: i32) -> io::Result<()> {
     set(socket, bytes)?;
     set(socket, 1)
 }

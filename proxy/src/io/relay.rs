@@ -11,10 +11,10 @@ pub(crate) mod final_flush;
 pub(crate) mod keepalive;
 mod teardown;
 
-use crate::io::byte_count::Traffic;
-use crate::io::dead_peer::{Fault, Watch};
+use crate::io::byte_count::ByteCounters;
+use crate::io::dead_peer::{SocketFault, Watch};
 use crate::io::linger::{end_on_drop, reset_on_drop};
-use crate::io::tcp_stream::{Far, Filled, Lent, PLAIN, poll_read_lent};
+use crate::io::tcp_stream::{FilledBuffer, MAX_PLAINTEXT_CHUNK, PeerStream, PooledBuffer, poll_read_pooled};
 use crate::timeouts::CLIENT_RESET_DELAY;
 use keepalive::Keepalive;
 use sealane_runtime::error_text::root_cause;
@@ -28,14 +28,14 @@ use tokio::io::{AsyncBufRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 
 /// A TLS chunk of at least this size is treated as bulk data, and gathered with the records that have already arrived.
-const STREAM: usize = 8 * 1024;
+const MIN_GATHER_BYTES: usize = 8 * 1024;
 
 /// The size of the replay buffer: enough for a request with its headers.
-const OPENING: usize = 8 * 1024;
+const MAX_REPLAY_BYTES: usize = 8 * 1024;
 
 /// Resolves with the reason when a client has reset its connection while the proxy still connects for it. Such a call must not be
 /// delivered late: the client may have retried it.
-pub(crate) async fn abandoned(client: &TcpStream) -> &'static str {
+pub(crate) async fn wait_client_reset(client: &TcpStream) -> &'static str {
     tokio::time::sleep(CLIENT_RESET_DELAY).await;
     let _any_error = client.ready(Interest::ERROR).await;
     "the client reset the connection before it was established"
@@ -44,53 +44,53 @@ pub(crate) async fn abandoned(client: &TcpStream) -> &'static str {
 /// The application's first bytes, kept for a retry on another peer if the first one refuses us. They are dropped at the
 /// first response.
 #[derive(Debug, Default)]
-pub(crate) struct Opening {
-    said: Vec<u8>,
-    over: bool,
+pub(crate) struct ReplayBuffer {
+    bytes: Vec<u8>,
+    disabled: bool,
 }
 
-impl Opening {
+impl ReplayBuffer {
     /// A disabled buffer, which keeps nothing.
     pub(crate) fn none() -> Self {
-        Opening { said: Vec::new(), over: true }
+        ReplayBuffer { bytes: Vec::new(), disabled: true }
     }
 
     /// Whether all data sent so far is buffered, and no response has arrived.
-    pub(crate) fn is_kept(&self, traffic: &Traffic) -> bool {
-        !self.over && traffic.so_far().1 == 0
+    pub(crate) fn can_replay(&self, traffic: &ByteCounters) -> bool {
+        !self.disabled && traffic.totals().1 == 0
     }
 
     /// How many more bytes may be read.
     fn room(&self) -> usize {
-        if self.over { PLAIN } else { OPENING - self.said.len() }
+        if self.disabled { MAX_PLAINTEXT_CHUNK } else { MAX_REPLAY_BYTES - self.bytes.len() }
     }
 
-    fn says(&mut self, bytes: &[u8]) {
-        if self.over {
+    fn record(&mut self, bytes: &[u8]) {
+        if self.disabled {
             return;
         }
-        if self.said.len() + bytes.len() > OPENING {
+        if self.bytes.len() + bytes.len() > MAX_REPLAY_BYTES {
             *self = Self::none();
         } else {
-            self.said.extend_from_slice(bytes);
+            self.bytes.extend_from_slice(bytes);
         }
     }
 
     /// The initial upload state, which replays the buffered bytes. They count as sent again.
-    fn begin(&self) -> Up {
-        if self.said.is_empty() {
-            return Up::Reading;
+    fn initial_state(&self) -> UploadState {
+        if self.bytes.is_empty() {
+            return UploadState::Reading;
         }
-        let mut buffer = Lent::take();
-        let length = self.said.len();
-        buffer[..length].copy_from_slice(&self.said);
-        Up::Writing(Filled::new(buffer, length))
+        let mut buffer = PooledBuffer::take();
+        let length = self.bytes.len();
+        buffer[..length].copy_from_slice(&self.bytes);
+        UploadState::Writing(FilledBuffer::new(buffer, length))
     }
 }
 
 /// The side on which a relay broke.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum RelaySide {
     /// The application's side.
     Plain,
     /// The peer's side.
@@ -99,18 +99,18 @@ pub(crate) enum Side {
 
 /// The error of a relay that did not end with both sides closing.
 #[derive(Debug, thiserror::Error)]
-#[error("the connection to the {} broke: {}", match .side { Side::Plain => "application", Side::Tls => "peer" }, root_cause(.source))]
-pub(crate) struct Broken {
+#[error("the connection to the {} broke: {}", match .side { RelaySide::Plain => "application", RelaySide::Tls => "peer" }, root_cause(.source))]
+pub(crate) struct RelayError {
     /// The side that broke.
-    pub(crate) side: Side,
+    pub(crate) side: RelaySide,
     /// The cause.
     pub(crate) source: io::Error,
     /// Whether any data had been read from either side.
-    pub(crate) touched: bool,
+    pub(crate) has_read_data: bool,
 }
 
-fn broke(side: Side) -> impl FnOnce(io::Error) -> Broken {
-    move |source| Broken { side, source, touched: true }
+fn relay_error(side: RelaySide) -> impl FnOnce(io::Error) -> RelayError {
+    move |source| RelayError { side, source, has_read_data: true }
 }
 
 /// Relays until both directions have ended or one side broke; the caller then drops both. `traffic.sent` counts the bytes
@@ -121,56 +121,57 @@ fn broke(side: Side) -> impl FnOnce(io::Error) -> Broken {
 pub(crate) async fn relay<T>(
     plain: &mut TcpStream,
     tls: &mut T,
-    traffic: &Traffic,
-    opening: &mut Opening,
-    taken: impl FnOnce(),
-) -> Result<(), Broken>
+    traffic: &ByteCounters,
+    replay: &mut ReplayBuffer,
+    on_accepted: impl FnOnce(),
+) -> Result<(), RelayError>
 where
-    T: Far,
+    T: PeerStream,
 {
     // Reset by default, which also covers the end of a drain and a killed process.
     reset_on_drop(plain);
-    let (mut up, mut down) = (opening.begin(), Down::Moving);
-    let mut taken = Some(taken);
-    let mut watch = pin!(Watch::new());
+    let (mut up, mut down) = (replay.initial_state(), DownloadState::Reading);
+    let mut on_accepted = Some(on_accepted);
+    let mut dead_peer = pin!(Watch::new());
     let (mut keepalive, mut is_gone) = (None::<Box<Keepalive>>, false);
     let relayed = poll_fn(|cx| {
         // Poll the download first: its last bytes may let the application close, and a refusal must be seen before any data
         // is read from the application.
-        let untouched = matches!(up, Up::Reading) && traffic.so_far() == (0, 0);
-        let moved = down.poll(plain, tls, traffic, matches!(up, Up::Done), cx);
-        let moved = moved.map_err(|e| Broken { touched: !untouched || traffic.so_far() != (0, 0), ..e })?;
-        if tls.is_taken()
-            && let Some(taken) = taken.take()
+        let untouched = matches!(up, UploadState::Reading) && traffic.totals() == (0, 0);
+        let moved = down.poll(plain, tls, traffic, matches!(up, UploadState::Done), cx);
+        let moved =
+            moved.map_err(|e| RelayError { has_read_data: !untouched || traffic.totals() != (0, 0), ..e })?;
+        if tls.is_accepted()
+            && let Some(on_accepted) = on_accepted.take()
         {
-            taken();
+            on_accepted();
         }
-        if !opening.over && traffic.so_far().1 > 0 {
-            *opening = Opening::none();
+        if !replay.disabled && traffic.totals().1 > 0 {
+            *replay = ReplayBuffer::none();
         }
-        let sent = up.poll(plain, tls, traffic, (opening, Eof::Genuine), cx)?;
+        let sent = up.poll(plain, tls, traffic, (replay, PlainEof::Genuine), cx)?;
         if moved.is_ready() && sent.is_ready() {
             return Poll::Ready(Ok(()));
         }
-        if let Poll::Ready(error) = tls.wait(down.is_blocked(), cx) {
-            return Poll::Ready(Err(broke(Side::Tls)(error)));
+        if let Poll::Ready(error) = tls.poll_idle(down.is_blocked(), cx) {
+            return Poll::Ready(Err(relay_error(RelaySide::Tls)(error)));
         }
-        if !matches!((&up, &down), (Up::Reading | Up::Flushing, Down::Moving)) {
-            watch.as_mut().keep_looking();
+        if !matches!((&up, &down), (UploadState::Reading | UploadState::Flushing, DownloadState::Reading)) {
+            dead_peer.as_mut().keep_active();
         }
-        if tls.descriptor().is_some() && matches!(up, Up::Reading) {
+        if tls.descriptor().is_some() && matches!(up, UploadState::Reading) {
             let keepalive = keepalive.get_or_insert_with(|| Box::new(Keepalive::new()));
-            if let Poll::Ready(pinged) = keepalive.poll_ping(tls, traffic.so_far(), cx) {
+            if let Poll::Ready(pinged) = keepalive.poll_ping(tls, traffic.totals(), cx) {
                 is_gone = pinged.is_err();
-                pinged.map_err(broke(Side::Tls))?;
-                up = Up::Flushing;
+                pinged.map_err(relay_error(RelaySide::Tls))?;
+                up = UploadState::Flushing;
                 cx.waker().wake_by_ref();
             }
         }
         let sockets = [Some(plain.as_fd()), tls.descriptor()];
-        let (at, fault) = ready!(watch.as_mut().poll_fault(traffic.so_far(), sockets, cx));
-        is_gone = matches!(fault, Fault::Gone);
-        Poll::Ready(Err(broke(if at == 0 { Side::Plain } else { Side::Tls })(fault.into())))
+        let (at, fault) = ready!(dead_peer.as_mut().poll_fault(traffic.totals(), sockets, cx));
+        is_gone = matches!(fault, SocketFault::DeadPeer);
+        Poll::Ready(Err(relay_error(if at == 0 { RelaySide::Plain } else { RelaySide::Tls })(fault.into())))
     })
     .await;
     // The flushes are boxed: few connections need their memory.
@@ -182,8 +183,8 @@ where
         // A read from a dead peer's socket would never end.
         Err(broken) if is_gone => return Err(broken),
         Err(broken) => match broken.side {
-            Side::Plain => Box::pin(flush_to_peer(plain, tls, (&mut up, &down), traffic, broken)),
-            Side::Tls => Box::pin(flush_to_application(plain, tls, (&up, &mut down), traffic, broken)),
+            RelaySide::Plain => Box::pin(flush_to_peer(plain, tls, (&mut up, &down), traffic, broken)),
+            RelaySide::Tls => Box::pin(flush_to_application(plain, tls, (&up, &mut down), traffic, broken)),
         },
     };
     flush.await
@@ -191,7 +192,7 @@ where
 
 /// Whether an EOF on the plaintext stream is a real FIN or follows a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Eof {
+enum PlainEof {
     /// The application has sent everything.
     Genuine,
     /// The socket was reset, and has reported that already.
@@ -199,141 +200,145 @@ enum Eof {
 }
 
 /// The direction from the plain stream to TLS.
-enum Up {
+enum UploadState {
     Reading,
     /// Data was written to TLS, but may not have reached the socket yet.
     Flushing,
-    Writing(Filled),
+    Writing(FilledBuffer),
     Closing,
     Done,
 }
 
-impl Up {
-    fn poll<T: Far>(
+impl UploadState {
+    fn poll<T: PeerStream>(
         &mut self,
         plain: &mut TcpStream,
         tls: &mut T,
-        traffic: &Traffic,
-        (opening, eof): (&mut Opening, Eof),
+        traffic: &ByteCounters,
+        (replay, eof): (&mut ReplayBuffer, PlainEof),
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), Broken>> {
+    ) -> Poll<Result<(), RelayError>> {
         loop {
             match self {
-                Up::Reading | Up::Flushing => {
-                    if matches!(self, Up::Flushing)
-                        && Pin::new(&mut *tls).poll_flush(cx).map_err(broke(Side::Tls))?.is_ready()
+                UploadState::Reading | UploadState::Flushing => {
+                    if matches!(self, UploadState::Flushing)
+                        && Pin::new(&mut *tls).poll_flush(cx).map_err(relay_error(RelaySide::Tls))?.is_ready()
                     {
-                        *self = Up::Reading;
+                        *self = UploadState::Reading;
                     }
-                    let most = match tls.is_taken() {
-                        true => PLAIN,
-                        false if tls.is_heard() => opening.room(),
+                    let max_read = match tls.is_accepted() {
+                        true => MAX_PLAINTEXT_CHUNK,
+                        false if tls.allows_early_data() => replay.room(),
                         false => 0,
                     };
-                    if most == 0 {
+                    if max_read == 0 {
                         // The download waits for the peer's response, which wakes this task.
                         return Poll::Pending;
                     }
-                    *self = match ready!(poll_read_lent(plain, most, cx)).map_err(broke(Side::Plain))? {
+                    *self = match ready!(poll_read_pooled(plain, max_read, cx))
+                        .map_err(relay_error(RelaySide::Plain))?
+                    {
                         Some(filled) => {
-                            opening.says(filled.rest());
-                            Up::Writing(filled)
+                            replay.record(filled.rest());
+                            UploadState::Writing(filled)
                         }
-                        None if eof == Eof::Genuine => Up::Closing,
+                        None if eof == PlainEof::Genuine => UploadState::Closing,
                         None => {
-                            return Poll::Ready(Err(broke(Side::Plain)(
+                            return Poll::Ready(Err(relay_error(RelaySide::Plain)(
                                 io::ErrorKind::ConnectionReset.into(),
                             )));
                         }
                     };
                 }
-                Up::Writing(filled) => {
+                UploadState::Writing(filled) => {
                     let write = Pin::new(&mut *tls).poll_write(cx, filled.rest());
-                    let n = ready!(write).map_err(broke(Side::Tls))?;
+                    let n = ready!(write).map_err(relay_error(RelaySide::Tls))?;
                     traffic.sent(n);
                     if n == 0 {
-                        return Poll::Ready(Err(broke(Side::Tls)(io::ErrorKind::WriteZero.into())));
+                        return Poll::Ready(Err(relay_error(RelaySide::Tls)(
+                            io::ErrorKind::WriteZero.into(),
+                        )));
                     }
                     if filled.consume(n) {
-                        *self = Up::Flushing;
+                        *self = UploadState::Flushing;
                     }
                 }
-                Up::Closing => {
-                    ready!(Pin::new(&mut *tls).poll_shutdown(cx)).map_err(broke(Side::Tls))?;
-                    *self = Up::Done;
+                UploadState::Closing => {
+                    ready!(Pin::new(&mut *tls).poll_shutdown(cx)).map_err(relay_error(RelaySide::Tls))?;
+                    *self = UploadState::Done;
                 }
-                Up::Done => return Poll::Ready(Ok(())),
+                UploadState::Done => return Poll::Ready(Ok(())),
             }
         }
     }
 }
 
 /// The direction from TLS to the plain stream. Bytes stay in rustls's buffer until the application reads them.
-enum Down {
-    Moving,
+enum DownloadState {
+    Reading,
     /// Data gathered from several records, and the error that followed them, if any.
-    Writing(Filled, Option<io::Error>),
+    Writing(FilledBuffer, Option<io::Error>),
     Closing,
     Done,
     /// The TLS side failed, and all data received before that was written.
     Failed,
 }
 
-impl Down {
+impl DownloadState {
     /// Whether data is waiting because the application is not reading.
     fn is_blocked(&self) -> bool {
-        matches!(self, Down::Writing(..))
+        matches!(self, DownloadState::Writing(..))
     }
 
-    fn fail(&mut self, error: io::Error) -> Broken {
-        *self = Down::Failed;
-        broke(Side::Tls)(error)
+    fn fail(&mut self, error: io::Error) -> RelayError {
+        *self = DownloadState::Failed;
+        relay_error(RelaySide::Tls)(error)
     }
 
     fn poll<T: AsyncBufRead + Unpin>(
         &mut self,
         plain: &mut TcpStream,
         tls: &mut T,
-        traffic: &Traffic,
+        traffic: &ByteCounters,
         is_last: bool,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), Broken>> {
+    ) -> Poll<Result<(), RelayError>> {
         loop {
             match self {
-                Down::Moving => {
+                DownloadState::Reading => {
                     let chunk =
                         ready!(Pin::new(&mut *tls).poll_fill_buf(cx)).map_err(|error| self.fail(error))?;
                     match chunk.len() {
                         0 => {
-                            traffic.heard_all();
-                            *self = Down::Closing;
+                            traffic.peer_eof();
+                            *self = DownloadState::Closing;
                         }
-                        1..STREAM => {
+                        1..MIN_GATHER_BYTES => {
                             let n = ready!(write(plain, chunk, traffic, cx))?;
                             Pin::new(&mut *tls).consume(n);
                         }
                         _ => *self = gather(tls, cx),
                     }
                 }
-                Down::Writing(filled, after) => {
+                DownloadState::Writing(filled, after) => {
                     let n = ready!(write(plain, filled.rest(), traffic, cx))?;
                     if filled.consume(n) {
                         let after = after.take();
-                        *self = Down::Moving;
+                        *self = DownloadState::Reading;
                         after.map_or(Ok(()), |error| Err(self.fail(error)))?;
                     }
                 }
                 // The other direction has ended, so the relay does too. Its caller closes the socket, which sends the FIN.
-                Down::Closing if is_last => *self = Down::Done,
-                Down::Closing => {
+                DownloadState::Closing if is_last => *self = DownloadState::Done,
+                DownloadState::Closing => {
                     match ready!(Pin::new(&mut *plain).poll_shutdown(cx)) {
                         // The socket is already disconnected, which counts as closed.
                         Err(error) if error.kind() == io::ErrorKind::NotConnected => {}
-                        other => other.map_err(broke(Side::Plain))?,
+                        other => other.map_err(relay_error(RelaySide::Plain))?,
                     }
-                    *self = Down::Done;
+                    *self = DownloadState::Done;
                 }
-                Down::Done | Down::Failed => return Poll::Ready(Ok(())),
+                DownloadState::Done | DownloadState::Failed => return Poll::Ready(Ok(())),
             }
         }
     }
@@ -343,25 +348,25 @@ impl Down {
 fn write(
     plain: &mut TcpStream,
     bytes: &[u8],
-    traffic: &Traffic,
+    traffic: &ByteCounters,
     cx: &mut Context<'_>,
-) -> Poll<Result<usize, Broken>> {
-    let n = ready!(Pin::new(plain).poll_write(cx, bytes)).map_err(broke(Side::Plain))?;
+) -> Poll<Result<usize, RelayError>> {
+    let n = ready!(Pin::new(plain).poll_write(cx, bytes)).map_err(relay_error(RelaySide::Plain))?;
     traffic.received(n);
     if n == 0 {
-        return Poll::Ready(Err(broke(Side::Plain)(io::ErrorKind::WriteZero.into())));
+        return Poll::Ready(Err(relay_error(RelaySide::Plain)(io::ErrorKind::WriteZero.into())));
     }
     Poll::Ready(Ok(n))
 }
 
 /// Gathers the available data without waiting, up to one buffer.
-fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> Down {
-    let mut buffer = Lent::take();
+fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> DownloadState {
+    let mut buffer = PooledBuffer::take();
     let (mut end, mut after) = (0, None);
-    while end < PLAIN {
+    while end < MAX_PLAINTEXT_CHUNK {
         match Pin::new(&mut *tls).poll_fill_buf(cx) {
             Poll::Ready(Ok(chunk)) if !chunk.is_empty() => {
-                let n = chunk.len().min(PLAIN - end);
+                let n = chunk.len().min(MAX_PLAINTEXT_CHUNK - end);
                 buffer[end..end + n].copy_from_slice(&chunk[..n]);
                 Pin::new(&mut *tls).consume(n);
                 end += n;
@@ -374,7 +379,7 @@ fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> Down {
             }
         }
     }
-    Down::Writing(Filled::new(buffer, end), after)
+    DownloadState::Writing(FilledBuffer::new(buffer, end), after)
 }
 
 #[cfg(test)]

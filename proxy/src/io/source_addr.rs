@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// The source address for packets to `to`; `None` if there is no route.
-pub(crate) fn source(to: SocketAddr) -> Option<IpAddr> {
+pub(crate) fn source_address(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match to {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -19,9 +19,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_to_oneself_begins_there_and_some_addresses_have_none() {
-        assert_eq!(source("127.0.0.1:1".parse().unwrap()), Some(Ipv4Addr::LOCALHOST.into()));
+    fn own_address_is_its_own_source_and_some_have_no_route() {
+        assert_eq!(source_address("127.0.0.1:1".parse().unwrap()), Some(Ipv4Addr::LOCALHOST.into()));
         // A link-local address without an interface has no route.
-        assert_eq!(source("[fe80::1]:1".parse().unwrap()), None);
+        assert_eq!(source_address("[fe80::1]:1".parse().unwrap()), None);
     }
 }

@@ -18,17 +18,17 @@
 mod half_close;
 mod sockets;
 
-use crate::io::byte_count::Traffic;
+use crate::io::byte_count::ByteCounters;
 use crate::io::linger::reset_on_drop;
-use crate::io::poll_on_wake::on_call;
-use crate::io::recv_lowat::LowWater;
-use crate::io::tcp_stream::PLAIN;
-use half_close::{CopyError, Half};
+use crate::io::poll_on_wake::poll_on_wake;
+use crate::io::recv_lowat::LowWaterMark;
+use crate::io::tcp_stream::MAX_PLAINTEXT_CHUNK;
+use half_close::{CopyError, SpliceHalf};
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::net::sockopt::set_socket_oobinline;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with, splice};
 use sealane_runtime::monotonic_clock::now_ms;
-use sockets::{Sink, Source};
+use sockets::{SpliceSink, SpliceSource};
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -38,52 +38,52 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// A client's part of an mTLS handshake is never shorter than this, apart from a bare change_cipher_spec.
-const FEW: u64 = 64;
+const MIN_HANDSHAKE_BYTES: u64 = 64;
 /// The bytes that a direction copies before it takes a pipe.
-const COPY_FIRST: u64 = 64 * 1024;
+const COPY_BEFORE_SPLICE_BYTES: u64 = 64 * 1024;
 /// Chunks of at least this size are worth splicing: the payload of a full TLS record.
-const LARGE: usize = 16 * 1024;
+const MIN_SPLICE_CHUNK_BYTES: usize = 16 * 1024;
 /// The requested capacity of a pipe. The kernel may grant less to unprivileged processes.
 const PIPE_SIZE: usize = 1024 * 1024;
 const FALLBACK_PIPE_SIZE: usize = 256 * 1024;
 /// A pipe smaller than the copy buffer is no gain.
-const LEAST_PIPE_SIZE: usize = PLAIN;
+const MIN_PIPE_SIZE: usize = MAX_PLAINTEXT_CHUNK;
 /// How long to wait before creating a pipe again after a failure.
-const PIPE_PAUSE_MS: u64 = 1_000;
+const PIPE_RETRY_DELAY_MS: u64 = 1_000;
 /// The maximum number of idle pipes in the pool.
-const KEPT: usize = 16;
+const MAX_IDLE_PIPES: usize = 16;
 
 /// After this many bytes in large chunks, a direction is a bulk transfer and waits for larger chunks.
-const STREAM: usize = 1024 * 1024;
+const BULK_THRESHOLD_BYTES: usize = 1024 * 1024;
 /// The low-water mark of a bulk transfer: the capacity of a pipe. Larger chunks cost less per byte.
-const AT_LEAST: i32 = 1024 * 1024;
+const BULK_LOW_WATER_BYTES: i32 = 1024 * 1024;
 /// If less than this is left in the socket, a bulk transfer waits for more.
-const CRUMBS: u64 = 256 * 1024;
+const BULK_REMAINDER_BYTES: u64 = 256 * 1024;
 /// How long a smaller chunk of a bulk transfer, including its last, may wait for more data. The timer has millisecond
 /// resolution.
-const LONGEST_WAIT: Duration = Duration::from_millis(3);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(3);
 /// The bytes that must arrive within that delay for batching to continue: 43 MB/s. Less is not worth the wait.
-const GOES_ON: usize = 128 * 1024;
+const MIN_BULK_PROGRESS_BYTES: usize = 128 * 1024;
 
 /// Which byte counter a direction updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum CountDirection {
     Sent,
     Received,
 }
 
 /// The pipe pool of a process.
 #[derive(Debug)]
-pub(crate) struct Pipes {
+pub(crate) struct PipePool {
     limit: usize,
-    out: AtomicUsize,
+    borrowed: AtomicUsize,
     opened: AtomicUsize,
     streams: AtomicUsize,
     idle: Mutex<Vec<Pipe>>,
     /// The capacity to request for a new pipe.
     size: usize,
     /// No new pipe is created before this time.
-    scarce_until: AtomicU64,
+    retry_after_ms: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -94,12 +94,12 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn open(wished: usize) -> io::Result<Self> {
+    fn open(requested: usize) -> io::Result<Self> {
         let (read, write) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
-        let size = fcntl_setpipe_size(&write, wished)
-            .or_else(|_| fcntl_setpipe_size(&write, FALLBACK_PIPE_SIZE.min(wished)))
+        let size = fcntl_setpipe_size(&write, requested)
+            .or_else(|_| fcntl_setpipe_size(&write, FALLBACK_PIPE_SIZE.min(requested)))
             .or_else(|_| fcntl_getpipe_size(&write))?;
-        if size < LEAST_PIPE_SIZE {
+        if size < MIN_PIPE_SIZE {
             let why = format!(
                 "the kernel grants a pipe of only {size} bytes: this user id has reached its pipe buffer limit"
             );
@@ -111,32 +111,32 @@ impl Pipe {
 
 /// An empty pipe borrowed from the pool. Return it with [`PipeLoan::give_back`]. A dropped one is closed, because it may
 /// hold bytes.
-struct Loan<'a> {
+struct PipeLoan<'a> {
     pipe: Option<Pipe>,
-    pipes: &'a Pipes,
+    pipes: &'a PipePool,
 }
 
-impl Pipes {
+impl PipePool {
     /// Creates a pool with at most `limit` pipes in use; 0 disables splicing.
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         Self::of_size(limit, PIPE_SIZE)
     }
 
     fn of_size(limit: usize, size: usize) -> Arc<Self> {
-        Arc::new(Pipes {
+        Arc::new(PipePool {
             limit,
-            out: AtomicUsize::new(0),
+            borrowed: AtomicUsize::new(0),
             opened: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
             idle: Mutex::default(),
             size,
-            scarce_until: AtomicU64::new(0),
+            retry_after_ms: AtomicU64::new(0),
         })
     }
 
     /// The number of pipes in use.
     pub(crate) fn in_use(&self) -> usize {
-        self.out.load(Ordering::Relaxed)
+        self.borrowed.load(Ordering::Relaxed)
     }
 
     /// The number of pipes ever opened.
@@ -149,12 +149,12 @@ impl Pipes {
         self.streams.load(Ordering::Relaxed)
     }
 
-    fn borrow(&self) -> Option<Loan<'_>> {
-        if self.out.fetch_add(1, Ordering::Relaxed) >= self.limit {
-            self.out.fetch_sub(1, Ordering::Relaxed);
+    fn borrow(&self) -> Option<PipeLoan<'_>> {
+        if self.borrowed.fetch_add(1, Ordering::Relaxed) >= self.limit {
+            self.borrowed.fetch_sub(1, Ordering::Relaxed);
             return None;
         }
-        let mut loan = Loan { pipe: None, pipes: self };
+        let mut loan = PipeLoan { pipe: None, pipes: self };
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         loan.pipe = idle.or_else(|| self.open());
         loan.pipe.is_some().then_some(loan)
@@ -163,31 +163,31 @@ impl Pipes {
     /// Creates a pipe, unless that failed recently: the attempt costs as much as copying the data.
     fn open(&self) -> Option<Pipe> {
         let now = now_ms();
-        if now < self.scarce_until.load(Ordering::Relaxed) {
+        if now < self.retry_after_ms.load(Ordering::Relaxed) {
             return None;
         }
         self.opened.fetch_add(1, Ordering::Relaxed);
         Pipe::open(self.size)
             .inspect_err(|error| {
-                self.scarce_until.store(now + PIPE_PAUSE_MS, Ordering::Relaxed);
+                self.retry_after_ms.store(now + PIPE_RETRY_DELAY_MS, Ordering::Relaxed);
                 tracing::debug!(%error, "cannot create a pipe for splicing: copying instead");
             })
             .ok()
     }
 }
 
-impl Loan<'_> {
+impl PipeLoan<'_> {
     fn give_back(mut self) {
         let mut idle = self.pipes.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < KEPT {
+        if idle.len() < MAX_IDLE_PIPES {
             idle.extend(self.pipe.take());
         }
     }
 }
 
-impl Drop for Loan<'_> {
+impl Drop for PipeLoan<'_> {
     fn drop(&mut self) {
-        self.pipes.out.fetch_sub(1, Ordering::Relaxed);
+        self.pipes.borrowed.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -201,12 +201,12 @@ impl Drop for Loan<'_> {
 /// Fails when one side breaks, after its data has been forwarded. The caller drops both sockets.
 ///
 /// [`TcpStream::into_std`]: tokio::net::TcpStream::into_std
-pub(crate) async fn pass(
+pub(crate) async fn splice_bidirectional(
     near: &TcpStream,
     far: &TcpStream,
-    traffic: &Traffic,
-    pipes: &Pipes,
-    begun: impl FnOnce() + Send,
+    traffic: &ByteCounters,
+    pipes: &PipePool,
+    on_progress: impl FnOnce() + Send,
 ) -> io::Result<()> {
     for socket in [near, far] {
         // Otherwise the urgent byte would be lost.
@@ -214,48 +214,61 @@ pub(crate) async fn pass(
         // Reset by default, which also covers a killed process.
         reset_on_drop(socket);
     }
-    let sent = pin!(on_call(one_way(Source::of(near), Sink::of(far), traffic, Way::Sent, pipes, begun)));
-    let received =
-        pin!(on_call(one_way(Source::of(far), Sink::of(near), traffic, Way::Received, pipes, || ())));
-    half_close::run([Half::new(near, sent), Half::new(far, received)], traffic).await
+    let sent = pin!(poll_on_wake(splice_direction(
+        SpliceSource::of(near),
+        SpliceSink::of(far),
+        traffic,
+        CountDirection::Sent,
+        pipes,
+        on_progress
+    )));
+    let received = pin!(poll_on_wake(splice_direction(
+        SpliceSource::of(far),
+        SpliceSink::of(near),
+        traffic,
+        CountDirection::Received,
+        pipes,
+        || ()
+    )));
+    half_close::run([SpliceHalf::new(near, sent), SpliceHalf::new(far, received)], traffic).await
 }
 
 /// Writes to a socket before [`splice_bidirectional`] starts.
 ///
 /// # Errors
 /// Fails on a socket error.
-pub(crate) async fn say(socket: &TcpStream, bytes: &[u8]) -> io::Result<()> {
-    Sink::of(socket).write_all(bytes).await
+pub(crate) async fn write_initial(socket: &TcpStream, bytes: &[u8]) -> io::Result<()> {
+    SpliceSink::of(socket).write_all(bytes).await
 }
 
-async fn one_way(
-    mut from: Source<'_>,
-    mut to: Sink<'_>,
-    traffic: &Traffic,
-    way: Way,
-    pipes: &Pipes,
-    begun: impl FnOnce(),
+async fn splice_direction(
+    mut from: SpliceSource<'_>,
+    mut to: SpliceSink<'_>,
+    traffic: &ByteCounters,
+    direction: CountDirection,
+    pipes: &PipePool,
+    on_progress: impl FnOnce(),
 ) -> Result<(), CopyError> {
-    let mut begun = Some(begun);
-    let count = |n: usize| match way {
-        Way::Sent => traffic.sent(n),
-        Way::Received => traffic.received(n),
+    let mut on_progress = Some(on_progress);
+    let count = |n: usize| match direction {
+        CountDirection::Sent => traffic.sent(n),
+        CountDirection::Received => traffic.received(n),
     };
     let mut moved = 0u64;
     let (mut may_splice, mut large, mut streak) = (pipes.limit > 0, false, 0);
     // Whether the last splice found no data.
-    let mut nothing = false;
+    let mut was_empty = false;
     loop {
-        if may_splice && large && moved >= COPY_FIRST {
+        if may_splice && large && moved >= COPY_BEFORE_SPLICE_BYTES {
             from.readable().await.map_err(CopyError::Read)?;
             if let Some(loan) = pipes.borrow() {
-                match spliced(&mut from, &mut to, loan, &mut streak, &count).await? {
-                    Spliced::Stopped => large = false,
+                match splice_run(&mut from, &mut to, loan, &mut streak, &count).await? {
+                    SpliceOutcome::Stopped => large = false,
                     // The previous copy had drained the socket. If it is readable again and still nothing can be spliced,
                     // the data must be copied.
-                    Spliced::Idle(0) => large = !std::mem::replace(&mut nothing, true),
-                    Spliced::Idle(run) => (large, nothing) = (run >= LARGE, false),
-                    Spliced::Refused => may_splice = false,
+                    SpliceOutcome::Idle(0) => large = !std::mem::replace(&mut was_empty, true),
+                    SpliceOutcome::Idle(run) => (large, was_empty) = (run >= MIN_SPLICE_CHUNK_BYTES, false),
+                    SpliceOutcome::Unsupported => may_splice = false,
                 }
                 continue;
             }
@@ -266,12 +279,12 @@ async fn one_way(
         }
         to.write_all(&buffer[..n]).await.map_err(CopyError::Write)?;
         moved += n as u64;
-        if moved >= FEW
-            && let Some(begun) = begun.take()
+        if moved >= MIN_HANDSHAKE_BYTES
+            && let Some(on_progress) = on_progress.take()
         {
-            begun();
+            on_progress();
         }
-        (large, nothing) = (n >= LARGE, false);
+        (large, was_empty) = (n >= MIN_SPLICE_CHUNK_BYTES, false);
         streak = 0;
         count(n);
         // A saturated pair of sockets is always ready, so yield to the other tasks of this worker.
@@ -279,72 +292,72 @@ async fn one_way(
     }
 }
 
-enum Spliced {
+enum SpliceOutcome {
     /// The sender closed, or splicing reached an urgent data mark that only a copy passes.
     Stopped,
     /// The socket is drained, and the pipe was returned. The value is the bytes moved in this run.
     Idle(usize),
     /// The kernel does not splice these sockets.
-    Refused,
+    Unsupported,
 }
 
-async fn spliced(
-    from: &mut Source<'_>,
-    to: &mut Sink<'_>,
-    loan: Loan<'_>,
+async fn splice_run(
+    from: &mut SpliceSource<'_>,
+    to: &mut SpliceSink<'_>,
+    loan: PipeLoan<'_>,
     streak: &mut usize,
     count: &impl Fn(usize),
-) -> Result<Spliced, CopyError> {
-    let Some(pipe) = &loan.pipe else { return Ok(Spliced::Refused) };
+) -> Result<SpliceOutcome, CopyError> {
+    let Some(pipe) = &loan.pipe else { return Ok(SpliceOutcome::Unsupported) };
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let socket = from.socket;
-    let mut low_water = LowWater::of(socket);
+    let mut low_water = LowWaterMark::of(socket);
     // The bytes moved in this run, and since the last wait.
     let (mut run, mut since) = (0, 0);
     // Whether the socket reported readiness. It does not report data below a raised low-water mark.
-    let mut told = true;
+    let mut was_ready = true;
     loop {
         // The pipe is empty here, so `WouldBlock` refers to the socket.
         let filled = match splice(socket, None, &pipe.write, None, pipe.size, flags).map_err(io::Error::from)
         {
             Ok(0) => {
                 loan.give_back();
-                return Ok(Spliced::Stopped);
+                return Ok(SpliceOutcome::Stopped);
             }
             Ok(n) => n,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(error) if run == 0 && refused(&error) => return Ok(Spliced::Refused),
+            Err(error) if run == 0 && is_unsupported(&error) => return Ok(SpliceOutcome::Unsupported),
             Err(error) => return Err(CopyError::Read(error)),
         };
         (run, since, *streak) = (run + filled, since + filled, *streak + filled);
-        drain(&pipe.read, to, filled, flags, count).await.map_err(CopyError::Write)?;
+        drain_pipe(&pipe.read, to, filled, flags, count).await.map_err(CopyError::Write)?;
         // Wait for more if only a small remainder is left. The chunk size says nothing: small packets fill a pipe early.
         let raised = low_water.raised();
-        if filled == 0 || (raised && ioctl_fionread(socket).is_ok_and(|left| left < CRUMBS)) {
-            if raised && since < GOES_ON && (!told || filled == 0) {
+        if filled == 0 || (raised && ioctl_fionread(socket).is_ok_and(|left| left < BULK_REMAINDER_BYTES)) {
+            if raised && since < MIN_BULK_PROGRESS_BYTES && (!was_ready || filled == 0) {
                 // The transfer has paused, or has data that cannot be spliced. Check once more for data that arrived before
                 // the mark was lowered.
                 low_water.lower();
                 *streak = 0;
-                (since, told) = (0, true);
+                (since, was_ready) = (0, true);
                 continue;
             }
             if !raised {
-                if *streak < STREAM || low_water.raise(AT_LEAST).is_err() {
+                if *streak < BULK_THRESHOLD_BYTES || low_water.raise(BULK_LOW_WATER_BYTES).is_err() {
                     // The socket reported readiness but is empty. Clear the readiness to avoid a busy loop.
-                    from.forget();
+                    from.deregister();
                     loan.give_back();
-                    return Ok(Spliced::Idle(run));
+                    return Ok(SpliceOutcome::Idle(run));
                 }
                 loan.pipes.streams.fetch_add(1, Ordering::Relaxed);
             }
             since = 0;
-            from.forget();
-            told = match tokio::time::timeout(LONGEST_WAIT, from.readable()).await {
+            from.deregister();
+            was_ready = match tokio::time::timeout(MAX_BATCH_DELAY, from.readable()).await {
                 Ok(readable) => readable.map(|()| true).map_err(CopyError::Read)?,
                 Err(_) => false,
             };
-            from.forget();
+            from.deregister();
         }
         // A saturated pair of sockets is always ready, so yield to the other tasks of this worker.
         tokio::task::coop::consume_budget().await;
@@ -352,9 +365,9 @@ async fn spliced(
 }
 
 /// Moves the contents of a pipe to its socket.
-async fn drain(
+async fn drain_pipe(
     pipe: &OwnedFd,
-    to: &mut Sink<'_>,
+    to: &mut SpliceSink<'_>,
     mut left: usize,
     flags: SpliceFlags,
     count: &impl Fn(usize),
@@ -379,7 +392,7 @@ async fn drain(
     Ok(())
 }
 
-fn refused(error: &io::Error) -> bool {
+fn is_unsupported(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied

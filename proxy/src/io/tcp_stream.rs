@@ -17,13 +17,13 @@ use tokio::net::TcpStream;
 
 /// The most plaintext moved at once. It fits, also as TLS records, into the kernel's largest segment of just under 64 KiB.
 /// With 64 KiB, a second segment of a few bytes would follow each write.
-pub(crate) const PLAIN: usize = 60 * 1024;
+pub(crate) const MAX_PLAINTEXT_CHUNK: usize = 60 * 1024;
 /// The size of a pooled buffer: the four TLS records of one plaintext chunk.
-pub(crate) const LENT: usize = PLAIN + 4 * 22;
+pub(crate) const POOLED_BUFFER_SIZE: usize = MAX_PLAINTEXT_CHUNK + 4 * 22;
 /// The maximum number of idle buffers per worker thread.
-const KEPT: usize = 32;
+const MAX_IDLE_BUFFERS: usize = 32;
 /// The idle time before TCP keepalive probes start.
-const KEEPALIVE: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval between pings of an idle connection. A load balancer that terminates TCP does not count TCP keepalive as
 /// activity, and the shortest common idle timeout is 30 s.
@@ -35,37 +35,37 @@ thread_local! {
 
 /// A buffer of [`POOLED_BUFFER_SIZE`] bytes. Dropping it returns it to the pool.
 #[derive(Debug)]
-pub(crate) struct Lent(Box<[u8]>);
+pub(crate) struct PooledBuffer(Box<[u8]>);
 
-impl Lent {
+impl PooledBuffer {
     /// Takes a buffer from the pool. It still has the contents of its last use.
     pub(crate) fn take() -> Self {
         let kept = POOL.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
-        Lent(kept.unwrap_or_else(|| vec![0u8; LENT].into_boxed_slice()))
+        PooledBuffer(kept.unwrap_or_else(|| vec![0u8; POOLED_BUFFER_SIZE].into_boxed_slice()))
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.0);
         // A worker that is shutting down has no pool any more; the buffer is freed then.
         let _ = POOL.try_with(|pool| {
             let mut pool = pool.borrow_mut();
-            if pool.len() < KEPT {
+            if pool.len() < MAX_IDLE_BUFFERS {
                 pool.push(buffer);
             }
         });
     }
 }
 
-impl Deref for Lent {
+impl Deref for PooledBuffer {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl DerefMut for Lent {
+impl DerefMut for PooledBuffer {
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.0
     }
@@ -73,16 +73,16 @@ impl DerefMut for Lent {
 
 /// The unconsumed bytes of a pooled buffer.
 #[derive(Debug)]
-pub(crate) struct Filled {
-    buffer: Lent,
+pub(crate) struct FilledBuffer {
+    buffer: PooledBuffer,
     at: usize,
     end: usize,
 }
 
-impl Filled {
+impl FilledBuffer {
     /// Wraps a buffer whose first `end` bytes are filled.
-    pub(crate) fn new(buffer: Lent, end: usize) -> Self {
-        Filled { end: end.min(buffer.len()), buffer, at: 0 }
+    pub(crate) fn new(buffer: PooledBuffer, end: usize) -> Self {
+        FilledBuffer { end: end.min(buffer.len()), buffer, at: 0 }
     }
 
     /// The unconsumed bytes.
@@ -98,23 +98,23 @@ impl Filled {
 }
 
 /// Reads up to `max_len` bytes into a buffer that is taken from the pool only then. `None` at EOF.
-pub(crate) fn poll_read_lent(
+pub(crate) fn poll_read_pooled(
     stream: &mut TcpStream,
-    most: usize,
+    max_len: usize,
     cx: &mut Context<'_>,
-) -> Poll<io::Result<Option<Filled>>> {
+) -> Poll<io::Result<Option<FilledBuffer>>> {
     loop {
         ready!(stream.poll_read_ready(cx))?;
-        let mut buffer = Lent::take();
-        let most = most.min(buffer.len());
-        let mut space = ReadBuf::new(&mut buffer[..most]);
+        let mut buffer = PooledBuffer::take();
+        let max_len = max_len.min(buffer.len());
+        let mut space = ReadBuf::new(&mut buffer[..max_len]);
         match Pin::new(&mut *stream).poll_read(cx, &mut space) {
             // The readiness event was stale: return the buffer to the pool and wait.
             Poll::Pending => {}
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
             Poll::Ready(Ok(())) => {
                 let n = space.filled().len();
-                return Poll::Ready(Ok((n > 0).then(|| Filled::new(buffer, n))));
+                return Poll::Ready(Ok((n > 0).then(|| FilledBuffer::new(buffer, n))));
             }
         }
     }
@@ -127,10 +127,12 @@ pub(crate) fn poll_read_lent(
 ///
 /// # Errors
 /// Fails if the socket is already closed.
-pub(crate) fn tune(socket: &impl AsFd) -> io::Result<()> {
+pub(crate) fn set_socket_options(socket: &impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(socket);
-    let keepalive =
-        TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE_INTERVAL).with_retries(4);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_IDLE_TIMEOUT)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(4);
     socket.set_tcp_keepalive(&keepalive)?;
     // Set this last, because `ensure_socket_options` takes it as the sign that all options are set.
     socket.set_tcp_nodelay(true)
@@ -140,26 +142,26 @@ pub(crate) fn tune(socket: &impl AsFd) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the socket is already closed.
-pub(crate) fn inherit(stream: &TcpStream) -> io::Result<()> {
-    if stream.nodelay()? { Ok(()) } else { tune(stream) }
+pub(crate) fn ensure_socket_options(stream: &TcpStream) -> io::Result<()> {
+    if stream.nodelay()? { Ok(()) } else { set_socket_options(stream) }
 }
 
 /// The buffered TCP stream that carries TLS.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct BufferedTcpStream {
     stream: TcpStream,
-    ahead: Option<Filled>,
+    ahead: Option<FilledBuffer>,
 }
 
-impl Wire {
+impl BufferedTcpStream {
     /// Wraps a stream from which nothing was read.
     pub(crate) fn new(stream: TcpStream) -> Self {
-        Wire { stream, ahead: None }
+        BufferedTcpStream { stream, ahead: None }
     }
 
     /// Wraps a stream and replays the bytes that were already read from it.
-    pub(crate) fn replaying(stream: TcpStream, first: Filled) -> Self {
-        Wire { stream, ahead: Some(first) }
+    pub(crate) fn replaying(stream: TcpStream, first: FilledBuffer) -> Self {
+        BufferedTcpStream { stream, ahead: Some(first) }
     }
 
     /// The underlying TCP socket.
@@ -174,29 +176,29 @@ impl Wire {
 }
 
 /// The side of a relay that faces another proxy.
-pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin + Send {
+pub(crate) trait PeerStream: AsyncBufRead + AsyncWrite + Unpin + Send {
     /// The underlying socket, if this stream does not share it.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 
     /// Whether the peer has accepted the connection. Until then only replayable data is sent.
-    fn is_taken(&self) -> bool {
+    fn is_accepted(&self) -> bool {
         true
     }
 
     /// Whether data may be sent before the peer accepts. Data sent to a peer that may be dead could not be retried.
-    fn is_heard(&self) -> bool {
+    fn allows_early_data(&self) -> bool {
         true
     }
 
     /// Called when the relay cannot make progress, as when the application is not reading. The stream may buffer incoming
     /// data meanwhile. Ready if the peer breaks while it is not being read. As for a socket, the error is `BrokenPipe` if it
     /// had sent everything.
-    fn wait(&mut self, _is_blocked: bool, _: &mut Context<'_>) -> Poll<io::Error> {
+    fn poll_idle(&mut self, _is_blocked: bool, _: &mut Context<'_>) -> Poll<io::Error> {
         Poll::Pending
     }
 
     /// Ready when all written data has reached the socket, so that `abort` does not discard it.
-    fn poll_said(&mut self, _: &mut Context<'_>) -> Poll<()> {
+    fn poll_sent(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
 
@@ -206,25 +208,25 @@ pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin + Send {
     }
 
     /// Makes dropping the stream a reset, so that the peer does not mistake truncated data for complete.
-    fn cut(&mut self);
+    fn abort(&mut self);
 }
 
 /// The server side of a TLS stream.
-pub(crate) type ServerStream = tokio_rustls::server::TlsStream<Wire>;
+pub(crate) type ServerStream = tokio_rustls::server::TlsStream<BufferedTcpStream>;
 /// The client side of a TLS stream.
-pub(crate) type ClientStream = tokio_rustls::client::TlsStream<Wire>;
+pub(crate) type ClientStream = tokio_rustls::client::TlsStream<BufferedTcpStream>;
 
-impl Far for ServerStream {
+impl PeerStream for ServerStream {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.get_ref().0.stream.as_fd())
     }
 
-    fn cut(&mut self) {
+    fn abort(&mut self) {
         reset_on_drop(self.get_ref().0.socket());
     }
 }
 
-impl Far for ClientStream {
+impl PeerStream for ClientStream {
     fn ping(&mut self) -> bool {
         self.get_mut().1.refresh_traffic_keys().is_ok()
     }
@@ -233,16 +235,16 @@ impl Far for ClientStream {
         Some(self.get_ref().0.stream.as_fd())
     }
 
-    fn cut(&mut self) {
+    fn abort(&mut self) {
         reset_on_drop(self.get_ref().0.socket());
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for BufferedTcpStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.ahead.is_none() {
-            this.ahead = ready!(poll_read_lent(&mut this.stream, LENT, cx))?;
+            this.ahead = ready!(poll_read_pooled(&mut this.stream, POOLED_BUFFER_SIZE, cx))?;
         }
         if let Some(ahead) = &mut this.ahead {
             let n = ahead.rest().len().min(into.remaining());
@@ -255,7 +257,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for BufferedTcpStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

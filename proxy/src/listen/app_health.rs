@@ -8,7 +8,7 @@ pub(crate) mod probe;
 
 use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
-use crate::listen::conn_limit::{Gate, Limits};
+use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
@@ -24,22 +24,22 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 /// The path prefix of probes, followed by the container and the kind.
-const PATH: &str = "/app-health/";
+const PATH_PREFIX: &str = "/app-health/";
 /// Timeout for reading the request headers.
-const HEAD: Duration = Duration::from_secs(2);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves forever, also while the proxy drains, since the application may still be running.
 pub(crate) async fn serve(probes: Vec<AppProbe>, listener: TcpListener) {
-    let (probes, gate) = (Arc::new(probes), Gate::new(Limits::of_probes()));
+    let (probes, limiter) = (Arc::new(probes), ConnectionLimiter::new(ListenerLimits::for_probe_port()));
     accept(listener, std::future::pending(), |stream, from| {
-        let (Ok(pass), Ok(local)) = (gate.enter(from.ip()), stream.local_addr()) else {
+        let (Ok(permit), Ok(local)) = (limiter.acquire(from.ip()), stream.local_addr()) else {
             return reset_on_drop(&stream);
         };
         let probes = Arc::clone(&probes);
         tokio::spawn(async move {
             tokio::select! {
                 () = connection(probes, stream, local.ip().to_canonical()) => {}
-                () = pass.evicted() => {}
+                () = permit.evicted() => {}
             }
         });
     })
@@ -54,7 +54,7 @@ async fn connection(probes: Arc<Vec<AppProbe>>, stream: TcpStream, pod: IpAddr) 
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .keep_alive(false)
         .max_buf_size(16 * 1024)
         .serve_connection(TokioIo::new(stream), service);
@@ -64,9 +64,9 @@ async fn connection(probes: Arc<Vec<AppProbe>>, stream: TcpStream, pod: IpAddr) 
 }
 
 async fn answer(probes: &[AppProbe], pod: IpAddr, path: &str) -> Response<Full<Bytes>> {
-    let name = path.strip_prefix(PATH);
+    let name = path.strip_prefix(PATH_PREFIX);
     let (status, body) = match probes.iter().find(|probe| Some(probe.name()) == name) {
-        Some(probe) => match probe.ask(pod).await {
+        Some(probe) => match probe.run(pod).await {
             Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
             Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },

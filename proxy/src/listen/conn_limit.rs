@@ -18,21 +18,21 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of tracked sources.
 const MAX_SOURCES: usize = 16 * 1024;
-const WINDOW: Duration = Duration::from_secs(1);
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(1);
 /// New handshakes are not evicted for this long. It covers a few intercontinental round trips, and queueing behind other
 /// handshakes.
-const SPARED: Duration = Duration::from_secs(2);
+const EVICTION_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The grace period ends when pending handshakes exceed this multiple of the limit.
-const CROWD: usize = 4;
+const OVERLOAD_FACTOR: usize = 4;
 /// The limit for load balancer connections whose PROXY protocol header is outstanding. It normally arrives at once; until
 /// then no per-source limit applies.
-const ANNOUNCING: usize = 1024;
+const MAX_PENDING_PROXY_HEADERS: usize = 1024;
 /// At a gateway's ports, one pod may use at most the total limit divided by this.
-const PARTS: usize = 10;
+const POD_SHARE_DIVISOR: usize = 10;
 
 /// The connection limits of a listener.
 #[derive(Debug, Clone)]
-pub(crate) struct Limits {
+pub(crate) struct ListenerLimits {
     /// Maximum open connections.
     pub(crate) total: usize,
     /// Maximum open connections per source.
@@ -40,9 +40,9 @@ pub(crate) struct Limits {
     /// Maximum new connections per source and second.
     pub(crate) rate: u32,
     /// Maximum connections whose peer has not finished the handshake.
-    pub(crate) dallying: usize,
+    pub(crate) max_handshakes: usize,
     /// How long a pending handshake is safe from eviction, unless four times the limit are pending.
-    pub(crate) spared: Duration,
+    pub(crate) eviction_grace: Duration,
     /// The allowed source ranges; empty allows all.
     pub(crate) allow: Vec<Cidr>,
     /// The ranges of load balancers that send a PROXY protocol header.
@@ -52,14 +52,14 @@ pub(crate) struct Limits {
     pub(crate) by_address: bool,
 }
 
-impl Default for Limits {
+impl Default for ListenerLimits {
     fn default() -> Self {
-        Limits {
+        ListenerLimits {
             total: 20_000,
             per_source: 10_000,
             rate: 20_000,
-            dallying: 1024,
-            spared: SPARED,
+            max_handshakes: 1024,
+            eviction_grace: EVICTION_GRACE_PERIOD,
             allow: Vec::new(),
             balancers: Vec::new(),
             by_address: false,
@@ -67,74 +67,85 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl ListenerLimits {
     /// Limits for a port that the kubelet probes a few times a second. Other clients must not be able to delay it, so they
     /// evict each other long before the port is full.
-    pub(crate) fn of_probes() -> Self {
-        let spared = Duration::ZERO;
-        Limits { total: 512, per_source: 64, rate: 100, dallying: 256, spared, ..Limits::default() }
+    pub(crate) fn for_probe_port() -> Self {
+        let eviction_grace = Duration::ZERO;
+        ListenerLimits {
+            total: 512,
+            per_source: 64,
+            rate: 100,
+            max_handshakes: 256,
+            eviction_grace,
+            ..ListenerLimits::default()
+        }
     }
 
     /// Adapts the limits to a gateway's ports for pods without a proxy. A few pods must not use up all slots, and a whole
     /// cluster's pods may share one /64. The source ranges for external callers do not apply.
-    pub(crate) fn of_doors(self) -> Self {
-        let per_source = self.per_source.min(self.total.div_ceil(PARTS));
-        Limits { per_source, allow: Vec::new(), balancers: Vec::new(), by_address: true, ..self }
+    pub(crate) fn for_gateway_ports(self) -> Self {
+        let per_source = self.per_source.min(self.total.div_ceil(POD_SHARE_DIVISOR));
+        ListenerLimits { per_source, allow: Vec::new(), balancers: Vec::new(), by_address: true, ..self }
     }
 }
 
 /// Why the limiter rejected a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Closed {
+pub(crate) enum LimitRejection {
     /// The source address is not in an allowed range.
     NotAllowed,
     /// The total limit is reached.
-    Full,
+    TooManyConnections,
     /// The per-source limit is reached.
-    SourceFull,
+    TooManyFromSource,
     /// The source exceeds its rate limit.
-    TooFast,
+    RateLimited,
 }
 
-impl Closed {
+impl LimitRejection {
     /// The metric label.
     pub(crate) fn reason(self) -> &'static str {
         match self {
-            Closed::NotAllowed => "source_not_allowed",
-            Closed::Full => "too_many_connections",
-            Closed::SourceFull => "too_many_of_source",
-            Closed::TooFast => "source_too_fast",
+            LimitRejection::NotAllowed => "source_not_allowed",
+            LimitRejection::TooManyConnections => "too_many_connections",
+            LimitRejection::TooManyFromSource => "too_many_of_source",
+            LimitRejection::RateLimited => "source_too_fast",
         }
     }
 }
 
 #[derive(Debug)]
-struct Source {
+struct SourceState {
     open: usize,
     window: WindowCounter<Instant>,
 }
 
 #[derive(Debug, Default)]
-struct Inside {
+struct LimiterState {
     open: usize,
-    dallying: EvictionQueue<(Instant, CancellationToken)>,
+    handshakes: EvictionQueue<(Instant, CancellationToken)>,
     next: u64,
-    sources: HashMap<IpAddr, Source>,
+    sources: HashMap<IpAddr, SourceState>,
 }
 
 /// Enforces the connection limits and rate limit of one listener.
 #[derive(Debug)]
-pub(crate) struct Gate {
-    limits: Limits,
-    inside: Mutex<Inside>,
+pub(crate) struct ConnectionLimiter {
+    limits: ListenerLimits,
+    state: Mutex<LimiterState>,
     /// Slots for load balancer connections whose PROXY protocol header is outstanding.
-    pub(crate) announcing: Semaphore,
+    pub(crate) pending_proxy_headers: Semaphore,
 }
 
-impl Gate {
+impl ConnectionLimiter {
     /// Creates a limiter without connections.
-    pub(crate) fn new(limits: Limits) -> Arc<Self> {
-        Arc::new(Gate { limits, inside: Mutex::default(), announcing: Semaphore::new(ANNOUNCING) })
+    pub(crate) fn new(limits: ListenerLimits) -> Arc<Self> {
+        Arc::new(ConnectionLimiter {
+            limits,
+            state: Mutex::default(),
+            pending_proxy_headers: Semaphore::new(MAX_PENDING_PROXY_HEADERS),
+        })
     }
 
     /// Whether a source is a load balancer that sends a PROXY protocol header.
@@ -142,108 +153,116 @@ impl Gate {
         self.limits.balancers.iter().any(|range| range.contains(source))
     }
 
-    fn inside(&self) -> MutexGuard<'_, Inside> {
+    fn state(&self) -> MutexGuard<'_, LimiterState> {
         // Ignore poisoning: nothing panics between two updates under this lock, so the counts stay consistent.
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Admits a connection. It counts until the permit is dropped.
     ///
     /// # Errors
     /// Fails if a limit is reached or the source is not allowed.
-    pub(crate) fn enter(self: &Arc<Self>, source: IpAddr) -> Result<Pass, Closed> {
-        self.enter_at(source, Instant::now())
+    pub(crate) fn acquire(self: &Arc<Self>, source: IpAddr) -> Result<ConnectionPermit, LimitRejection> {
+        self.acquire_at(source, Instant::now())
     }
 
-    fn enter_at(self: &Arc<Self>, source: IpAddr, now: Instant) -> Result<Pass, Closed> {
+    fn acquire_at(
+        self: &Arc<Self>,
+        source: IpAddr,
+        now: Instant,
+    ) -> Result<ConnectionPermit, LimitRejection> {
         let limits = &self.limits;
         if !limits.allow.is_empty() && !limits.allow.iter().any(|range| range.contains(source)) {
-            return Err(Closed::NotAllowed);
+            return Err(LimitRejection::NotAllowed);
         }
         let source = if limits.by_address { source } else { sealane_runtime::acceptor::source(source) };
-        let mut inside = self.inside();
-        let Inside { open, dallying, next, sources } = &mut *inside;
+        let mut state = self.state();
+        let LimiterState { open, handshakes, next, sources } = &mut *state;
         if *open >= limits.total {
-            return Err(Closed::Full);
+            return Err(LimitRejection::TooManyConnections);
         }
         if sources.len() >= MAX_SOURCES && !sources.contains_key(&source) {
             sources.retain(|_, s| s.open > 0 || !s.window.is_expired(now));
             if sources.len() >= MAX_SOURCES {
-                return Err(Closed::Full);
+                return Err(LimitRejection::TooManyConnections);
             }
         }
         let entry = sources
             .entry(source)
-            .or_insert_with(|| Source { open: 0, window: WindowCounter::new(WINDOW, now) });
+            .or_insert_with(|| SourceState { open: 0, window: WindowCounter::new(RATE_LIMIT_WINDOW, now) });
         if entry.window.count(now) >= limits.rate {
-            return Err(Closed::TooFast);
+            return Err(LimitRejection::RateLimited);
         }
         if entry.open >= limits.per_source {
-            return Err(Closed::SourceFull);
+            return Err(LimitRejection::TooManyFromSource);
         }
         entry.window.increment(now);
         entry.open += 1;
         *open += 1;
         *next += 1;
         let (number, evicted) = (*next, CancellationToken::new());
-        dallying.insert(source, number, (now, evicted.clone()));
-        if dallying.len() > limits.dallying {
-            let spared =
-                if dallying.len() > CROWD * limits.dallying { Duration::ZERO } else { limits.spared };
-            evict(&mut inside, now, spared);
+        handshakes.insert(source, number, (now, evicted.clone()));
+        if handshakes.len() > limits.max_handshakes {
+            let eviction_grace = if handshakes.len() > OVERLOAD_FACTOR * limits.max_handshakes {
+                Duration::ZERO
+            } else {
+                limits.eviction_grace
+            };
+            evict(&mut state, now, eviction_grace);
         }
-        Ok(Pass { gate: Arc::clone(self), source, number, evicted })
+        Ok(ConnectionPermit { limiter: Arc::clone(self), source, number, evicted })
     }
 }
 
 /// Evicts the oldest handshake of the busiest source, among those past the grace period.
-fn evict(inside: &mut Inside, now: Instant, spared: Duration) {
-    let victim = inside.dallying.victim(|(since, _)| now.saturating_duration_since(*since) >= spared);
-    if let Some((_, oldest)) = victim.and_then(|(source, number)| inside.dallying.remove(source, number)) {
+fn evict(state: &mut LimiterState, now: Instant, eviction_grace: Duration) {
+    let victim =
+        state.handshakes.victim(|(since, _)| now.saturating_duration_since(*since) >= eviction_grace);
+    if let Some((_, oldest)) = victim.and_then(|(source, number)| state.handshakes.remove(source, number)) {
         oldest.cancel();
     }
 }
 
 /// One connection's slot in a limiter.
-pub(crate) struct Pass {
-    gate: Arc<Gate>,
+pub(crate) struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
     source: IpAddr,
     number: u64,
     evicted: CancellationToken,
 }
 
-impl Pass {
+impl ConnectionPermit {
     /// Waits until the connection is evicted.
     pub(crate) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }
 
     /// The limiter that issued this permit.
-    pub(crate) fn gate(&self) -> Arc<Gate> {
-        Arc::clone(&self.gate)
+    pub(crate) fn limiter(&self) -> Arc<ConnectionLimiter> {
+        Arc::clone(&self.limiter)
     }
 
     /// Marks the handshake as finished, so that the connection can no longer be evicted.
-    pub(crate) fn settle(&self) {
-        self.gate.inside().dallying.remove(self.source, self.number);
+    pub(crate) fn end_handshake(&self) {
+        self.limiter.state().handshakes.remove(self.source, self.number);
     }
 }
 
-impl Drop for Pass {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.settle();
-        let mut inside = self.gate.inside();
-        inside.open -= 1;
-        if let Some(source) = inside.sources.get_mut(&self.source) {
+        self.end_handshake();
+        let mut state = self.limiter.state();
+        state.open -= 1;
+        if let Some(source) = state.sources.get_mut(&self.source) {
             source.open -= 1;
             if source.open == 0 && source.window.is_expired(Instant::now()) {
-                inside.sources.remove(&self.source);
+                state.sources.remove(&self.source);
             }
         }
     }
 }
 
-impl fmt::Debug for Pass {
+impl fmt::Debug for ConnectionPermit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pass")
             .field("source", &self.source)
@@ -260,91 +279,99 @@ mod tests {
         IpAddr::from([127, 0, 0, n])
     }
 
-    fn gate(limits: Limits) -> Arc<Gate> {
-        Gate::new(limits)
+    fn limiter(limits: ListenerLimits) -> Arc<ConnectionLimiter> {
+        ConnectionLimiter::new(limits)
     }
 
     #[test]
-    fn a_flood_evicts_its_own_oldest() {
-        let gate = gate(Limits { dallying: 3, spared: Duration::ZERO, ..Limits::default() });
-        let prompt = gate.enter(ip(1)).unwrap();
-        let flood: Vec<Pass> = (0..5).map(|_| gate.enter(ip(2)).unwrap()).collect();
+    fn flood_evicts_its_own_oldest_handshake() {
+        let gate = limiter(ListenerLimits {
+            max_handshakes: 3,
+            eviction_grace: Duration::ZERO,
+            ..ListenerLimits::default()
+        });
+        let prompt = gate.acquire(ip(1)).unwrap();
+        let flood: Vec<ConnectionPermit> = (0..5).map(|_| gate.acquire(ip(2)).unwrap()).collect();
         let evicted: Vec<bool> = flood.iter().map(|p| p.evicted.is_cancelled()).collect();
         assert_eq!(evicted, [true, true, true, false, false]);
         assert!(!prompt.evicted.is_cancelled());
-        prompt.settle();
-        let _more = gate.enter(ip(2)).unwrap();
+        prompt.end_handshake();
+        let _more = gate.acquire(ip(2)).unwrap();
         assert!(!flood[3].evicted.is_cancelled(), "a settled one leaves room");
     }
 
     #[test]
-    fn those_who_just_came_are_spared_until_there_are_far_too_many() {
-        let door = gate(Limits { dallying: 3, ..Limits::default() });
+    fn new_handshakes_have_grace_period_until_overload() {
+        let door = limiter(ListenerLimits { max_handshakes: 3, ..ListenerLimits::default() });
         let begin = Instant::now();
-        let crowd: Vec<Pass> = (0..12).map(|_| door.enter_at(ip(2), begin).unwrap()).collect();
-        let evicted = |passes: &[Pass]| passes.iter().filter(|p| p.evicted.is_cancelled()).count();
+        let crowd: Vec<ConnectionPermit> = (0..12).map(|_| door.acquire_at(ip(2), begin).unwrap()).collect();
+        let evicted =
+            |passes: &[ConnectionPermit]| passes.iter().filter(|p| p.evicted.is_cancelled()).count();
         assert_eq!(evicted(&crowd), 0, "a whole cluster may come at once");
-        let _one_more = door.enter_at(ip(2), begin).unwrap();
+        let _one_more = door.acquire_at(ip(2), begin).unwrap();
         assert_eq!(evicted(&crowd), 1, "but not without end");
-        let _later = door.enter_at(ip(3), begin + SPARED).unwrap();
+        let _later = door.acquire_at(ip(3), begin + EVICTION_GRACE_PERIOD).unwrap();
         assert_eq!(evicted(&crowd), 2, "and not for long");
     }
 
     #[test]
-    fn a_few_pods_do_not_take_all_places_at_a_gateways_doors() {
+    fn few_pods_cannot_exhaust_gateway_ports() {
         let of_doors = |total, per_source| {
             let allow = vec!["192.0.2.0/24".parse().unwrap()];
-            Limits { total, per_source, allow, ..Limits::default() }.of_doors()
+            ListenerLimits { total, per_source, allow, ..ListenerLimits::default() }.for_gateway_ports()
         };
         assert_eq!([of_doors(20_000, 10_000), of_doors(20_000, 500)].map(|l| l.per_source), [2_000, 500]);
-        let doors = gate(of_doors(20, 10));
-        let greedy: Vec<Pass> = (0..2).map(|_| doors.enter(ip(1)).unwrap()).collect();
-        assert_eq!(doors.enter(ip(1)).unwrap_err(), Closed::SourceFull);
-        assert!(doors.enter(ip(2)).is_ok());
+        let gateway_ports = limiter(of_doors(20, 10));
+        let greedy: Vec<ConnectionPermit> = (0..2).map(|_| gateway_ports.acquire(ip(1)).unwrap()).collect();
+        assert_eq!(gateway_ports.acquire(ip(1)).unwrap_err(), LimitRejection::TooManyFromSource);
+        assert!(gateway_ports.acquire(ip(2)).is_ok());
         drop(greedy);
         let v6 = |host: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, host]);
-        let neighbours: Vec<_> = (1..=5).map(|host| doors.enter(v6(host))).collect();
+        let neighbours: Vec<_> = (1..=5).map(|host| gateway_ports.acquire(v6(host))).collect();
         assert!(neighbours.iter().all(Result::is_ok), "pods of one network are counted apart");
     }
 
     #[test]
-    fn others_do_not_take_the_kubelets_place() {
-        let (door, now) = (gate(Limits::of_probes()), Instant::now());
-        let mut inside = Vec::new();
+    fn other_clients_cannot_starve_kubelet() {
+        let (door, now) = (limiter(ListenerLimits::for_probe_port()), Instant::now());
+        let mut state = Vec::new();
         for source in (0..60).flat_map(|_| 1..=10) {
-            inside.extend(door.enter_at(ip(source), now));
+            state.extend(door.acquire_at(ip(source), now));
             // An evicted connection closes.
-            inside.retain(|pass: &Pass| !pass.evicted.is_cancelled());
+            state.retain(|permit: &ConnectionPermit| !permit.evicted.is_cancelled());
         }
-        assert!(door.enter_at(ip(11), now).is_ok());
+        assert!(door.acquire_at(ip(11), now).is_ok());
     }
 
     #[test]
-    fn one_host_of_many_addresses_is_one_source() {
-        let door = gate(Limits { per_source: 2, ..Limits::default() });
+    fn ipv6_prefix_counts_as_one_source() {
+        let door = limiter(ListenerLimits { per_source: 2, ..ListenerLimits::default() });
         let v6 = |host: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, host]);
-        let _inside = (door.enter(v6(1)).unwrap(), door.enter(v6(2)).unwrap());
-        assert_eq!(door.enter(v6(3)).unwrap_err(), Closed::SourceFull);
-        assert!(door.enter(IpAddr::from([0x2001, 0xdb8, 0, 2, 0, 0, 0, 1])).is_ok());
+        let _inside = (door.acquire(v6(1)).unwrap(), door.acquire(v6(2)).unwrap());
+        assert_eq!(door.acquire(v6(3)).unwrap_err(), LimitRejection::TooManyFromSource);
+        assert!(door.acquire(IpAddr::from([0x2001, 0xdb8, 0, 2, 0, 0, 0, 1])).is_ok());
     }
 
     #[test]
-    fn each_bound_has_its_refusal() {
-        let door = gate(Limits { total: 3, per_source: 2, ..Limits::default() });
-        let inside = (door.enter(ip(1)).unwrap(), door.enter(ip(1)).unwrap());
-        assert_eq!(door.enter(ip(1)).unwrap_err(), Closed::SourceFull);
-        let third = door.enter(ip(2)).unwrap();
-        assert_eq!(door.enter(ip(3)).unwrap_err(), Closed::Full);
-        drop(inside);
-        assert!(door.enter(ip(1)).is_ok());
+    fn each_limit_has_its_own_rejection() {
+        let door = limiter(ListenerLimits { total: 3, per_source: 2, ..ListenerLimits::default() });
+        let state = (door.acquire(ip(1)).unwrap(), door.acquire(ip(1)).unwrap());
+        assert_eq!(door.acquire(ip(1)).unwrap_err(), LimitRejection::TooManyFromSource);
+        let third = door.acquire(ip(2)).unwrap();
+        assert_eq!(door.acquire(ip(3)).unwrap_err(), LimitRejection::TooManyConnections);
+        drop(state);
+        assert!(door.acquire(ip(1)).is_ok());
         drop(third);
-        let slow = gate(Limits { rate: 1, ..Limits::default() });
+        let slow = limiter(ListenerLimits { rate: 1, ..ListenerLimits::default() });
         let now = Instant::now();
-        drop(slow.enter_at(ip(1), now).unwrap());
-        assert_eq!(slow.enter_at(ip(1), now).unwrap_err(), Closed::TooFast);
-        assert!(slow.enter_at(ip(1), now + WINDOW).is_ok());
-        let private = gate(Limits { allow: vec!["127.0.0.8/30".parse().unwrap()], ..Limits::default() });
-        assert!(private.enter(ip(10)).is_ok());
-        assert_eq!(private.enter(ip(12)).unwrap_err(), Closed::NotAllowed);
+        drop(slow.acquire_at(ip(1), now).unwrap());
+        assert_eq!(slow.acquire_at(ip(1), now).unwrap_err(), LimitRejection::RateLimited);
+        assert!(slow.acquire_at(ip(1), now + RATE_LIMIT_WINDOW).is_ok());
+        let private = limiter(ListenerLimits {
+            allow: vec!["127.0.0.8/30".parse().unwrap()],
+            ..ListenerLimits::default()
+        });
+        assert!(private.acquire(ip(10)).is_ok());
+        assert_eq!(private.acquire(ip(12)).unwrap_err(), LimitRejection::NotAllowed);
     }
 }

@@ -1,17 +1,17 @@
 //! The original destination of a redirected connection (`SO_ORIGINAL_DST`), and the passthrough to it.
 
-use crate::context::Context;
+use crate::context::ProxyContext;
 use crate::io::poll_on_wake::until;
-use crate::io::splice::pass;
-use crate::telemetry::connections::Connection;
-use crate::telemetry::metrics::{Route, Verdict};
+use crate::io::splice::splice_bidirectional;
+use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
 use crate::tls::client::connect;
 use socket2::SockRef;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
 /// The destination before the kernel's redirect; `None` if the connection was not redirected.
-pub(crate) fn original(stream: &TcpStream) -> Option<SocketAddr> {
+pub(crate) fn original_dst(stream: &TcpStream) -> Option<SocketAddr> {
     let local = stream.local_addr().ok()?;
     // A listener on `[::]` also gets IPv4 connections, with mapped addresses. The kernel stores their original destination
     // as IPv4.
@@ -23,35 +23,42 @@ pub(crate) fn original(stream: &TcpStream) -> Option<SocketAddr> {
 }
 
 /// Connects to the original destination, and forwards bytes in both directions.
-pub(crate) async fn pass_on(context: &Context, stream: TcpStream, to: SocketAddr, connection: Connection) {
-    connection.note(|facts| {
-        facts.upstream = Some(to.to_string());
-        facts.route = Some(Route::Direct);
+pub(crate) async fn forward_plain(
+    context: &ProxyContext,
+    stream: TcpStream,
+    to: SocketAddr,
+    connection: ConnectionGuard,
+) {
+    connection.update(|info| {
+        info.upstream = Some(to.to_string());
+        info.route = Some(ConnectionPath::Direct);
     });
-    let far = match until(connect(to, context.mark), crate::io::relay::abandoned(&stream)).await {
+    let far = match until(connect(to, context.mark), crate::io::relay::wait_client_reset(&stream)).await {
         Ok(Ok(far)) => far,
-        Err(why) => return connection.end(Verdict::Failed, why),
+        Err(why) => return connection.end(ConnectionResult::Failed, why),
         Ok(Err(error)) => {
             crate::io::linger::reset_on_drop(&stream);
-            return connection.end(Verdict::Failed, crate::tls::why(&error));
+            return connection.end(ConnectionResult::Failed, crate::tls::error_text(&error));
         }
     };
     let (near, far) = match (stream.into_std(), far.into_std()) {
         (Ok(near), Ok(far)) => (near, far),
-        (Err(error), _) | (_, Err(error)) => return connection.end(Verdict::Failed, crate::tls::why(&error)),
+        (Err(error), _) | (_, Err(error)) => {
+            return connection.end(ConnectionResult::Failed, crate::tls::error_text(&error));
+        }
     };
-    let passing = pass(&near, &far, connection.traffic(), &context.pipes, || ());
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, || ());
     let ended = connection.or_revoked(std::future::pending());
     match until(passing, ended).await.unwrap_or_else(Err) {
         Ok(()) => {
             // Both ends are applications: neither gets a reset after a graceful close.
             [&near, &far].into_iter().for_each(crate::io::linger::end_on_drop);
-            connection.end(Verdict::Closed, "");
+            connection.end(ConnectionResult::Closed, "");
         }
         Err(error) => {
             crate::io::linger::reset_on_drop(&near);
             crate::io::linger::reset_on_drop(&far);
-            connection.end(Verdict::Failed, crate::tls::why(&error));
+            connection.end(ConnectionResult::Failed, crate::tls::error_text(&error));
         }
     }
 }

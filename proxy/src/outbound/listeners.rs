@@ -1,8 +1,8 @@
 //! Listeners for imports: those named on the command line, and one at each import's own address and port.
 
 use crate::config::snapshot::ImportPort;
-use crate::context::Context;
-use crate::listen::{accept, is_ours};
+use crate::context::ProxyContext;
+use crate::listen::{accept, accept_if_local};
 use crate::outbound;
 use imbl::OrdMap;
 use sealane_core::name::ServiceKey;
@@ -16,12 +16,12 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The delay before a failed bind is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves one import port on a listener, until the proxy ends.
-pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, import: ImportPort) {
-    accept(listener, context.drain.over(), |stream, from| {
-        if !is_ours(&context, &stream, from) {
+pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener, import: ImportPort) {
+    accept(listener, context.drain.wait_killed(), |stream, from| {
+        if !accept_if_local(&context, &stream, from) {
             return;
         }
         let connection = outbound::serve(Arc::clone(&context), stream, from, import.clone());
@@ -32,7 +32,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, import: 
 
 /// Keeps one listener at each import's own address and port. Removing an import closes its listeners, but not its open
 /// connections.
-pub(crate) async fn follow(context: Arc<Context>) {
+pub(crate) async fn sync_listeners(context: Arc<ProxyContext>) {
     let mut changes = context.current.changes();
     let mut open = BTreeMap::new();
     let mut done = OrdMap::new();
@@ -45,15 +45,15 @@ pub(crate) async fn follow(context: Arc<Context>) {
             done = wanted;
         }
         tokio::select! {
-            () = context.drain.over() => return,
+            () = context.drain.wait_killed() => return,
             changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if failed => {}
+            () = tokio::time::sleep(BIND_RETRY_DELAY), if failed => {}
         }
     }
 }
 
 /// A listener at an import's address.
-struct Listening {
+struct ImportListener {
     service: ServiceKey,
     stop: CancellationToken,
     task: JoinHandle<Option<()>>,
@@ -61,9 +61,9 @@ struct Listening {
 
 /// Closes and opens listeners to match `wanted`. Returns whether all are bound.
 async fn listen(
-    context: &Arc<Context>,
+    context: &Arc<ProxyContext>,
     wanted: &OrdMap<SocketAddr, ServiceKey>,
-    open: &mut BTreeMap<SocketAddr, Listening>,
+    open: &mut BTreeMap<SocketAddr, ImportListener>,
 ) -> bool {
     let stale: Vec<SocketAddr> =
         open.iter().filter(|(at, l)| wanted.get(*at) != Some(&l.service)).map(|(at, _)| *at).collect();
@@ -85,7 +85,7 @@ async fn listen(
                 let stop = CancellationToken::new();
                 let serving = serve(Arc::clone(context), listener, import);
                 let task = tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
-                open.insert(*address, Listening { service: service.clone(), stop, task });
+                open.insert(*address, ImportListener { service: service.clone(), stop, task });
             }
             Err(error) => {
                 all = false;

@@ -4,19 +4,19 @@
 //! Nothing changes until the called proxy is ready. An earlier failure leaves the transfer in its session, is not retried,
 //! and counts against no endpoint.
 
-use super::Call;
-use crate::config::snapshot::{Dial, tls_name};
-use crate::context::Context;
+use super::OutboundCall;
+use crate::config::snapshot::{DialConfig, tls_name};
+use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
-use crate::session::migration::ticket::Ticket;
-use crate::session::migration::{GO, Own, READY, Wish};
-use crate::session::pool::Reached;
-use crate::telemetry::connections::Over;
-use crate::telemetry::metrics::Direction;
-use crate::timeouts::HANDSHAKE;
+use crate::session::migration::ticket::MigrationTicket;
+use crate::session::migration::{DedicatedConnection, MIGRATION_GO, MIGRATION_READY, MigrationRequest};
+use crate::session::pool::RemotePeer;
+use crate::telemetry::connections::RevocationReason;
+use crate::telemetry::metrics::TrafficDirection;
+use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::{self, client};
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
-use sealane_core::net::sni::{ServerName, Target, Wanted};
+use sealane_core::net::sni::{EndpointSelector, ServerName, SniTarget};
 use std::future::pending;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,73 +24,79 @@ use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
 /// Waits for a stream's migration request, and performs it. Never returns.
-pub(super) async fn follow(
-    context: &Context,
-    call: &Call<'_>,
-    dial: &Dial,
-    wish: Option<Receiver<Box<Wish<ClientStream>>>>,
-) -> Over {
-    if let Some(wish) = wish
-        && let Ok(wish) = wish.await
+pub(super) async fn migrate_on_request(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    dial: &DialConfig,
+    request: Option<Receiver<Box<MigrationRequest<ClientStream>>>>,
+) -> RevocationReason {
+    if let Some(request) = request
+        && let Ok(request) = request.await
     {
         // Boxed: most connections never migrate.
-        Box::pin(fulfil(context, call, dial, *wish)).await;
+        Box::pin(migrate(context, call, dial, *request)).await;
     }
     pending().await
 }
 
-async fn fulfil(context: &Context, call: &Call<'_>, dial: &Dial, wish: Wish<ClientStream>) {
-    let Wish { ticket, reached, gives } = wish;
-    let mut stream = match reach(context, call, dial, &ticket, &reached).await {
+async fn migrate(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    dial: &DialConfig,
+    request: MigrationRequest<ClientStream>,
+) {
+    let MigrationRequest { ticket, reached, handover } = request;
+    let mut stream = match connect_to_stream_owner(context, call, dial, &ticket, &reached).await {
         Ok(stream) => stream,
         Err(error) => {
             let address = reached.address;
-            tracing::debug!(%address, error = tls::why(&error), "cannot migrate a bulk transfer; it stays in its session");
+            tracing::debug!(%address, error = tls::error_text(&error), "cannot migrate a bulk transfer; it stays in its session");
             return;
         }
     };
     // From here on the peer may switch to this connection, so the transfer must switch too. If the confirmation is lost, the
     // transfer breaks.
-    let _ = timeout(HANDSHAKE, say(&mut stream, &[GO])).await;
-    context.metrics.sessions.moved(Direction::Outbound);
+    let _ = timeout(HANDSHAKE_TIMEOUT, send(&mut stream, &[MIGRATION_GO])).await;
+    context.metrics.sessions.migrated(TrafficDirection::Outbound);
     // The stream may have ended meanwhile.
-    let _ = gives.send(Own::new(stream, None));
+    let _ = handover.send(DedicatedConnection::new(stream, None));
 }
 
 /// Connects to the proxy that has the stream, over the same path as its session.
-async fn reach(
-    context: &Context,
-    call: &Call<'_>,
-    dial: &Dial,
-    ticket: &Ticket,
-    reached: &Reached,
+async fn connect_to_stream_owner(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    dial: &DialConfig,
+    ticket: &MigrationTicket,
+    reached: &RemotePeer,
 ) -> io::Result<ClientStream> {
-    let target = Target { wanted: Wanted::Endpoint(ticket.endpoint.clone()), ..dial.target.clone() };
+    let target =
+        SniTarget { selector: EndpointSelector::Endpoint(ticket.endpoint.clone()), ..dial.target.clone() };
     let name = tls_name(&ServerName::Service(target));
     let name =
         name.ok_or_else(|| io::Error::other("the endpoint's name is too long for a TLS server name"))?;
     // If a DNS name has several gateways, use the same one.
     let address =
         GatewayAddress { host: GatewayHost::Ip(reached.address.ip()), port: reached.address.port() };
-    let tls = client::continuing(&call.tls(dial));
+    let tls = client::for_migration(&call.tls(dial));
     let on_kubernetes = context.current.load().on_kubernetes;
     let dialled = client::dial(&address, &name, &tls, context.mark, on_kubernetes).await;
     let (mut stream, ..) = dialled.map_err(io::Error::other)?;
-    if !client::is_continuing(&stream) || client::peer(&stream) != reached.peer {
+    if !client::is_migration(&stream) || client::peer(&stream) != reached.peer {
         return Err(io::Error::other("the proxy that answered is not the one that has the stream"));
     }
-    let asked = async {
-        say(&mut stream, &ticket.token.to_be_bytes()).await?;
+    let exchange = async {
+        send(&mut stream, &ticket.token.to_be_bytes()).await?;
         stream.read_u8().await
     };
-    let answer = timeout(HANDSHAKE, asked).await??;
+    let answer = timeout(HANDSHAKE_TIMEOUT, exchange).await??;
     match answer {
-        READY => Ok(stream),
+        MIGRATION_READY => Ok(stream),
         _ => Err(io::Error::other("the responding proxy does not know the stream")),
     }
 }
 
-async fn say(stream: &mut ClientStream, words: &[u8]) -> io::Result<()> {
-    stream.write_all(words).await?;
+async fn send(stream: &mut ClientStream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
     stream.flush().await
 }

@@ -3,22 +3,22 @@
 //! It picks and dials with the same code as any other call. The called proxy connects to its application before it finishes
 //! the handshake, so the test reaches the application without sending data. It is recorded as a probe.
 
-use super::upstream::{Line, Opened};
-use super::{Attempts, Behalf, Call, Missed};
-use crate::balance::retry::{Broke, Taken, Then, judge};
-use crate::config::snapshot::{Choice, OutboundPort, Snapshot};
-use crate::context::Context;
-use crate::identity::{Behalves, expired};
-use crate::io::tcp_stream::Far;
-use crate::session::proxy_status::Ending;
-use crate::telemetry::connection_stats::Failure;
-use crate::telemetry::connections::Connection;
-use crate::telemetry::metrics::{Direction, Verdict};
-use crate::timeouts::HANDSHAKE;
+use super::upstream::{OpenedUpstream, Upstream};
+use super::{ConnectAttempts, DelegatedCaller, FailedAttempt, OutboundCall};
+use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
+use crate::config::snapshot::{ConfigSnapshot, OutboundPort, UpstreamChoice};
+use crate::context::ProxyContext;
+use crate::identity::{DelegatedCertCache, expiry_message};
+use crate::io::tcp_stream::PeerStream;
+use crate::session::proxy_status::UnacceptedStream;
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::client::DialError;
-use crate::tls::{self, alert_of, is_refusal};
+use crate::tls::{self, alert_of, is_cert_rejection};
 use rustls::AlertDescription;
-use sealane_core::diagnostics::summary::Reason;
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::sni::CLUSTERSET_SUFFIX;
 use sealane_proto::summary::v1::Hop;
@@ -32,20 +32,20 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// How long a peer may still refuse a caller after the caller's side of the handshake has finished.
-const SETTLED: Duration = Duration::from_secs(1);
+const LATE_REFUSAL_WINDOW: Duration = Duration::from_secs(1);
 /// The timeout for the application's response to a test request.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Total timeout for all attempts. A person waits for the result, so a check gives up on a busy endpoint sooner than a call
 /// does.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a test call waits for the peer to close.
-const FAREWELL: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest status line that is read.
-const STATUS_LINE: usize = 512;
+const MAX_STATUS_LINE_LEN: usize = 512;
 
 /// The target of a test call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct TestCallRequest {
     /// The imported service to call.
     pub(crate) service: ServiceKey,
     /// The port; optional if the import has only one.
@@ -58,19 +58,19 @@ pub(crate) struct Wanted {
 
 /// The steps of a test call so far. A failed step is the last.
 #[derive(Debug)]
-pub(crate) struct Trail {
+pub(crate) struct TestCallTrace {
     hops: Vec<Hop>,
     since: Instant,
 }
 
 /// The test call failed at its last step.
 #[derive(Debug)]
-pub(crate) struct Ended;
+pub(crate) struct TestCallFailed;
 
-impl Trail {
+impl TestCallTrace {
     /// Creates an empty trace.
     pub(crate) fn new() -> Self {
-        Trail { hops: Vec::new(), since: Instant::now() }
+        TestCallTrace { hops: Vec::new(), since: Instant::now() }
     }
 
     /// Returns all steps.
@@ -84,10 +84,10 @@ impl Trail {
     }
 
     /// Records a failed step.
-    pub(crate) fn failed(&mut self, name: &str, at: impl ToString, why: impl Into<String>) -> Ended {
+    pub(crate) fn failed(&mut self, name: &str, at: impl ToString, why: impl Into<String>) -> TestCallFailed {
         let took = self.since.elapsed();
         self.add(name, at, took, why.into());
-        Ended
+        TestCallFailed
     }
 
     fn note(&mut self, name: &str, at: impl ToString, took: Duration) {
@@ -106,42 +106,46 @@ impl Trail {
 /// # Errors
 /// Fails if a step fails. The last step has the reason.
 pub(crate) async fn call(
-    context: &Context,
-    behalves: Option<&Arc<Behalves>>,
-    wanted: &Wanted,
-    trail: &mut Trail,
-) -> Result<(), Ended> {
+    context: &ProxyContext,
+    delegated_certs: Option<&Arc<DelegatedCertCache>>,
+    target: &TestCallRequest,
+    trace: &mut TestCallTrace,
+) -> Result<(), TestCallFailed> {
     let snapshot = context.current.load();
     let at = format!("revision {}", snapshot.revision);
-    let (port, choices) =
-        found(&snapshot, wanted, behalves.is_some()).map_err(|why| trail.failed("view", &at, why))?;
+    let (port, choices) = resolve_import(&snapshot, target, delegated_certs.is_some())
+        .map_err(|why| trace.failed("view", &at, why))?;
     drop(snapshot);
-    trail.passed("view", at);
-    let behalf = caller(context, behalves, &wanted.service).await;
-    let behalf = behalf.map_err(|why| trail.failed("identity", "", why))?;
-    let call = Call { choices: &choices, client: None, behalf };
+    trace.passed("view", at);
+    let delegated = delegated_caller(context, delegated_certs, &target.service).await;
+    let delegated = delegated.map_err(|why| trace.failed("identity", "", why))?;
+    let call = OutboundCall { choices: &choices, client: None, delegated };
     let own = call.identity(context).current();
     let caller = own.spiffe_id.to_string();
-    if let Some(why) = expired(&own, clock::now()) {
-        return Err(trail.failed("identity", caller, why));
+    if let Some(why) = expiry_message(&own, clock::now()) {
+        return Err(trace.failed("identity", caller, why));
     }
-    trail.passed("identity", &caller);
+    trace.passed("identity", &caller);
     let from = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let connection = context.connections.begin(Direction::Probe, Some(&wanted.service), from);
-    let reached = reach(context, &call, wanted, port, &connection, trail).await;
+    let connection = context.connections.begin(TrafficDirection::Probe, Some(&target.service), from);
+    let reached = try_candidates(context, &call, target, port, &connection, trace).await;
     match &reached {
-        Ok(()) => connection.end(Verdict::Closed, ""),
-        Err(Ended) => {
-            let why = trail.hops.last().map(|hop| hop.failed.clone());
-            connection.end(Verdict::Failed, why.unwrap_or_default());
+        Ok(()) => connection.end(ConnectionResult::Closed, ""),
+        Err(TestCallFailed) => {
+            let why = trace.hops.last().map(|hop| hop.failed.clone());
+            connection.end(ConnectionResult::Failed, why.unwrap_or_default());
         }
     }
     reached
 }
 
 /// Resolves the import's port and its candidates.
-fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16, Vec<Arc<Choice>>), String> {
-    let Wanted { service, port, cluster, .. } = wanted;
+fn resolve_import(
+    snapshot: &ConfigSnapshot,
+    target: &TestCallRequest,
+    by_gateway: bool,
+) -> Result<(u16, Vec<Arc<UpstreamChoice>>), String> {
+    let TestCallRequest { service, port, cluster, .. } = target;
     let absent = || match by_gateway {
         true => format!(
             "{service} has no port at this gateway, so pods without a proxy cannot call it: `sealane \
@@ -151,18 +155,23 @@ fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16,
     };
     let outbound = snapshot.outbound.get(service).ok_or_else(absent)?;
     let ports = || outbound.ports.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let (port, leads): (u16, &OutboundPort) = match (port, outbound.ports.len()) {
+    let (port, import_port): (u16, &OutboundPort) = match (port, outbound.ports.len()) {
         (Some(port), _) => {
-            let leads = outbound.ports.get(port);
-            (*port, leads.ok_or_else(|| format!("{service} has no port {port}; its ports are {}", ports()))?)
+            let import_port = outbound.ports.get(port);
+            (
+                *port,
+                import_port
+                    .ok_or_else(|| format!("{service} has no port {port}; its ports are {}", ports()))?,
+            )
         }
         (None, 0 | 1) => {
             let only = outbound.ports.first_key_value();
-            only.map(|(port, leads)| (*port, leads)).ok_or_else(|| format!("{service} has no TCP port"))?
+            only.map(|(port, import_port)| (*port, import_port))
+                .ok_or_else(|| format!("{service} has no TCP port"))?
         }
         (None, _) => return Err(format!("{service} has the ports {}: specify which one to call", ports())),
     };
-    let all = leads.choices.iter();
+    let all = import_port.choices.iter();
     let choices: Vec<_> =
         all.filter(|choice| cluster.as_ref().is_none_or(|c| *c == choice.cluster)).cloned().collect();
     match cluster {
@@ -174,83 +183,93 @@ fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16,
 }
 
 /// In a gateway, picks a workload with a pod in this cluster and gets its delegated identity.
-async fn caller(
-    context: &Context,
-    behalves: Option<&Arc<Behalves>>,
+async fn delegated_caller(
+    context: &ProxyContext,
+    delegated_certs: Option<&Arc<DelegatedCertCache>>,
     service: &ServiceKey,
-) -> Result<Option<Behalf>, String> {
-    let Some(behalves) = behalves else { return Ok(None) };
+) -> Result<Option<DelegatedCaller>, String> {
+    let Some(delegated_certs) = delegated_certs else { return Ok(None) };
     let workload = context.current.origins.example(&service.namespace);
     let workload = workload.ok_or("the gateway knows no pod in this cluster to call on behalf of")?;
-    let identity = behalves.of(&workload).await;
+    let identity = delegated_certs.get(&workload).await;
     let identity =
         identity.map_err(|why| format!("no certificate to call on behalf of {workload}: {why}"))?;
-    Ok(Some(Behalf { identity, source: None, over: CancellationToken::new() }))
+    Ok(Some(DelegatedCaller { identity, source: None, revoked: CancellationToken::new() }))
 }
 
 /// Tries the candidates as an application's call does.
-async fn reach(
-    context: &Context,
-    call: &Call<'_>,
-    wanted: &Wanted,
+async fn try_candidates(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    target: &TestCallRequest,
     port: u16,
-    connection: &Connection,
-    trail: &mut Trail,
-) -> Result<(), Ended> {
+    connection: &ConnectionGuard,
+    trace: &mut TestCallTrace,
+) -> Result<(), TestCallFailed> {
     let deadline = tokio::time::Instant::now() + CHECK_TIMEOUT;
-    let mut attempts = Attempts { deadline, candidate_timeout: HANDSHAKE, ..Attempts::new(call) };
+    let mut attempts =
+        ConnectAttempts { deadline, candidate_timeout: HANDSHAKE_TIMEOUT, ..ConnectAttempts::new(call) };
     // The first candidate that finished the handshake and then refused.
     let mut refused: Option<(String, String)> = None;
     loop {
         let began = Instant::now();
-        let Some((Opened { mut line, reached, .. }, choice, _)) = attempts.next(context, connection).await
+        let Some((OpenedUpstream { mut upstream, reached, .. }, choice, _)) =
+            attempts.next(context, connection).await
         else {
-            return Err(match (refused, attempts.first.take()) {
-                (Some((at, why)), _) => trail.failed("application", at, why),
-                (None, Some(first)) => missed(trail, &first, &attempts.reasons),
-                (None, None) => trail.failed("place", "", attempts.reasons),
+            return Err(match (refused, attempts.first_failure.take()) {
+                (Some((at, why)), _) => trace.failed("application", at, why),
+                (None, Some(first)) => record_failed_step(trace, &first, &attempts.reasons),
+                (None, None) => trace.failed("place", "", attempts.reasons),
             });
         };
         let took = began.elapsed();
         let address = reached.address;
-        let accepted = timeout(HANDSHAKE, line.taken()).await.unwrap_or_else(|late| Err(late.into()));
-        let answered = match (accepted, &wanted.http_path) {
+        let accepted = timeout(HANDSHAKE_TIMEOUT, upstream.wait_accepted())
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        let answered = match (accepted, &target.http_path) {
             (Err(error), _) => Err(error),
-            (Ok(()), None) => settle(&mut line).await.map(|()| None),
-            (Ok(()), Some(path)) => get(&mut line, &wanted.service, port, path).await.map(Some),
+            (Ok(()), None) => wait_for_late_refusal(&mut upstream).await.map(|()| None),
+            (Ok(()), Some(path)) => get(&mut upstream, &target.service, port, path).await.map(Some),
         };
-        let application = format!("{} in {}", wanted.service, choice.cluster);
+        let application = format!("{} in {}", target.service, choice.cluster);
         let answer = match answered {
             Ok(answer) => answer,
             Err(error) => {
                 // No request was sent before the stream was accepted.
-                let taken = match &wanted.http_path {
-                    Some(_) if line.is_taken() => Taken::Kept,
-                    _ => Taken::Nothing,
+                let taken = match &target.http_path {
+                    Some(_) if upstream.is_accepted() => ReplayState::Buffered,
+                    _ => ReplayState::NothingRead,
                 };
-                let broke = match Ending::of(&error) {
-                    Some(ending) => ending.broke(taken),
-                    None if is_refusal(&error) => Broke::Refused,
-                    None => Broke::Peer,
+                let cause = match UnacceptedStream::of(&error) {
+                    Some(ending) => ending.failure_cause(taken),
+                    None if is_cert_rejection(&error) => FailureCause::CertRejected,
+                    None => FailureCause::Peer,
                 };
-                let said = match broke {
-                    Broke::Refused => format!("{address} refuses this caller: {}", tls::why(&error)),
-                    _ => format!("{address} ended the connection after the handshake: {}", tls::why(&error)),
+                let message = match cause {
+                    FailureCause::CertRejected => {
+                        format!("{address} refuses this caller: {}", tls::error_text(&error))
+                    }
+                    _ => format!(
+                        "{address} ended the connection after the handshake: {}",
+                        tls::error_text(&error)
+                    ),
                 };
-                let then = judge(broke, taken);
-                if then == Then::Again {
-                    attempts.again(choice, &said);
+                let decision = decide_retry(cause, taken);
+                if decision == RetryDecision::RetrySameEndpoint {
+                    attempts.allow_retry(choice, &message);
                     continue;
                 }
-                if then != Then::Over {
-                    let failure = Failure::new(Reason::FarEnd, said.as_str()).at(address);
-                    attempts.failed(context, choice, &said, failure);
+                if decision != RetryDecision::Fail {
+                    let failure =
+                        ConnectFailure::new(CallFailureReason::FarEnd, message.as_str()).at(address);
+                    attempts.eject_and_record(context, choice, &message, failure);
                 }
-                if then == Then::Elsewhere {
-                    refused.get_or_insert((application, said));
+                if decision == RetryDecision::EjectAndRetry {
+                    refused.get_or_insert((application, message));
                     continue;
                 }
-                return Err(trail.failed("application", application, said));
+                return Err(trace.failed("application", application, message));
             }
         };
         let others = match attempts.reasons.as_str() {
@@ -258,37 +277,37 @@ async fn reach(
             reasons => format!(" (skipped: {reasons})"),
         };
         let peer = reached.peer.map(|id| id.to_string()).unwrap_or_default();
-        trail.note("place", format!("{} by {}{others}", choice.cluster, choice.via), Duration::ZERO);
-        trail.note("connection", address, attempts.connected);
-        trail.note("encryption", peer, took.saturating_sub(attempts.connected));
-        trail.note("application", application, Duration::ZERO);
-        part(line).await;
+        trace.note("place", format!("{} by {}{others}", choice.cluster, choice.via), Duration::ZERO);
+        trace.note("connection", address, attempts.connect_time);
+        trace.note("encryption", peer, took.saturating_sub(attempts.connect_time));
+        trace.note("application", application, Duration::ZERO);
+        close_gracefully(upstream).await;
         return match answer {
-            Some((line, took)) => answered_by(trail, &line, took),
+            Some((upstream, took)) => record_response(trace, &upstream, took),
             None => Ok(()),
         };
     }
 }
 
 /// Records the HTTP response as the last step.
-fn answered_by(trail: &mut Trail, line: &str, took: Duration) -> Result<(), Ended> {
+fn record_response(trace: &mut TestCallTrace, line: &str, took: Duration) -> Result<(), TestCallFailed> {
     if is_bad(line) {
-        trail.add("answer", "", took, format!("it answered: {line}"));
-        return Err(Ended);
+        trace.add("answer", "", took, format!("it answered: {line}"));
+        return Err(TestCallFailed);
     }
-    trail.note("answer", line, took);
+    trace.note("answer", line, took);
     Ok(())
 }
 
 /// Records the step at which the first candidate failed. `reasons` also lists the other failed candidates.
-fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
-    let Missed { choice, dial, error, took } = first;
-    trail.note("place", format!("{} by {}", choice.cluster, choice.via), Duration::ZERO);
+fn record_failed_step(trace: &mut TestCallTrace, first: &FailedAttempt<'_>, reasons: &str) -> TestCallFailed {
+    let FailedAttempt { choice, dial, error, took } = first;
+    trace.note("place", format!("{} by {}", choice.cluster, choice.via), Duration::ZERO);
     let (step, at) = match error {
         DialError::Resolve { address, .. } => ("connection", address.clone()),
         DialError::Connect { address, .. } => ("connection", address.to_string()),
         DialError::Handshake { address, source } => {
-            trail.note("connection", address, Duration::ZERO);
+            trace.note("connection", address, Duration::ZERO);
             match alert_of(source) {
                 // The proxy was reached, and its alert says why it cannot forward.
                 Some(AlertDescription::InternalError | AlertDescription::UnrecognisedName) => {
@@ -308,14 +327,14 @@ fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
         }
         _ => "",
     };
-    trail.add(step, at, *took, format!("{reasons}{hint}"));
-    Ended
+    trace.add(step, at, *took, format!("{reasons}{hint}"));
+    TestCallFailed
 }
 
 /// Waits for a refusal after the handshake. An application that sends first, or closes, counts as reached.
-async fn settle(stream: &mut Line) -> io::Result<()> {
+async fn wait_for_late_refusal(stream: &mut Upstream) -> io::Result<()> {
     let mut first = [0u8; 1];
-    match timeout(SETTLED, stream.read(&mut first)).await {
+    match timeout(LATE_REFUSAL_WINDOW, stream.read(&mut first)).await {
         Err(_) | Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error),
     }
@@ -323,7 +342,7 @@ async fn settle(stream: &mut Line) -> io::Result<()> {
 
 /// Sends an HTTP GET. Returns the status line and the response time.
 async fn get(
-    stream: &mut Line,
+    stream: &mut Upstream,
     service: &ServiceKey,
     port: u16,
     path: &str,
@@ -335,13 +354,13 @@ async fn get(
         stream.flush().await?;
         let mut line = Vec::new();
         let mut byte = [0u8; 1];
-        while line.len() < STATUS_LINE && stream.read(&mut byte).await? > 0 && byte != *b"\n" {
+        while line.len() < MAX_STATUS_LINE_LEN && stream.read(&mut byte).await? > 0 && byte != *b"\n" {
             line.extend_from_slice(&byte);
         }
         io::Result::Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     };
     let silent = || io::Error::new(io::ErrorKind::TimedOut, "the application did not respond within 5 s");
-    let line = timeout(ANSWER, asked).await.map_err(|_| silent())??;
+    let line = timeout(RESPONSE_TIMEOUT, asked).await.map_err(|_| silent())??;
     Ok((line, began.elapsed()))
 }
 
@@ -360,7 +379,7 @@ fn is_bad(line: &str) -> bool {
 }
 
 /// Closes gracefully, so that the peer records no broken connection.
-async fn part(mut stream: Line) {
+async fn close_gracefully(mut stream: Upstream) {
     let closing = async {
         stream.shutdown().await?;
         let mut rest = [0u8; 512];
@@ -368,39 +387,44 @@ async fn part(mut stream: Line) {
         io::Result::Ok(())
     };
     // Stop waiting if the peer does not close.
-    let _ = timeout(FAREWELL, closing).await;
+    let _ = timeout(CLOSE_TIMEOUT, closing).await;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::role::tests::{Chain, Proxy, listener, nobody, service};
+    use crate::role::tests::{ProxyChain, TestProxy, closed_address, listener, service};
 
-    fn wanted(http_path: Option<&str>) -> Wanted {
-        Wanted { service: service(), port: None, cluster: None, http_path: http_path.map(str::to_owned) }
+    fn test_request(http_path: Option<&str>) -> TestCallRequest {
+        TestCallRequest {
+            service: service(),
+            port: None,
+            cluster: None,
+            http_path: http_path.map(str::to_owned),
+        }
     }
 
     /// The names of the steps, and why the last one failed.
-    async fn steps(proxy: &Proxy, wanted: &Wanted) -> (Vec<String>, String) {
-        let mut trail = Trail::new();
-        let ended = call(&proxy.context, None, wanted, &mut trail).await;
-        let hops = trail.hops();
+    async fn steps(proxy: &TestProxy, target: &TestCallRequest) -> (Vec<String>, String) {
+        let mut trace = TestCallTrace::new();
+        let ended = call(&proxy.context, None, target, &mut trace).await;
+        let hops = trace.hops();
         let failed = hops.last().unwrap().failed.clone();
         assert_eq!(ended.is_err(), !failed.is_empty(), "{hops:?}");
         (hops.into_iter().map(|hop| hop.name).collect(), failed)
     }
 
     #[tokio::test]
-    async fn a_call_comes_as_far_as_the_application_and_says_nothing() {
+    async fn test_call_reaches_application_without_sending_data() {
         let (listener, app) = listener().await;
-        let chain = Chain::to(app).await;
+        let chain = ProxyChain::to(app).await;
         let heard = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut said = Vec::new();
-            stream.read_to_end(&mut said).await.unwrap();
-            said
+            let mut message = Vec::new();
+            stream.read_to_end(&mut message).await.unwrap();
+            message
         });
-        let (names, failed) = steps(&chain.client, &wanted(None)).await;
+        let (names, failed) = steps(&chain.client, &test_request(None)).await;
         assert_eq!(names, ["view", "identity", "place", "connection", "encryption", "application"]);
         assert_eq!((failed.as_str(), heard.await.unwrap()), ("", Vec::new()));
         assert_eq!(chain.client.connections("probe", 1).await[0]["result"], "closed");
@@ -420,34 +444,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_answered_by_its_status_line() {
-        let chain = Chain::to(answering("HTTP/1.1 200 OK").await).await;
-        let (names, failed) = steps(&chain.client, &wanted(Some("/"))).await;
+    async fn http_test_call_reports_status_line() {
+        let chain = ProxyChain::to(answering("HTTP/1.1 200 OK").await).await;
+        let (names, failed) = steps(&chain.client, &test_request(Some("/"))).await;
         assert_eq!((names.last().map(String::as_str), failed.as_str()), (Some("answer"), ""));
-        let chain = Chain::to(answering("HTTP/1.1 503 Busy").await).await;
-        let (_, failed) = steps(&chain.client, &wanted(Some("/"))).await;
+        let chain = ProxyChain::to(answering("HTTP/1.1 503 Busy").await).await;
+        let (_, failed) = steps(&chain.client, &test_request(Some("/"))).await;
         assert_eq!(failed, "it answered: HTTP/1.1 503 Busy");
     }
 
     #[tokio::test]
-    async fn the_first_broken_step_is_the_last() {
-        let chain = Chain::to(nobody().await).await;
-        let (names, failed) = steps(&chain.client, &wanted(None)).await;
+    async fn trace_ends_at_first_failed_step() {
+        let chain = ProxyChain::to(closed_address().await).await;
+        let (names, failed) = steps(&chain.client, &test_request(None)).await;
         assert_eq!(names, ["view", "identity", "place", "connection", "application"]);
         assert!(failed.contains("cannot reach a ready application"), "{failed}");
 
-        let unknown = Wanted { service: "shop/none".parse().unwrap(), ..wanted(None) };
+        let unknown = TestCallRequest { service: "shop/none".parse().unwrap(), ..test_request(None) };
         let (names, failed) = steps(&chain.client, &unknown).await;
         assert_eq!(names, ["view"]);
         assert!(failed.contains("does not import shop/none"), "{failed}");
-        let elsewhere = Wanted { cluster: Some("north".parse().unwrap()), ..wanted(None) };
+        let elsewhere = TestCallRequest { cluster: Some("north".parse().unwrap()), ..test_request(None) };
         assert!(steps(&chain.client, &elsewhere).await.1.contains("no way to shop/cart in north"));
-        let port = Wanted { port: Some(81), ..wanted(None) };
+        let port = TestCallRequest { port: Some(81), ..test_request(None) };
         assert_eq!(steps(&chain.client, &port).await.1, "shop/cart has no port 81, but 80");
     }
 
     #[test]
-    fn a_request_names_its_host_and_only_success_is_good() {
+    fn request_has_host_header_and_error_status_fails() {
         assert!(
             request(&service(), 80, "/a")
                 .starts_with("GET /a HTTP/1.1\r\nHost: cart.shop.svc.clusterset.local\r\n")

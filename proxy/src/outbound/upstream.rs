@@ -3,21 +3,21 @@
 //! Every handshake offers both, and the called proxy chooses. Through a gateway with several endpoints, a session is shared
 //! only if the gateway supports slots. Otherwise all of a caller's connections would go to one endpoint.
 
-use super::Call;
-use crate::config::snapshot::{Choice, Dial, SHARE, Via, tls_name};
-use crate::context::Context;
-use crate::io::tcp_stream::{ClientStream, Far};
-use crate::session::flow_control::Windows;
-use crate::session::memory_budget::Holder;
-use crate::session::migration::{Movable, Wish};
-use crate::session::pool::{self, Checkout, Reached, Session, SlotLease, Whose};
-use crate::session::{LIFE, Rules};
-use crate::telemetry::connections::Connection;
-use crate::telemetry::metrics::Direction;
-use crate::timeouts::{ADDRESS_HEDGE_DELAY, HANDSHAKE};
+use super::OutboundCall;
+use crate::config::snapshot::{DialConfig, ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute, tls_name};
+use crate::context::ProxyContext;
+use crate::io::tcp_stream::{ClientStream, PeerStream};
+use crate::session::flow_control::WindowSizer;
+use crate::session::memory_budget::BufferAccount;
+use crate::session::migration::{MigratableStream, MigrationRequest};
+use crate::session::pool::{self, ClientSession, PoolCheckout, PoolKey, RemotePeer, SlotLease};
+use crate::session::{MAX_SESSION_AGE, PoolRules};
+use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::metrics::TrafficDirection;
+use crate::timeouts::{ADDRESS_HEDGE_DELAY, HANDSHAKE_TIMEOUT};
 use crate::tls::client::{self, DialError, Dialer};
-use crate::tls::server::Carries;
-use sealane_core::net::sni::{ServerName, Slot, Target, Wanted};
+use crate::tls::server::MultiplexMode;
+use sealane_core::net::sni::{EndpointSelector, EndpointSlot, ServerName, SniTarget};
 use sealane_runtime::egress::DnsCache;
 use std::future::poll_fn;
 use std::io;
@@ -31,19 +31,19 @@ use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
 /// The upstream connection to another proxy: a session stream or a dedicated connection.
-pub(super) enum Line {
+pub(super) enum Upstream {
     /// A dedicated TLS connection.
-    Own(Box<ClientStream>),
+    Dedicated(Box<ClientStream>),
     /// A stream of a session. It may later migrate to a dedicated connection.
-    Shared(Box<Movable<ClientStream>>),
+    Multiplexed(Box<MigratableStream<ClientStream>>),
 }
 
 /// An open upstream, and the peer that it reached.
-pub(super) struct Opened {
-    pub(super) line: Line,
-    pub(super) reached: Reached,
+pub(super) struct OpenedUpstream {
+    pub(super) upstream: Upstream,
+    pub(super) reached: RemotePeer,
     /// The TCP connect time; zero for a pooled session.
-    pub(super) connected: Duration,
+    pub(super) connect_time: Duration,
     /// The slot lease, which must be held while the connection is open.
     pub(super) lease: Option<SlotLease>,
 }
@@ -54,25 +54,25 @@ pub(super) enum PoolPolicy {
     /// Use a pooled session if there is one.
     Reuse,
     /// Open a new connection, in this slot if one is given.
-    Bypass(Option<Slot>),
+    Bypass(Option<EndpointSlot>),
 }
 
 /// The next step towards an upstream.
-pub(super) enum Prepared {
+pub(super) enum PreparedAttempt {
     /// A pooled stream that can send data immediately.
-    Ready(Opened),
+    Ready(OpenedUpstream),
     /// A stream of an idle session, which must get its response before it sends data. The session counts as stalled after
     /// this duration.
-    Unconfirmed(Opened, Duration),
+    Unconfirmed(OpenedUpstream, Duration),
     /// A new connection is needed.
     Connect(ConnectPlan),
 }
 
 /// The parameters for [`connect`].
 pub(super) struct ConnectPlan {
-    sharing: Sharing,
-    whose: Whose,
-    opening: pool::Opening,
+    sharing: SessionSharing,
+    pool_key: PoolKey,
+    opening: pool::OpeningGuard,
     lease: Option<SlotLease>,
 }
 
@@ -85,83 +85,91 @@ impl ConnectPlan {
 
 /// How the sessions with a candidate are shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sharing {
+enum SessionSharing {
     /// Any stream may use any session.
-    Whole,
+    AllStreams,
     /// Each session has one of this many slots.
     Slots(u32),
     /// Each session carries one stream.
     Never,
 }
 
-impl Sharing {
-    fn of(choice: &Choice, dial: &Dial, all: &[Arc<Choice>]) -> Self {
-        if choice.via != Via::Gateway {
+impl SessionSharing {
+    fn of(choice: &UpstreamChoice, dial: &DialConfig, all: &[Arc<UpstreamChoice>]) -> Self {
+        if choice.via != UpstreamRoute::Gateway {
             // The endpoint is fixed, or the gateway terminates the session and picks one for each stream.
-            return Sharing::Whole;
+            return SessionSharing::AllStreams;
         }
         // A cluster's gateways share the weight of its endpoints, and each of them reaches all endpoints.
         let gateways =
-            all.iter().filter(|other| other.via == Via::Gateway && other.cluster == choice.cluster);
+            all.iter().filter(|other| other.via == UpstreamRoute::Gateway && other.cluster == choice.cluster);
         let shares = gateways.fold(0, |sum: u32, gateway| sum.saturating_add(gateway.share));
-        match shares.saturating_add(SHARE / 2) / SHARE {
-            0 | 1 => Sharing::Whole,
-            _ if dial.shelf.is_plain() => Sharing::Never,
-            endpoints => Sharing::Slots(endpoints),
+        match shares.saturating_add(ENDPOINT_SHARE / 2) / ENDPOINT_SHARE {
+            0 | 1 => SessionSharing::AllStreams,
+            _ if dial.pool.uses_plain_sni() => SessionSharing::Never,
+            endpoints => SessionSharing::Slots(endpoints),
         }
     }
 
-    fn rules(self, choice: &Choice, dial: &Dial) -> Rules {
-        let life = if matches!(choice.via, Via::Direct(_)) { LIFE } else { dial.shelf.life.get() };
-        let endpoints = match self {
-            Sharing::Slots(endpoints) => Some(endpoints),
-            Sharing::Whole | Sharing::Never => None,
+    fn rules(self, choice: &UpstreamChoice, dial: &DialConfig) -> PoolRules {
+        let max_age = if matches!(choice.via, UpstreamRoute::Direct(_)) {
+            MAX_SESSION_AGE
+        } else {
+            dial.pool.max_age.get()
         };
-        Rules { life, endpoints }
+        let endpoints = match self {
+            SessionSharing::Slots(endpoints) => Some(endpoints),
+            SessionSharing::AllStreams | SessionSharing::Never => None,
+        };
+        PoolRules { max_age, endpoints }
     }
 }
 
 /// Opens a stream in a pooled session, or plans a new connection. Success is known only once the peer has accepted the
 /// stream.
 pub(super) async fn prepare(
-    context: &Context,
-    call: &Call<'_>,
-    connection: &Connection,
-    (choice, dial): (&Choice, &Dial),
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    connection: &ConnectionGuard,
+    (choice, dial): (&UpstreamChoice, &DialConfig),
     policy: PoolPolicy,
-) -> Prepared {
-    let whose = call.whose(context);
-    let sharing = Sharing::of(choice, dial, call.choices);
+) -> PreparedAttempt {
+    let pool_key = call.pool_key(context);
+    let sharing = SessionSharing::of(choice, dial, call.choices);
     let rules = sharing.rules(choice, dial);
     loop {
-        let Checkout { seat, lease } = match policy {
-            PoolPolicy::Bypass(slot) => dial.shelf.take_new(&whose, rules, slot),
-            PoolPolicy::Reuse if sharing == Sharing::Never || context.held.is_much_of_ours() => {
-                dial.shelf.take_new(&whose, rules, None)
+        let PoolCheckout { permit: stream_permit, lease } = match policy {
+            PoolPolicy::Bypass(slot) => dial.pool.checkout_new(&pool_key, rules, slot),
+            PoolPolicy::Reuse
+                if sharing == SessionSharing::Never || context.memory_budget.under_outbound_pressure() =>
+            {
+                dial.pool.checkout_new(&pool_key, rules, None)
             }
-            PoolPolicy::Reuse => dial.shelf.take(&whose, rules).await,
+            PoolPolicy::Reuse => dial.pool.checkout(&pool_key, rules).await,
         };
-        let seat = match seat {
-            Ok(seat) => seat,
-            Err(opening) => return Prepared::Connect(ConnectPlan { sharing, whose, opening, lease }),
+        let stream_permit = match stream_permit {
+            Ok(stream_permit) => stream_permit,
+            Err(opening) => {
+                return PreparedAttempt::Connect(ConnectPlan { sharing, pool_key, opening, lease });
+            }
         };
-        let session = seat.session();
-        let (reached, holder) = (session.reached.clone(), holder(context, connection, session));
+        let session = stream_permit.session();
+        let (reached, account) = (session.reached.clone(), buffer_account(context, connection, session));
         let (allows_early_data, stall_timeout) = (session.allows_early_data(), session.stall_timeout());
         // A session that has just closed leaves the pool, and the next one is tried.
-        if let Ok(tunnel) = seat.open(holder) {
-            let line = Line::Shared(Box::new(Movable::new(tunnel)));
-            let opened = Opened { line, reached, connected: Duration::ZERO, lease };
-            return match allows_early_data && opened.line.is_heard() {
-                true => Prepared::Ready(opened),
-                false => Prepared::Unconfirmed(opened, stall_timeout),
+        if let Ok(tunnel) = stream_permit.open(account) {
+            let upstream = Upstream::Multiplexed(Box::new(MigratableStream::new(tunnel)));
+            let opened = OpenedUpstream { upstream, reached, connect_time: Duration::ZERO, lease };
+            return match allows_early_data && opened.upstream.allows_early_data() {
+                true => PreparedAttempt::Ready(opened),
+                false => PreparedAttempt::Unconfirmed(opened, stall_timeout),
             };
         }
     }
 }
 
 /// The settings for dialling a candidate with the plain SNI, without a slot.
-pub(super) fn dialer(context: &Context, call: &Call<'_>, dial: &Dial) -> Dialer {
+pub(super) fn dialer(context: &ProxyContext, call: &OutboundCall<'_>, dial: &DialConfig) -> Dialer {
     Dialer {
         name: dial.server_name.clone(),
         tls: call.tls(dial),
@@ -172,8 +180,17 @@ pub(super) fn dialer(context: &Context, call: &Call<'_>, dial: &Dial) -> Dialer 
 }
 
 /// The memory account for an outbound stream, which terminates its connection if the budget is exceeded.
-fn holder(context: &Context, connection: &Connection, session: &Session) -> Holder {
-    Holder { held: Arc::clone(&context.held), peer: session.peer(), is_ours: true, end: connection.revoked() }
+fn buffer_account(
+    context: &ProxyContext,
+    connection: &ConnectionGuard,
+    session: &ClientSession,
+) -> BufferAccount {
+    BufferAccount {
+        budget: Arc::clone(&context.memory_budget),
+        peer: session.peer(),
+        is_outbound: true,
+        revocation: connection.revoked(),
+    }
 }
 
 /// Opens a new connection to a candidate. If it becomes a session that can be shared, adds it to the pool.
@@ -181,45 +198,56 @@ fn holder(context: &Context, connection: &Connection, session: &Session) -> Hold
 /// # Errors
 /// Fails if the candidate is not reached by the deadline.
 pub(super) async fn connect(
-    context: &Context,
-    call: &Call<'_>,
-    connection: &Connection,
-    (choice, dial): (&Choice, &Dial),
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    connection: &ConnectionGuard,
+    (choice, dial): (&UpstreamChoice, &DialConfig),
     plan: ConnectPlan,
     deadline: tokio::time::Instant,
-) -> Result<Opened, DialError> {
-    let ConnectPlan { sharing, whose, opening, lease } = plan;
+) -> Result<OpenedUpstream, DialError> {
+    let ConnectPlan { sharing, pool_key, opening, lease } = plan;
     let slot = lease.as_ref().map(|lease| lease.slot);
     let began = Instant::now();
-    let reaching = reach(context, call, dial, slot, deadline);
-    let (stream, reached, connected) = avoid_slot_while_slow(lease.as_ref(), reaching).await?;
-    let carries = if client::is_session(&stream) { Carries::Sessions } else { Carries::Single };
-    dial.shelf.carries(carries);
-    if carries == Carries::Single {
-        return Ok(Opened { line: Line::Own(Box::new(stream)), reached, connected, lease });
+    let reaching = dial_with_slot(context, call, dial, slot, deadline);
+    let (stream, reached, connect_time) = avoid_slot_while_slow(lease.as_ref(), reaching).await?;
+    let multiplex_mode =
+        if client::is_session(&stream) { MultiplexMode::Sessions } else { MultiplexMode::Dedicated };
+    dial.pool.record_negotiated(multiplex_mode);
+    if multiplex_mode == MultiplexMode::Dedicated {
+        return Ok(OpenedUpstream {
+            upstream: Upstream::Dedicated(Box::new(stream)),
+            reached,
+            connect_time,
+            lease,
+        });
     }
     let address = reached.address;
     let broken = |source| DialError::Handshake { address, source };
-    let begun = timeout(HANDSHAKE, pool::begin(stream, reached.clone(), began)).await;
+    let begun = timeout(HANDSHAKE_TIMEOUT, pool::handshake(stream, reached.clone(), began)).await;
     let begun = begun.map_err(|_| broken(io::ErrorKind::TimedOut.into()))?;
     let (session, driven) = begun.map_err(|error| broken(io::Error::other(error)))?;
     // Open the stream before driving the session: the peer may send GOAWAY at once.
-    let tunnel = session.seat(Some(opening)).open(holder(context, connection, &session));
+    let tunnel = session.reserve_stream(Some(opening)).open(buffer_account(context, connection, &session));
     let tunnel = tunnel.map_err(|error| broken(io::Error::other(error)))?;
     let driving = pool::drive(
         driven,
         Arc::downgrade(&session),
-        Arc::downgrade(&dial.shelf),
+        Arc::downgrade(&dial.pool),
         Arc::clone(&context.metrics),
         context.drain.clone(),
-        Windows::of(&context.held, session.peer()),
+        WindowSizer::of(&context.memory_budget, session.peer()),
     );
     context.drain.serve(driving);
-    let is_lasting = !sharing.rules(choice, dial).life.is_zero();
-    if is_lasting && (sharing == Sharing::Whole || reached.slot.is_some()) {
-        dial.shelf.keep(whose, &session);
+    let is_lasting = !sharing.rules(choice, dial).max_age.is_zero();
+    if is_lasting && (sharing == SessionSharing::AllStreams || reached.slot.is_some()) {
+        dial.pool.insert(pool_key, &session);
     }
-    Ok(Opened { line: Line::Shared(Box::new(Movable::new(tunnel))), reached, connected, lease })
+    Ok(OpenedUpstream {
+        upstream: Upstream::Multiplexed(Box::new(MigratableStream::new(tunnel))),
+        reached,
+        connect_time,
+        lease,
+    })
 }
 
 /// Waits for a handshake. If it is slow, marks its slot as avoided before the caller hedges.
@@ -240,159 +268,164 @@ async fn avoid_slot_while_slow<T>(
 }
 
 /// Dials a candidate with a slot SNI, and falls back to the plain SNI.
-async fn reach(
-    context: &Context,
-    call: &Call<'_>,
-    dial: &Dial,
-    slot: Option<Slot>,
+async fn dial_with_slot(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    dial: &DialConfig,
+    slot: Option<EndpointSlot>,
     deadline: tokio::time::Instant,
-) -> Result<(ClientStream, Reached, Duration), DialError> {
+) -> Result<(ClientStream, RemotePeer, Duration), DialError> {
     let mut dialer = dialer(context, call, dial);
     // An unpooled session would use much more memory than a dedicated connection.
-    if context.held.is_much_of_ours() || !dial.shelf.has_room(&call.whose(context)) {
-        dialer.tls = client::single(&dialer.tls);
+    if context.memory_budget.under_outbound_pressure() || !dial.pool.has_room(&call.pool_key(context)) {
+        dialer.tls = client::without_sessions(&dialer.tls);
     }
-    if let Some((slot, target)) = slot.map(|slot| (slot, numbered(&dial.target, slot)))
+    if let Some((slot, target)) = slot.map(|slot| (slot, slot_target(&dial.target, slot)))
         && let Some(name) = tls_name(&ServerName::Service(target.clone()))
     {
         let by_slot = Dialer { name, ..dialer.clone() };
-        match by_slot.dial(&dial.address, &dial.shelf.addresses, deadline).await {
+        match by_slot.dial(&dial.address, &dial.pool.addresses, deadline).await {
             // The gateway may serve this service without supporting slots. That is not a failure.
-            Err(error) if error.is_unrecognized() => dial.shelf.knows_no_slots(),
+            Err(error) if error.is_unrecognized() => dial.pool.disable_slots(),
             Err(error) => return Err(error),
             Ok((stream, address, connected)) => {
                 let (name, peer) = (target.to_string(), client::peer(&stream));
-                return Ok((stream, Reached { address, name, slot: Some(slot), peer }, connected));
+                return Ok((stream, RemotePeer { address, name, slot: Some(slot), peer }, connected));
             }
         }
     }
-    let dialled = dialer.dial(&dial.address, &dial.shelf.addresses, deadline).await;
+    let dialled = dialer.dial(&dial.address, &dial.pool.addresses, deadline).await;
     let (stream, address, connected) = dialled?;
     let (name, peer) = (dial.target.to_string(), client::peer(&stream));
-    Ok((stream, Reached { address, name, slot: None, peer }, connected))
+    Ok((stream, RemotePeer { address, name, slot: None, peer }, connected))
 }
 
-fn numbered(target: &Target, slot: Slot) -> Target {
-    Target { wanted: Wanted::Slot(slot), ..target.clone() }
+fn slot_target(target: &SniTarget, slot: EndpointSlot) -> SniTarget {
+    SniTarget { selector: EndpointSelector::EndpointSlot(slot), ..target.clone() }
 }
 
-impl Line {
+impl Upstream {
     /// Waits until the peer has accepted the connection.
     ///
     /// # Errors
     /// Fails if the peer refuses the stream.
-    pub(super) async fn taken(&mut self) -> io::Result<()> {
+    pub(super) async fn wait_accepted(&mut self) -> io::Result<()> {
         match self {
             // The peer finishes the handshake only after its application has accepted.
-            Line::Own(_) => Ok(()),
-            Line::Shared(tunnel) => poll_fn(|cx| tunnel.poll_taken(cx)).await,
+            Upstream::Dedicated(_) => Ok(()),
+            Upstream::Multiplexed(tunnel) => poll_fn(|cx| tunnel.poll_accepted(cx)).await,
         }
     }
 
     /// Starts counting the stream, and returns the channel on which it can request migration out of its session.
-    pub(super) fn asks(&mut self, context: &Context) -> Option<Receiver<Box<Wish<ClientStream>>>> {
+    pub(super) fn migration_requests(
+        &mut self,
+        context: &ProxyContext,
+    ) -> Option<Receiver<Box<MigrationRequest<ClientStream>>>> {
         match self {
-            Line::Own(_) => None,
-            Line::Shared(stream) => Some(stream.asks(context.metrics.sessions.stream(Direction::Outbound))),
+            Upstream::Dedicated(_) => None,
+            Upstream::Multiplexed(stream) => {
+                Some(stream.enable_migration(context.metrics.sessions.stream(TrafficDirection::Outbound)))
+            }
         }
     }
 }
 
-impl Far for Line {
+impl PeerStream for Upstream {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         match self {
-            Line::Own(stream) => stream.descriptor(),
-            Line::Shared(tunnel) => tunnel.descriptor(),
+            Upstream::Dedicated(stream) => stream.descriptor(),
+            Upstream::Multiplexed(tunnel) => tunnel.descriptor(),
         }
     }
 
-    fn is_taken(&self) -> bool {
+    fn is_accepted(&self) -> bool {
         match self {
-            Line::Own(stream) => stream.is_taken(),
-            Line::Shared(tunnel) => tunnel.is_taken(),
+            Upstream::Dedicated(stream) => stream.is_accepted(),
+            Upstream::Multiplexed(tunnel) => tunnel.is_accepted(),
         }
     }
 
-    fn is_heard(&self) -> bool {
+    fn allows_early_data(&self) -> bool {
         match self {
-            Line::Own(stream) => stream.is_heard(),
-            Line::Shared(tunnel) => tunnel.is_heard(),
+            Upstream::Dedicated(stream) => stream.allows_early_data(),
+            Upstream::Multiplexed(tunnel) => tunnel.allows_early_data(),
         }
     }
 
-    fn wait(&mut self, is_blocked: bool, cx: &mut Task<'_>) -> Poll<io::Error> {
+    fn poll_idle(&mut self, is_blocked: bool, cx: &mut Task<'_>) -> Poll<io::Error> {
         match self {
-            Line::Own(stream) => stream.wait(is_blocked, cx),
-            Line::Shared(tunnel) => tunnel.wait(is_blocked, cx),
+            Upstream::Dedicated(stream) => stream.poll_idle(is_blocked, cx),
+            Upstream::Multiplexed(tunnel) => tunnel.poll_idle(is_blocked, cx),
         }
     }
 
-    fn poll_said(&mut self, cx: &mut Task<'_>) -> Poll<()> {
+    fn poll_sent(&mut self, cx: &mut Task<'_>) -> Poll<()> {
         match self {
-            Line::Own(stream) => stream.poll_said(cx),
-            Line::Shared(tunnel) => tunnel.poll_said(cx),
+            Upstream::Dedicated(stream) => stream.poll_sent(cx),
+            Upstream::Multiplexed(tunnel) => tunnel.poll_sent(cx),
         }
     }
 
     fn ping(&mut self) -> bool {
         match self {
-            Line::Own(stream) => stream.ping(),
-            Line::Shared(tunnel) => tunnel.ping(),
+            Upstream::Dedicated(stream) => stream.ping(),
+            Upstream::Multiplexed(tunnel) => tunnel.ping(),
         }
     }
 
-    fn cut(&mut self) {
+    fn abort(&mut self) {
         match self {
-            Line::Own(stream) => stream.cut(),
-            Line::Shared(tunnel) => tunnel.cut(),
+            Upstream::Dedicated(stream) => stream.abort(),
+            Upstream::Multiplexed(tunnel) => tunnel.abort(),
         }
     }
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for Upstream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Task<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Line::Own(stream) => Pin::new(stream).poll_read(cx, into),
-            Line::Shared(tunnel) => Pin::new(tunnel).poll_read(cx, into),
+            Upstream::Dedicated(stream) => Pin::new(stream).poll_read(cx, into),
+            Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_read(cx, into),
         }
     }
 }
 
-impl AsyncBufRead for Line {
+impl AsyncBufRead for Upstream {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<io::Result<&[u8]>> {
         match self.get_mut() {
-            Line::Own(stream) => Pin::new(stream).poll_fill_buf(cx),
-            Line::Shared(tunnel) => Pin::new(tunnel).poll_fill_buf(cx),
+            Upstream::Dedicated(stream) => Pin::new(stream).poll_fill_buf(cx),
+            Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_fill_buf(cx),
         }
     }
 
     fn consume(self: Pin<&mut Self>, n: usize) {
         match self.get_mut() {
-            Line::Own(stream) => Pin::new(stream).consume(n),
-            Line::Shared(tunnel) => Pin::new(tunnel).consume(n),
+            Upstream::Dedicated(stream) => Pin::new(stream).consume(n),
+            Upstream::Multiplexed(tunnel) => Pin::new(tunnel).consume(n),
         }
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for Upstream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Task<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Line::Own(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Line::Shared(tunnel) => Pin::new(tunnel).poll_write(cx, bytes),
+            Upstream::Dedicated(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Line::Own(stream) => Pin::new(stream).poll_flush(cx),
-            Line::Shared(tunnel) => Pin::new(tunnel).poll_flush(cx),
+            Upstream::Dedicated(stream) => Pin::new(stream).poll_flush(cx),
+            Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Line::Own(stream) => Pin::new(stream).poll_shutdown(cx),
-            Line::Shared(tunnel) => Pin::new(tunnel).poll_shutdown(cx),
+            Upstream::Dedicated(stream) => Pin::new(stream).poll_shutdown(cx),
+            Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_shutdown(cx),
         }
     }
 }
@@ -400,17 +433,17 @@ impl AsyncWrite for Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::recv_buffer::Stock;
+    use crate::session::recv_buffer::RecvBuffer;
     use crate::session::tunnel::Tunnel;
     use bytes::Bytes;
     use h2::{FlowControl, SendStream};
     use http::{Request, Response};
     use tokio::io::AsyncReadExt;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     /// An upstream whose other end is a stream accepted by this test, with that stream's flow control and send half.
-    async fn asked() -> (Line, FlowControl, SendStream<Bytes>) {
+    async fn upstream_pair() -> (Upstream, FlowControl, SendStream<Bytes>) {
         // A small buffer, so that the session's tasks do not consume everything before the test runs.
         let (near, far) = tokio::io::duplex(1024);
         let (mut requests, connection) = h2::client::handshake(far).await.unwrap();
@@ -428,10 +461,14 @@ mod tests {
         let mut receive = request.into_body();
         let flow = receive.flow_control().clone();
         let answer = respond.send_response(Response::new(()), false).unwrap();
-        let holder =
-            Holder { held: Arc::default(), peer: "somebody".into(), is_ours: false, end: Arc::default() };
-        let tunnel = Tunnel::taken((receive, Stock::default()), answer, Arc::default(), holder);
-        (Line::Shared(Box::new(Movable::new(tunnel))), flow, send)
+        let account = BufferAccount {
+            budget: Arc::default(),
+            peer: "somebody".into(),
+            is_outbound: false,
+            revocation: Arc::default(),
+        };
+        let tunnel = Tunnel::inbound((receive, RecvBuffer::default()), answer, Arc::default(), account);
+        (Upstream::Multiplexed(Box::new(MigratableStream::new(tunnel))), flow, send)
     }
 
     #[tokio::test]
@@ -440,32 +477,32 @@ mod tests {
         const LARGE: usize = 5_000;
         const MESSAGES: usize = 40_000;
         const ALL: usize = LARGE + 8 * MESSAGES;
-        let (mut line, flow, mut send) = asked().await;
+        let (mut upstream, flow, mut send) = upstream_pair().await;
         send.send_data(vec![7u8; LARGE].into(), false).unwrap();
         for _ in 0..MESSAGES {
             send.send_data(Bytes::from_static(b"a word, "), false).unwrap();
         }
         let all_wait = poll_fn(|cx| {
-            assert!(line.wait(true, cx).is_pending());
+            assert!(upstream.poll_idle(true, cx).is_pending());
             if flow.used_capacity() == ALL { Poll::Ready(()) } else { Poll::Pending }
         });
-        timeout(PATIENCE, all_wait).await.expect("all arrives");
+        timeout(TEST_TIMEOUT, all_wait).await.expect("all arrives");
         let mut heard = vec![0u8; ALL];
-        line.read_exact(&mut heard).await.unwrap();
+        upstream.read_exact(&mut heard).await.unwrap();
         assert!(heard[..LARGE].iter().all(|byte| *byte == 7) && heard.ends_with(b"a word, a word, "));
     }
 
     #[tokio::test]
-    async fn a_caller_that_goes_away_leaves_nothing_for_an_application_that_does_not_read() {
-        let (mut line, flow, mut send) = asked().await;
+    async fn disconnected_caller_frees_data_buffered_for_stalled_application() {
+        let (mut upstream, flow, mut send) = upstream_pair().await;
         send.send_data(Bytes::from_static(b"unread"), false).unwrap();
         let arrives = poll_fn(|cx| {
-            assert!(line.wait(true, cx).is_pending());
+            assert!(upstream.poll_idle(true, cx).is_pending());
             if flow.used_capacity() > 0 { Poll::Ready(()) } else { Poll::Pending }
         });
-        timeout(PATIENCE, arrives).await.expect("it arrives");
+        timeout(TEST_TIMEOUT, arrives).await.expect("it arrives");
         send.send_reset(h2::Reason::CANCEL);
-        let broken = timeout(PATIENCE, poll_fn(|cx| line.wait(true, cx))).await;
+        let broken = timeout(TEST_TIMEOUT, poll_fn(|cx| upstream.poll_idle(true, cx))).await;
         assert_eq!(broken.expect("it is known at once").kind(), io::ErrorKind::Other);
     }
 }

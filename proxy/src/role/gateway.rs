@@ -14,31 +14,32 @@
 pub(crate) mod gateway_port;
 pub(crate) mod port_listeners;
 
-use crate::balance::picker::{self, pick_place};
-use crate::balance::{Standing, reprobe};
-use crate::config::snapshot::{Inbound, Place, Snapshot};
-use crate::context::Context;
+use crate::balance::picker::{self, pick_backend};
+use crate::balance::{EjectionState, reprobe};
+use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
+use crate::context::ProxyContext;
 use crate::inbound::connect_retry::{
-    AttemptError, Fallback, Load, StopReason, Tries, Unserved, more_from_caller,
+    AttemptsFailed, BackendAttemptError, BackendAttempts, BackendFallback, LoadGuard, StopReason,
+    more_from_caller,
 };
-use crate::inbound::route::{Lost, Probes, Routed, route};
-use crate::inbound::{self, Arrived};
+use crate::inbound::route::{InboundRoute, ProbeHandling, RouteError, route};
+use crate::inbound::{self, IncomingTls};
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::splice;
-use crate::io::tcp_stream::Lent;
-use crate::listen::conn_limit::{Gate, Pass};
+use crate::io::tcp_stream::PooledBuffer;
+use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::listen::{accept, proxy_protocol};
-use crate::role::sidecar::turned_back;
+use crate::role::sidecar::reject_unroutable;
 use crate::session::slots;
-use crate::telemetry::connection_stats::End;
-use crate::telemetry::metrics::{Direction, Route, Verdict};
+use crate::telemetry::connection_stats::TargetKind;
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::timeouts::{SIDECAR_HEDGE_DELAY, SIDECAR_TIMEOUT};
 use crate::tls;
-use crate::tls::client_hello::Alert;
-use crate::tls::expected_peer::Answerer;
+use crate::tls::client_hello::TlsAlert;
+use crate::tls::expected_peer::TlsTerminator;
 use crate::tls::read_hello::refuse;
-use sealane_core::net::sni::Slot;
+use sealane_core::net::sni::EndpointSlot;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::io;
 use std::net::SocketAddr;
@@ -50,237 +51,272 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 /// How long a probing peer may take to close.
-const PROBE_CLOSE: Duration = Duration::from_secs(2);
+const PROBE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the east-west port until the proxy drains.
-pub(crate) async fn serve(context: Arc<Context>, gate: Arc<Gate>, listener: TcpListener) {
-    accept(listener, context.drain.began(), |stream, from| {
-        let (shared, gate) = (Arc::clone(&context), Arc::clone(&gate));
-        match gate.is_balancer(from.ip()) {
-            true => context.drain.serve(announced(shared, gate, stream, from)),
-            false => context.drain.serve(connection(shared, gate, stream, from)),
+pub(crate) async fn serve(
+    context: Arc<ProxyContext>,
+    limiter: Arc<ConnectionLimiter>,
+    listener: TcpListener,
+) {
+    accept(listener, context.drain.wait_draining(), |stream, from| {
+        let (shared, limiter) = (Arc::clone(&context), Arc::clone(&limiter));
+        match limiter.is_balancer(from.ip()) {
+            true => context.drain.serve(handle_balanced_connection(shared, limiter, stream, from)),
+            false => context.drain.serve(handle_connection(shared, limiter, stream, from)),
         }
     })
     .await;
 }
 
 /// Reads a load balancer's PROXY protocol header, then handles the connection like any other.
-async fn announced(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, from: SocketAddr) {
-    if let Some((stream, from)) = proxy_protocol::client(&context, &gate, stream, from).await {
-        connection(context, gate, stream, from).await;
+async fn handle_balanced_connection(
+    context: Arc<ProxyContext>,
+    limiter: Arc<ConnectionLimiter>,
+    stream: TcpStream,
+    from: SocketAddr,
+) {
+    if let Some((stream, from)) = proxy_protocol::read_client_address(&context, &limiter, stream, from).await
+    {
+        handle_connection(context, limiter, stream, from).await;
     }
 }
 
 /// Handles a connection: limits, ClientHello, route, endpoint, relay.
-pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, from: SocketAddr) {
-    let Some((pass, stream, hello)) = inbound::named(&context, &gate, stream, from).await else { return };
+pub(crate) async fn handle_connection(
+    context: Arc<ProxyContext>,
+    limiter: Arc<ConnectionLimiter>,
+    stream: TcpStream,
+    from: SocketAddr,
+) {
+    let Some((permit, stream, hello)) = inbound::accept_hello(&context, &limiter, stream, from).await else {
+        return;
+    };
     let snapshot = context.current.load();
-    let name = hello.asks.server_name.as_deref();
-    match route(&snapshot, name, Probes::Answered) {
-        Ok(Routed::Service(service, places, slot)) => {
+    let name = hello.parsed.server_name.as_deref();
+    match route(&snapshot, name, ProbeHandling::Answered) {
+        Ok(InboundRoute::Service(service, backends, slot)) => {
             // Boxed, so that a connection that sends nothing does not pay for this future's memory.
-            let arrived = Arrived { stream, hello, from };
-            Box::pin(lead(&context, &pass, arrived, &service, (places, slot))).await;
+            let incoming = IncomingTls { stream, hello, from };
+            Box::pin(route_to_backend(&context, &permit, incoming, &service, (backends, slot))).await;
         }
-        Ok(Routed::Probe) => {
-            Box::pin(probed(&context, &pass, Arrived { stream, hello, from }, &snapshot)).await;
+        Ok(InboundRoute::Probe) => {
+            Box::pin(answer_probe(&context, &permit, IncomingTls { stream, hello, from }, &snapshot)).await;
         }
-        Err(lost) => turned_back(&context, Direction::Gateway, stream, hello, from, &lost).await,
+        Err(route_error) => {
+            reject_unroutable(&context, TrafficDirection::Gateway, stream, hello, from, &route_error).await
+        }
     }
 }
 
 /// Forwards to the chosen endpoint's inbound proxy, or terminates TLS here if it has none. If no application answers, tries
 /// the endpoints of the other kind.
-async fn lead(
-    context: &Arc<Context>,
-    pass: &Pass,
-    arrived: Arrived,
-    service: &Inbound,
-    (places, slot): (Vec<Arc<Place>>, Option<Slot>),
+async fn route_to_backend(
+    context: &Arc<ProxyContext>,
+    permit: &ConnectionPermit,
+    incoming: IncomingTls,
+    service: &InboundConfig,
+    (backends, slot): (Vec<Arc<Backend>>, Option<EndpointSlot>),
 ) {
-    let (proxied, mut bare): (Vec<_>, Vec<_>) = places.into_iter().partition(|p| p.inbound_port.is_some());
-    let answerer = Answerer::asked(&arrived.hello.asks);
-    if answerer == Answerer::Proxy {
-        bare.clear();
+    let (proxied, mut unproxied): (Vec<_>, Vec<_>) =
+        backends.into_iter().partition(|p| p.inbound_port.is_some());
+    let terminator = TlsTerminator::from_hello(&incoming.hello.parsed);
+    if terminator == TlsTerminator::Proxy {
+        unproxied.clear();
         if proxied.is_empty() {
-            let Arrived { stream, hello, from } = arrived;
-            let lost = Lost::NoProxy(service.service.clone());
-            return turned_back(context, Direction::Gateway, stream, hello, from, &lost).await;
+            let IncomingTls { stream, hello, from } = incoming;
+            let route_error = RouteError::NoProxy(service.service.clone());
+            return reject_unroutable(context, TrafficDirection::Gateway, stream, hello, from, &route_error)
+                .await;
         }
     }
-    let bare_first = proxied.is_empty()
-        || (!bare.is_empty() && (answerer == Answerer::Gateway || chooses_bare(&proxied, &bare)));
-    let fallback =
-        if proxied.is_empty() || bare.is_empty() { Fallback::None } else { Fallback::OtherEndpoints };
-    let left = match bare_first {
-        true => inbound::terminate(context, pass, arrived, service, &bare, fallback).await,
-        false => through(context, pass, arrived, service, (&proxied[..], slot), fallback).await,
+    let unproxied_first = proxied.is_empty()
+        || (!unproxied.is_empty()
+            && (terminator == TlsTerminator::Gateway || picks_unproxied(&proxied, &unproxied)));
+    let fallback = if proxied.is_empty() || unproxied.is_empty() {
+        BackendFallback::None
+    } else {
+        BackendFallback::OtherEndpoints
     };
-    let Some(arrived) = left else { return };
-    let left = match bare_first {
+    let unserved = match unproxied_first {
+        true => inbound::terminate(context, permit, incoming, service, &unproxied, fallback).await,
+        false => splice_to_sidecar(context, permit, incoming, service, (&proxied[..], slot), fallback).await,
+    };
+    let Some(incoming) = unserved else { return };
+    let unserved = match unproxied_first {
         true if !proxied.is_empty() => {
-            through(context, pass, arrived, service, (&proxied[..], slot), Fallback::None).await
+            splice_to_sidecar(context, permit, incoming, service, (&proxied[..], slot), BackendFallback::None)
+                .await
         }
-        false if !bare.is_empty() => {
-            inbound::terminate(context, pass, arrived, service, &bare, Fallback::None).await
+        false if !unproxied.is_empty() => {
+            inbound::terminate(context, permit, incoming, service, &unproxied, BackendFallback::None).await
         }
-        _ => Some(arrived),
+        _ => Some(incoming),
     };
-    if let Some(arrived) = left {
-        arrived.unanswered().await;
+    if let Some(incoming) = unserved {
+        incoming.refuse_unavailable().await;
     }
 }
 
 /// Whether to use an endpoint without a proxy. Both kinds are balanced as one set.
-fn chooses_bare(proxied: &[Arc<Place>], bare: &[Arc<Place>]) -> bool {
+fn picks_unproxied(proxied: &[Arc<Backend>], unproxied: &[Arc<Backend>]) -> bool {
     let now = now_ms();
-    let seen: Vec<picker::Place> = (proxied.iter().chain(bare))
-        .map(|p| picker::Place {
-            standing: p.health.standing(now),
+    let states: Vec<picker::BackendState> = (proxied.iter().chain(unproxied))
+        .map(|p| picker::BackendState {
+            state: p.health.state(now),
             load: p.load.load(Ordering::Relaxed),
             tried: false,
         })
         .collect();
-    let usable = |place: &picker::Place| place.standing != Standing::Ejected;
-    pick_place(&seen, rand::random()).is_some_and(|at| at >= proxied.len() && usable(&seen[at]))
+    let usable = |backend: &picker::BackendState| backend.state != EjectionState::Ejected;
+    pick_backend(&states, rand::random()).is_some_and(|at| at >= proxied.len() && usable(&states[at]))
 }
 
 /// The index of the endpoint that owns a slot.
-fn holder(slot: Slot, places: &[Arc<Place>]) -> Option<usize> {
-    let marks: Vec<u64> =
-        places.iter().map(|place| picker::mark(place.endpoint.as_str().as_bytes())).collect();
-    slots::holder(slot, &marks)
+fn slot_owner(slot: EndpointSlot, backends: &[Arc<Backend>]) -> Option<usize> {
+    let hashes: Vec<u64> =
+        backends.iter().map(|backend| picker::stable_hash(backend.endpoint.as_str().as_bytes())).collect();
+    slots::slot_owner(slot, &hashes)
 }
 
 /// A connection to an inbound proxy that accepted a ClientHello.
-struct Taken {
+struct SidecarConnection {
     far: TcpStream,
     to: SocketAddr,
     /// Its first response bytes; `None` if the caller sent more before they arrived.
-    answer: Option<(Lent, usize)>,
-    _load: Load,
+    answer: Option<(PooledBuffer, usize)>,
+    _load: LoadGuard,
 }
 
 /// Splices between the caller and an inbound proxy, inspecting only the first bytes of each. Returns the connection if no
 /// application answers.
-async fn through(
-    context: &Context,
-    pass: &Pass,
-    arrived: Arrived,
-    service: &Inbound,
-    (places, slot): (&[Arc<Place>], Option<Slot>),
-    fallback: Fallback,
-) -> Option<Arrived> {
-    let Arrived { stream, hello, from } = arrived;
-    let connection = context.connections.begin(Direction::Gateway, Some(&service.service), from);
-    connection.note(|facts| {
-        facts.sni.clone_from(&hello.asks.server_name);
-        facts.route = Some(Route::Spliced);
+async fn splice_to_sidecar(
+    context: &ProxyContext,
+    permit: &ConnectionPermit,
+    incoming: IncomingTls,
+    service: &InboundConfig,
+    (backends, slot): (&[Arc<Backend>], Option<EndpointSlot>),
+    fallback: BackendFallback,
+) -> Option<IncomingTls> {
+    let IncomingTls { stream, hello, from } = incoming;
+    let connection = context.connections.begin(TrafficDirection::Gateway, Some(&service.service), from);
+    connection.update(|info| {
+        info.sni.clone_from(&hello.parsed.server_name);
+        info.route = Some(ConnectionPath::Spliced);
     });
-    let tries =
-        Tries::new(context, places, End::Proxy, fallback).first(slot.and_then(|slot| holder(slot, places)));
+    let attempts = BackendAttempts::new(context, backends, TargetKind::Proxy, fallback)
+        .prefer(slot.and_then(|slot| slot_owner(slot, backends)));
     let client_hello = hello.bytes.rest();
     // Box the future, so that an open connection does not keep the memory for its connect attempts.
-    let asking = Box::pin(tries.run(
-        |place, to| ask(context.mark, place, to, &stream, client_hello),
-        |place, to| reprobe_sidecar(context.mark, place, to, client_hello),
+    let connecting = Box::pin(attempts.run(
+        |backend, to| try_sidecar(context.mark, backend, to, &stream, client_hello),
+        |backend, to| reprobe_sidecar(context.mark, backend, to, client_hello),
     ));
-    let Taken { far, to, answer, _load } = match until(asking, inbound::evicted(context, pass)).await {
-        Ok(Ok(taken)) => taken,
-        Ok(Err(Unserved { stop: StopReason::Exhausted, why, failures })) => {
-            connection.fail(Verdict::Failed, format!("no endpoint is responding: {why}"), &failures);
-            return Some(Arrived { stream, hello, from });
-        }
-        Ok(Err(Unserved { why, failures, .. })) => {
-            reset_on_drop(&stream);
-            connection.fail(Verdict::Failed, why, &failures);
-            return None;
-        }
-        Err(error) => {
-            reset_on_drop(&stream);
-            connection.end(Verdict::Failed, tls::why(&error));
-            return None;
-        }
-    };
-    connection.note(|facts| facts.upstream = Some(to.to_string()));
+    let SidecarConnection { far, to, answer, _load } =
+        match until(connecting, inbound::evicted(context, permit)).await {
+            Ok(Ok(taken)) => taken,
+            Ok(Err(AttemptsFailed { stop: StopReason::Exhausted, why, failures })) => {
+                connection.fail(
+                    ConnectionResult::Failed,
+                    format!("no endpoint is responding: {why}"),
+                    &failures,
+                );
+                return Some(IncomingTls { stream, hello, from });
+            }
+            Ok(Err(AttemptsFailed { why, failures, .. })) => {
+                reset_on_drop(&stream);
+                connection.fail(ConnectionResult::Failed, why, &failures);
+                return None;
+            }
+            Err(error) => {
+                reset_on_drop(&stream);
+                connection.end(ConnectionResult::Failed, tls::error_text(&error));
+                return None;
+            }
+        };
+    connection.update(|info| info.upstream = Some(to.to_string()));
     let (near, far) = match (stream.into_std(), far.into_std()) {
         (Ok(near), Ok(far)) => (near, far),
         (Err(error), _) | (_, Err(error)) => {
-            connection.end(Verdict::Failed, tls::why(&error));
+            connection.end(ConnectionResult::Failed, tls::error_text(&error));
             return None;
         }
     };
     let passing = async {
         connection.traffic().sent(hello.bytes.rest().len());
         drop(hello);
-        if let Some((said, n)) = answer {
-            splice::say(&near, &said[..n]).await?;
+        if let Some((bytes, n)) = answer {
+            splice::write_initial(&near, &bytes[..n]).await?;
             connection.traffic().received(n);
         }
         // Anyone can replay a ClientHello, so the connection stays evictable until the handshake continues. The inbound
         // proxy ends a fake handshake within 5 s.
-        let goes_on = || pass.settle();
-        splice::pass(&near, &far, connection.traffic(), &context.pipes, goes_on).await
+        let on_progress = || permit.end_handshake();
+        splice::splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, on_progress).await
     };
-    let ended = connection.or_revoked(inbound::evicted(context, pass));
+    let ended = connection.or_revoked(inbound::evicted(context, permit));
     match until(passing, ended).await.unwrap_or_else(Err) {
-        Ok(()) => connection.end(Verdict::Closed, ""),
+        Ok(()) => connection.end(ConnectionResult::Closed, ""),
         Err(error) => {
             reset_on_drop(&near);
             reset_on_drop(&far);
-            connection.end(Verdict::Failed, tls::why(&error));
+            connection.end(ConnectionResult::Failed, tls::error_text(&error));
         }
     }
     None
 }
 
 /// Sends a ClientHello to one inbound proxy, and waits for its response or for more data from the caller.
-async fn ask(
+async fn try_sidecar(
     mark: Option<u32>,
-    place: &Place,
+    backend: &Backend,
     to: SocketAddr,
     near: &TcpStream,
     hello: &[u8],
-) -> Result<Taken, AttemptError> {
-    let load = Load::on(place);
+) -> Result<SidecarConnection, BackendAttemptError> {
+    let load = LoadGuard::acquire(backend);
     let far = send_hello(to, mark, hello).await?;
     let answer = tokio::select! {
         biased;
-        answer = first_answer(&far) => Some(answer.map_err(AttemptError::Broken)?),
-        more = more_from_caller(near) => more.map(|()| None).map_err(AttemptError::Cancelled)?,
+        answer = first_answer(&far) => Some(answer.map_err(BackendAttemptError::Broken)?),
+        more = more_from_caller(near) => more.map(|()| None).map_err(BackendAttemptError::Cancelled)?,
     };
-    match answer.as_ref().map(|(said, n)| Answer::of(&said[..*n])) {
-        Some(Answer::Unable) => return Err(AttemptError::Unable),
-        Some(Answer::Handshake) => place.health.served(),
-        Some(Answer::Other) | None => {}
+    match answer.as_ref().map(|(bytes, n)| SidecarResponse::of(&bytes[..*n])) {
+        Some(SidecarResponse::Unavailable) => return Err(BackendAttemptError::Unavailable),
+        Some(SidecarResponse::Handshake) => backend.health.record_success(),
+        Some(SidecarResponse::Other) | None => {}
     }
-    Ok(Taken { far, to, answer, _load: load })
+    Ok(SidecarConnection { far, to, answer, _load: load })
 }
 
 /// Probes an unresponsive inbound proxy in the background, with the ClientHello that got no response.
-fn reprobe_sidecar(mark: Option<u32>, place: &Place, to: SocketAddr, hello: &[u8]) {
+fn reprobe_sidecar(mark: Option<u32>, backend: &Backend, to: SocketAddr, hello: &[u8]) {
     let hello: Arc<[u8]> = hello.into();
-    reprobe::spawn(&place.health, SIDECAR_HEDGE_DELAY, move || {
+    reprobe::spawn(&backend.health, SIDECAR_HEDGE_DELAY, move || {
         let hello = Arc::clone(&hello);
         async move {
             let Ok(far) = send_hello(to, mark, &hello).await else { return false };
             let answer = timeout(SIDECAR_TIMEOUT, first_answer(&far)).await;
-            matches!(answer, Ok(Ok((said, n))) if Answer::of(&said[..n]) == Answer::Handshake)
+            matches!(answer, Ok(Ok((bytes, n))) if SidecarResponse::of(&bytes[..n]) == SidecarResponse::Handshake)
         }
     });
 }
 
-async fn send_hello(to: SocketAddr, mark: Option<u32>, hello: &[u8]) -> Result<TcpStream, AttemptError> {
-    let mut far = tls::client::connect_to_proxy(to, mark).await.map_err(AttemptError::Connect)?;
-    far.write_all(hello).await.map_err(AttemptError::Broken)?;
+async fn send_hello(
+    to: SocketAddr,
+    mark: Option<u32>,
+    hello: &[u8],
+) -> Result<TcpStream, BackendAttemptError> {
+    let mut far = tls::client::connect_to_proxy(to, mark).await.map_err(BackendAttemptError::Connect)?;
+    far.write_all(hello).await.map_err(BackendAttemptError::Broken)?;
     Ok(far)
 }
 
 /// Reads the first bytes of the response to a ClientHello.
-async fn first_answer(far: &TcpStream) -> io::Result<(Lent, usize)> {
+async fn first_answer(far: &TcpStream) -> io::Result<(PooledBuffer, usize)> {
     loop {
         far.readable().await?;
-        let mut buffer = Lent::take();
+        let mut buffer = PooledBuffer::take();
         match far.try_read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Ok(0) => {
@@ -295,48 +331,55 @@ async fn first_answer(far: &TcpStream) -> io::Result<(Lent, usize)> {
 
 /// What an inbound proxy's first bytes mean for its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answer {
+enum SidecarResponse {
     /// The handshake continues: the application answered, or the caller must authenticate first.
     Handshake,
     /// The application does not answer, or the proxy's certificate has expired. This is an endpoint failure, and another
     /// endpoint may be tried.
-    Unable,
+    Unavailable,
     /// Any other response. It is passed to the caller and not counted against the endpoint, since any caller can provoke it.
     Other,
 }
 
-impl Answer {
+impl SidecarResponse {
     /// Classifies the first response bytes. A TLS alert is one 7-byte write on a new connection, so it arrives whole.
-    fn of(said: &[u8]) -> Self {
-        match said {
-            [22, ..] => Answer::Handshake,
-            _ if said == Alert::InternalError.record() => Answer::Unable,
-            _ => Answer::Other,
+    fn of(bytes: &[u8]) -> Self {
+        match bytes {
+            [22, ..] => SidecarResponse::Handshake,
+            _ if bytes == TlsAlert::InternalError.record() => SidecarResponse::Unavailable,
+            _ => SidecarResponse::Other,
         }
     }
 }
 
 /// Answers a peer's probe by completing the handshake.
-async fn probed(context: &Context, pass: &Pass, arrived: Arrived, snapshot: &Snapshot) {
-    let Arrived { stream, hello, from } = arrived;
-    let connection = context.connections.begin(Direction::Probe, None, from);
-    connection.note(|facts| facts.sni.clone_from(&hello.asks.server_name));
+async fn answer_probe(
+    context: &ProxyContext,
+    permit: &ConnectionPermit,
+    incoming: IncomingTls,
+    snapshot: &ConfigSnapshot,
+) {
+    let IncomingTls { stream, hello, from } = incoming;
+    let connection = context.connections.begin(TrafficDirection::Probe, None, from);
+    connection.update(|info| info.sni.clone_from(&hello.parsed.server_name));
     let Some(tls) = snapshot.probe_tls.clone() else {
-        connection.end(Verdict::Refused, "the proxy has not received its configuration yet");
-        return refuse(stream, Alert::InternalError).await;
+        connection.end(ConnectionResult::Refused, "the proxy has not received its configuration yet");
+        return refuse(stream, TlsAlert::InternalError).await;
     };
     let handshake = tokio::select! {
         handshake = tls::server::finish(stream, hello.bytes, tls) => handshake,
-        error = inbound::evicted(context, pass) => Err(error),
+        error = inbound::evicted(context, permit) => Err(error),
     };
     match handshake {
         Ok(mut stream) => {
             inbound::identify(context, &stream, &connection);
             // The probe is complete; the result of the shutdown does not matter.
-            let _ = timeout(PROBE_CLOSE, stream.shutdown()).await;
-            connection.end(Verdict::Closed, "");
+            let _ = timeout(PROBE_CLOSE_TIMEOUT, stream.shutdown()).await;
+            connection.end(ConnectionResult::Closed, "");
         }
-        Err(error) => connection.end(Verdict::Refused, format!("handshake: {}", tls::why(&error))),
+        Err(error) => {
+            connection.end(ConnectionResult::Refused, format!("handshake: {}", tls::error_text(&error)))
+        }
     }
 }
 
@@ -345,25 +388,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_word_of_a_proxy_that_cannot_serve_holds_against_an_endpoint() {
+    fn only_internal_error_alert_counts_against_endpoint() {
         let alerts = [
-            Alert::DecodeError,
-            Alert::ProtocolVersion,
-            Alert::UnrecognizedName,
-            Alert::NoApplicationProtocol,
+            TlsAlert::DecodeError,
+            TlsAlert::ProtocolVersion,
+            TlsAlert::UnrecognizedName,
+            TlsAlert::NoApplicationProtocol,
         ];
         for alert in alerts {
-            assert_eq!(Answer::of(&alert.record()), Answer::Other, "{alert}");
+            assert_eq!(SidecarResponse::of(&alert.record()), SidecarResponse::Other, "{alert}");
         }
-        assert_eq!(Answer::of(&Alert::InternalError.record()), Answer::Unable);
-        let with_more = [&Alert::InternalError.record()[..], &[21]].concat();
-        for (said, expected) in [
-            (&[][..], Answer::Other),
-            (b"HTTP/1.1 400", Answer::Other),
-            (&with_more, Answer::Other),
-            (&[22, 3, 3, 0, 122, 2], Answer::Handshake),
+        assert_eq!(SidecarResponse::of(&TlsAlert::InternalError.record()), SidecarResponse::Unavailable);
+        let with_more = [&TlsAlert::InternalError.record()[..], &[21]].concat();
+        for (bytes, expected) in [
+            (&[][..], SidecarResponse::Other),
+            (b"HTTP/1.1 400", SidecarResponse::Other),
+            (&with_more, SidecarResponse::Other),
+            (&[22, 3, 3, 0, 122, 2], SidecarResponse::Handshake),
         ] {
-            assert_eq!(Answer::of(said), expected, "{said:?}");
+            assert_eq!(SidecarResponse::of(bytes), expected, "{bytes:?}");
         }
     }
 }

@@ -2,29 +2,31 @@
 //! in `west` and its application.
 
 use super::*;
-use crate::config::builder::Builder;
-use crate::config::items::{Change, InboundItem, Item, Key, OutboundItem, PeerItem, TargetItem};
-use crate::config::snapshot::Current;
+use crate::config::builder::SnapshotBuilder;
+use crate::config::items::{
+    ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem,
+};
 use crate::config::snapshot::ImportPort;
-use crate::context::Context;
+use crate::config::snapshot::SharedConfig;
+use crate::context::ProxyContext;
 use crate::io::drain::Drain;
-use crate::io::splice::Pipes;
-use crate::listen::conn_limit::{Gate, Limits};
+use crate::io::splice::PipePool;
+use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
 use crate::outbound::listeners;
-use crate::telemetry::connections::Connections;
-use crate::telemetry::metrics::{Direction, Metrics};
-use crate::tls::server::Carries;
+use crate::telemetry::connections::ConnectionLog;
+use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
+use crate::tls::server::MultiplexMode;
 use crate::tls::tests::Ca;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::service::{
-    InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Tier, Traffic,
+    InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Tier, TrafficPolicy,
 };
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey};
 use sealane_core::time::Revision;
-use sealane_core::view::{Candidate, Import, Path};
-use sealane_trust::tls::Identity;
+use sealane_core::view::{Candidate, CandidateRoute, Import};
+use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::net::{IpAddr, Ipv4Addr};
@@ -46,25 +48,25 @@ pub(crate) const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 pub(crate) const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
 pub(crate) const OTHER_ENDPOINT: &str = "e-bbbbbbbbbbbbb";
 
-fn with_identity(identity: Identity, own: Vec<SocketAddr>, drain: Drain) -> Arc<Context> {
-    let metrics = Arc::new(Metrics::new());
-    Arc::new(Context {
-        current: Current::new(),
+fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: Drain) -> Arc<ProxyContext> {
+    let metrics = Arc::new(ProxyMetrics::new());
+    Arc::new(ProxyContext {
+        current: SharedConfig::new(),
         identity,
-        connections: Connections::new(Arc::clone(&metrics)),
+        connections: ConnectionLog::new(Arc::clone(&metrics)),
         metrics,
         drain,
-        pipes: Pipes::new(16),
+        pipes: PipePool::new(16),
         mark: None,
-        own,
-        held: Arc::default(),
-        expected: Arc::default(),
+        own_addresses,
+        memory_budget: Arc::default(),
+        pending_migrations: Arc::default(),
         max_outbound: 1000,
     })
 }
 
 /// A proxy context with its own identity.
-pub(crate) fn context(own: Vec<SocketAddr>) -> Arc<Context> {
+pub(crate) fn context(own: Vec<SocketAddr>) -> Arc<ProxyContext> {
     with_identity(crate::tls::tests::identity("east.test", "ns/shop/sa/web"), own, Drain::default())
 }
 
@@ -88,19 +90,19 @@ pub(crate) async fn listener() -> (TcpListener, SocketAddr) {
 }
 
 /// An address without a listener.
-pub(crate) async fn nobody() -> SocketAddr {
+pub(crate) async fn closed_address() -> SocketAddr {
     listener().await.1
 }
 
 /// A cluster with its CA.
-pub(crate) struct Cluster {
+pub(crate) struct TestCluster {
     pub(crate) name: &'static str,
     pub(crate) ca: Ca,
 }
 
-impl Cluster {
+impl TestCluster {
     pub(crate) fn new(name: &'static str) -> Self {
-        Cluster { name, ca: Ca::new(&format!("{name}.test")) }
+        TestCluster { name, ca: Ca::new(&format!("{name}.test")) }
     }
 
     pub(crate) fn id(&self, path: &str) -> SpiffeId {
@@ -128,56 +130,56 @@ impl Cluster {
 }
 
 /// A proxy under test: its context and its configuration.
-pub(crate) struct Proxy {
-    pub(crate) context: Arc<Context>,
-    builder: Builder,
+pub(crate) struct TestProxy {
+    pub(crate) context: Arc<ProxyContext>,
+    builder: SnapshotBuilder,
     version: u64,
 }
 
-impl Proxy {
-    pub(crate) fn new(cluster: &Cluster, path: &str) -> Self {
-        Proxy::with(cluster.ca.identity(path), cluster, Vec::new())
+impl TestProxy {
+    pub(crate) fn new(cluster: &TestCluster, path: &str) -> Self {
+        TestProxy::with(cluster.ca.identity(path), cluster, Vec::new())
     }
 
-    pub(crate) fn with(identity: Identity, cluster: &Cluster, own: Vec<SocketAddr>) -> Self {
+    pub(crate) fn with(identity: TlsIdentity, cluster: &TestCluster, own: Vec<SocketAddr>) -> Self {
         let context = with_identity(identity.clone(), own, Drain::default());
-        let mut builder = Builder::new(identity);
-        builder.welcome(name(cluster.name));
-        Proxy { context, builder, version: 0 }
+        let mut builder = SnapshotBuilder::new(identity);
+        builder.set_cluster(name(cluster.name));
+        TestProxy { context, builder, version: 0 }
     }
 
     /// Adds items to its configuration.
-    pub(crate) fn tell(&mut self, items: Vec<Item>) {
+    pub(crate) fn apply(&mut self, items: Vec<ConfigItem>) {
         self.change(items, Vec::new());
     }
 
-    pub(crate) fn change(&mut self, items: Vec<Item>, deletes: Vec<Key>) {
+    pub(crate) fn change(&mut self, items: Vec<ConfigItem>, deletes: Vec<ConfigKey>) {
         self.version += 1;
-        let key = |item: &Item| match item {
-            Item::Outbound(o) => Key::Outbound(o.import.service.clone()),
-            Item::Inbound(i) => Key::Inbound(i.service.clone()),
-            Item::Peer(p) => Key::Peer(p.name.clone()),
+        let key = |item: &ConfigItem| match item {
+            ConfigItem::Outbound(o) => ConfigKey::Outbound(o.import.service.clone()),
+            ConfigItem::Inbound(i) => ConfigKey::Inbound(i.service.clone()),
+            ConfigItem::Peer(p) => ConfigKey::Peer(p.name.clone()),
         };
-        let change = Change {
+        let change = ConfigDelta {
             version: self.version,
             revision: Revision { generation: 1, index: self.version },
             upserts: items.into_iter().map(|item| (key(&item), item, Default::default())).collect(),
             deletes,
-            ..Change::default()
+            ..ConfigDelta::default()
         };
         self.context.current.store(self.builder.apply(change));
     }
 
     /// Sets the gateway drain time in seconds, as its agent would.
-    pub(crate) fn drains(&mut self, gateway_drain: Option<u32>) {
+    pub(crate) fn set_gateway_drain(&mut self, gateway_drain: Option<u32>) {
         self.version += 1;
         let revision = Revision { generation: 1, index: self.version };
-        let change = Change { version: self.version, revision, gateway_drain, ..Change::default() };
+        let change = ConfigDelta { version: self.version, revision, gateway_drain, ..ConfigDelta::default() };
         self.context.current.store(self.builder.apply(change));
     }
 
     /// Installs a certificate that expired five minutes ago.
-    pub(crate) fn expire(&self, cluster: &Cluster, path: &str) {
+    pub(crate) fn expire(&self, cluster: &TestCluster, path: &str) {
         let now = sealane_trust::clock::now();
         let validity = sealane_trust::issue::Validity {
             not_before: sealane_core::time::Millis(now.0 - 600_000),
@@ -190,14 +192,18 @@ impl Proxy {
     /// Starts this proxy's mTLS listener in the sidecar role.
     pub(crate) async fn sidecar(&self) -> SocketAddr {
         let (listener, address) = listener().await;
-        tokio::spawn(sidecar::serve(Arc::clone(&self.context), Gate::new(Limits::default()), listener));
+        tokio::spawn(sidecar::serve(
+            Arc::clone(&self.context),
+            ConnectionLimiter::new(ListenerLimits::default()),
+            listener,
+        ));
         address
     }
 
     /// Starts this proxy's listener in the gateway role.
-    pub(crate) async fn gateway(&self, limits: Limits) -> SocketAddr {
+    pub(crate) async fn gateway(&self, limits: ListenerLimits) -> SocketAddr {
         let (listener, address) = listener().await;
-        tokio::spawn(gateway::serve(Arc::clone(&self.context), Gate::new(limits), listener));
+        tokio::spawn(gateway::serve(Arc::clone(&self.context), ConnectionLimiter::new(limits), listener));
         address
     }
 
@@ -237,16 +243,23 @@ pub(crate) fn target(endpoint: &str, inbound: Option<SocketAddr>, app: SocketAdd
 }
 
 /// An inbound service with sessions disabled.
-pub(crate) fn inbound(targets: Vec<TargetItem>, importers: &[&str]) -> Item {
+pub(crate) fn inbound(targets: Vec<TargetItem>, importers: &[&str]) -> ConfigItem {
     let ports = BTreeMap::from([(80, targets)]);
-    let carries = Carries::Single;
-    Item::Inbound(InboundItem { service: service(), ports, importers: names(importers), carries })
+    let multiplex_mode = MultiplexMode::Dedicated;
+    ConfigItem::Inbound(InboundItem {
+        service: service(),
+        ports,
+        importers: names(importers),
+        multiplex_mode,
+    })
 }
 
 /// Enables sessions for an inbound service.
-pub(crate) fn with_sessions(item: Item) -> Item {
+pub(crate) fn with_sessions(item: ConfigItem) -> ConfigItem {
     match item {
-        Item::Inbound(item) => Item::Inbound(InboundItem { carries: Carries::Sessions, ..item }),
+        ConfigItem::Inbound(item) => {
+            ConfigItem::Inbound(InboundItem { multiplex_mode: MultiplexMode::Sessions, ..item })
+        }
         other => other,
     }
 }
@@ -266,7 +279,7 @@ pub(crate) fn by_gateway(
     gateway: SocketAddr,
     identities: &[SpiffeId],
 ) -> Candidate {
-    let path = Path::Gateway {
+    let path = CandidateRoute::Gateway {
         address: gateway_address(gateway),
         locality: Locality::default(),
         weights: BTreeMap::from([(port_name(), 1)]),
@@ -286,7 +299,7 @@ pub(crate) fn direct(
     at: SocketAddr,
     id: Option<SpiffeId>,
 ) -> Candidate {
-    let path = Path::Direct {
+    let path = CandidateRoute::Direct {
         id: EndpointId::parse(endpoint).unwrap(),
         address: at.ip(),
         ports: BTreeMap::from([(port_name(), 8080)]),
@@ -299,7 +312,7 @@ pub(crate) fn direct(
     Candidate { draining: false, cluster: name(cluster), tier, path }
 }
 
-pub(crate) fn outbound(candidates: Vec<Candidate>) -> Item {
+pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
     let port = Port { name: port_name(), protocol: Protocol::Tcp, port: 80, app_protocol: None };
     let import = Import {
         service: service(),
@@ -316,44 +329,50 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> Item {
         candidates,
         unreached: BTreeMap::new(),
     };
-    let doors = BTreeMap::new();
-    Item::Outbound(OutboundItem { import, addresses: Vec::new(), traffic: Traffic::Local, doors })
+    let gateway_ports = BTreeMap::new();
+    ConfigItem::Outbound(OutboundItem {
+        import,
+        addresses: Vec::new(),
+        traffic: TrafficPolicy::Local,
+        gateway_ports,
+    })
 }
 
 /// Two clusters and three configured proxies.
-pub(crate) struct Chain {
-    pub(crate) east: Cluster,
-    pub(crate) west: Cluster,
-    pub(crate) client: Proxy,
-    pub(crate) gateway: Proxy,
-    pub(crate) server: Proxy,
+pub(crate) struct ProxyChain {
+    pub(crate) east: TestCluster,
+    pub(crate) west: TestCluster,
+    pub(crate) client: TestProxy,
+    pub(crate) gateway: TestProxy,
+    pub(crate) server: TestProxy,
     /// The outbound listener address that an application in east connects to.
     pub(crate) entry: SocketAddr,
     pub(crate) gateway_address: SocketAddr,
 }
 
-impl Chain {
+impl ProxyChain {
     /// Builds a chain to the application at `app`.
-    pub(crate) async fn to(app: SocketAddr) -> Chain {
-        let (east, west) = (Cluster::new("east"), Cluster::new("west"));
-        let mut server = Proxy::new(&west, "ns/shop/sa/cart");
-        let both =
-            |own: &Cluster, other: &Cluster| vec![Item::Peer(own.peer(true)), Item::Peer(other.peer(false))];
-        server.tell(both(&west, &east));
-        server.tell(vec![inbound(vec![target(ENDPOINT, None, app)], &["east", "west"])]);
+    pub(crate) async fn to(app: SocketAddr) -> ProxyChain {
+        let (east, west) = (TestCluster::new("east"), TestCluster::new("west"));
+        let mut server = TestProxy::new(&west, "ns/shop/sa/cart");
+        let both = |own: &TestCluster, other: &TestCluster| {
+            vec![ConfigItem::Peer(own.peer(true)), ConfigItem::Peer(other.peer(false))]
+        };
+        server.apply(both(&west, &east));
+        server.apply(vec![inbound(vec![target(ENDPOINT, None, app)], &["east", "west"])]);
         let sidecar = server.sidecar().await;
 
-        let mut gateway = Proxy::new(&west, "sealane/gateway");
-        gateway.tell(both(&west, &east));
-        gateway.tell(vec![inbound(vec![target(ENDPOINT, Some(sidecar), app)], &["east", "west"])]);
-        let gateway_address = gateway.gateway(Limits::default()).await;
+        let mut gateway = TestProxy::new(&west, "sealane/gateway");
+        gateway.apply(both(&west, &east));
+        gateway.apply(vec![inbound(vec![target(ENDPOINT, Some(sidecar), app)], &["east", "west"])]);
+        let gateway_address = gateway.gateway(ListenerLimits::default()).await;
 
-        let mut client = Proxy::new(&east, "ns/shop/sa/web");
+        let mut client = TestProxy::new(&east, "ns/shop/sa/web");
         let accepted = [west.id("ns/shop/sa/cart")];
-        client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, gateway_address, &accepted)])]);
-        client.tell(both(&east, &west));
+        client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, gateway_address, &accepted)])]);
+        client.apply(both(&east, &west));
         let entry = client.outbound().await;
-        Chain { east, west, client, gateway, server, entry, gateway_address }
+        ProxyChain { east, west, client, gateway, server, entry, gateway_address }
     }
 }
 
@@ -377,7 +396,7 @@ pub(crate) async fn echo_at_end() -> SocketAddr {
 }
 
 /// Calls [`echo_at_end`] through its proxies.
-pub(crate) async fn there_and_back(entry: SocketAddr) {
+pub(crate) async fn assert_round_trip(entry: SocketAddr) {
     let mut stream = TcpStream::connect(entry).await.unwrap();
     stream.write_all(b"there").await.unwrap();
     stream.shutdown().await.unwrap();
@@ -387,13 +406,13 @@ pub(crate) async fn there_and_back(entry: SocketAddr) {
 }
 
 /// An application that sends a greeting and closes.
-pub(crate) async fn says(word: &'static str) -> SocketAddr {
+pub(crate) async fn greeting_app(greeting: &'static str) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             tokio::spawn(async move {
-                let _ = stream.write_all(word.as_bytes()).await;
+                let _ = stream.write_all(greeting.as_bytes()).await;
             });
         }
     });
@@ -401,7 +420,7 @@ pub(crate) async fn says(word: &'static str) -> SocketAddr {
 }
 
 /// Connects and reads to EOF. Returns the error kind on failure.
-pub(crate) async fn hear(entry: SocketAddr) -> Result<String, std::io::ErrorKind> {
+pub(crate) async fn read_response(entry: SocketAddr) -> Result<String, std::io::ErrorKind> {
     let mut stream = TcpStream::connect(entry).await.unwrap();
     let mut heard = String::new();
     let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut heard)).await;

@@ -2,44 +2,44 @@
 //!
 //! The peer applies a new size to open streams too. Those with more in flight send nothing until that is read.
 
-use super::memory_budget::{Heavy, Held};
-use super::{NARROW, WINDOW};
+use super::memory_budget::{HeavyPeers, MemoryBudget};
+use super::{REDUCED_WINDOW_SIZE, STREAM_WINDOW_SIZE};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// The retry delay while the peer has not acknowledged the last size.
-const AGAIN: Duration = Duration::from_millis(100);
+const SETTINGS_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Decides the stream window size of one session.
 #[derive(Debug)]
-pub(crate) struct Windows {
-    heavy: watch::Receiver<Heavy>,
+pub(crate) struct WindowSizer {
+    heavy: watch::Receiver<HeavyPeers>,
     peer: Arc<str>,
     /// The size last announced to the peer.
-    told: u32,
+    announced: u32,
     /// The earliest time to announce another size.
-    from: Instant,
+    not_before: Instant,
 }
 
-impl Windows {
+impl WindowSizer {
     /// Starts with the default size for a session with this peer.
-    pub(crate) fn of(held: &Held, peer: Arc<str>) -> Self {
-        Windows { heavy: held.heavy(), peer, told: WINDOW, from: Instant::now() }
+    pub(crate) fn of(budget: &MemoryBudget, peer: Arc<str>) -> Self {
+        WindowSizer { heavy: budget.heavy(), peer, announced: STREAM_WINDOW_SIZE, not_before: Instant::now() }
     }
 
     fn wanted(&mut self) -> u32 {
         let is_heavy = self.heavy.borrow_and_update().contains_key(&self.peer);
-        if is_heavy { NARROW } else { WINDOW }
+        if is_heavy { REDUCED_WINDOW_SIZE } else { STREAM_WINDOW_SIZE }
     }
 
     /// Waits until another size should be announced, and returns it.
-    pub(crate) async fn due(mut self) -> (Self, u32) {
-        sleep_until(self.from).await;
+    pub(crate) async fn next_change(mut self) -> (Self, u32) {
+        sleep_until(self.not_before).await;
         loop {
             let wanted = self.wanted();
-            if wanted != self.told {
+            if wanted != self.announced {
                 return (self, wanted);
             }
             if self.heavy.changed().await.is_err() {
@@ -50,10 +50,10 @@ impl Windows {
     }
 
     /// Records whether h2 accepted the size. It accepts none until the peer has acknowledged the last one.
-    pub(crate) fn tried(mut self, size: u32, result: Result<(), h2::Error>) -> Self {
+    pub(crate) fn record_result(mut self, size: u32, result: Result<(), h2::Error>) -> Self {
         match result {
-            Ok(()) => self.told = size,
-            Err(_) => self.from = Instant::now() + AGAIN,
+            Ok(()) => self.announced = size,
+            Err(_) => self.not_before = Instant::now() + SETTINGS_RETRY_DELAY,
         }
         self
     }
@@ -64,16 +64,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn windows_are_small_for_as_long_as_their_peer_holds_much() {
-        let held = Held::default();
-        let windows = Windows::of(&held, "a".into());
-        held.believe_heavy(&["a", "b"]);
-        let (windows, size) = windows.due().await;
-        assert_eq!(size, NARROW);
-        held.believe_heavy(&["b"]);
-        let (windows, size) = windows.tried(size, Ok(())).due().await;
-        assert_eq!(size, WINDOW);
-        let is_due = tokio::time::timeout(AGAIN, windows.tried(size, Ok(())).due()).await;
+    async fn windows_are_small_while_their_peer_is_heavy() {
+        let budget = MemoryBudget::default();
+        let windows = WindowSizer::of(&budget, "a".into());
+        budget.set_heavy_for_test(&["a", "b"]);
+        let (windows, size) = windows.next_change().await;
+        assert_eq!(size, REDUCED_WINDOW_SIZE);
+        budget.set_heavy_for_test(&["b"]);
+        let (windows, size) = windows.record_result(size, Ok(())).next_change().await;
+        assert_eq!(size, STREAM_WINDOW_SIZE);
+        let is_due =
+            tokio::time::timeout(SETTINGS_RETRY_DELAY, windows.record_result(size, Ok(())).next_change())
+                .await;
         assert!(is_due.is_err());
     }
 }

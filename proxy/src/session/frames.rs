@@ -7,34 +7,34 @@
 pub(crate) mod check;
 
 /// The length of the client connection preface (RFC 9113, 3.4).
-const PREFACE: usize = 24;
+const PREFACE_LEN: usize = 24;
 /// The size of the length field at the start of a frame.
-const LENGTH: u8 = 3;
+const LENGTH_FIELD_LEN: u8 = 3;
 /// The size of the frame header after the length field.
-const REST_OF_HEAD: usize = 6;
+const HEADER_REST_LEN: usize = 6;
 
 /// Tracks the position within the frames of a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Frames {
+pub(crate) struct FrameScanner {
     /// The bytes left before the next frame.
-    before: usize,
+    to_next_frame: usize,
     /// The partly read length field, and how many of its bytes were read.
     length: (usize, u8),
 }
 
-impl Frames {
+impl FrameScanner {
     /// A scanner for a caller's bytes, which start with the preface. The called side starts with a frame.
-    pub(crate) fn of_caller() -> Self {
-        Frames { before: PREFACE, ..Frames::default() }
+    pub(crate) fn for_client_bytes() -> Self {
+        FrameScanner { to_next_frame: PREFACE_LEN, ..FrameScanner::default() }
     }
 
     /// Advances over `bytes`, decrementing `allowed` for each frame, and stops before a frame that would exceed it. Returns
     /// the bytes consumed.
-    pub(super) fn pass(&mut self, bytes: &[u8], allowed: &mut usize) -> usize {
+    pub(super) fn advance(&mut self, bytes: &[u8], allowed: &mut usize) -> usize {
         let mut at = 0;
         loop {
-            let skipped = self.before.min(bytes.len() - at);
-            self.before -= skipped;
+            let skipped = self.to_next_frame.min(bytes.len() - at);
+            self.to_next_frame -= skipped;
             at += skipped;
             let Some(byte) = bytes.get(at) else { return at };
             let (length, known) = self.length;
@@ -44,8 +44,8 @@ impl Frames {
             }
             at += 1;
             self.length = (length << 8 | usize::from(*byte), known + 1);
-            if self.length.1 == LENGTH {
-                self.before = REST_OF_HEAD + std::mem::take(&mut self.length).0;
+            if self.length.1 == LENGTH_FIELD_LEN {
+                self.to_next_frame = HEADER_REST_LEN + std::mem::take(&mut self.length).0;
             }
         }
     }
@@ -57,16 +57,16 @@ mod tests {
     use proptest::prelude::*;
 
     fn frame(length: usize) -> Vec<u8> {
-        [&length.to_be_bytes()[5..], &vec![0xff; REST_OF_HEAD + length]].concat()
+        [&length.to_be_bytes()[5..], &vec![0xff; HEADER_REST_LEN + length]].concat()
     }
 
     #[test]
-    fn it_stops_before_the_frame_that_is_one_too_many() {
-        let bytes = [vec![b'P'; PREFACE], frame(0), frame(70_000), frame(1)].concat();
-        let (mut frames, mut allowed) = (Frames::of_caller(), 2);
-        let passed = frames.pass(&bytes, &mut allowed);
+    fn stops_before_first_frame_over_the_limit() {
+        let bytes = [vec![b'P'; PREFACE_LEN], frame(0), frame(70_000), frame(1)].concat();
+        let (mut frames, mut allowed) = (FrameScanner::for_client_bytes(), 2);
+        let passed = frames.advance(&bytes, &mut allowed);
         assert_eq!((&bytes[passed..], allowed), (&frame(1)[..], 0));
-        assert_eq!(frames.pass(&bytes[passed..], &mut allowed), 0);
+        assert_eq!(frames.advance(&bytes[passed..], &mut allowed), 0);
     }
 
     proptest! {

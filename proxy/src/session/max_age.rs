@@ -3,51 +3,52 @@
 //! A gateway does not decrypt, so it cannot send GOAWAY when it stops. It drains open connections for a while and then cuts
 //! them. The proxies of its cluster know that drain time, and send it in the response to a session's first stream.
 
-use super::LIFE;
+use super::MAX_SESSION_AGE;
 use http::{HeaderMap, Response};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The header with the drain time, in seconds, that every gateway of the called cluster guarantees.
-const DRAIN: &str = "sealane-drain";
+const DRAIN_HEADER: &str = "sealane-drain";
 /// The drain time if the header is missing: the default of released gateways.
-const UNSAID: u32 = 30;
+const DEFAULT_DRAIN_SECS: u32 = 30;
 /// The minimum time that the last stream of a session gets, in seconds.
-const LAST: u32 = 15;
+const MIN_LAST_STREAM_SECS: u32 = 15;
 
-fn life(drain: Option<u32>) -> u64 {
-    u64::from(drain.unwrap_or(UNSAID).saturating_sub(LAST)).min(LIFE.as_secs())
+fn max_age_secs(drain: Option<u32>) -> u64 {
+    u64::from(drain.unwrap_or(DEFAULT_DRAIN_SECS).saturating_sub(MIN_LAST_STREAM_SECS))
+        .min(MAX_SESSION_AGE.as_secs())
 }
 
 /// The response for a stream that an application accepted.
-pub(crate) fn taken(drain: Option<u32>) -> Response<()> {
+pub(crate) fn accepted_response(drain: Option<u32>) -> Response<()> {
     let mut answer = Response::new(());
     if let Some(drain) = drain {
-        answer.headers_mut().insert(DRAIN, drain.into());
+        answer.headers_mut().insert(DRAIN_HEADER, drain.into());
     }
     answer
 }
 
 /// The maximum age of sessions with one candidate behind a gateway, in seconds. With 0, none is pooled.
 #[derive(Debug)]
-pub(crate) struct Life(AtomicU64);
+pub(crate) struct GatewaySessionAge(AtomicU64);
 
-impl Default for Life {
+impl Default for GatewaySessionAge {
     fn default() -> Self {
-        Life(AtomicU64::new(life(None)))
+        GatewaySessionAge(AtomicU64::new(max_age_secs(None)))
     }
 }
 
-impl Life {
+impl GatewaySessionAge {
     /// The value from the most recent new session.
     pub(crate) fn get(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed))
     }
 
     /// Updates the value from the response to a session's first stream.
-    pub(super) fn hear(&self, headers: &HeaderMap) {
-        let drain = headers.get(DRAIN).and_then(|said| said.to_str().ok()?.parse::<u32>().ok());
-        self.0.store(life(drain), Ordering::Relaxed);
+    pub(super) fn update(&self, headers: &HeaderMap) {
+        let drain = headers.get(DRAIN_HEADER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        self.0.store(max_age_secs(drain), Ordering::Relaxed);
     }
 }
 
@@ -56,18 +57,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_lasts_as_long_as_its_last_stream_surely_has_time() {
-        let heard = Life::default();
+    fn max_age_leaves_last_stream_its_minimum_time() {
+        let heard = GatewaySessionAge::default();
         assert_eq!(heard.get().as_secs(), 15);
         for (drain, expected) in
             [(Some(300), 285), (Some(3_600), 600), (None, 15), (Some(20), 5), (Some(15), 0), (Some(0), 0)]
         {
-            heard.hear(taken(drain).headers());
+            heard.update(accepted_response(drain).headers());
             assert_eq!(heard.get().as_secs(), expected, "{drain:?}");
         }
         let mut strange = HeaderMap::new();
-        strange.insert(DRAIN, "-1".parse().unwrap());
-        heard.hear(&strange);
+        strange.insert(DRAIN_HEADER, "-1".parse().unwrap());
+        heard.update(&strange);
         assert_eq!(heard.get().as_secs(), 15);
     }
 }

@@ -5,9 +5,9 @@
 //! for all peers together. So all streams are checked periodically: heavy peers get smaller windows, and if that does not
 //! help, the largest streams are terminated.
 
-use crate::telemetry::connections::{Over, Revoked};
+use crate::telemetry::connections::{RevocationReason, RevocationSignal};
 use h2::FlowControl;
-use sealane_core::diagnostics::summary::Reason;
+use sealane_core::diagnostics::summary::CallFailureReason;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -17,194 +17,198 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 /// The limit for the bytes buffered by all streams.
-const IN_ALL: usize = 64 * 1024 * 1024;
+const MAX_TOTAL_BYTES: usize = 64 * 1024 * 1024;
 /// The limit for the bytes buffered by the streams of one peer.
-const OF_PEER: usize = IN_ALL / 2;
+const MAX_PEER_BYTES: usize = MAX_TOTAL_BYTES / 2;
 /// Above this total no stream is added: a dedicated connection buffers no unread data here. One peer alone cannot exceed it,
 /// so it cannot take sessions away from others.
-const MUCH: usize = IN_ALL / 2;
+const PRESSURE_BYTES: usize = MAX_TOTAL_BYTES / 2;
 /// The same threshold for outbound streams, which is independent of other peers.
-const MUCH_OF_OURS: usize = OF_PEER / 2;
+const OUTBOUND_PRESSURE_BYTES: usize = MAX_PEER_BYTES / 2;
 /// Above this, a peer's streams get small windows. Under memory pressure the threshold is a quarter of it.
-const HEAVY: usize = OF_PEER / 4;
+const HEAVY_PEER_BYTES: usize = MAX_PEER_BYTES / 4;
 /// How long a peer with small windows may exceed its limit, while its applications read the backlog.
-const RELIEF: Duration = Duration::from_secs(30);
+const HEAVY_PEER_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The interval between budget checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The check interval while a peer is heavy, or after a burst of new streams.
-const SOON: Duration = Duration::from_millis(100);
+const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// This many new streams trigger an immediate check.
-const CROWD: usize = 16;
+const NEW_STREAM_BURST: usize = 16;
 
 /// The limits on inbound sessions: per peer, per cluster, and in total.
-const SESSIONS_OF_PEER: usize = 1_000;
-const SESSIONS_OF_CLUSTER: usize = 3_000;
-const SESSIONS: usize = 4_000;
+const MAX_SESSIONS_PER_PEER: usize = 1_000;
+const MAX_SESSIONS_PER_CLUSTER: usize = 3_000;
+const MAX_INBOUND_SESSIONS: usize = 4_000;
 
 /// The limit for one peer's streams in shared sessions. Each further one needs its own connection, which a gateway's limiter
 /// counts against the peer's address. The limiter here sees only the gateway's address, so all callers behind it share that
 /// limit.
-const STREAMS_OF_PEER: usize = 2_500;
+const MAX_STREAMS_PER_PEER: usize = 2_500;
 
 /// The reason for a stream that was terminated to free memory.
-pub(crate) const TOO_MUCH: Over = Over {
+pub(crate) const MEMORY_EXCEEDED: RevocationReason = RevocationReason {
     why: "the proxy's memory budget is exhausted by data that applications are not reading",
-    reason: Reason::OwnLimit,
+    reason: CallFailureReason::OwnLimit,
 };
 
 /// The owner of a stream's buffered data, and the signal that terminates the stream.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder {
+pub(crate) struct BufferAccount {
     /// The budget that counts the stream.
-    pub(crate) held: Arc<Held>,
+    pub(crate) budget: Arc<MemoryBudget>,
     /// The peer's SPIFFE ID.
     pub(crate) peer: Arc<str>,
     /// Whether our side opened the stream.
-    pub(crate) is_ours: bool,
+    pub(crate) is_outbound: bool,
     /// Terminates the stream's connection.
-    pub(crate) end: Arc<Revoked>,
+    pub(crate) revocation: Arc<RevocationSignal>,
 }
 
-impl Holder {
+impl BufferAccount {
     /// Starts counting a stream's buffered bytes.
-    pub(crate) fn count(&self, flow: FlowControl) -> Counted {
-        let number = self.held.next.fetch_add(1, Ordering::Relaxed);
-        let Holder { peer, is_ours, end, .. } = self.clone();
-        let stream = Stream { peer, is_ours, flow, end };
-        let mut streams = self.held.streams();
+    pub(crate) fn track(&self, flow: FlowControl) -> TrackedStreamGuard {
+        let number = self.budget.next.fetch_add(1, Ordering::Relaxed);
+        let BufferAccount { peer, is_outbound, revocation, .. } = self.clone();
+        let stream = TrackedStream { peer, is_outbound, flow, revocation };
+        let mut streams = self.budget.streams();
         streams.insert(number, stream);
         // Scale with the number of streams, so that the amortized cost of a check stays small.
-        let crowd = CROWD.max(streams.len() / 8);
+        let burst = NEW_STREAM_BURST.max(streams.len() / 8);
         drop(streams);
-        if self.held.fresh.fetch_add(1, Ordering::Relaxed) + 1 >= crowd {
-            self.held.crowd.notify_one();
+        if self.budget.new_streams.fetch_add(1, Ordering::Relaxed) + 1 >= burst {
+            self.budget.burst.notify_one();
         }
-        Counted { held: Arc::clone(&self.held), number }
+        TrackedStreamGuard { budget: Arc::clone(&self.budget), number }
     }
 }
 
 /// Counts a stream until dropped. It also keeps the stream alive in h2, so it must be dropped first.
 #[derive(Debug)]
-pub(crate) struct Counted {
-    held: Arc<Held>,
+pub(crate) struct TrackedStreamGuard {
+    budget: Arc<MemoryBudget>,
     number: u64,
 }
 
-impl Drop for Counted {
+impl Drop for TrackedStreamGuard {
     fn drop(&mut self) {
-        let stream = self.held.streams().remove(&self.number);
+        let stream = self.budget.streams().remove(&self.number);
         drop(stream);
     }
 }
 
 #[derive(Debug)]
-struct Stream {
+struct TrackedStream {
     peer: Arc<str>,
-    is_ours: bool,
+    is_outbound: bool,
     flow: FlowControl,
-    end: Arc<Revoked>,
+    revocation: Arc<RevocationSignal>,
 }
 
 /// The peers that buffer much data, and since when.
-pub(super) type Heavy = BTreeMap<Arc<str>, Instant>;
+pub(super) type HeavyPeers = BTreeMap<Arc<str>, Instant>;
 
 /// Tracks the buffered bytes of all session streams, and the inbound sessions of each peer.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
-    streams: Mutex<BTreeMap<u64, Stream>>,
+pub(crate) struct MemoryBudget {
+    streams: Mutex<BTreeMap<u64, TrackedStream>>,
     next: AtomicU64,
-    is_much: AtomicBool,
-    is_much_of_ours: AtomicBool,
-    heavy: watch::Sender<Heavy>,
+    under_pressure: AtomicBool,
+    under_outbound_pressure: AtomicBool,
+    heavy: watch::Sender<HeavyPeers>,
     /// The number of streams opened since the last check.
-    fresh: AtomicUsize,
+    new_streams: AtomicUsize,
     /// Notified on a burst of new streams.
-    crowd: Notify,
+    burst: Notify,
     /// The peers with inbound sessions.
-    guests: Mutex<BTreeMap<Arc<str>, Share>>,
+    peers: Mutex<BTreeMap<Arc<str>, PeerUsage>>,
 }
 
 /// One peer's session count and stream permits.
 #[derive(Debug)]
-struct Share {
+struct PeerUsage {
     sessions: usize,
     streams: Arc<Semaphore>,
 }
 
 /// Counts one inbound session of a peer until dropped.
 #[derive(Debug)]
-pub(crate) struct Guest {
-    held: Arc<Held>,
+pub(crate) struct SessionPermit {
+    budget: Arc<MemoryBudget>,
     peer: Arc<str>,
     streams: Arc<Semaphore>,
 }
 
-impl Guest {
+impl SessionPermit {
     /// Takes a stream permit of this peer; `None` at its limit.
     pub(crate) fn stream(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.streams).try_acquire_owned().ok()
     }
 }
 
-impl Drop for Guest {
+impl Drop for SessionPermit {
     fn drop(&mut self) {
-        let mut guests = self.held.guests();
-        if let Some(share) = guests.get_mut(&self.peer) {
-            share.sessions -= 1;
-            if share.sessions == 0 {
-                guests.remove(&self.peer);
+        let mut peers = self.budget.peers();
+        if let Some(usage) = peers.get_mut(&self.peer) {
+            usage.sessions -= 1;
+            if usage.sessions == 0 {
+                peers.remove(&self.peer);
             }
         }
     }
 }
 
-impl Held {
-    fn guests(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Share>> {
+impl MemoryBudget {
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, PeerUsage>> {
         // Ignore lock poisoning: after a panic at most one count is wrong.
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Admits one more session of a peer; `None` if a session limit is reached.
-    pub(crate) fn enter(self: &Arc<Self>, peer: &Arc<str>) -> Option<Guest> {
-        let mut guests = self.guests();
+    pub(crate) fn admit_session(self: &Arc<Self>, peer: &Arc<str>) -> Option<SessionPermit> {
+        let mut peers = self.peers();
         let sessions = |is_meant: &dyn Fn(&str) -> bool| -> usize {
-            guests.iter().filter(|(guest, _)| is_meant(guest)).map(|(_, share)| share.sessions).sum()
+            peers.iter().filter(|(other, _)| is_meant(other)).map(|(_, usage)| usage.sessions).sum()
         };
-        if sessions(&|_| true) >= SESSIONS
-            || sessions(&|guest| cluster(guest) == cluster(peer)) >= SESSIONS_OF_CLUSTER
-            || guests.get(peer).is_some_and(|share| share.sessions >= SESSIONS_OF_PEER)
+        if sessions(&|_| true) >= MAX_INBOUND_SESSIONS
+            || sessions(&|other| trust_domain(other) == trust_domain(peer)) >= MAX_SESSIONS_PER_CLUSTER
+            || peers.get(peer).is_some_and(|usage| usage.sessions >= MAX_SESSIONS_PER_PEER)
         {
             return None;
         }
-        let nothing = || Share { sessions: 0, streams: Arc::new(Semaphore::new(STREAMS_OF_PEER)) };
-        let share = guests.entry(Arc::clone(peer)).or_insert_with(nothing);
-        share.sessions += 1;
-        Some(Guest { held: Arc::clone(self), peer: Arc::clone(peer), streams: Arc::clone(&share.streams) })
+        let nothing = || PeerUsage { sessions: 0, streams: Arc::new(Semaphore::new(MAX_STREAMS_PER_PEER)) };
+        let usage = peers.entry(Arc::clone(peer)).or_insert_with(nothing);
+        usage.sessions += 1;
+        Some(SessionPermit {
+            budget: Arc::clone(self),
+            peer: Arc::clone(peer),
+            streams: Arc::clone(&usage.streams),
+        })
     }
 
-    fn streams(&self) -> MutexGuard<'_, BTreeMap<u64, Stream>> {
+    fn streams(&self) -> MutexGuard<'_, BTreeMap<u64, TrackedStream>> {
         // Ignore poisoning: no update under this lock can be left half done.
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether so much is buffered that new callers should get dedicated connections.
-    pub(crate) fn is_much(&self) -> bool {
-        self.is_much.load(Ordering::Relaxed)
+    pub(crate) fn under_pressure(&self) -> bool {
+        self.under_pressure.load(Ordering::Relaxed)
     }
 
     /// Whether local applications leave so much unread that their new connections should be dedicated.
-    pub(crate) fn is_much_of_ours(&self) -> bool {
-        self.is_much_of_ours.load(Ordering::Relaxed)
+    pub(crate) fn under_outbound_pressure(&self) -> bool {
+        self.under_outbound_pressure.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the set of heavy peers.
-    pub(super) fn heavy(&self) -> watch::Receiver<Heavy> {
+    pub(super) fn heavy(&self) -> watch::Receiver<HeavyPeers> {
         self.heavy.subscribe()
     }
 
     /// For tests: marks exactly these peers as heavy.
     #[cfg(test)]
-    pub(crate) fn believe_heavy(&self, peers: &[&str]) {
+    pub(crate) fn set_heavy_for_test(&self, peers: &[&str]) {
         self.heavy.send_replace(peers.iter().map(|peer| (Arc::from(*peer), Instant::now())).collect());
     }
 
@@ -216,14 +220,14 @@ impl Held {
 
     /// For tests: simulates memory pressure.
     #[cfg(test)]
-    pub(crate) fn believe_much(&self) {
-        self.is_much.store(true, Ordering::Relaxed);
-        self.is_much_of_ours.store(true, Ordering::Relaxed);
+    pub(crate) fn set_pressure_for_test(&self) {
+        self.under_pressure.store(true, Ordering::Relaxed);
+        self.under_outbound_pressure.store(true, Ordering::Relaxed);
     }
 
     /// Checks all streams against the budget. Returns the delay until the next check.
-    fn look(&self, now: Instant) -> Duration {
-        let was_crowded = self.fresh.swap(0, Ordering::Relaxed) >= CROWD;
+    fn check(&self, now: Instant) -> Duration {
+        let had_burst = self.new_streams.swap(0, Ordering::Relaxed) >= NEW_STREAM_BURST;
         let (mut streams, mut ours) = (Vec::new(), 0);
         let is_any_heavy = !self.heavy.borrow().is_empty();
         for stream in self.streams().values_mut() {
@@ -233,92 +237,95 @@ impl Held {
                 let _ = stream.flow.release_capacity(0);
             }
             let bytes = stream.flow.used_capacity();
-            ours += if stream.is_ours { bytes } else { 0 };
-            streams.push((Arc::clone(&stream.peer), bytes, Arc::clone(&stream.end)));
+            ours += if stream.is_outbound { bytes } else { 0 };
+            streams.push((Arc::clone(&stream.peer), bytes, Arc::clone(&stream.revocation)));
         }
-        let holding: Vec<(&str, usize)> = streams.iter().map(|(peer, bytes, _)| (&**peer, *bytes)).collect();
+        let buffered: Vec<(&str, usize)> = streams.iter().map(|(peer, bytes, _)| (&**peer, *bytes)).collect();
         // Count a peer only up to its limit, so that its grace period does not affect others.
-        let counted: usize = of_peers(&holding).values().map(|bytes| bytes.min(&OF_PEER)).sum();
-        self.is_much.store(counted > MUCH, Ordering::Relaxed);
-        self.is_much_of_ours.store(ours > MUCH_OF_OURS, Ordering::Relaxed);
-        let heavy = heavy(&holding, &self.heavy.borrow(), now);
-        let is_relieved = |peer: &str| heavy.get(peer).is_some_and(|since| now - *since >= RELIEF);
-        for at in excess(&holding, is_relieved) {
-            streams[at].2.tell(TOO_MUCH);
+        let counted: usize = bytes_by_peer(&buffered).values().map(|bytes| bytes.min(&MAX_PEER_BYTES)).sum();
+        self.under_pressure.store(counted > PRESSURE_BYTES, Ordering::Relaxed);
+        self.under_outbound_pressure.store(ours > OUTBOUND_PRESSURE_BYTES, Ordering::Relaxed);
+        let heavy = heavy(&buffered, &self.heavy.borrow(), now);
+        let is_grace_over =
+            |peer: &str| heavy.get(peer).is_some_and(|since| now - *since >= HEAVY_PEER_GRACE_PERIOD);
+        for at in streams_to_evict(&buffered, is_grace_over) {
+            streams[at].2.revoke(MEMORY_EXCEEDED);
         }
-        let pause = if was_crowded || !heavy.is_empty() { SOON } else { LOOK };
+        let delay = if had_burst || !heavy.is_empty() { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
         self.heavy.send_if_modified(|known| {
-            let is_news = !known.keys().eq(heavy.keys());
+            let changed = !known.keys().eq(heavy.keys());
             *known = heavy;
-            is_news
+            changed
         });
-        pause
+        delay
     }
 }
 
 /// Enforces the budget, forever.
-pub(crate) async fn follow(held: Arc<Held>) {
-    let mut pause = LOOK;
+pub(crate) async fn enforce_budget(budget: Arc<MemoryBudget>) {
+    let mut delay = CHECK_INTERVAL;
     loop {
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = held.crowd.notified() => {}
+            () = tokio::time::sleep(delay) => {}
+            () = budget.burst.notified() => {}
         }
-        pause = held.look(Instant::now());
+        delay = budget.check(Instant::now());
     }
 }
 
 /// The trust domain of a peer's SPIFFE ID. A cluster can create any number of identities, but only in its own domain.
-fn cluster(peer: &str) -> &str {
+fn trust_domain(peer: &str) -> &str {
     let id = peer.strip_prefix("spiffe://").unwrap_or(peer);
     id.split_once('/').map_or(id, |(domain, _)| domain)
 }
 
 /// The buffered bytes of each peer.
-fn of_peers<'a>(holding: &[(&'a str, usize)]) -> BTreeMap<&'a str, usize> {
+fn bytes_by_peer<'a>(buffered: &[(&'a str, usize)]) -> BTreeMap<&'a str, usize> {
     let mut by: BTreeMap<&str, usize> = BTreeMap::new();
-    for (peer, bytes) in holding {
+    for (peer, bytes) in buffered {
         *by.entry(*peer).or_default() += bytes;
     }
     by
 }
 
 /// The peers that are heavy now. A peer stays heavy until it falls to half the threshold, so that windows do not flap.
-fn heavy(holding: &[(&str, usize)], known: &Heavy, now: Instant) -> Heavy {
-    let all: usize = holding.iter().map(|(_, bytes)| bytes).sum();
-    let much = if all > MUCH { HEAVY / 4 } else { HEAVY };
-    let of_peers = of_peers(holding).into_iter();
+fn heavy(buffered: &[(&str, usize)], known: &HeavyPeers, now: Instant) -> HeavyPeers {
+    let all: usize = buffered.iter().map(|(_, bytes)| bytes).sum();
+    let threshold = if all > PRESSURE_BYTES { HEAVY_PEER_BYTES / 4 } else { HEAVY_PEER_BYTES };
+    let of_peers = bytes_by_peer(buffered).into_iter();
     let heavy = of_peers.filter_map(|(peer, bytes)| match known.get_key_value(peer) {
-        Some((peer, since)) => (bytes > much / 2).then(|| (Arc::clone(peer), *since)),
-        None => (bytes > much).then(|| (Arc::from(peer), now)),
+        Some((peer, since)) => (bytes > threshold / 2).then(|| (Arc::clone(peer), *since)),
+        None => (bytes > threshold).then(|| (Arc::from(peer), now)),
     });
     heavy.collect()
 }
 
 /// Selects streams to terminate until the budget holds: the largest stream of the heaviest peer in the heaviest cluster
 /// first. The per-peer limit applies only after that peer's grace period.
-fn excess(holding: &[(&str, usize)], is_relieved: impl Fn(&str) -> bool) -> Vec<usize> {
-    let mut all: usize = holding.iter().map(|(_, bytes)| bytes).sum();
-    if all <= OF_PEER {
+fn streams_to_evict(buffered: &[(&str, usize)], is_grace_over: impl Fn(&str) -> bool) -> Vec<usize> {
+    let mut all: usize = buffered.iter().map(|(_, bytes)| bytes).sum();
+    if all <= MAX_PEER_BYTES {
         return Vec::new();
     }
-    let mut by = of_peers(holding);
-    let mut clusters = of_peers(&by.iter().map(|(peer, sum)| (cluster(peer), *sum)).collect::<Vec<_>>());
-    let mut left: Vec<usize> = (0..holding.len()).collect();
-    left.sort_by_key(|at| Reverse(holding[*at].1));
+    let mut by = bytes_by_peer(buffered);
+    let mut clusters =
+        bytes_by_peer(&by.iter().map(|(peer, sum)| (trust_domain(peer), *sum)).collect::<Vec<_>>());
+    let mut left: Vec<usize> = (0..buffered.len()).collect();
+    left.sort_by_key(|at| Reverse(buffered[*at].1));
     let mut over = Vec::new();
     loop {
-        let is_over = |peer: &str, sum: usize| all > IN_ALL || sum > OF_PEER && is_relieved(peer);
-        let most = by
+        let is_over =
+            |peer: &str, sum: usize| all > MAX_TOTAL_BYTES || sum > MAX_PEER_BYTES && is_grace_over(peer);
+        let heaviest = by
             .iter_mut()
             .filter(|(peer, sum)| is_over(peer, **sum))
-            .max_by_key(|(peer, sum)| (clusters.get(cluster(peer)).copied(), **sum));
-        let Some((peer, sum)) = most else { break };
-        let Some(largest) = left.iter().position(|at| holding[*at].0 == *peer) else { break };
+            .max_by_key(|(peer, sum)| (clusters.get(trust_domain(peer)).copied(), **sum));
+        let Some((peer, sum)) = heaviest else { break };
+        let Some(largest) = left.iter().position(|at| buffered[*at].0 == *peer) else { break };
         let at = left.remove(largest);
-        *sum -= holding[at].1;
-        all -= holding[at].1;
-        clusters.entry(cluster(peer)).and_modify(|sum| *sum -= holding[at].1);
+        *sum -= buffered[at].1;
+        all -= buffered[at].1;
+        clusters.entry(trust_domain(peer)).and_modify(|sum| *sum -= buffered[at].1);
         over.push(at);
     }
     over

@@ -10,305 +10,329 @@ pub(crate) mod pending;
 mod state;
 pub(crate) mod ticket;
 
-use super::pool::Reached;
+use super::pool::RemotePeer;
 use super::tunnel::Tunnel;
-use crate::io::tcp_stream::{Far, ServerStream, poll_read_filled};
-use crate::telemetry::session_metrics::Open;
+use crate::io::tcp_stream::{PeerStream, ServerStream, poll_read_filled};
+use crate::telemetry::session_metrics::GaugeGuard;
 use http::Response;
-use pending::{Expected, Token};
+use pending::{MigrationRegistry, MigrationTokenGuard};
 use sealane_core::name::EndpointId;
-use state::Way;
+use state::DirectionPath;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use ticket::Ticket;
+use ticket::MigrationTicket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 
 /// The called proxy knows the token, and waits for the confirmation.
-pub(crate) const READY: u8 = b'+';
+pub(crate) const MIGRATION_READY: u8 = b'+';
 /// The called proxy does not know the token.
-pub(crate) const UNKNOWN: u8 = b'-';
+pub(crate) const MIGRATION_UNKNOWN: u8 = b'-';
 /// The caller's confirmation. The stream's data follows.
-pub(crate) const GO: u8 = b'!';
+pub(crate) const MIGRATION_GO: u8 = b'!';
 
 /// The trailer that ends a direction of a stream that migrates.
-pub(super) const CONTINUED: &str = "sealane-continued";
+pub(super) const CONTINUED_TRAILER: &str = "sealane-continued";
 
 /// The dedicated connection of a migrated stream.
 #[derive(Debug)]
-pub(crate) struct Own<S> {
+pub(crate) struct DedicatedConnection<S> {
     stream: Box<S>,
     /// Dropped with the connection, which signals its end.
     _until: Option<DropGuard>,
 }
 
-impl<S> Own<S> {
+impl<S> DedicatedConnection<S> {
     /// Wraps a connection that both ends have confirmed.
     pub(crate) fn new(stream: S, until: Option<DropGuard>) -> Self {
-        Own { stream: Box::new(stream), _until: until }
+        DedicatedConnection { stream: Box::new(stream), _until: until }
     }
 }
 
 /// The dedicated connection that a stream may still receive.
-pub(crate) struct Awaited<S> {
-    own: oneshot::Receiver<Own<S>>,
-    _token: Option<Token>,
+pub(crate) struct PendingMigration<S> {
+    dedicated: oneshot::Receiver<DedicatedConnection<S>>,
+    _token: Option<MigrationTokenGuard>,
 }
 
 /// A bulk transfer's request for a dedicated connection.
 #[derive(Debug)]
-pub(crate) struct Wish<S> {
+pub(crate) struct MigrationRequest<S> {
     /// Identifies the stream to the called proxy.
-    pub(crate) ticket: Ticket,
+    pub(crate) ticket: MigrationTicket,
     /// The peer of the stream's session.
-    pub(crate) reached: Reached,
+    pub(crate) reached: RemotePeer,
     /// Receives the confirmed connection. Dropping it leaves the stream in its session.
-    pub(crate) gives: oneshot::Sender<Own<S>>,
+    pub(crate) handover: oneshot::Sender<DedicatedConnection<S>>,
 }
 
 /// Whether a stream may still migrate.
-enum Next<S> {
+enum MigrationState<S> {
     /// The stream will not migrate.
-    Stays,
+    Disabled,
     /// The stream will request a dedicated connection if it becomes a bulk transfer.
-    Asks(oneshot::Sender<Box<Wish<S>>>),
+    MayRequest(oneshot::Sender<Box<MigrationRequest<S>>>),
     /// A dedicated connection may arrive.
-    Awaits(Awaited<S>),
+    Pending(PendingMigration<S>),
 }
 
 /// A client connection that is a session stream, or has migrated from one.
-pub(crate) struct Movable<S> {
+pub(crate) struct MigratableStream<S> {
     /// The session stream, until both directions have left it.
     stream: Option<Tunnel>,
     /// Counts the stream in the metrics while it is in the session.
-    open: Option<Open>,
-    own: Option<Own<S>>,
-    says: Way,
-    hears: Way,
-    next: Next<S>,
+    gauge: Option<GaugeGuard>,
+    dedicated: Option<DedicatedConnection<S>>,
+    write_path: DirectionPath,
+    read_path: DirectionPath,
+    migration: MigrationState<S>,
 }
 
 /// Adds a migration ticket to the response that accepts a stream, and returns the pending migration.
-pub(crate) fn offer(
+pub(crate) fn offer_migration(
     mut answer: Response<()>,
-    expected: &Arc<Expected>,
+    migrations: &Arc<MigrationRegistry>,
     caller: &Arc<str>,
     endpoint: &EndpointId,
-) -> (Response<()>, Option<Awaited<ServerStream>>) {
-    let awaited = expected.add(caller, endpoint).map(|(ticket, awaited)| {
+) -> (Response<()>, Option<PendingMigration<ServerStream>>) {
+    let pending = migrations.add(caller, endpoint).map(|(ticket, pending)| {
         ticket.write(answer.headers_mut());
-        awaited
+        pending
     });
-    (answer, awaited)
+    (answer, pending)
 }
 
-fn lost() -> io::Error {
+fn migration_broken() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the dedicated connection of a large transfer broke")
 }
 
-impl<S: Far> Movable<S> {
+impl<S: PeerStream> MigratableStream<S> {
     /// Creates a stream that does not migrate.
     pub(crate) fn new(stream: Tunnel) -> Self {
-        let (says, hears) = (Way::Stream, Way::Stream);
-        Movable { stream: Some(stream), open: None, own: None, says, hears, next: Next::Stays }
+        let (write_path, read_path) = (DirectionPath::Stream, DirectionPath::Stream);
+        MigratableStream {
+            stream: Some(stream),
+            gauge: None,
+            dedicated: None,
+            write_path,
+            read_path,
+            migration: MigrationState::Disabled,
+        }
     }
 
     /// Creates an inbound stream, which its caller may migrate.
-    pub(crate) fn called(stream: Tunnel, open: Open, awaited: Option<Awaited<S>>) -> Self {
-        let next = awaited.map_or(Next::Stays, Next::Awaits);
-        Movable { open: Some(open), next, ..Movable::new(stream) }
+    pub(crate) fn inbound(stream: Tunnel, open: GaugeGuard, pending: Option<PendingMigration<S>>) -> Self {
+        let migration = pending.map_or(MigrationState::Disabled, MigrationState::Pending);
+        MigratableStream { gauge: Some(open), migration, ..MigratableStream::new(stream) }
     }
 
     /// Lets the stream request a dedicated connection from now on.
-    pub(crate) fn asks(&mut self, open: Open) -> oneshot::Receiver<Box<Wish<S>>> {
-        let (asks, wish) = oneshot::channel();
-        (self.open, self.next) = (Some(open), Next::Asks(asks));
-        wish
+    pub(crate) fn enable_migration(
+        &mut self,
+        open: GaugeGuard,
+    ) -> oneshot::Receiver<Box<MigrationRequest<S>>> {
+        let (sender, receiver) = oneshot::channel();
+        (self.gauge, self.migration) = (Some(open), MigrationState::MayRequest(sender));
+        receiver
     }
 
     /// Waits until the peer has accepted the stream.
     ///
     /// # Errors
     /// Fails if the peer refuses the stream.
-    pub(crate) fn poll_taken(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| stream.poll_taken(cx))
+    pub(crate) fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| stream.poll_accepted(cx))
     }
 
     /// Called after I/O. A bulk transfer requests a dedicated connection, once.
-    fn moved(&mut self) {
-        if !matches!(self.next, Next::Asks(_)) {
+    fn request_if_bulk(&mut self) {
+        if !matches!(self.migration, MigrationState::MayRequest(_)) {
             return;
         }
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.is_bulk()) else { return };
-        let Next::Asks(asks) = std::mem::replace(&mut self.next, Next::Stays) else { return };
-        let Some((ticket, reached)) = stream.ticket() else { return stream.stays() };
-        let (gives, own) = oneshot::channel();
-        if asks.send(Box::new(Wish { ticket, reached, gives })).is_ok() {
-            self.next = Next::Awaits(Awaited { own, _token: None });
+        let MigrationState::MayRequest(sender) =
+            std::mem::replace(&mut self.migration, MigrationState::Disabled)
+        else {
+            return;
+        };
+        let Some((ticket, reached)) = stream.ticket() else { return stream.retire_session() };
+        let (handover, dedicated) = oneshot::channel();
+        if sender.send(Box::new(MigrationRequest { ticket, reached, handover })).is_ok() {
+            self.migration = MigrationState::Pending(PendingMigration { dedicated, _token: None });
         }
     }
 
     /// Switches to the dedicated connection, if it has arrived.
-    fn meet(&mut self, cx: &mut Context<'_>) {
-        let Next::Awaits(awaited) = &mut self.next else { return };
+    fn poll_migration(&mut self, cx: &mut Context<'_>) {
+        let MigrationState::Pending(pending) = &mut self.migration else { return };
         // Most streams never migrate, so skip the poll for them.
-        if self.hears != Way::Own && !self.stream.as_ref().is_some_and(Tunnel::is_bulk) {
+        if self.read_path != DirectionPath::Dedicated && !self.stream.as_ref().is_some_and(Tunnel::is_bulk) {
             return;
         }
-        let Poll::Ready(came) = Pin::new(&mut awaited.own).poll(cx) else { return };
-        self.next = Next::Stays;
-        let Ok(own) = came else { return self.stream.iter().for_each(Tunnel::stays) };
-        self.own = Some(own);
-        if self.says.moves()
+        let Poll::Ready(received) = Pin::new(&mut pending.dedicated).poll(cx) else { return };
+        self.migration = MigrationState::Disabled;
+        let Ok(dedicated) = received else { return self.stream.iter().for_each(Tunnel::retire_session) };
+        self.dedicated = Some(dedicated);
+        if self.write_path.migrate()
             && let Some(stream) = &mut self.stream
         {
-            stream.goes_on_elsewhere();
+            stream.send_migration_trailer();
         }
-        self.part();
+        self.release_stream();
     }
 
     /// Releases the session stream once neither direction uses it.
-    fn part(&mut self) {
-        if self.own.is_some() && self.says != Way::Stream && self.hears != Way::Stream {
-            (self.stream, self.open) = (None, None);
+    fn release_stream(&mut self) {
+        if self.dedicated.is_some()
+            && self.write_path != DirectionPath::Stream
+            && self.read_path != DirectionPath::Stream
+        {
+            (self.stream, self.gauge) = (None, None);
         }
     }
 
     /// The current target of writes.
-    fn listener(&mut self) -> io::Result<&mut dyn Far> {
-        let listener = match self.says {
-            Way::Stream => self.stream.as_mut().map(|stream| stream as &mut dyn Far),
-            Way::Own => self.own.as_mut().map(|own| &mut *own.stream as &mut dyn Far),
-            Way::Over => None,
+    fn writer(&mut self) -> io::Result<&mut dyn PeerStream> {
+        let writer = match self.write_path {
+            DirectionPath::Stream => self.stream.as_mut().map(|stream| stream as &mut dyn PeerStream),
+            DirectionPath::Dedicated => {
+                self.dedicated.as_mut().map(|dedicated| &mut *dedicated.stream as &mut dyn PeerStream)
+            }
+            DirectionPath::Closed => None,
         };
-        listener.ok_or_else(lost)
+        writer.ok_or_else(migration_broken)
     }
 
     /// Reads from the session stream, and records when it ends.
     fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(stream) = &mut self.stream else { return Poll::Ready(Err(lost())) };
+        let Some(stream) = &mut self.stream else { return Poll::Ready(Err(migration_broken())) };
         if ready!(Pin::new(&mut *stream).poll_fill_buf(cx))?.is_empty() {
-            self.hears.ends(stream.is_continued());
-            self.meet(cx);
-            self.part();
+            self.read_path.end(stream.is_continued());
+            self.poll_migration(cx);
+            self.release_stream();
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: Far> Far for Movable<S> {
+impl<S: PeerStream> PeerStream for MigratableStream<S> {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         // The session does its own dead peer detection.
-        self.own.as_ref().and_then(|own| own.stream.descriptor())
+        self.dedicated.as_ref().and_then(|dedicated| dedicated.stream.descriptor())
     }
 
-    fn is_taken(&self) -> bool {
-        self.stream.as_ref().is_none_or(Tunnel::is_taken)
+    fn is_accepted(&self) -> bool {
+        self.stream.as_ref().is_none_or(Tunnel::is_accepted)
     }
 
-    fn is_heard(&self) -> bool {
-        self.stream.as_ref().is_none_or(Tunnel::is_heard)
+    fn allows_early_data(&self) -> bool {
+        self.stream.as_ref().is_none_or(Tunnel::allows_early_data)
     }
 
-    fn wait(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
-        self.meet(cx);
+    fn poll_idle(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
+        self.poll_migration(cx);
         match &mut self.stream {
-            Some(stream) if self.hears != Way::Own => {
-                if is_blocked && self.own.is_some() {
-                    stream.rests();
+            Some(stream) if self.read_path != DirectionPath::Dedicated => {
+                if is_blocked && self.dedicated.is_some() {
+                    stream.clear_bulk();
                 }
-                stream.wait(is_blocked, cx)
+                stream.poll_idle(is_blocked, cx)
             }
             _ => Poll::Pending,
         }
     }
 
-    fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.stream {
             // A reset now would discard data queued in the stream. Keep reading until both directions have migrated.
-            Some(_) if self.own.is_some() => Poll::Pending,
-            Some(stream) => stream.poll_said(cx),
+            Some(_) if self.dedicated.is_some() => Poll::Pending,
+            Some(stream) => stream.poll_sent(cx),
             None => Poll::Ready(()),
         }
     }
 
     fn ping(&mut self) -> bool {
-        self.says == Way::Own && self.own.as_mut().is_some_and(|own| own.stream.ping())
+        self.write_path == DirectionPath::Dedicated
+            && self.dedicated.as_mut().is_some_and(|dedicated| dedicated.stream.ping())
     }
 
-    fn cut(&mut self) {
+    fn abort(&mut self) {
         if let Some(stream) = &mut self.stream {
-            stream.cut();
+            stream.abort();
         }
-        if let Some(own) = &mut self.own {
-            own.stream.cut();
+        if let Some(dedicated) = &mut self.dedicated {
+            dedicated.stream.abort();
         }
     }
 }
 
-impl<S: Far> AsyncRead for Movable<S> {
+impl<S: PeerStream> AsyncRead for MigratableStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         poll_read_filled(self, cx, into)
     }
 }
 
-impl<S: Far> AsyncBufRead for Movable<S> {
+impl<S: PeerStream> AsyncBufRead for MigratableStream<S> {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
         let this = self.get_mut();
-        this.meet(cx);
-        if this.hears == Way::Stream {
+        this.poll_migration(cx);
+        if this.read_path == DirectionPath::Stream {
             ready!(this.poll_stream(cx))?;
         }
-        match (this.hears, &mut this.stream, &mut this.own) {
+        match (this.read_path, &mut this.stream, &mut this.dedicated) {
             // The bytes that were just found are still buffered.
-            (Way::Stream, Some(stream), _) => Pin::new(stream).poll_fill_buf(cx),
-            (Way::Own, _, Some(own)) => Pin::new(&mut *own.stream).poll_fill_buf(cx),
+            (DirectionPath::Stream, Some(stream), _) => Pin::new(stream).poll_fill_buf(cx),
+            (DirectionPath::Dedicated, _, Some(dedicated)) => {
+                Pin::new(&mut *dedicated.stream).poll_fill_buf(cx)
+            }
             // The peer switched before the dedicated connection was handed over here.
-            (Way::Own, _, None) if matches!(this.next, Next::Awaits(_)) => Poll::Pending,
-            (Way::Over, ..) => Poll::Ready(Ok(&[])),
-            _ => Poll::Ready(Err(lost())),
+            (DirectionPath::Dedicated, _, None) if matches!(this.migration, MigrationState::Pending(_)) => {
+                Poll::Pending
+            }
+            (DirectionPath::Closed, ..) => Poll::Ready(Ok(&[])),
+            _ => Poll::Ready(Err(migration_broken())),
         }
     }
 
     fn consume(self: Pin<&mut Self>, n: usize) {
         let this = self.get_mut();
-        match (this.hears, &mut this.stream, &mut this.own) {
-            (Way::Stream, Some(stream), _) => Pin::new(stream).consume(n),
-            (Way::Own, _, Some(own)) => Pin::new(&mut *own.stream).consume(n),
+        match (this.read_path, &mut this.stream, &mut this.dedicated) {
+            (DirectionPath::Stream, Some(stream), _) => Pin::new(stream).consume(n),
+            (DirectionPath::Dedicated, _, Some(dedicated)) => Pin::new(&mut *dedicated.stream).consume(n),
             _ => {}
         }
-        this.moved();
+        this.request_if_bulk();
     }
 }
 
-impl<S: Far> AsyncWrite for Movable<S> {
+impl<S: PeerStream> AsyncWrite for MigratableStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        this.meet(cx);
-        let n = ready!(Pin::new(this.listener()?).poll_write(cx, bytes))?;
-        this.moved();
+        this.poll_migration(cx);
+        let n = ready!(Pin::new(this.writer()?).poll_write(cx, bytes))?;
+        this.request_if_bulk();
         Poll::Ready(Ok(n))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        this.meet(cx);
-        match this.says {
-            Way::Over => Poll::Ready(Ok(())),
-            Way::Stream | Way::Own => Pin::new(this.listener()?).poll_flush(cx),
+        this.poll_migration(cx);
+        match this.write_path {
+            DirectionPath::Closed => Poll::Ready(Ok(())),
+            DirectionPath::Stream | DirectionPath::Dedicated => Pin::new(this.writer()?).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.says != Way::Over {
-            ready!(Pin::new(this.listener()?).poll_shutdown(cx))?;
-            this.says.ends(false);
-            this.part();
+        if this.write_path != DirectionPath::Closed {
+            ready!(Pin::new(this.writer()?).poll_shutdown(cx))?;
+            this.write_path.end(false);
+            this.release_stream();
         }
         Poll::Ready(Ok(()))
     }

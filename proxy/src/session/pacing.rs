@@ -11,7 +11,7 @@ mod rounds;
 use crate::io::tcp_stream::PING_INTERVAL;
 use futures::FutureExt;
 use h2::{Ping, PingPong};
-use rounds::{FIRST, Rounds};
+use rounds::{INITIAL_SHARE_BYTES, LinkEstimate};
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,62 +24,62 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Timeout for the ping of a round.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for a keepalive ping. It matches TCP keepalive, which an unacknowledged ping suspends.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Paces the streams of one session.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct Pacer {
     /// Kept outside the lock, so that streams on a fast link take none.
     is_quick: AtomicBool,
     /// The link estimate, and when the link was last used; `None` until the first ping is answered.
-    known: Mutex<Option<(Rounds, Instant)>>,
+    estimate: Mutex<Option<(LinkEstimate, Instant)>>,
     /// Notified when a stream waits for a round.
-    wanted: Notify,
+    round_requested: Notify,
     /// Notified when a round ends.
-    ended: Arc<Notify>,
+    round_ended: Arc<Notify>,
 }
 
-impl Pace {
+impl Pacer {
     /// Measures the link, and runs the rounds that streams request. Returns when a ping times out; the session must then
     /// close.
-    pub(crate) async fn keep(&self, pings: Option<PingPong>) {
+    pub(crate) async fn run_rounds(&self, pings: Option<PingPong>) {
         self.run(pings, None).await;
     }
 
     /// Like `run_rounds`, with keepalive pings between rounds. Only the caller sends them: a gateway would end the session
     /// if a ping from behind it met a short outage of the link to the caller.
-    pub(crate) async fn keep_with_keepalive(&self, pings: Option<PingPong>) {
+    pub(crate) async fn run_with_keepalive(&self, pings: Option<PingPong>) {
         self.run(pings, Some(PING_INTERVAL)).await;
     }
 
     async fn run(&self, pings: Option<PingPong>, keepalive: Option<Duration>) {
         let Some(mut pings) = pings else { return };
         let is_overdue = async {
-            self.wanted.notified().await;
-            sleep(PATIENCE).await;
+            self.round_requested.notified().await;
+            sleep(PING_TIMEOUT).await;
         };
         let first = tokio::select! {
-            took = ping(&mut pings) => Rounds::new(took),
+            took = ping(&mut pings) => LinkEstimate::new(took),
             () = is_overdue => return give_up(),
         };
-        self.end(first);
+        self.end_round(first);
         if first.is_slow() {
             // Measure again: the peer may only have been busy with the handshake.
-            self.wanted.notify_one();
+            self.round_requested.notify_one();
         }
         loop {
-            if timeout(keepalive.unwrap_or(Duration::MAX), self.wanted.notified()).await.is_err() {
+            if timeout(keepalive.unwrap_or(Duration::MAX), self.round_requested.notified()).await.is_err() {
                 let Ok(_) = timeout(KEEPALIVE_TIMEOUT, ping(&mut pings)).await else { return give_up() };
                 continue;
             }
-            let Some(before) = self.used(Instant::now()) else { return };
+            let Some(before) = self.current_estimate(Instant::now()) else { return };
             // Yield first, or the HTTP/2 library would send the ping ahead of data that it has not written yet.
             yield_now().await;
-            let Ok(took) = timeout(PATIENCE, ping(&mut pings)).await else { return give_up() };
-            self.end(before.after(took));
+            let Ok(took) = timeout(PING_TIMEOUT, ping(&mut pings)).await else { return give_up() };
+            self.end_round(before.after_round(took));
         }
     }
 
@@ -88,24 +88,24 @@ impl Pace {
         self.is_quick.load(Ordering::Relaxed)
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<(Rounds, Instant)>> {
+    fn estimate(&self) -> MutexGuard<'_, Option<(LinkEstimate, Instant)>> {
         // Ignore poisoning: no update under this lock can be left half done.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.estimate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends a pacing round, including for streams that started waiting during it.
-    fn end(&self, rounds: Rounds) {
-        *self.known() = Some((rounds, Instant::now()));
+    fn end_round(&self, rounds: LinkEstimate) {
+        *self.estimate() = Some((rounds, Instant::now()));
         self.is_quick.store(!rounds.is_slow(), Ordering::Relaxed);
-        let _ = self.wanted.notified().now_or_never();
-        self.ended.notify_waiters();
+        let _ = self.round_requested.notified().now_or_never();
+        self.round_ended.notify_waiters();
     }
 
     /// The estimate for a stream that sends now. Marks the link as used.
-    fn used(&self, now: Instant) -> Option<Rounds> {
-        let mut known = self.known();
-        let (rounds, since) = known.as_mut()?;
-        (*rounds, *since) = (rounds.rested(now.saturating_duration_since(*since)), now);
+    fn current_estimate(&self, now: Instant) -> Option<LinkEstimate> {
+        let mut estimate = self.estimate();
+        let (rounds, since) = estimate.as_mut()?;
+        (*rounds, *since) = (rounds.after_idle(now.saturating_duration_since(*since)), now);
         Some(*rounds)
     }
 }
@@ -126,43 +126,46 @@ async fn ping(pings: &mut PingPong) -> Duration {
 
 /// The pacing state of one stream.
 #[derive(Debug)]
-pub(super) struct Spent {
+pub(super) struct StreamPacing {
     bytes: usize,
     since: Option<Instant>,
     /// The stream's limit per round. Each stream has its own slow start, since many may start at once.
-    most: usize,
-    waits: Option<Pin<Box<OwnedNotified>>>,
+    max_share: usize,
+    round_wait: Option<Pin<Box<OwnedNotified>>>,
 }
 
-impl Default for Spent {
+impl Default for StreamPacing {
     fn default() -> Self {
-        Spent { bytes: 0, since: None, most: FIRST, waits: None }
+        StreamPacing { bytes: 0, since: None, max_share: INITIAL_SHARE_BYTES, round_wait: None }
     }
 }
 
-impl Spent {
+impl StreamPacing {
     /// Waits until the stream may send, and returns how many bytes. The end of the session does not wake it.
-    pub(super) fn poll_room(&mut self, pace: &Pace, cx: &mut Context<'_>) -> Poll<usize> {
+    pub(super) fn poll_room(&mut self, pacer: &Pacer, cx: &mut Context<'_>) -> Poll<usize> {
         loop {
-            if let Some(round) = &mut self.waits {
+            if let Some(round) = &mut self.round_wait {
                 ready!(round.as_mut().poll(cx));
-                *self = Spent { most: self.most.max(self.bytes.saturating_mul(2)), ..Spent::default() };
+                *self = StreamPacing {
+                    max_share: self.max_share.max(self.bytes.saturating_mul(2)),
+                    ..StreamPacing::default()
+                };
             }
-            if pace.is_quick() {
+            if pacer.is_quick() {
                 return Poll::Ready(usize::MAX);
             }
             let now = Instant::now();
-            let rounds = pace.used(now);
-            let has_paused = |since: Instant| rounds.is_some_and(|rounds| now - since > rounds.trip);
+            let rounds = pacer.current_estimate(now);
+            let has_paused = |since: Instant| rounds.is_some_and(|rounds| now - since > rounds.rtt);
             if self.since.is_none_or(has_paused) {
                 (self.bytes, self.since) = (0, Some(now));
             }
-            let share = rounds.map_or(FIRST, Rounds::share).min(self.most);
+            let share = rounds.map_or(INITIAL_SHARE_BYTES, LinkEstimate::share).min(self.max_share);
             if self.bytes < share {
                 return Poll::Ready(share - self.bytes);
             }
-            self.waits = Some(Box::pin(Arc::clone(&pace.ended).notified_owned()));
-            pace.wanted.notify_one();
+            self.round_wait = Some(Box::pin(Arc::clone(&pacer.round_ended).notified_owned()));
+            pacer.round_requested.notify_one();
         }
     }
 

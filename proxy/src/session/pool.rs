@@ -3,30 +3,30 @@
 //! Invariant: a session carries the streams of one origin under one certificate. Removing a candidate drops its pool, and
 //! its sessions close with their last streams.
 
-use super::flow_control::Windows;
-use super::frames::Frames;
-use super::max_age::Life;
-use super::memory_budget::Holder;
-use super::selection::{Choice, Rules, Seen, choose, is_over, learn};
+use super::flow_control::WindowSizer;
+use super::frames::FrameScanner;
+use super::max_age::GatewaySessionAge;
+use super::memory_budget::BufferAccount;
+use super::selection::{PoolRules, SessionChoice, SessionLoad, choose, is_expired, update_latency};
 use super::slots::{self, SlotDecision, SlotSession, SlotState};
-use super::transport::{Carrier, Told};
+use super::transport::{SessionTransport, TransportState};
 use super::tunnel::Tunnel;
-use super::{IDLE, TUNNEL};
+use super::{SESSION_IDLE_TIMEOUT, TUNNEL_PROTOCOL};
 use crate::balance::address_health::AddressHealth;
 use crate::io::drain::Drain;
-use crate::io::poll_on_wake::on_call;
+use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::tcp_stream::ClientStream;
-use crate::telemetry::metrics::{Direction, Metrics};
+use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use crate::timeouts::{CANDIDATE_TIMEOUT, FALLBACK_TIMEOUT, MIN_STALL_TIMEOUT, STREAM_TIMEOUT};
 use crate::tls;
-use crate::tls::server::Carries;
+use crate::tls::server::MultiplexMode;
 use bytes::Bytes;
 use h2::client::{Connection, SendRequest};
 use h2::ext::Protocol;
 use http::{HeaderMap, Method, Request, Uri, Version};
 use rustls::sign::CertifiedKey;
 use sealane_core::identity::SpiffeId;
-use sealane_core::net::sni::Slot;
+use sealane_core::net::sni::EndpointSlot;
 use sealane_core::time::Millis;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::clock;
@@ -41,47 +41,47 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// The maximum number of pooled sessions per pool key. Streams beyond them get dedicated connections.
-pub(crate) const MOST: usize = if cfg!(test) { 6 } else { 64 };
+pub(crate) const MAX_SESSIONS_PER_CALLER: usize = if cfg!(test) { 6 } else { 64 };
 /// The maximum pool size over all keys. There are many keys only in a gateway that calls for pods.
-const OF_ALL: usize = 512;
+const MAX_POOLED_SESSIONS: usize = 512;
 /// After a gateway rejects a slot SNI, use the plain SNI for this long.
-const PLAIN_MS: u64 = 60_000;
+const PLAIN_SNI_PERIOD_MS: u64 = 60_000;
 
 /// How long a stream waits for a session that another stream is opening. Without the wait, concurrent streams would each
 /// make a handshake and share nothing. They still do if the peer is further away than this.
-const BESIDE: Duration = Duration::from_millis(20);
+const SESSION_WAIT_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The idle timeout of a session while the proxy drains. Its application may call again at once.
-const PARTING: Duration = Duration::from_millis(100);
+const DRAINING_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// On a fast link, a stream sends early data only if the session responded to another stream within this many response
 /// times. Early data held by a frozen peer cannot be retried. Waiting for the response instead costs at most a twentieth of
 /// the idle time.
-const EARLY_DATA_WINDOW: u32 = 20;
+const EARLY_DATA_RTTS: u32 = 20;
 /// The minimum early data window, well above the clock's resolution.
 const MIN_EARLY_DATA_WINDOW: Duration = Duration::from_millis(10);
 
 /// How long a slot is avoided after a slow handshake. Released gateways keep a frozen endpoint in its slot.
-const SLOT_AVOIDANCE_MS: u64 = 30_000;
+const SLOT_AVOIDANCE_PERIOD_MS: u64 = 30_000;
 /// The penalty added to an avoided slot's connection count, so that every other slot is preferred.
 const SLOT_AVOIDANCE_PENALTY: u32 = 1 << 24;
 
 /// Identifies the caller of a session. Only streams with the same key share it.
 #[derive(Clone)]
-pub(crate) struct Whose {
+pub(crate) struct PoolKey {
     /// The source pod in a gateway; `None` in a sidecar.
     pub(crate) origin: Option<IpAddr>,
     /// The client certificate. A new certificate needs a new session.
-    pub(crate) shown: Arc<CertifiedKey>,
+    pub(crate) certificate: Arc<CertifiedKey>,
 }
 
-impl PartialEq for Whose {
+impl PartialEq for PoolKey {
     fn eq(&self, other: &Self) -> bool {
-        self.origin == other.origin && Arc::ptr_eq(&self.shown, &other.shown)
+        self.origin == other.origin && Arc::ptr_eq(&self.certificate, &other.certificate)
     }
 }
 
-impl fmt::Debug for Whose {
+impl fmt::Debug for PoolKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Whose").field("origin", &self.origin).finish_non_exhaustive()
     }
@@ -89,38 +89,38 @@ impl fmt::Debug for Whose {
 
 /// The peer of a connection or session.
 #[derive(Debug, Clone)]
-pub(crate) struct Reached {
+pub(crate) struct RemotePeer {
     /// The dialled address.
     pub(crate) address: SocketAddr,
     /// The requested server name.
     pub(crate) name: String,
     /// The slot in the server name.
-    pub(crate) slot: Option<Slot>,
+    pub(crate) slot: Option<EndpointSlot>,
     /// The peer's verified identity.
     pub(crate) peer: Option<SpiffeId>,
 }
 
 /// The client side of a session.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct ClientSession {
     requests: SendRequest<Bytes>,
     /// The session's peer.
-    pub(crate) reached: Reached,
+    pub(crate) reached: RemotePeer,
     peer: Arc<str>,
     /// When the peer's certificate expires. After that a new handshake is needed.
-    holds_until: Millis,
-    told: Arc<Told>,
+    peer_cert_expiry: Millis,
+    transport: Arc<TransportState>,
     began: Instant,
     streams: AtomicU32,
     /// The number of streams that are bulk transfers.
     bulk: AtomicU32,
     /// The peer's limit of concurrent streams, as of its last response.
-    most: AtomicU32,
-    answers: AtomicU32,
-    is_proven: AtomicBool,
-    is_lost: AtomicBool,
+    max_streams: AtomicU32,
+    latency_us: AtomicU32,
+    is_confirmed: AtomicBool,
+    is_retired: AtomicBool,
     /// When the last stream ended, or the session began.
-    rests_since: AtomicU64,
+    idle_since: AtomicU64,
     /// The number of streams that wait for their response.
     unanswered: AtomicU32,
     /// The time when the session last responded to a stream.
@@ -131,7 +131,7 @@ pub(crate) struct Session {
 
 /// One pooled session in the config dump.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct Shown {
+pub(crate) struct PooledSessionDump {
     streams: u32,
     age_ms: u64,
     slot: Option<String>,
@@ -145,30 +145,30 @@ pub(crate) struct Shown {
 ///
 /// # Errors
 /// Fails if the HTTP/2 handshake fails.
-pub(crate) async fn begin(
+pub(crate) async fn handshake(
     stream: ClientStream,
-    reached: Reached,
+    reached: RemotePeer,
     began: Instant,
-) -> Result<(Arc<Session>, Connection<Carrier<ClientStream>, Bytes>), h2::Error> {
-    let told = Arc::<Told>::default();
-    let holds_until = tls::client::holds_until(&stream);
-    let carrier = Carrier::new(stream, Frames::default(), Arc::clone(&told));
+) -> Result<(Arc<ClientSession>, Connection<SessionTransport<ClientStream>, Bytes>), h2::Error> {
+    let state = Arc::<TransportState>::default();
+    let peer_cert_expiry = tls::client::peer_cert_expiry(&stream);
+    let carrier = SessionTransport::new(stream, FrameScanner::default(), Arc::clone(&state));
     let (requests, connection) = super::client().handshake(carrier).await?;
     let peer = reached.peer.as_ref().map(ToString::to_string).unwrap_or_default();
-    let session = Session {
+    let session = ClientSession {
         requests,
         reached,
         peer: peer.into(),
-        holds_until,
-        told,
+        peer_cert_expiry,
+        transport: state,
         began,
         streams: AtomicU32::new(0),
         bulk: AtomicU32::new(0),
-        most: AtomicU32::new(1),
-        answers: AtomicU32::new(0),
-        is_proven: AtomicBool::new(false),
-        is_lost: AtomicBool::new(false),
-        rests_since: AtomicU64::new(now_ms()),
+        max_streams: AtomicU32::new(1),
+        latency_us: AtomicU32::new(0),
+        is_confirmed: AtomicBool::new(false),
+        is_retired: AtomicBool::new(false),
+        idle_since: AtomicU64::new(now_ms()),
         unanswered: AtomicU32::new(0),
         answered_at: AtomicU64::new(0),
         waiting_since: AtomicU64::new(0),
@@ -176,19 +176,19 @@ pub(crate) async fn begin(
     Ok((Arc::new(session), connection))
 }
 
-impl Session {
+impl ClientSession {
     /// Reserves one more stream. The first stream holds `opening`, so that others do not open a session meanwhile.
-    pub(crate) fn seat(self: &Arc<Self>, opening: Option<Opening>) -> Seat {
+    pub(crate) fn reserve_stream(self: &Arc<Self>, opening: Option<OpeningGuard>) -> StreamPermit {
         self.streams.fetch_add(1, Ordering::Relaxed);
         if self.unanswered.load(Ordering::Relaxed) == 0 {
             self.waiting_since.store(now_ms(), Ordering::Relaxed);
         }
         self.unanswered.fetch_add(1, Ordering::Relaxed);
-        Seat { session: Arc::clone(self), opening, is_bulk: false, is_answered: false }
+        StreamPermit { session: Arc::clone(self), opening, is_bulk: false, is_answered: false }
     }
 
     fn answer_time(&self) -> Duration {
-        Duration::from_micros(self.answers.load(Ordering::Relaxed).into())
+        Duration::from_micros(self.latency_us.load(Ordering::Relaxed).into())
     }
 
     /// How long the session may leave new streams without a response before it counts as stalled.
@@ -204,8 +204,8 @@ impl Session {
 
     /// Whether a new stream may send the application's first bytes before the stream's response arrives.
     pub(crate) fn allows_early_data(&self) -> bool {
-        let window = (EARLY_DATA_WINDOW * self.answer_time()).max(MIN_EARLY_DATA_WINDOW);
-        !self.told.pace.is_quick() || elapsed_since(self.answered_at.load(Ordering::Relaxed)) <= window
+        let window = (EARLY_DATA_RTTS * self.answer_time()).max(MIN_EARLY_DATA_WINDOW);
+        !self.transport.pacer.is_quick() || elapsed_since(self.answered_at.load(Ordering::Relaxed)) <= window
     }
 
     /// The peer's SPIFFE ID.
@@ -213,23 +213,23 @@ impl Session {
         Arc::clone(&self.peer)
     }
 
-    fn seen(&self) -> Seen {
-        Seen {
+    fn load(&self) -> SessionLoad {
+        SessionLoad {
             streams: self.streams.load(Ordering::Relaxed),
-            most: self.most.load(Ordering::Relaxed),
+            max_streams: self.max_streams.load(Ordering::Relaxed),
             age: self.began.elapsed(),
-            answers: self.answers.load(Ordering::Relaxed),
-            is_proven: self.is_proven.load(Ordering::Relaxed),
+            latency_us: self.latency_us.load(Ordering::Relaxed),
+            is_confirmed: self.is_confirmed.load(Ordering::Relaxed),
             // On a slow link a bulk transfer is paced until it migrates, and a new session would cost a stream more round
             // trips.
-            has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.told.pace.is_quick(),
+            has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.transport.pacer.is_quick(),
             is_stalled: self.is_stalled(),
         }
     }
 
-    fn has_rested(&self, idle: Duration) -> bool {
-        let rests = now_ms().saturating_sub(self.rests_since.load(Ordering::Relaxed));
-        self.streams.load(Ordering::Relaxed) == 0 && Duration::from_millis(rests) >= idle
+    fn is_idle_for(&self, idle: Duration) -> bool {
+        let idle_ms = now_ms().saturating_sub(self.idle_since.load(Ordering::Relaxed));
+        self.streams.load(Ordering::Relaxed) == 0 && Duration::from_millis(idle_ms) >= idle
     }
 }
 
@@ -239,17 +239,17 @@ fn elapsed_since(ms: u64) -> Duration {
 
 /// Counts one stream in a session until dropped.
 #[derive(Debug)]
-pub(crate) struct Seat {
-    session: Arc<Session>,
+pub(crate) struct StreamPermit {
+    session: Arc<ClientSession>,
     /// Held by the first stream until it is accepted.
-    opening: Option<Opening>,
+    opening: Option<OpeningGuard>,
     is_bulk: bool,
     is_answered: bool,
 }
 
-impl Seat {
+impl StreamPermit {
     /// The session that the permit belongs to.
-    pub(crate) fn session(&self) -> &Arc<Session> {
+    pub(crate) fn session(&self) -> &Arc<ClientSession> {
         &self.session
     }
 
@@ -257,65 +257,65 @@ impl Seat {
     ///
     /// # Errors
     /// Fails if the session has closed or accepts no more streams.
-    pub(crate) fn open(self, holder: Holder) -> Result<Tunnel, h2::Error> {
-        let asked = self.session.requests.clone().send_request(tunnel(), false);
-        let asked = asked.inspect_err(|_| self.session.is_lost.store(true, Ordering::Relaxed))?;
-        let told = Arc::clone(&self.session.told);
-        Ok(Tunnel::asked(asked, self, told, holder))
+    pub(crate) fn open(self, account: BufferAccount) -> Result<Tunnel, h2::Error> {
+        let sent = self.session.requests.clone().send_request(tunnel_request(), false);
+        let sent = sent.inspect_err(|_| self.session.is_retired.store(true, Ordering::Relaxed))?;
+        let state = Arc::clone(&self.session.transport);
+        Ok(Tunnel::outbound(sent, self, state, account))
     }
 
     /// The timeout for the stream's response. The first stream of a session is not refused while its application is busy.
     pub(crate) fn answer_timeout(&self) -> Duration {
-        if self.session.is_proven.load(Ordering::Relaxed) { STREAM_TIMEOUT } else { CANDIDATE_TIMEOUT }
+        if self.session.is_confirmed.load(Ordering::Relaxed) { STREAM_TIMEOUT } else { CANDIDATE_TIMEOUT }
     }
 
     /// Records that the peer accepted the stream, with the response time and headers.
-    pub(crate) fn answered(&mut self, took: Duration, answer: &HeaderMap) {
+    pub(crate) fn record_response(&mut self, took: Duration, answer: &HeaderMap) {
         let (session, took) = (&self.session, u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
-        let believed = session.answers.load(Ordering::Relaxed);
-        session.answers.store(learn(believed, took), Ordering::Relaxed);
-        let most = u32::try_from(session.requests.current_max_send_streams()).unwrap_or(u32::MAX);
-        session.most.store(most, Ordering::Relaxed);
+        let estimate = session.latency_us.load(Ordering::Relaxed);
+        session.latency_us.store(update_latency(estimate, took), Ordering::Relaxed);
+        let max_streams = u32::try_from(session.requests.current_max_send_streams()).unwrap_or(u32::MAX);
+        session.max_streams.store(max_streams, Ordering::Relaxed);
         session.answered_at.store(now_ms(), Ordering::Relaxed);
-        session.is_proven.store(true, Ordering::Relaxed);
+        session.is_confirmed.store(true, Ordering::Relaxed);
         if !std::mem::replace(&mut self.is_answered, true) {
             session.unanswered.fetch_sub(1, Ordering::Relaxed);
         }
         if let Some(opening) = self.opening.take() {
-            opening.shelf.life.hear(answer);
+            opening.pool.max_age.update(answer);
         }
     }
 
     /// Marks the stream as a bulk transfer. On a fast link the session takes no new streams while it carries one.
-    pub(crate) fn becomes_bulk(&mut self) {
+    pub(crate) fn mark_bulk(&mut self) {
         if !std::mem::replace(&mut self.is_bulk, true) {
             self.session.bulk.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Clears the bulk mark while the stream has no data in flight to delay others.
-    pub(crate) fn rests(&mut self) {
+    pub(crate) fn clear_bulk(&mut self) {
         if std::mem::replace(&mut self.is_bulk, false) {
             self.session.bulk.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// Stops the session from taking new streams. Returns whether it ever carried one.
-    pub(crate) fn lose(&self) -> bool {
-        self.session.is_lost.store(true, Ordering::Relaxed);
-        self.session.is_proven.load(Ordering::Relaxed)
+    pub(crate) fn retire_session(&self) -> bool {
+        self.session.is_retired.store(true, Ordering::Relaxed);
+        self.session.is_confirmed.load(Ordering::Relaxed)
     }
 }
 
-impl Drop for Seat {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         if !self.is_answered {
             if self.session.is_stalled() {
-                self.lose();
+                self.retire_session();
             }
             self.session.unanswered.fetch_sub(1, Ordering::Relaxed);
         }
-        self.session.rests_since.store(now_ms(), Ordering::Relaxed);
+        self.session.idle_since.store(now_ms(), Ordering::Relaxed);
         self.session.streams.fetch_sub(1, Ordering::Relaxed);
         if self.is_bulk {
             self.session.bulk.fetch_sub(1, Ordering::Relaxed);
@@ -324,25 +324,25 @@ impl Drop for Seat {
 }
 
 /// The request for a tunnel to the application named by the session's SNI: an extended CONNECT (RFC 8441).
-fn tunnel() -> Request<()> {
+fn tunnel_request() -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::CONNECT;
     *request.uri_mut() = Uri::from_static("https://sealane/");
     *request.version_mut() = Version::HTTP_2;
-    request.extensions_mut().insert(Protocol::from_static(TUNNEL));
+    request.extensions_mut().insert(Protocol::from_static(TUNNEL_PROTOCOL));
     request
 }
 
 #[derive(Debug)]
-struct Kept {
-    whose: Whose,
-    session: Arc<Session>,
+struct PoolEntry {
+    key: PoolKey,
+    session: Arc<ClientSession>,
 }
 
 /// The pool of sessions with one candidate.
 #[derive(Debug, Default)]
-pub(crate) struct Shelf {
-    kept: Mutex<Vec<Kept>>,
+pub(crate) struct SessionPool {
+    entries: Mutex<Vec<PoolEntry>>,
     is_opening: AtomicBool,
     /// Notified when an attempt to open a session ends.
     opened: Notify,
@@ -351,7 +351,7 @@ pub(crate) struct Shelf {
     /// Until when the plain SNI is used instead of slots.
     plain_until: AtomicU64,
     /// How long sessions through a gateway accept new streams.
-    pub(crate) life: Life,
+    pub(crate) max_age: GatewaySessionAge,
     /// The use of each slot, by origin and slot number. Lock it after `entries`.
     slots: Mutex<SlotTable>,
     /// The health of the addresses, if the candidate is a DNS name.
@@ -372,14 +372,14 @@ struct SlotUsage {
 #[derive(Debug)]
 pub(crate) struct SlotLease {
     /// The leased slot.
-    pub(crate) slot: Slot,
+    pub(crate) slot: EndpointSlot,
     usage: Arc<SlotUsage>,
 }
 
 impl SlotLease {
     /// Marks the slot as slow after a slow handshake: new connections prefer all other slots for a while.
     pub(crate) fn avoid(&self) {
-        self.usage.avoided_until.store(now_ms() + SLOT_AVOIDANCE_MS, Ordering::Relaxed);
+        self.usage.avoided_until.store(now_ms() + SLOT_AVOIDANCE_PERIOD_MS, Ordering::Relaxed);
     }
 
     /// Stops avoiding the slot, after a handshake in it succeeded.
@@ -396,16 +396,16 @@ impl Drop for SlotLease {
 
 /// The result of a pool checkout for a new connection.
 #[derive(Debug)]
-pub(crate) struct Checkout {
+pub(crate) struct PoolCheckout {
     /// A permit in a pooled session, or the guard for opening a new one.
-    pub(crate) seat: Result<Seat, Opening>,
+    pub(crate) permit: Result<StreamPermit, OpeningGuard>,
     /// The lease on the connection's slot, if sessions have slots.
     pub(crate) lease: Option<SlotLease>,
 }
 
 /// Whether a connection may use the pool's sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reuse {
+enum ReusePolicy {
     /// Use a ready session, or wait for one that is being opened.
     OrWait,
     /// Use only a ready session.
@@ -416,25 +416,25 @@ enum Reuse {
 
 /// Marks that a session is being opened, so that other streams need not open one.
 #[derive(Debug)]
-pub(crate) struct Opening {
-    shelf: Arc<Shelf>,
+pub(crate) struct OpeningGuard {
+    pool: Arc<SessionPool>,
     slot: Option<Arc<SlotUsage>>,
 }
 
-impl Drop for Opening {
+impl Drop for OpeningGuard {
     fn drop(&mut self) {
         if let Some(slot) = &self.slot {
             slot.openings.fetch_sub(1, Ordering::Relaxed);
         }
-        self.shelf.is_opening.store(false, Ordering::Relaxed);
-        self.shelf.opened.notify_waiters();
+        self.pool.is_opening.store(false, Ordering::Relaxed);
+        self.pool.opened.notify_waiters();
     }
 }
 
-impl Shelf {
-    fn kept(&self) -> MutexGuard<'_, Vec<Kept>> {
+impl SessionPool {
+    fn entries(&self) -> MutexGuard<'_, Vec<PoolEntry>> {
         // Ignore poisoning: no update under this lock can be left half done.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn slot_table(&self) -> MutexGuard<'_, SlotTable> {
@@ -443,70 +443,86 @@ impl Shelf {
     }
 
     /// Gets a permit in a session that is ready or about to be, or else the guard for opening one.
-    pub(crate) async fn take(self: &Arc<Self>, whose: &Whose, rules: Rules) -> Checkout {
-        if let Some(taken) = self.look(whose, rules, Reuse::OrWait) {
-            return taken;
+    pub(crate) async fn checkout(self: &Arc<Self>, pool_key: &PoolKey, rules: PoolRules) -> PoolCheckout {
+        if let Some(checkout) = self.try_checkout(pool_key, rules, ReusePolicy::OrWait) {
+            return checkout;
         }
         let waiting = async {
             loop {
                 let opened = self.opened.notified();
-                match self.look(whose, rules, Reuse::OrWait) {
-                    Some(taken) => return taken,
+                match self.try_checkout(pool_key, rules, ReusePolicy::OrWait) {
+                    Some(checkout) => return checkout,
                     None => opened.await,
                 }
             }
         };
         // Boxed: most streams never wait.
-        let taken = Box::pin(timeout(BESIDE, waiting)).await.ok();
-        taken.or_else(|| self.look(whose, rules, Reuse::IfReady)).unwrap_or_else(|| self.open(None))
+        let checkout = Box::pin(timeout(SESSION_WAIT_TIMEOUT, waiting)).await.ok();
+        checkout
+            .or_else(|| self.try_checkout(pool_key, rules, ReusePolicy::IfReady))
+            .unwrap_or_else(|| self.open(None))
     }
 
     /// Bypasses the pooled sessions to open a new connection: in this slot, or else in the least loaded one.
-    pub(crate) fn take_new(self: &Arc<Self>, whose: &Whose, rules: Rules, slot: Option<Slot>) -> Checkout {
+    pub(crate) fn checkout_new(
+        self: &Arc<Self>,
+        pool_key: &PoolKey,
+        rules: PoolRules,
+        slot: Option<EndpointSlot>,
+    ) -> PoolCheckout {
         match slot.filter(|_| rules.endpoints.is_some()) {
-            Some(slot) => self.open(Some(lease(&mut self.slot_table(), whose, slot))),
-            None => self.look(whose, rules, Reuse::Never).unwrap_or_else(|| self.open(None)),
+            Some(slot) => self.open(Some(lease(&mut self.slot_table(), pool_key, slot))),
+            None => self.try_checkout(pool_key, rules, ReusePolicy::Never).unwrap_or_else(|| self.open(None)),
         }
     }
 
-    fn open(self: &Arc<Self>, lease: Option<SlotLease>) -> Checkout {
+    fn open(self: &Arc<Self>, lease: Option<SlotLease>) -> PoolCheckout {
         self.is_opening.store(true, Ordering::Relaxed);
         let slot = lease.as_ref().map(|lease| Arc::clone(&lease.usage));
         if let Some(slot) = &slot {
             slot.openings.fetch_add(1, Ordering::Relaxed);
         }
-        Checkout { seat: Err(Opening { shelf: Arc::clone(self), slot }), lease }
+        PoolCheckout { permit: Err(OpeningGuard { pool: Arc::clone(self), slot }), lease }
     }
 
     /// Checks out without waiting; `None` while another stream opens a session that this one could use.
-    fn look(self: &Arc<Self>, whose: &Whose, rules: Rules, reuse: Reuse) -> Option<Checkout> {
+    fn try_checkout(
+        self: &Arc<Self>,
+        pool_key: &PoolKey,
+        rules: PoolRules,
+        reuse: ReusePolicy,
+    ) -> Option<PoolCheckout> {
         let now = clock::now();
-        let mut kept = self.kept();
-        kept.retain(|kept| {
-            !kept.session.is_lost.load(Ordering::Relaxed)
-                && !is_over(kept.session.began.elapsed(), rules.life)
-                && now <= kept.session.holds_until
+        let mut entries = self.entries();
+        entries.retain(|entries| {
+            !entries.session.is_retired.load(Ordering::Relaxed)
+                && !is_expired(entries.session.began.elapsed(), rules.max_age)
+                && now <= entries.session.peer_cert_expiry
         });
-        let own = kept.iter().filter(|kept| reuse != Reuse::Never && kept.whose == *whose);
-        let own: Vec<&Arc<Session>> = own.map(|kept| &kept.session).collect();
-        let may_wait =
-            reuse == Reuse::OrWait && !rules.life.is_zero() && !self.is_single.load(Ordering::Relaxed);
+        let own = entries.iter().filter(|entries| reuse != ReusePolicy::Never && entries.key == *pool_key);
+        let own: Vec<&Arc<ClientSession>> = own.map(|entries| &entries.session).collect();
+        let may_wait = reuse == ReusePolicy::OrWait
+            && !rules.max_age.is_zero()
+            && !self.is_single.load(Ordering::Relaxed);
         let Some(endpoints) = rules.endpoints else {
-            let seen: Vec<Seen> = own.iter().map(|session| session.seen()).collect();
+            let load: Vec<SessionLoad> = own.iter().map(|session| session.load()).collect();
             let is_opening = self.is_opening.load(Ordering::Relaxed);
-            return match choose(&seen, rules.life, is_opening) {
-                Choice::Take(at) => Some(Checkout { seat: Ok(own[at].seat(None)), lease: None }),
-                Choice::Open if is_opening && may_wait => None,
-                Choice::Open => Some(self.open(None)),
+            return match choose(&load, rules.max_age, is_opening) {
+                SessionChoice::Reuse(at) => {
+                    Some(PoolCheckout { permit: Ok(own[at].reserve_stream(None)), lease: None })
+                }
+                SessionChoice::Open if is_opening && may_wait => None,
+                SessionChoice::Open => Some(self.open(None)),
             };
         };
-        let of = u16::try_from(endpoints).unwrap_or(Slot::MOST).min(Slot::MOST);
+        let of = u16::try_from(endpoints).unwrap_or(EndpointSlot::MAX_SLOTS).min(EndpointSlot::MAX_SLOTS);
         let mut table = self.slot_table();
-        let states = slot_states(&table, whose, of, &own, rules.life);
-        let mut lease = |at: usize| Some(lease(&mut table, whose, Slot::new(u16::try_from(at).ok()?, of)?));
+        let states = slot_states(&table, pool_key, of, &own, rules.max_age);
+        let mut lease =
+            |at: usize| Some(lease(&mut table, pool_key, EndpointSlot::new(u16::try_from(at).ok()?, of)?));
         match slots::choose(&states, usize::from(rand::random::<u16>()))? {
             SlotDecision::Reuse(at, session) => {
-                Some(Checkout { seat: Ok(own[session.index].seat(None)), lease: lease(at) })
+                Some(PoolCheckout { permit: Ok(own[session.index].reserve_stream(None)), lease: lease(at) })
             }
             SlotDecision::Wait(_) if may_wait => None,
             SlotDecision::Open(at) | SlotDecision::Wait(at) => Some(self.open(lease(at))),
@@ -514,52 +530,52 @@ impl Shelf {
     }
 
     /// Records whether the last handshake negotiated a session.
-    pub(crate) fn carries(&self, carries: Carries) {
-        self.is_single.store(carries == Carries::Single, Ordering::Relaxed);
+    pub(crate) fn record_negotiated(&self, multiplex_mode: MultiplexMode) {
+        self.is_single.store(multiplex_mode == MultiplexMode::Dedicated, Ordering::Relaxed);
     }
 
     /// Adds a session to the pool, if there is room.
-    pub(crate) fn keep(&self, whose: Whose, session: &Arc<Session>) {
-        let mut kept = self.kept();
-        if has_room(&kept, &whose) {
-            kept.push(Kept { whose, session: Arc::clone(session) });
+    pub(crate) fn insert(&self, pool_key: PoolKey, session: &Arc<ClientSession>) {
+        let mut entries = self.entries();
+        if has_room(&entries, &pool_key) {
+            entries.push(PoolEntry { key: pool_key, session: Arc::clone(session) });
         }
     }
 
     /// Whether the pool has room for another session with this key.
-    pub(crate) fn has_room(&self, whose: &Whose) -> bool {
-        has_room(&self.kept(), whose)
+    pub(crate) fn has_room(&self, pool_key: &PoolKey) -> bool {
+        has_room(&self.entries(), pool_key)
     }
 
-    fn forget(&self, session: &Arc<Session>) {
-        self.kept().retain(|kept| !Arc::ptr_eq(&kept.session, session));
+    fn remove(&self, session: &Arc<ClientSession>) {
+        self.entries().retain(|entries| !Arc::ptr_eq(&entries.session, session));
     }
 
     /// Whether to use the plain SNI instead of a slot.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn uses_plain_sni(&self) -> bool {
         now_ms() < self.plain_until.load(Ordering::Relaxed)
     }
 
     /// Records that the gateway does not support slots.
-    pub(crate) fn knows_no_slots(&self) {
-        self.plain_until.store(now_ms() + PLAIN_MS, Ordering::Relaxed);
+    pub(crate) fn disable_slots(&self) {
+        self.plain_until.store(now_ms() + PLAIN_SNI_PERIOD_MS, Ordering::Relaxed);
     }
 
     /// The pooled sessions, for the config dump.
-    pub(crate) fn shown(&self) -> Vec<Shown> {
-        let shown = |kept: &Kept| {
-            let Seen { streams, age, answers, has_bulk, .. } = kept.session.seen();
-            let slot = kept.session.reached.slot.map(|slot| slot.to_string());
+    pub(crate) fn dump(&self) -> Vec<PooledSessionDump> {
+        let dump = |entries: &PoolEntry| {
+            let SessionLoad { streams, age, latency_us, has_bulk, .. } = entries.session.load();
+            let slot = entries.session.reached.slot.map(|slot| slot.to_string());
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            Shown { streams, age_ms, slot, answers_us: answers, has_bulk }
+            PooledSessionDump { streams, age_ms, slot, answers_us: latency_us, has_bulk }
         };
-        self.kept().iter().map(shown).collect()
+        self.entries().iter().map(dump).collect()
     }
 }
 
-fn lease(table: &mut SlotTable, whose: &Whose, slot: Slot) -> SlotLease {
-    let key = (whose.origin, slot.number());
-    if !table.contains_key(&key) && table.len() >= usize::from(Slot::MOST) {
+fn lease(table: &mut SlotTable, pool_key: &PoolKey, slot: EndpointSlot) -> SlotLease {
+    let key = (pool_key.origin, slot.number());
+    if !table.contains_key(&key) && table.len() >= usize::from(EndpointSlot::MAX_SLOTS) {
         table.retain(|_, usage| Arc::strong_count(usage) > 1);
     }
     let usage = Arc::clone(table.entry(key).or_default());
@@ -570,13 +586,13 @@ fn lease(table: &mut SlotTable, whose: &Whose, slot: Slot) -> SlotLease {
 /// The state of each of a caller's `of` slots.
 fn slot_states(
     table: &SlotTable,
-    whose: &Whose,
+    pool_key: &PoolKey,
     of: u16,
-    sessions: &[&Arc<Session>],
-    life: Duration,
+    sessions: &[&Arc<ClientSession>],
+    max_age: Duration,
 ) -> Vec<SlotState> {
     let (mut states, now) = (vec![SlotState::default(); of.into()], now_ms());
-    for ((_, number), usage) in table.range((whose.origin, 0)..(whose.origin, of)) {
+    for ((_, number), usage) in table.range((pool_key.origin, 0)..(pool_key.origin, of)) {
         let state = &mut states[usize::from(*number)];
         state.connections = usage.connections.load(Ordering::Relaxed);
         if now < usage.avoided_until.load(Ordering::Relaxed) {
@@ -586,72 +602,73 @@ fn slot_states(
     }
     for (index, session) in sessions.iter().enumerate() {
         let state = session.reached.slot.and_then(|slot| states.get_mut(usize::from(slot.number())));
-        let seen = session.seen();
-        if let Some(state) = state.filter(|_| seen.is_usable(life)) {
+        let load = session.load();
+        if let Some(state) = state.filter(|_| load.is_usable(max_age)) {
             let session =
-                SlotSession { is_expiring: seen.is_expiring(life), latency_us: seen.answers, index };
+                SlotSession { is_expiring: load.is_expiring(max_age), latency_us: load.latency_us, index };
             state.session = Some(state.session.map_or(session, |other| other.min(session)));
         }
     }
     states
 }
 
-fn has_room(kept: &[Kept], whose: &Whose) -> bool {
-    kept.len() < OF_ALL && kept.iter().filter(|kept| kept.whose == *whose).count() < MOST
+fn has_room(entries: &[PoolEntry], pool_key: &PoolKey) -> bool {
+    entries.len() < MAX_POOLED_SESSIONS
+        && entries.iter().filter(|entries| entries.key == *pool_key).count() < MAX_SESSIONS_PER_CALLER
 }
 
 /// Drives a session until it ends. The pool evicts it after the idle timeout, or sooner during a drain. The drain waits for
 /// the session's unsent data.
 pub(crate) async fn drive(
-    mut connection: Connection<Carrier<ClientStream>, Bytes>,
-    session: Weak<Session>,
-    shelf: Weak<Shelf>,
-    metrics: Arc<Metrics>,
+    mut connection: Connection<SessionTransport<ClientStream>, Bytes>,
+    session: Weak<ClientSession>,
+    pool: Weak<SessionPool>,
+    metrics: Arc<ProxyMetrics>,
     drain: Drain,
-    windows: Windows,
+    windows: WindowSizer,
 ) {
-    let active = metrics.sessions.session(Direction::Outbound);
-    let mut rest = pin!(on_call(rests(&session, &shelf, &drain)));
-    let mut is_kept = true;
-    let told = session.upgrade().map(|session| Arc::clone(&session.told)).unwrap_or_default();
-    let mut pace = pin!(on_call(told.pace.keep_with_keepalive(connection.ping_pong())));
-    let mut due = pin!(on_call(windows.due()));
+    let active = metrics.sessions.session(TrafficDirection::Outbound);
+    let mut idle_eviction = pin!(poll_on_wake(evict_when_idle(&session, &pool, &drain)));
+    let mut is_pooled = true;
+    let state = session.upgrade().map(|session| Arc::clone(&session.transport)).unwrap_or_default();
+    let mut pacer = pin!(poll_on_wake(state.pacer.run_with_keepalive(connection.ping_pong())));
+    let mut due = pin!(poll_on_wake(windows.next_change()));
     let ended = loop {
         tokio::select! {
             ended = &mut connection => break ended,
-            () = &mut rest, if is_kept => is_kept = false,
-            () = &mut pace => break Ok(()),
+            () = &mut idle_eviction, if is_pooled => is_pooled = false,
+            () = &mut pacer => break Ok(()),
             (windows, size) = &mut due => {
-                let told = connection.set_initial_window_size(size);
-                due.set(on_call(windows.tried(size, told).due()));
+                let state = connection.set_initial_window_size(size);
+                due.set(poll_on_wake(windows.record_result(size, state).next_change()));
             }
         }
     };
     if let Some(session) = session.upgrade() {
-        session.is_lost.store(true, Ordering::Relaxed);
-        if let Some(shelf) = shelf.upgrade() {
-            shelf.forget(&session);
+        session.is_retired.store(true, Ordering::Relaxed);
+        if let Some(pool) = pool.upgrade() {
+            pool.remove(&session);
         }
     }
     drop(active);
     if let Err(error) = ended {
         tracing::debug!(
-            error = tls::why(&std::io::Error::other(error)),
+            error = tls::error_text(&std::io::Error::other(error)),
             "an outbound session with another proxy failed"
         );
     }
 }
 
 /// Waits until a session is idle, and removes it from the pool.
-async fn rests(session: &Weak<Session>, shelf: &Weak<Shelf>, drain: &Drain) {
+async fn evict_when_idle(session: &Weak<ClientSession>, pool: &Weak<SessionPool>, drain: &Drain) {
     loop {
         let idle = tokio::select! {
-            () = sleep(IDLE) => IDLE,
-            () = async { drain.began().await; sleep(PARTING).await } => PARTING,
+            () = sleep(SESSION_IDLE_TIMEOUT) => SESSION_IDLE_TIMEOUT,
+            () = async { drain.wait_draining().await; sleep(DRAINING_IDLE_TIMEOUT).await } => DRAINING_IDLE_TIMEOUT,
         };
-        let (Some(session), Some(shelf)) = (session.upgrade(), shelf.upgrade()) else { return };
-        if session.has_rested(idle) {
-            return shelf.forget(&session);
+        let (Some(session), Some(pool)) = (session.upgrade(), pool.upgrade()) else { return };
+        if session.is_idle_for(idle) {
+            return pool.remove(&session);
         }
     }
 }
@@ -659,25 +676,27 @@ async fn rests(session: &Weak<Session>, shelf: &Weak<Shelf>, drain: &Drain) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::role::tests::{Chain, nobody};
+    use crate::role::tests::{ProxyChain, closed_address};
     use futures::FutureExt;
 
     #[tokio::test]
-    async fn a_stream_waits_a_moment_for_the_session_that_another_one_opens() {
-        let shown = Chain::to(nobody().await).await.client.context.identity.certified();
-        let (whose, rules) =
-            (Whose { origin: None, shown }, Rules { life: crate::session::LIFE, endpoints: None });
-        let shelf = Arc::<Shelf>::default();
+    async fn stream_waits_briefly_for_a_session_that_is_being_opened() {
+        let dump = ProxyChain::to(closed_address().await).await.client.context.identity.certified();
+        let (pool_key, rules) = (
+            PoolKey { origin: None, certificate: dump },
+            PoolRules { max_age: crate::session::MAX_SESSION_AGE, endpoints: None },
+        );
+        let pool = Arc::<SessionPool>::default();
         tokio::time::pause();
-        let first = shelf.take(&whose, rules).now_or_never().expect("nobody opens one");
-        let mut second = pin!(shelf.take(&whose, rules));
+        let first = pool.checkout(&pool_key, rules).now_or_never().expect("nobody opens one");
+        let mut second = pin!(pool.checkout(&pool_key, rules));
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);
         let _second = second.now_or_never().expect("it takes the place of the first");
-        assert!(shelf.take(&whose, rules).await.seat.is_err(), "it does not wait for ever");
+        assert!(pool.checkout(&pool_key, rules).await.permit.is_err(), "it does not wait for ever");
 
-        let _third = shelf.take(&whose, rules).await;
-        shelf.carries(Carries::Single);
-        assert!(shelf.take(&whose, rules).now_or_never().is_some(), "there will be no session");
+        let _third = pool.checkout(&pool_key, rules).await;
+        pool.record_negotiated(MultiplexMode::Dedicated);
+        assert!(pool.checkout(&pool_key, rules).now_or_never().is_some(), "there will be no session");
     }
 }

@@ -7,39 +7,39 @@ use sealane_runtime::rate_limit::WindowCounter;
 use std::time::Duration;
 
 /// The window in which cancelled and refused streams are counted.
-const WINDOW_MS: u64 = 10_000;
+const RESET_WINDOW_MS: u64 = 10_000;
 /// The limit per window. A caller whose applications disconnect at once causes some too.
-const MOST: u32 = 128;
+const MAX_RESETS_PER_WINDOW: u32 = 128;
 // Before a well-behaved caller receives GOAWAY, it may cancel all its open streams and have as many new ones refused.
-const _: () = assert!(2 * super::STREAMS <= MOST);
+const _: () = assert!(2 * super::MAX_STREAMS <= MAX_RESETS_PER_WINDOW);
 
 /// The action for a session with too many resets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Consequence {
+pub(crate) enum RapidResetAction {
     /// Accept no new streams. Open streams are unaffected, and a well-behaved caller leaves.
-    Leaves,
+    GoAway,
     /// Close the session with all its streams: the peer kept opening streams after GOAWAY.
-    Ends,
+    Abort,
 }
 
 /// Counts a session's cancelled and refused streams.
 #[derive(Debug)]
-pub(crate) struct Conduct {
-    taken_back: WindowCounter<u64>,
+pub(crate) struct RapidResetGuard {
+    resets: WindowCounter<u64>,
 }
 
-impl Default for Conduct {
+impl Default for RapidResetGuard {
     fn default() -> Self {
-        Conduct { taken_back: WindowCounter::new(Duration::from_millis(WINDOW_MS), 0) }
+        RapidResetGuard { resets: WindowCounter::new(Duration::from_millis(RESET_WINDOW_MS), 0) }
     }
 }
 
-impl Conduct {
+impl RapidResetGuard {
     /// Counts a stream that was cancelled before its response, or refused. Returns an action when a threshold is crossed.
-    pub(crate) fn takes_back(&mut self, now: u64) -> Option<Consequence> {
-        match self.taken_back.increment(now) {
-            count if count == MOST + 1 => Some(Consequence::Leaves),
-            count if count == 2 * MOST + 1 => Some(Consequence::Ends),
+    pub(crate) fn record_reset(&mut self, now: u64) -> Option<RapidResetAction> {
+        match self.resets.increment(now) {
+            count if count == MAX_RESETS_PER_WINDOW + 1 => Some(RapidResetAction::GoAway),
+            count if count == 2 * MAX_RESETS_PER_WINDOW + 1 => Some(RapidResetAction::Abort),
             _ => None,
         }
     }
@@ -50,11 +50,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_told_from_callers_that_go_away_now_and_then() {
-        let mut conduct = Conduct::default();
-        let follows = (0..500u64).filter_map(|n| Some((n, conduct.takes_back(50_000 + n)?)));
-        assert_eq!(follows.collect::<Vec<_>>(), [(128, Consequence::Leaves), (256, Consequence::Ends)]);
-        let mut conduct = Conduct::default();
-        assert!((0..5_000u64).all(|n| conduct.takes_back(50_000 + n * 150).is_none()));
+    fn reset_flood_is_distinguished_from_occasional_cancellations() {
+        let mut conduct = RapidResetGuard::default();
+        let follows = (0..500u64).filter_map(|n| Some((n, conduct.record_reset(50_000 + n)?)));
+        assert_eq!(
+            follows.collect::<Vec<_>>(),
+            [(128, RapidResetAction::GoAway), (256, RapidResetAction::Abort)]
+        );
+        let mut conduct = RapidResetGuard::default();
+        assert!((0..5_000u64).all(|n| conduct.record_reset(50_000 + n * 150).is_none()));
     }
 }

@@ -9,56 +9,56 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
 /// Chunks of at least this size are not coalesced.
-const LARGE: usize = 4 * 1024;
+const LARGE_CHUNK_BYTES: usize = 4 * 1024;
 
 /// The received chunks of a stream, in order.
 #[derive(Debug, Default)]
-pub(crate) struct Stock {
-    pieces: VecDeque<Bytes>,
+pub(crate) struct RecvBuffer {
+    chunks: VecDeque<Bytes>,
     /// The small chunks after `chunks`, joined into one.
-    joined: BytesMut,
+    coalesced: BytesMut,
 }
 
-impl Stock {
+impl RecvBuffer {
     /// Drains all received data from h2, including data behind a large chunk, which would otherwise stay there while the
     /// application reads nothing. The end of the stream is handled after all earlier data is read.
     ///
     /// # Errors
     /// Fails if the stream broke after that data.
     pub(crate) fn fill(&mut self, receive: &mut RecvStream, cx: &mut Context<'_>) -> Result<(), h2::Error> {
-        while let Poll::Ready(Some(piece)) = receive.poll_data(cx) {
-            self.push(piece?);
+        while let Poll::Ready(Some(chunk)) = receive.poll_data(cx) {
+            self.push(chunk?);
         }
         Ok(())
     }
 
-    fn push(&mut self, piece: Bytes) {
-        if piece.len() < LARGE {
-            self.joined.extend_from_slice(&piece);
+    fn push(&mut self, chunk: Bytes) {
+        if chunk.len() < LARGE_CHUNK_BYTES {
+            self.coalesced.extend_from_slice(&chunk);
         } else {
-            let rest = self.rest();
-            self.pieces.extend(rest);
+            let rest = self.take_coalesced();
+            self.chunks.extend(rest);
             // Copy it: the chunk would pin the session's whole read buffer, while only its own bytes are counted.
-            self.pieces.push_back(Bytes::copy_from_slice(&piece));
+            self.chunks.push_back(Bytes::copy_from_slice(&chunk));
         }
     }
 
     /// Takes the next chunk.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
-        self.pieces.pop_front().or_else(|| self.rest())
+        self.chunks.pop_front().or_else(|| self.take_coalesced())
     }
 
-    fn rest(&mut self) -> Option<Bytes> {
+    fn take_coalesced(&mut self) -> Option<Bytes> {
         // Take the allocation too, or it would live as long as the stream.
-        (!self.joined.is_empty()).then(|| std::mem::take(&mut self.joined).freeze())
+        (!self.coalesced.is_empty()).then(|| std::mem::take(&mut self.coalesced).freeze())
     }
 }
 
 /// Consumes bytes from the front of a chunk. An empty chunk is replaced, since it would pin the session's whole read buffer.
-pub(super) fn consume(piece: &mut Bytes, n: usize) {
-    piece.advance(n);
-    if piece.is_empty() {
-        *piece = Bytes::new();
+pub(super) fn consume(chunk: &mut Bytes, n: usize) {
+    chunk.advance(n);
+    if chunk.is_empty() {
+        *chunk = Bytes::new();
     }
 }
 
@@ -69,30 +69,30 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_piece_that_was_read_keeps_no_buffer() {
+    fn consumed_chunk_pins_no_buffer() {
         let buffer: Arc<[u8]> = Arc::from(*b"an answer, and those of other streams");
-        let mut piece = Bytes::from_owner(Arc::clone(&buffer)).slice(..9);
-        consume(&mut piece, 3);
-        assert_eq!(piece, "answer");
-        consume(&mut piece, 6);
+        let mut chunk = Bytes::from_owner(Arc::clone(&buffer)).slice(..9);
+        consume(&mut chunk, 3);
+        assert_eq!(chunk, "answer");
+        consume(&mut chunk, 6);
         assert_eq!(Arc::strong_count(&buffer), 1);
     }
 
     #[test]
-    fn a_piece_that_waits_keeps_no_more_than_its_own_bytes() {
-        let buffer: Arc<[u8]> = vec![7; 15 * LARGE].into();
-        let mut stock = Stock::default();
-        stock.push(Bytes::from_owner(Arc::clone(&buffer)).slice(..LARGE));
+    fn buffered_chunk_pins_only_its_own_bytes() {
+        let buffer: Arc<[u8]> = vec![7; 15 * LARGE_CHUNK_BYTES].into();
+        let mut recv_buffer = RecvBuffer::default();
+        recv_buffer.push(Bytes::from_owner(Arc::clone(&buffer)).slice(..LARGE_CHUNK_BYTES));
         assert_eq!(Arc::strong_count(&buffer), 1);
-        assert_eq!(stock.pop().unwrap().len(), LARGE);
+        assert_eq!(recv_buffer.pop().unwrap().len(), LARGE_CHUNK_BYTES);
     }
 
     proptest! {
         #[test]
         fn what_is_stocked_comes_out_in_order_and_in_few_pieces(
-            lengths in proptest::collection::vec(prop_oneof![1usize..9, LARGE - 1..LARGE + 2], 0..60),
+            lengths in proptest::collection::vec(prop_oneof![1usize..9, LARGE_CHUNK_BYTES - 1..LARGE_CHUNK_BYTES + 2], 0..60),
         ) {
-            let mut stock = Stock::default();
+            let mut stock = RecvBuffer::default();
             let mut all = Vec::new();
             for (at, length) in lengths.iter().enumerate() {
                 let piece: Vec<u8> = (0..*length).map(|i| (at * 31 + i) as u8).collect();
@@ -105,8 +105,8 @@ mod tests {
                 pieces += 1;
             }
             prop_assert_eq!(got, all);
-            prop_assert_eq!(stock.joined.capacity(), 0, "an empty stock keeps no buffer");
-            let large = lengths.iter().filter(|length| **length >= LARGE).count();
+            prop_assert_eq!(stock.coalesced.capacity(), 0, "an empty stock keeps no buffer");
+            let large = lengths.iter().filter(|length| **length >= LARGE_CHUNK_BYTES).count();
             prop_assert!(pieces <= 2 * large + 1, "{pieces} for {large} large ones");
         }
     }

@@ -4,9 +4,9 @@
 //! each has one before any has two, and adding or removing an endpoint moves few slots besides its own. The caller's n is
 //! only informative; a slot keeps its endpoint when n changes.
 
-use super::SLOTS;
-use crate::balance::picker::stir;
-use sealane_core::net::sni::Slot;
+use super::DEFAULT_SLOTS;
+use crate::balance::picker::mix;
+use sealane_core::net::sni::EndpointSlot;
 
 /// The maximum number of slots that have a session at once. Together with their replacement sessions, they fill a caller's
 /// pool.
@@ -49,22 +49,22 @@ pub(crate) enum SlotDecision {
 ///
 /// Rendezvous hashing without replacement: in each round, the slots in turn take the remaining endpoint with their highest
 /// score.
-pub(crate) fn holder(slot: Slot, marks: &[u64]) -> Option<usize> {
+pub(crate) fn slot_owner(slot: EndpointSlot, hashes: &[u64]) -> Option<usize> {
     let number = usize::from(slot.number());
-    let first = number - number.checked_rem(marks.len())?;
-    let mut left: Vec<usize> = (0..marks.len()).collect();
-    let mut holder = None;
+    let first = number - number.checked_rem(hashes.len())?;
+    let mut left: Vec<usize> = (0..hashes.len()).collect();
+    let mut owner = None;
     for chooser in first..=number {
-        let liked = |at: &usize| stir(marks[*at] ^ stir(chooser as u64 + 1));
-        let (place, at) = left.iter().copied().enumerate().max_by_key(|(_, at)| liked(at))?;
-        left.swap_remove(place);
-        holder = Some(at);
+        let score = |at: &usize| mix(hashes[*at] ^ mix(chooser as u64 + 1));
+        let (position, at) = left.iter().copied().enumerate().max_by_key(|(_, at)| score(at))?;
+        left.swap_remove(position);
+        owner = Some(at);
     }
-    holder
+    owner
 }
 
 /// Chooses the slot with the fewest connections. Among equals it prefers one with a session, so calls that follow each other
-/// need only [`SLOTS`] sessions.
+/// need only [`DEFAULT_SLOTS`] sessions.
 pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
     let start = roll.checked_rem(slots.len())?;
     let all = || (start..slots.len()).chain(0..start).map(|at| (at, &slots[at]));
@@ -82,7 +82,7 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
         return vacant.map(open);
     };
     let fresh = slots.iter().filter(|slot| slot.session.is_some_and(|session| !session.is_expiring)).count();
-    let needs_session = fresh < SLOTS && !slots.iter().any(|slot| slot.is_opening);
+    let needs_session = fresh < DEFAULT_SLOTS && !slots.iter().any(|slot| slot.is_opening);
     Some(match vacant {
         // An imbalance of one connection does not justify waiting for a new session.
         Some(vacant) if vacant.1.connections + u32::from(vacant.1.is_opening) < best.connections => {
@@ -99,20 +99,20 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::balance::picker::mark;
+    use crate::balance::picker::stable_hash;
     use proptest::prelude::*;
 
-    fn slot(number: u16) -> Slot {
-        Slot::new(number, Slot::MOST).unwrap()
+    fn slot(number: u16) -> EndpointSlot {
+        EndpointSlot::new(number, EndpointSlot::MAX_SLOTS).unwrap()
     }
 
     fn marks(endpoints: u16, seed: u32) -> Vec<u64> {
-        (0..endpoints).map(|at| mark(format!("{seed} e-{at}").as_bytes())).collect()
+        (0..endpoints).map(|at| stable_hash(format!("{seed} e-{at}").as_bytes())).collect()
     }
 
     #[test]
-    fn nobody_has_no_slot() {
-        assert_eq!(holder(slot(0), &[]), None);
+    fn slot_has_no_owner_without_endpoints() {
+        assert_eq!(slot_owner(slot(0), &[]), None);
         assert_eq!(choose(&[], 7), None);
     }
 
@@ -153,7 +153,8 @@ mod tests {
             let mut left = all.clone();
             let lost = left.remove(lost);
             for slot in (0..19).map(slot) {
-                let (was, is) = (all[holder(slot, &all).unwrap()], left[holder(slot, &left).unwrap()]);
+                let (was, is) =
+                    (all[slot_owner(slot, &all).unwrap()], left[slot_owner(slot, &left).unwrap()]);
                 moved += u32::from(was != lost && was != is);
             }
         }
@@ -166,7 +167,7 @@ mod tests {
             let marks = marks(endpoints, seed);
             let mut slots = vec![0u16; marks.len()];
             for number in 0..endpoints * rounds {
-                slots[holder(slot(number), &marks).unwrap()] += 1;
+                slots[slot_owner(slot(number), &marks).unwrap()] += 1;
             }
             prop_assert!(slots.iter().all(|count| *count == rounds), "{slots:?}");
         }
@@ -178,7 +179,7 @@ mod tests {
             let marks = marks(endpoints, seed);
             let mut other = marks.clone();
             other.rotate_left(turn % marks.len());
-            let (one, another) = (holder(slot(number), &marks), holder(slot(number), &other));
+            let (one, another) = (slot_owner(slot(number), &marks), slot_owner(slot(number), &other));
             prop_assert_eq!(one.map(|at| marks[at]), another.map(|at| other[at]));
         }
 

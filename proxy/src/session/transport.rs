@@ -6,13 +6,13 @@
 //! A blocked write never stops reading. The library reads nothing while a control frame waits behind a data frame, so two ends with
 //! full sockets would deadlock. Such a write goes to a bounded overflow buffer instead.
 
-use super::frames::Frames;
-use super::pacing::Pace;
-use super::write_batch::Batch;
+use super::frames::FrameScanner;
+use super::pacing::Pacer;
+use super::write_batch::WriteBatch;
 use crate::io::dead_peer::Watch;
-use crate::io::poll_on_wake::on_call;
-use crate::io::recv_lowat::make_room;
-use crate::io::tcp_stream::{Far, PLAIN};
+use crate::io::poll_on_wake::poll_on_wake;
+use crate::io::recv_lowat::grow_recv_buffer;
+use crate::io::tcp_stream::{MAX_PLAINTEXT_CHUNK, PeerStream};
 use crate::tls::alert_of;
 use bytes::{Buf, BytesMut};
 use rustls::AlertDescription;
@@ -31,43 +31,43 @@ use tokio::time::{Sleep, sleep};
 
 /// `TCP_NOTSENT_LOWAT`: the kernel accepts more only below this many unsent bytes. That is one segment, which holds one of
 /// our frames. More would only queue ahead of the next stream's data. It costs a bulk transfer one wakeup per segment.
-const UNSENT: u32 = 16 * 1024;
+const NOTSENT_LOWAT_BYTES: u32 = 16 * 1024;
 /// The minimum receive buffer of the socket, in bytes: one stream's window. Progress does not depend on it.
-const UNREAD: i32 = 512 * 1024;
+const MIN_RECV_BUFFER_SIZE: i32 = 512 * 1024;
 /// The maximum size of the overflow buffer, in bytes. Each control frame adds at most one data frame, and a conforming peer
 /// has few outstanding: a ping and settings in each direction, and a GOAWAY with its ping. Reading from any other peer
 /// pauses until that peer reads.
-const MAX_OVERFLOW: usize = 8 * PLAIN;
+const MAX_OVERFLOW: usize = 8 * MAX_PLAINTEXT_CHUNK;
 /// The length of a PING frame, and its type (RFC 9113, 6.7).
 const PING_LENGTH: usize = 17;
 const PING_TYPE: u8 = 6;
 /// After reading this many bytes, yield to the stream tasks.
-const TURN: usize = PLAIN;
+const MAX_BYTES_PER_TURN: usize = MAX_PLAINTEXT_CHUNK;
 /// After reading this many frames, yield to the stream tasks. h2 stores each frame separately until they read it, and many
 /// arrive at once after a lost packet.
-pub(super) const FRAMES: usize = 128;
+pub(super) const MAX_FRAMES_PER_TURN: usize = 128;
 /// How long the peer may take to close. It closes once it has received everything, which a slow network may delay. If our
 /// socket were gone by then, the peer's next packet would reset the connection and lose the data in flight.
-const FAREWELL: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// After receiving nothing for this long, the peer may be gone.
-pub(crate) const SILENCE: Duration = Duration::from_secs(1);
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a session's transport that its streams share.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct TransportState {
     alert: OnceLock<AlertDescription>,
     /// When data was last received, in milliseconds.
-    heard: AtomicU64,
+    last_recv_ms: AtomicU64,
     aborted_streams: AtomicUsize,
     /// Paces the streams to the speed of the link.
-    pub(crate) pace: Pace,
+    pub(crate) pacer: Pacer,
 }
 
-impl Told {
+impl TransportState {
     /// Whether nothing was received for `SILENCE_TIMEOUT`.
     pub(crate) fn is_silent(&self) -> bool {
-        let since = now_ms().saturating_sub(self.heard.load(Ordering::Relaxed));
-        Duration::from_millis(since) >= SILENCE
+        let since = now_ms().saturating_sub(self.last_recv_ms.load(Ordering::Relaxed));
+        Duration::from_millis(since) >= SILENCE_TIMEOUT
     }
 
     /// Counts a stream that ended by a reset, and returns the total.
@@ -75,8 +75,8 @@ impl Told {
         self.aborted_streams.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    fn came(&self) {
-        self.heard.store(now_ms(), Ordering::Relaxed);
+    fn record_recv(&self) {
+        self.last_recv_ms.store(now_ms(), Ordering::Relaxed);
     }
 
     /// The alert with which the peer ended the session, as a rustls error.
@@ -85,7 +85,7 @@ impl Told {
         Some(io::Error::new(io::ErrorKind::InvalidData, alert))
     }
 
-    fn hear(&self, error: &io::Error) {
+    fn record_alert(&self, error: &io::Error) {
         if let Some(alert) = alert_of(error) {
             // Keep the first alert, which has the cause.
             let _ = self.alert.set(alert);
@@ -94,66 +94,66 @@ impl Told {
 }
 
 /// The TLS stream that carries an HTTP/2 session.
-pub(crate) struct Carrier<S> {
+pub(crate) struct SessionTransport<S> {
     stream: S,
-    batch: Batch,
+    batch: WriteBatch,
     /// Data written while the stream was blocked, which is sent after the batch. It holds no buffer while empty.
     overflow: BytesMut,
     /// Whether the HTTP/2 library's last pending call was a read, with no data since. Only then does it keep reading while a
     /// write is blocked.
     is_reading: bool,
-    told: Arc<Told>,
-    watch: Pin<Box<Watch>>,
+    state: Arc<TransportState>,
+    dead_peer: Pin<Box<Watch>>,
     /// Bytes written so far, without pings: a short outage must not end an idle session.
     written: u64,
     /// Bytes read since the last yield.
-    in_turn: usize,
-    frames: Frames,
+    bytes_in_turn: usize,
+    frames: FrameScanner,
     /// How many more frames may start before the next yield.
-    allowed: usize,
+    frames_left: usize,
     /// Set while yielding to other tasks.
-    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    parting: Option<Pin<Box<Sleep>>>,
+    yielding: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    close_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: Far> Carrier<S> {
+impl<S: PeerStream> SessionTransport<S> {
     /// Wraps a connection after its handshake. `frames` is the initial scanner state for the peer's bytes.
-    pub(crate) fn new(stream: S, frames: Frames, told: Arc<Told>) -> Self {
+    pub(crate) fn new(stream: S, frames: FrameScanner, state: Arc<TransportState>) -> Self {
         if let Some(socket) = stream.descriptor() {
             // A failure only increases head-of-line delay between streams.
-            let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT);
+            let _ = SockRef::from(&socket).set_tcp_notsent_lowat(NOTSENT_LOWAT_BYTES);
             // On failure the kernel's autotuning still grows the buffer.
-            let _ = make_room(&socket, UNREAD);
+            let _ = grow_recv_buffer(&socket, MIN_RECV_BUFFER_SIZE);
         }
-        told.came();
-        let watch = Box::pin(Watch::new());
-        Carrier {
+        state.record_recv();
+        let dead_peer = Box::pin(Watch::new());
+        SessionTransport {
             stream,
-            batch: Batch::default(),
+            batch: WriteBatch::default(),
             overflow: BytesMut::new(),
             is_reading: false,
-            told,
-            watch,
+            state,
+            dead_peer,
             written: 0,
-            in_turn: 0,
+            bytes_in_turn: 0,
             frames,
-            allowed: FRAMES,
-            pause: None,
-            parting: None,
+            frames_left: MAX_FRAMES_PER_TURN,
+            yielding: None,
+            close_timer: None,
         }
     }
 
     /// Yields until the tasks woken in this turn have run. h2 may poll again before this task has yielded.
-    fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        ready!(self.pause.get_or_insert_with(|| Box::pin(on_call(yield_now()))).as_mut().poll(cx));
-        (self.pause, self.in_turn, self.allowed) = (None, 0, FRAMES);
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.yielding.get_or_insert_with(|| Box::pin(poll_on_wake(yield_now()))).as_mut().poll(cx));
+        (self.yielding, self.bytes_in_turn, self.frames_left) = (None, 0, MAX_FRAMES_PER_TURN);
         Poll::Ready(())
     }
 
     /// Checks for a dead peer while I/O is pending.
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+    fn poll_dead_peer(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let sockets: [Option<BorrowedFd<'_>>; 2] = [self.stream.descriptor(), None];
-        self.watch.as_mut().poll_fault((self.written, 0), sockets, cx).map(|(_, fault)| fault.into())
+        self.dead_peer.as_mut().poll_fault((self.written, 0), sockets, cx).map(|(_, fault)| fault.into())
     }
 
     /// Writes out the overflow buffer.
@@ -184,15 +184,15 @@ impl<S: Far> Carrier<S> {
     }
 
     /// Handles the result of a write. After a failure, reads the peer's alert, if it sent one.
-    fn wrote<T>(&mut self, wrote: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+    fn check_write<T>(&mut self, wrote: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         match wrote {
-            Poll::Pending => self.poll_gone(cx).map(Err),
+            Poll::Pending => self.poll_dead_peer(cx).map(Err),
             Poll::Ready(Ok(done)) => Poll::Ready(Ok(done)),
             Poll::Ready(Err(error)) => {
                 let mut rest = [0u8; 512];
                 let read = Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut rest));
                 if let Poll::Ready(Err(why)) = read {
-                    self.told.hear(&why);
+                    self.state.record_alert(&why);
                 }
                 Poll::Ready(Err(error))
             }
@@ -200,39 +200,40 @@ impl<S: Far> Carrier<S> {
     }
 }
 
-impl<S: Far> AsyncRead for Carrier<S> {
+impl<S: PeerStream> AsyncRead for SessionTransport<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // Ignore errors here, so that received data is read first. The next flush fails again.
         let _ = this.poll_overflow(cx);
-        let _ = this.batch.poll_pass(&mut this.stream, cx);
+        let _ = this.batch.poll_drain(&mut this.stream, cx);
         this.is_reading = true;
-        if this.in_turn >= TURN || this.allowed == 0 {
-            ready!(this.poll_pause(cx));
+        if this.bytes_in_turn >= MAX_BYTES_PER_TURN || this.frames_left == 0 {
+            ready!(this.poll_yield(cx));
         }
         match Pin::new(&mut this.stream).poll_fill_buf(cx) {
             Poll::Pending => {
-                this.in_turn = 0;
-                this.poll_gone(cx).map(Err)
+                this.bytes_in_turn = 0;
+                this.poll_dead_peer(cx).map(Err)
             }
             Poll::Ready(Ok(bytes)) => {
-                let read = this.frames.pass(&bytes[..bytes.len().min(into.remaining())], &mut this.allowed);
+                let read =
+                    this.frames.advance(&bytes[..bytes.len().min(into.remaining())], &mut this.frames_left);
                 into.put_slice(&bytes[..read]);
                 Pin::new(&mut this.stream).consume(read);
-                this.in_turn += read;
+                this.bytes_in_turn += read;
                 this.is_reading = false;
-                this.told.came();
+                this.state.record_recv();
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(error)) => {
-                this.told.hear(&error);
+                this.state.record_alert(&error);
                 Poll::Ready(Err(error))
             }
         }
     }
 }
 
-impl<S: Far> AsyncWrite for Carrier<S> {
+impl<S: PeerStream> AsyncWrite for SessionTransport<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -250,7 +251,7 @@ impl<S: Far> AsyncWrite for Carrier<S> {
         if wrote.is_pending() && this.must_overflow() {
             wrote = Poll::Ready(Ok(this.overflow(bytes)));
         }
-        let length = ready!(this.wrote(wrote, cx))?;
+        let length = ready!(this.check_write(wrote, cx))?;
         if length != PING_LENGTH || bytes[0].get(3) != Some(&PING_TYPE) {
             this.written += length as u64;
         }
@@ -272,26 +273,26 @@ impl<S: Far> AsyncWrite for Carrier<S> {
             // data.
             return Poll::Ready(Ok(()));
         }
-        this.wrote(flushed, cx)
+        this.check_write(flushed, cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.parting.is_none() {
+        if this.close_timer.is_none() {
             let passed = this.poll_overflow(cx);
-            ready!(this.wrote(passed, cx))?;
-            let passed = this.batch.poll_pass(&mut this.stream, cx);
-            ready!(this.wrote(passed, cx))?;
+            ready!(this.check_write(passed, cx))?;
+            let passed = this.batch.poll_drain(&mut this.stream, cx);
+            ready!(this.check_write(passed, cx))?;
             ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
         }
-        let parting = this.parting.get_or_insert_with(|| Box::pin(sleep(FAREWELL)));
+        let close_timer = this.close_timer.get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
         let mut rest = [0u8; 512];
         loop {
             let mut space = ReadBuf::new(&mut rest);
             match Pin::new(&mut this.stream).poll_read(cx, &mut space) {
                 Poll::Ready(Ok(())) if !space.filled().is_empty() => {}
                 // Stop waiting if the peer does not close.
-                Poll::Pending => return parting.as_mut().poll(cx).map(Ok),
+                Poll::Pending => return close_timer.as_mut().poll(cx).map(Ok),
                 // EOF or error: all our data has been sent either way.
                 Poll::Ready(_) => return Poll::Ready(Ok(())),
             }
@@ -310,30 +311,30 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;
 
-    impl Far for BufReader<DuplexStream> {
+    impl PeerStream for BufReader<DuplexStream> {
         fn descriptor(&self) -> Option<BorrowedFd<'_>> {
             None
         }
 
-        fn cut(&mut self) {}
+        fn abort(&mut self) {}
     }
 
-    impl Far for BufReader<TcpStream> {
+    impl PeerStream for BufReader<TcpStream> {
         fn descriptor(&self) -> Option<BorrowedFd<'_>> {
             Some(self.get_ref().as_fd())
         }
 
-        fn cut(&mut self) {}
+        fn abort(&mut self) {}
     }
 
     #[tokio::test]
-    async fn several_frames_can_be_written_to_a_far_end_that_reads_nothing() {
+    async fn several_frames_can_be_written_to_a_peer_that_reads_nothing() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let far = listener.accept().await.unwrap().0;
-        let [mut near, _far] =
-            [near, far].map(|end| Carrier::new(BufReader::new(end), Frames::default(), Arc::default()));
-        timeout(Duration::from_secs(20), near.write_all(&vec![7; 6 * PLAIN]))
+        let [mut near, _far] = [near, far]
+            .map(|end| SessionTransport::new(BufReader::new(end), FrameScanner::default(), Arc::default()));
+        timeout(Duration::from_secs(20), near.write_all(&vec![7; 6 * MAX_PLAINTEXT_CHUNK]))
             .await
             .expect("there is room")
             .unwrap();
@@ -362,8 +363,9 @@ mod tests {
     async fn pings_between_data_in_both_directions_never_deadlock_a_session() {
         for socket_buffer in [100, 4096, 100_000] {
             let (near, far) = duplex(socket_buffer);
-            let near = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
-            let far = Carrier::new(BufReader::new(far), Frames::of_caller(), Arc::default());
+            let near = SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
+            let far =
+                SessionTransport::new(BufReader::new(far), FrameScanner::for_client_bytes(), Arc::default());
             let caller = async {
                 let (mut requests, mut connection) = session::client().handshake(near).await.unwrap();
                 let pings = connection.ping_pong().unwrap();
@@ -389,7 +391,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_overflow_buffer_is_bounded_and_keeps_the_order() {
         let (near, mut far) = duplex(64);
-        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let mut carrier =
+            SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
         let sent: Vec<u8> = (0..2 * MAX_OVERFLOW).map(|at| (at % 251) as u8).collect();
         let mut rest = &sent[..];
         timeout(Duration::from_secs(1), carrier.write_all_buf(&mut rest)).await.unwrap_err();
@@ -405,12 +408,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_sends_much_at_once_leaves_the_streams_their_turn() {
-        let (near, mut far) = duplex(8 * TURN);
-        far.write_all(&vec![7u8; 7 * TURN]).await.unwrap();
-        let mut piece = vec![0u8; TURN / 4];
+    async fn large_read_yields_to_stream_tasks() {
+        let (near, mut far) = duplex(8 * MAX_BYTES_PER_TURN);
+        far.write_all(&vec![7u8; 7 * MAX_BYTES_PER_TURN]).await.unwrap();
+        let mut piece = vec![0u8; MAX_BYTES_PER_TURN / 4];
         let near = BufReader::with_capacity(piece.len(), near);
-        let mut carrier = Carrier::new(near, Frames::default(), Arc::default());
+        let mut carrier = SessionTransport::new(near, FrameScanner::default(), Arc::default());
         for _ in 0..3 {
             let turn = poll_fn(|cx| {
                 let mut read = 0;
@@ -423,7 +426,7 @@ mod tests {
                     read += into.filled().len();
                 }
             });
-            assert_eq!(turn.await, TURN);
+            assert_eq!(turn.await, MAX_BYTES_PER_TURN);
             // The yield ends when other tasks have run.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -437,15 +440,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_frames_come_in_turns_however_often_the_library_asks() {
+    async fn small_frames_are_limited_per_turn_however_often_h2_polls() {
         const FRAME: [u8; 10] = [0, 0, 1, 0, 0, 0, 0, 0, 1, b'!'];
-        let (near, mut far) = duplex(TURN);
-        far.write_all(&FRAME.repeat(3 * FRAMES)).await.unwrap();
-        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let (near, mut far) = duplex(MAX_BYTES_PER_TURN);
+        far.write_all(&FRAME.repeat(3 * MAX_FRAMES_PER_TURN)).await.unwrap();
+        let mut carrier =
+            SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
         let mut piece = [0u8; 7];
         let (mut read, mut turns) = (0, Vec::new());
         poll_fn(|cx| {
-            for _ in 0..3 * FRAME.len() * FRAMES {
+            for _ in 0..3 * FRAME.len() * MAX_FRAMES_PER_TURN {
                 let mut into = ReadBuf::new(&mut piece);
                 let _ = Pin::new(&mut carrier).poll_read(cx, &mut into);
                 read += into.filled().len();
@@ -454,13 +458,14 @@ mod tests {
             if turns.len() == 2 { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        assert_eq!(turns, [FRAMES, 2 * FRAMES]);
+        assert_eq!(turns, [MAX_FRAMES_PER_TURN, 2 * MAX_FRAMES_PER_TURN]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_far_end_hears_everything_before_the_connection_is_gone() {
+    async fn slow_peer_receives_everything_before_close() {
         let (near, mut far) = duplex(64);
-        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let mut carrier =
+            SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
         let closing = tokio::spawn(async move { carrier.shutdown().await });
         for _ in 0..5 {
             sleep(Duration::from_secs(1)).await;

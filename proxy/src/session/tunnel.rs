@@ -3,17 +3,17 @@
 //! A half-close maps to END_STREAM. A broken stream is reset, so that a truncated response is never mistaken for a complete
 //! one.
 
-use super::memory_budget::{Counted, Holder};
-use super::migration::CONTINUED;
-use super::migration::ticket::Ticket;
-use super::pacing::Spent;
-use super::pool::{Reached, Seat};
-use super::proxy_status::{Ending, Refusal};
-use super::recv_buffer::{self, Stock};
+use super::memory_budget::{BufferAccount, TrackedStreamGuard};
+use super::migration::CONTINUED_TRAILER;
+use super::migration::ticket::MigrationTicket;
+use super::pacing::StreamPacing;
+use super::pool::{RemotePeer, StreamPermit};
+use super::proxy_status::{StreamRefusal, UnacceptedStream};
+use super::recv_buffer::{self, RecvBuffer};
 use super::selection::is_bulk;
-use super::transport::Told;
-use super::{MAX_ABORTED_STREAMS, UNSENT};
-use crate::io::tcp_stream::{Far, poll_read_filled};
+use super::transport::TransportState;
+use super::{MAX_ABORTED_STREAMS, MAX_SEND_BUFFER_SIZE};
+use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
@@ -30,43 +30,43 @@ use tokio::time::{Instant, Sleep, sleep};
 /// A client connection that is a stream of a session.
 pub(crate) struct Tunnel {
     /// Declared first, so that it is dropped before the stream that it would keep alive.
-    counted: Option<Counted>,
-    answer: Answer,
+    budget_guard: Option<TrackedStreamGuard>,
+    state: TunnelState,
     send: SendStream<Bytes>,
     /// The received chunk that is being read.
     chunk: Bytes,
     /// The data after `chunk`, and then the error that followed it.
-    stock: Stock,
+    recv_buffer: RecvBuffer,
     broken: Option<h2::Error>,
-    has_heard_all: bool,
-    has_said_all: bool,
+    recv_closed: bool,
+    send_closed: bool,
     /// Closed when the frame that ends our direction has left the stream's send queue.
     end_sent: Option<oneshot::Receiver<()>>,
     /// Whether the peer had sent data shortly before the stream was opened.
-    is_heard: bool,
-    told: Arc<Told>,
-    holder: Holder,
+    is_peer_active: bool,
+    transport: Arc<TransportState>,
+    account: BufferAccount,
     /// The stream's permit, in an outbound session.
-    seat: Option<Seat>,
+    permit: Option<StreamPermit>,
     /// The bytes sent and received so far.
-    moved: (u64, u64),
-    spent: Spent,
+    transferred: (u64, u64),
+    pacing: StreamPacing,
     /// The ticket with which the stream can migrate.
-    ticket: Option<Box<Ticket>>,
+    ticket: Option<Box<MigrationTicket>>,
     /// Whether the peer continues its direction on the dedicated connection.
     is_continued: bool,
 }
 
 /// Whether the peer has accepted the stream.
-enum Answer {
-    Awaited {
+enum TunnelState {
+    Pending {
         response: ResponseFuture,
         since: Instant,
-        patience: Pin<Box<Sleep>>,
+        timeout: Pin<Box<Sleep>>,
     },
-    Taken(RecvStream),
+    Accepted(RecvStream),
     /// The peer refused the stream.
-    Refused(Ending),
+    Refused(UnacceptedStream),
 }
 
 /// The empty payload of an END_STREAM frame. The HTTP/2 library drops it after writing the frame, which is the only signal
@@ -83,54 +83,54 @@ impl AsRef<[u8]> for EndOfStream {
 
 impl Tunnel {
     /// Creates the tunnel for a request that was just sent.
-    pub(crate) fn asked(
+    pub(crate) fn outbound(
         (response, send): (ResponseFuture, SendStream<Bytes>),
-        seat: Seat,
-        told: Arc<Told>,
-        holder: Holder,
+        stream_permit: StreamPermit,
+        transport: Arc<TransportState>,
+        account: BufferAccount,
     ) -> Self {
-        let patience = Box::pin(sleep(seat.answer_timeout()));
-        let answer = Answer::Awaited { response, since: Instant::now(), patience };
-        Tunnel::new(answer, send, told, holder, Some(seat))
+        let timer = Box::pin(sleep(stream_permit.answer_timeout()));
+        let answer = TunnelState::Pending { response, since: Instant::now(), timeout: timer };
+        Tunnel::new(answer, send, transport, account, Some(stream_permit))
     }
 
     /// Creates the tunnel for a caller's stream that a local application accepted. The buffer has the data received
     /// meanwhile.
-    pub(crate) fn taken(
-        (mut receive, stock): (RecvStream, Stock),
+    pub(crate) fn inbound(
+        (mut receive, recv_buffer): (RecvStream, RecvBuffer),
         send: SendStream<Bytes>,
-        told: Arc<Told>,
-        holder: Holder,
+        transport: Arc<TransportState>,
+        account: BufferAccount,
     ) -> Self {
-        let counted = holder.count(receive.flow_control().clone());
-        let mut tunnel = Tunnel::new(Answer::Taken(receive), send, told, holder, None);
-        (tunnel.counted, tunnel.stock) = (Some(counted), stock);
+        let budget_guard = account.track(receive.flow_control().clone());
+        let mut tunnel = Tunnel::new(TunnelState::Accepted(receive), send, transport, account, None);
+        (tunnel.budget_guard, tunnel.recv_buffer) = (Some(budget_guard), recv_buffer);
         tunnel
     }
 
     fn new(
-        answer: Answer,
+        state: TunnelState,
         send: SendStream<Bytes>,
-        told: Arc<Told>,
-        holder: Holder,
-        seat: Option<Seat>,
+        transport: Arc<TransportState>,
+        account: BufferAccount,
+        stream_permit: Option<StreamPermit>,
     ) -> Self {
         Tunnel {
-            counted: None,
-            answer,
+            budget_guard: None,
+            state,
             send,
             chunk: Bytes::new(),
-            stock: Stock::default(),
+            recv_buffer: RecvBuffer::default(),
             broken: None,
-            has_heard_all: false,
-            has_said_all: false,
+            recv_closed: false,
+            send_closed: false,
             end_sent: None,
-            is_heard: !told.is_silent(),
-            told,
-            holder,
-            seat,
-            moved: (0, 0),
-            spent: Spent::default(),
+            is_peer_active: !transport.is_silent(),
+            transport,
+            account,
+            permit: stream_permit,
+            transferred: (0, 0),
+            pacing: StreamPacing::default(),
             ticket: None,
             is_continued: false,
         }
@@ -138,37 +138,37 @@ impl Tunnel {
 
     /// Whether the stream has become a bulk transfer.
     pub(super) fn is_bulk(&self) -> bool {
-        is_bulk(self.moved.0, self.moved.1)
+        is_bulk(self.transferred.0, self.transferred.1)
     }
 
     /// Takes the migration ticket, and the peer to present it to.
-    pub(super) fn ticket(&mut self) -> Option<(Ticket, Reached)> {
-        let reached = self.seat.as_ref()?.session().reached.clone();
+    pub(super) fn ticket(&mut self) -> Option<(MigrationTicket, RemotePeer)> {
+        let reached = self.permit.as_ref()?.session().reached.clone();
         self.ticket.take().map(|ticket| (*ticket, reached))
     }
 
     /// Ends our direction with the migration trailer.
-    pub(super) fn goes_on_elsewhere(&mut self) {
-        if !self.has_said_all {
+    pub(super) fn send_migration_trailer(&mut self) {
+        if !self.send_closed {
             let mut trailers = HeaderMap::new();
-            trailers.insert(CONTINUED, HeaderValue::from_static("1"));
+            trailers.insert(CONTINUED_TRAILER, HeaderValue::from_static("1"));
             // This fails for a stream that was reset, and its reader will see the reset.
-            self.has_said_all = self.send.send_trailers(trailers).is_ok();
+            self.send_closed = self.send.send_trailers(trailers).is_ok();
         }
     }
 
     /// Lets other streams use the session again. Little data is left to receive, and the application is not reading it.
-    pub(super) fn rests(&mut self) {
-        if let Some(seat) = &mut self.seat {
-            seat.rests();
+    pub(super) fn clear_bulk(&mut self) {
+        if let Some(stream_permit) = &mut self.permit {
+            stream_permit.clear_bulk();
         }
     }
 
     /// Called for a bulk transfer that cannot migrate. New streams then use another session, where its lost packets do not
     /// delay them.
-    pub(super) fn stays(&self) {
-        if let Some(seat) = &self.seat {
-            seat.lose();
+    pub(super) fn retire_session(&self) {
+        if let Some(stream_permit) = &self.permit {
+            stream_permit.retire_session();
         }
     }
 
@@ -178,13 +178,13 @@ impl Tunnel {
     }
 
     /// Counts transferred bytes, and marks a bulk transfer so that no other stream waits behind it.
-    fn moves(&mut self, sent: usize, received: usize) {
-        self.moved.0 += sent as u64;
-        self.moved.1 += received as u64;
+    fn count_bytes(&mut self, sent: usize, received: usize) {
+        self.transferred.0 += sent as u64;
+        self.transferred.1 += received as u64;
         if self.is_bulk()
-            && let Some(seat) = &mut self.seat
+            && let Some(stream_permit) = &mut self.permit
         {
-            seat.becomes_bulk();
+            stream_permit.mark_bulk();
         }
     }
 
@@ -192,88 +192,88 @@ impl Tunnel {
     ///
     /// # Errors
     /// Fails if the peer refuses the stream or does not respond in time.
-    pub(crate) fn poll_taken(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (response, since, patience) = match &mut self.answer {
-            Answer::Awaited { response, since, patience } => (response, since, patience),
-            Answer::Taken(_) => return Poll::Ready(Ok(())),
-            Answer::Refused(ending) => return Poll::Ready(Err((*ending).into())),
+    pub(crate) fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (response, since, timer) = match &mut self.state {
+            TunnelState::Pending { response, since, timeout: timer } => (response, since, timer),
+            TunnelState::Accepted(_) => return Poll::Ready(Ok(())),
+            TunnelState::Refused(ending) => return Poll::Ready(Err((*ending).into())),
         };
         let answer = match Pin::new(response).poll(cx) {
             Poll::Ready(answer) => answer,
             Poll::Pending => {
-                ready!(patience.as_mut().poll(cx));
-                return Poll::Ready(Err(self.unanswered()));
+                ready!(timer.as_mut().poll(cx));
+                return Poll::Ready(Err(self.timeout_error()));
             }
         };
         let took = since.elapsed();
         let answer = match answer {
             Ok(answer) => answer,
-            Err(error) => return Poll::Ready(Err(self.untaken(&error))),
+            Err(error) => return Poll::Ready(Err(self.unaccepted_error(&error))),
         };
         if answer.status() != StatusCode::OK {
-            let was_proven = self.seat.as_ref().is_some_and(Seat::lose);
-            let ending = match Refusal::read(answer.headers()) {
-                Some(why) => Ending::Refused { why, was_proven },
-                None => Ending::Unanswered { was_proven: false },
+            let was_confirmed = self.permit.as_ref().is_some_and(StreamPermit::retire_session);
+            let ending = match StreamRefusal::read(answer.headers()) {
+                Some(why) => UnacceptedStream::Refused { why, was_confirmed },
+                None => UnacceptedStream::Unanswered { was_confirmed: false },
             };
-            self.answer = Answer::Refused(ending);
+            self.state = TunnelState::Refused(ending);
             return Poll::Ready(Err(ending.into()));
         }
-        if let Some(seat) = &mut self.seat {
-            seat.answered(took, answer.headers());
+        if let Some(stream_permit) = &mut self.permit {
+            stream_permit.record_response(took, answer.headers());
         }
-        self.ticket = Ticket::read(answer.headers()).map(Box::new);
+        self.ticket = MigrationTicket::read(answer.headers()).map(Box::new);
         let mut receive = answer.into_body();
-        self.counted = Some(self.holder.count(receive.flow_control().clone()));
-        self.answer = Answer::Taken(receive);
+        self.budget_guard = Some(self.account.track(receive.flow_control().clone()));
+        self.state = TunnelState::Accepted(receive);
         Poll::Ready(Ok(()))
     }
 
     /// The error for a stream without a response, which an application may still have accepted. Retires the session, as it
     /// may be dead.
-    fn unanswered(&self) -> io::Error {
-        let was_proven = self.seat.as_ref().is_some_and(Seat::lose);
-        Ending::Unanswered { was_proven }.into()
+    fn timeout_error(&self) -> io::Error {
+        let was_confirmed = self.permit.as_ref().is_some_and(StreamPermit::retire_session);
+        UnacceptedStream::Unanswered { was_confirmed }.into()
     }
 
     /// The error for a stream that ended before its response.
-    fn untaken(&self, error: &h2::Error) -> io::Error {
-        let was_proven = self.seat.as_ref().is_some_and(Seat::lose);
-        let is_unseen = error.is_remote()
+    fn unaccepted_error(&self, error: &h2::Error) -> io::Error {
+        let was_confirmed = self.permit.as_ref().is_some_and(StreamPermit::retire_session);
+        let is_unprocessed = error.is_remote()
             && (error.is_go_away() || error.is_reset() && error.reason() == Some(Reason::REFUSED_STREAM));
-        match self.told.refusal() {
+        match self.transport.refusal() {
             Some(refusal) => refusal,
-            None if is_unseen => Ending::Unbegun { was_proven }.into(),
-            None => Ending::Unanswered { was_proven }.into(),
+            None if is_unprocessed => UnacceptedStream::NotProcessed { was_confirmed }.into(),
+            None => UnacceptedStream::Unanswered { was_confirmed }.into(),
         }
     }
 
     /// Moves received data from h2 into the receive buffer.
-    fn store(&mut self, cx: &mut Context<'_>) {
-        if let Answer::Taken(receive) = &mut self.answer
-            && !self.has_heard_all
+    fn buffer_received(&mut self, cx: &mut Context<'_>) {
+        if let TunnelState::Accepted(receive) = &mut self.state
+            && !self.recv_closed
             && self.broken.is_none()
         {
-            self.broken = self.stock.fill(receive, cx).err();
-            self.has_heard_all = self.broken.is_none() && receive.is_end_stream();
+            self.broken = self.recv_buffer.fill(receive, cx).err();
+            self.recv_closed = self.broken.is_none() && receive.is_end_stream();
         }
     }
 
     /// Ready when the stream was reset, or its session has ended.
     fn poll_broken(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let reset = ready!(self.send.poll_reset(cx)).map_or_else(|error| error, h2::Error::from);
-        Poll::Ready(self.broke(reset))
+        Poll::Ready(self.stream_error(reset))
     }
 
     /// Converts an h2 error of this stream.
-    fn broke(&self, error: h2::Error) -> io::Error {
-        match (&self.answer, error.is_io()) {
-            (Answer::Awaited { .. }, _) => self.untaken(&error),
-            (Answer::Refused(ending), _) => (*ending).into(),
-            (Answer::Taken(_), false) => io::Error::other(error),
-            (Answer::Taken(_), true) => {
+    fn stream_error(&self, error: h2::Error) -> io::Error {
+        match (&self.state, error.is_io()) {
+            (TunnelState::Pending { .. }, _) => self.unaccepted_error(&error),
+            (TunnelState::Refused(ending), _) => (*ending).into(),
+            (TunnelState::Accepted(_), false) => io::Error::other(error),
+            (TunnelState::Accepted(_), true) => {
                 let of_library = || error.into_io().unwrap_or_else(|| io::ErrorKind::BrokenPipe.into());
-                self.told.refusal().unwrap_or_else(of_library)
+                self.transport.refusal().unwrap_or_else(of_library)
             }
         }
     }
@@ -281,45 +281,45 @@ impl Tunnel {
 
 impl Drop for Tunnel {
     fn drop(&mut self) {
-        if !(self.has_heard_all && self.has_said_all) {
+        if !(self.recv_closed && self.send_closed) {
             self.send.send_reset(Reason::CANCEL);
-            if let Some(seat) = &self.seat
-                && self.told.count_aborted_stream() >= MAX_ABORTED_STREAMS
+            if let Some(stream_permit) = &self.permit
+                && self.transport.count_aborted_stream() >= MAX_ABORTED_STREAMS
             {
-                seat.lose();
+                stream_permit.retire_session();
             }
         }
     }
 }
 
-impl Far for Tunnel {
+impl PeerStream for Tunnel {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         // The socket belongs to the session, which does its own dead peer detection.
         None
     }
 
-    fn is_taken(&self) -> bool {
-        matches!(self.answer, Answer::Taken(_))
+    fn is_accepted(&self) -> bool {
+        matches!(self.state, TunnelState::Accepted(_))
     }
 
-    fn is_heard(&self) -> bool {
-        self.is_heard
+    fn allows_early_data(&self) -> bool {
+        self.is_peer_active
     }
 
-    fn wait(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
-        if !self.has_heard_all && !is_blocked && self.chunk.is_empty() {
+    fn poll_idle(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
+        if !self.recv_closed && !is_blocked && self.chunk.is_empty() {
             return Poll::Pending;
         }
-        self.store(cx);
+        self.buffer_received(cx);
         let error = ready!(self.poll_broken(cx));
         // The end of the stream may have come just before the reset.
-        self.store(cx);
-        let kind = if self.has_heard_all { io::ErrorKind::BrokenPipe } else { io::ErrorKind::Other };
+        self.buffer_received(cx);
+        let kind = if self.recv_closed { io::ErrorKind::BrokenPipe } else { io::ErrorKind::Other };
         Poll::Ready(io::Error::new(kind, error))
     }
 
-    fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Answer::Awaited { .. } = self.answer {
+    fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let TunnelState::Pending { .. } = self.state {
             // The called proxy limits resets before its response. Reading waits for that response, and wakes the task.
             return Poll::Pending;
         }
@@ -328,15 +328,15 @@ impl Far for Tunnel {
             self.end_sent = None;
         }
         // h2 has no flush notification. Full send capacity means that nothing is queued.
-        self.send.reserve_capacity(UNSENT);
-        while self.send.capacity() < UNSENT {
+        self.send.reserve_capacity(MAX_SEND_BUFFER_SIZE);
+        while self.send.capacity() < MAX_SEND_BUFFER_SIZE {
             let Some(Ok(_)) = ready!(self.send.poll_capacity(cx)) else { break };
         }
         Poll::Ready(())
     }
 
-    fn cut(&mut self) {
-        self.has_said_all = false;
+    fn abort(&mut self) {
+        self.send_closed = false;
         self.send.send_reset(Reason::CANCEL);
     }
 }
@@ -350,31 +350,32 @@ impl AsyncRead for Tunnel {
 impl AsyncBufRead for Tunnel {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
         let this = self.get_mut();
-        ready!(this.poll_taken(cx))?;
-        while let Answer::Taken(receive) = &mut this.answer
+        ready!(this.poll_accepted(cx))?;
+        while let TunnelState::Accepted(receive) = &mut this.state
             && this.chunk.is_empty()
         {
-            if let Some(chunk) = this.stock.pop() {
+            if let Some(chunk) = this.recv_buffer.pop() {
                 this.chunk = chunk;
                 break;
             }
             if let Some(error) = this.broken.take() {
-                return Poll::Ready(Err(this.broke(error)));
+                return Poll::Ready(Err(this.stream_error(error)));
             }
-            if this.has_heard_all {
+            if this.recv_closed {
                 break;
             }
             match ready!(receive.poll_data(cx)) {
                 // An empty chunk is the frame that ends a direction.
                 Some(Ok(chunk)) if chunk.is_empty() => {}
                 Some(Ok(chunk)) => this.chunk = chunk,
-                Some(Err(error)) => return Poll::Ready(Err(this.broke(error))),
+                Some(Err(error)) => return Poll::Ready(Err(this.stream_error(error))),
                 None => match ready!(receive.poll_trailers(cx)) {
                     Ok(trailers) => {
-                        this.is_continued = trailers.is_some_and(|trailers| trailers.contains_key(CONTINUED));
-                        this.has_heard_all = true;
+                        this.is_continued =
+                            trailers.is_some_and(|trailers| trailers.contains_key(CONTINUED_TRAILER));
+                        this.recv_closed = true;
                     }
-                    Err(error) => return Poll::Ready(Err(this.broke(error))),
+                    Err(error) => return Poll::Ready(Err(this.stream_error(error))),
                 },
             }
         }
@@ -383,9 +384,9 @@ impl AsyncBufRead for Tunnel {
 
     fn consume(self: Pin<&mut Self>, n: usize) {
         let this = self.get_mut();
-        this.moves(0, n);
+        this.count_bytes(0, n);
         recv_buffer::consume(&mut this.chunk, n);
-        if let Answer::Taken(receive) = &mut this.answer {
+        if let TunnelState::Accepted(receive) = &mut this.state {
             // This fails only for a closed stream, which has no window to open.
             let _ = receive.flow_control().release_capacity(n);
         }
@@ -398,7 +399,7 @@ impl AsyncWrite for Tunnel {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        let Poll::Ready(share) = this.spent.poll_room(&this.told.pace, cx) else {
+        let Poll::Ready(share) = this.pacing.poll_room(&this.transport.pacer, cx) else {
             return this.poll_broken(cx).map(Err);
         };
         let bytes = &bytes[..bytes.len().min(share)];
@@ -407,18 +408,18 @@ impl AsyncWrite for Tunnel {
         while room == 0 {
             room = match ready!(this.send.poll_capacity(cx)) {
                 Some(Ok(room)) => room,
-                Some(Err(error)) => return Poll::Ready(Err(this.broke(error))),
+                Some(Err(error)) => return Poll::Ready(Err(this.stream_error(error))),
                 None => return this.poll_broken(cx).map(Err),
             };
         }
         let n = room.min(bytes.len());
         match this.send.send_data(Bytes::copy_from_slice(&bytes[..n]), false) {
             Ok(()) => {
-                this.spent.sent(n);
-                this.moves(n, 0);
+                this.pacing.sent(n);
+                this.count_bytes(n, 0);
                 Poll::Ready(Ok(n))
             }
-            Err(error) => Poll::Ready(Err(this.broke(error))),
+            Err(error) => Poll::Ready(Err(this.stream_error(error))),
         }
     }
 
@@ -429,12 +430,12 @@ impl AsyncWrite for Tunnel {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if !this.has_said_all {
+        if !this.send_closed {
             let (sent, end_sent) = oneshot::channel();
             if let Err(error) = this.send.send_data(Bytes::from_owner(EndOfStream { _sent: sent }), true) {
-                return Poll::Ready(Err(this.broke(error)));
+                return Poll::Ready(Err(this.stream_error(error)));
             }
-            (this.has_said_all, this.end_sent) = (true, Some(end_sent));
+            (this.send_closed, this.end_sent) = (true, Some(end_sent));
         }
         Poll::Ready(Ok(()))
     }

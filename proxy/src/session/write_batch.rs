@@ -3,26 +3,26 @@
 //! The HTTP/2 library writes and flushes each frame of 256 bytes or more by itself. So a flush here only wakes the session's task
 //! once more, and the bytes go out when that task reads again. They wait for no timer and for no further frame.
 
-use crate::io::tcp_stream::Lent;
+use crate::io::tcp_stream::PooledBuffer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 
 /// The batch size limit: the payload of one TLS record. Larger writes are not copied.
-const MOST: usize = 16 * 1024;
+const MAX_BATCH_SIZE: usize = 16 * 1024;
 
 /// Bytes that were written but not yet passed to the stream. An empty batch holds no buffer.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    buffer: Option<Lent>,
+pub(super) struct WriteBatch {
+    buffer: Option<PooledBuffer>,
     at: usize,
     end: usize,
     /// The stream did not accept all bytes, and will wake the task when it has room.
     is_blocked: bool,
 }
 
-impl Batch {
+impl WriteBatch {
     /// Buffers or writes bytes, and returns how many it accepted.
     pub(super) fn poll_write(
         &mut self,
@@ -31,13 +31,13 @@ impl Batch {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         let length: usize = parts.iter().map(|part| part.len()).sum();
-        if self.is_blocked || self.end + length > MOST {
-            ready!(self.poll_pass(stream, cx))?;
+        if self.is_blocked || self.end + length > MAX_BATCH_SIZE {
+            ready!(self.poll_drain(stream, cx))?;
         }
-        if length > MOST {
+        if length > MAX_BATCH_SIZE {
             return Pin::new(stream).poll_write_vectored(cx, parts);
         }
-        let buffer = self.buffer.get_or_insert_with(Lent::take);
+        let buffer = self.buffer.get_or_insert_with(PooledBuffer::take);
         for part in parts {
             buffer[self.end..][..part.len()].copy_from_slice(part);
             self.end += part.len();
@@ -55,12 +55,12 @@ impl Batch {
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_pass(stream, cx))?;
+        ready!(self.poll_drain(stream, cx))?;
         Pin::new(stream).poll_flush(cx)
     }
 
     /// Writes the batch to the stream.
-    pub(super) fn poll_pass(
+    pub(super) fn poll_drain(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
         cx: &mut Context<'_>,
@@ -73,7 +73,7 @@ impl Batch {
                 written => self.at += written,
             }
         }
-        *self = Batch::default();
+        *self = WriteBatch::default();
         Poll::Ready(Ok(()))
     }
 }
@@ -88,12 +88,12 @@ mod tests {
 
     /// A stream that accepts `room` more bytes, and records each write.
     #[derive(Default)]
-    struct Narrow {
+    struct LimitedWriter {
         room: usize,
         writes: Vec<Vec<u8>>,
     }
 
-    impl AsyncWrite for Narrow {
+    impl AsyncWrite for LimitedWriter {
         fn poll_write(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -118,26 +118,26 @@ mod tests {
     }
 
     #[derive(Default)]
-    struct Wakes(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Wakes {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     #[test]
-    fn flushed_frames_go_out_together_and_a_full_stream_wakes_nobody() {
-        let wakes = Arc::<Wakes>::default();
+    fn flushed_frames_are_batched_and_a_full_stream_causes_no_wakeup() {
+        let wakes = Arc::<WakeCounter>::default();
         let waker = Waker::from(Arc::clone(&wakes));
         let (cx, mut batch, mut stream) =
-            (&mut Context::from_waker(&waker), Batch::default(), Narrow::default());
+            (&mut Context::from_waker(&waker), WriteBatch::default(), LimitedWriter::default());
         for frame in [b"one", b"two"] {
             assert!(batch.poll_write(&mut stream, &[IoSlice::new(frame)], cx).is_ready());
             assert!(batch.poll_flush(&mut stream, cx).is_ready());
         }
         assert!(wakes.0.swap(0, Ordering::Relaxed) > 0);
-        assert!(batch.poll_pass(&mut stream, cx).is_pending());
+        assert!(batch.poll_drain(&mut stream, cx).is_pending());
         assert!(batch.poll_flush(&mut stream, cx).is_pending());
         assert!(batch.poll_write(&mut stream, &[IoSlice::new(b"three")], cx).is_pending());
         stream.room = 100;
@@ -149,10 +149,10 @@ mod tests {
     proptest! {
         #[test]
         fn what_was_taken_arrives_in_its_order(
-            steps in proptest::collection::vec((prop_oneof![1usize..2_000, MOST - 2..MOST + 3], 0..2 * MOST, any::<bool>()), 0..30),
+            steps in proptest::collection::vec((prop_oneof![1usize..2_000, MAX_BATCH_SIZE - 2..MAX_BATCH_SIZE + 3], 0..2 * MAX_BATCH_SIZE, any::<bool>()), 0..30),
         ) {
             let cx = &mut Context::from_waker(Waker::noop());
-            let (mut batch, mut stream, mut taken) = (Batch::default(), Narrow::default(), Vec::new());
+            let (mut batch, mut stream, mut taken) = (WriteBatch::default(), LimitedWriter::default(), Vec::new());
             for (number, (length, room, passes)) in steps.into_iter().enumerate() {
                 let bytes: Vec<u8> = (0..length).map(|at| (number * 31 + at) as u8).collect();
                 let (head, rest) = bytes.split_at(length.min(9));
@@ -161,11 +161,11 @@ mod tests {
                     taken.extend_from_slice(&bytes[..wrote.unwrap()]);
                 }
                 if passes {
-                    let _ = batch.poll_pass(&mut stream, cx);
+                    let _ = batch.poll_drain(&mut stream, cx);
                 }
             }
             stream.room = usize::MAX;
-            prop_assert!(batch.poll_pass(&mut stream, cx).is_ready());
+            prop_assert!(batch.poll_drain(&mut stream, cx).is_ready());
             prop_assert_eq!(stream.writes.concat(), taken);
         }
     }

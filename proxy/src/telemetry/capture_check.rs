@@ -5,7 +5,7 @@
 //! test's source port.
 
 use crate::io::linger::reset_on_drop;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::ProxyMetrics;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::str::FromStr;
@@ -17,28 +17,28 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 /// Timeout for the test connection, which does not leave the pod.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CAPTURE_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between tests. A cluster's network rarely changes.
-const HOURLY: Duration = Duration::from_secs(3600);
+const CAPTURE_TEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// The delay before an inconclusive test is repeated.
-const AGAIN: Duration = Duration::from_secs(10);
+const CAPTURE_TEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Consecutive failures before a bypass is reported. A single one may be due to a busy node.
-const FAILURES: u32 = 3;
+const FAILURE_THRESHOLD: u32 = 3;
 
 /// The message when test connections never arrive.
-const GAP: &str = "the pod's connections to Services do not come to its sidecar, because the cluster's network redirects \
+const BYPASS_MESSAGE: &str = "the pod's connections to Services do not come to its sidecar, because the cluster's network redirects \
      them first: with Cilium, set socketLB.hostNamespaceOnly=true; else set the annotation \
      sealane.dev/capture: explicit, and call imports by sealane.dev/outbound";
 
 /// The source port and the Service address of the capture test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Trial {
+pub(crate) struct CaptureTestTarget {
     from: NonZeroU16,
     /// `None` if the pod's environment had no valid address. The proxy must start anyway.
     to: Option<SocketAddr>,
 }
 
-impl FromStr for Trial {
+impl FromStr for CaptureTestTarget {
     type Err = String;
 
     fn from_str(s: &str) -> Result<Self, String> {
@@ -49,45 +49,45 @@ impl FromStr for Trial {
             let host = host.trim_start_matches('[').trim_end_matches(']');
             Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
         });
-        Ok(Trial { from, to })
+        Ok(CaptureTestTarget { from, to })
     }
 }
 
 /// The state of the capture test.
 #[derive(Debug, Default)]
-pub(crate) struct Proof {
+pub(crate) struct CaptureTest {
     /// The source port of the test connection in flight, or 0.
-    under_way: AtomicU16,
-    back: Notify,
-    gap: watch::Sender<&'static str>,
+    in_flight_port: AtomicU16,
+    arrived: Notify,
+    bypass: watch::Sender<&'static str>,
 }
 
-impl Proof {
+impl CaptureTest {
     /// Whether a captured connection is the test connection. If so, the test has succeeded.
-    pub(crate) fn is_back(&self, from: SocketAddr) -> bool {
+    pub(crate) fn claim_test_connection(&self, from: SocketAddr) -> bool {
         let (port, order) = (from.port(), Ordering::Relaxed);
         // This runs for every captured connection, and nearly all are the application's.
-        let is_back = self.under_way.load(order) == port
-            && self.under_way.compare_exchange(port, 0, order, order).is_ok();
+        let is_back = self.in_flight_port.load(order) == port
+            && self.in_flight_port.compare_exchange(port, 0, order, order).is_ok();
         if is_back {
-            self.back.notify_one();
+            self.arrived.notify_one();
         }
         is_back
     }
 
     /// Why the pod's connections bypass the proxy; empty if they do not, or if that is unknown.
-    pub(crate) fn gap(&self) -> &'static str {
-        *self.gap.borrow()
+    pub(crate) fn bypass(&self) -> &'static str {
+        *self.bypass.borrow()
     }
 
     /// Subscribes to changes of the result.
-    pub(crate) fn news(&self) -> watch::Receiver<&'static str> {
-        self.gap.subscribe()
+    pub(crate) fn changes(&self) -> watch::Receiver<&'static str> {
+        self.bypass.subscribe()
     }
 
-    fn found(&self, gap: &'static str) {
-        let is_news = self.gap.send_if_modified(|known| std::mem::replace(known, gap) != gap);
-        if is_news && !gap.is_empty() {
+    fn set_bypass(&self, gap: &'static str) {
+        let changed = self.bypass.send_if_modified(|known| std::mem::replace(known, gap) != gap);
+        if changed && !gap.is_empty() {
             tracing::warn!(reason = gap, "the pod's connections bypass this proxy");
         }
     }
@@ -101,81 +101,86 @@ impl Proof {
         };
         let socket = socket.ok()?;
         socket.bind(SocketAddr::new(any, from.get())).ok()?;
-        self.under_way.store(from.get(), Ordering::Relaxed);
+        self.in_flight_port.store(from.get(), Ordering::Relaxed);
         let trip = async {
             let Ok(stream) = socket.connect(to).await else { return };
             // A reset frees the port at once, and ends the connection if it reached a real Service.
             reset_on_drop(&stream);
-            while self.under_way.load(Ordering::Relaxed) != 0 {
-                self.back.notified().await;
+            while self.in_flight_port.load(Ordering::Relaxed) != 0 {
+                self.arrived.notified().await;
             }
         };
         // Ignore the timeout: only the arrival counts.
-        let _ = timeout(PATIENCE, trip).await;
-        Some(self.under_way.swap(0, Ordering::Relaxed) == 0)
+        let _ = timeout(CAPTURE_TEST_TIMEOUT, trip).await;
+        Some(self.in_flight_port.swap(0, Ordering::Relaxed) == 0)
     }
 }
 
 /// Runs the test at startup, and then every hour.
-pub(crate) async fn keep(metrics: Arc<Metrics>, trial: Trial) {
-    let Some(to) = trial.to else { return };
-    let (proof, mut failures) = (&metrics.proof, 0);
+pub(crate) async fn run_capture_test(metrics: Arc<ProxyMetrics>, target: CaptureTestTarget) {
+    let Some(to) = target.to else { return };
+    let (capture_test, mut failures) = (&metrics.capture_test, 0);
     loop {
-        let pause = match proof.attempt(trial.from, to).await {
+        let delay = match capture_test.attempt(target.from, to).await {
             Some(true) => {
                 failures = 0;
-                proof.found("");
-                HOURLY
+                capture_test.set_bypass("");
+                CAPTURE_TEST_INTERVAL
             }
-            Some(false) if failures + 1 < FAILURES => {
+            Some(false) if failures + 1 < FAILURE_THRESHOLD => {
                 failures += 1;
-                AGAIN
+                CAPTURE_TEST_RETRY_DELAY
             }
             Some(false) => {
-                proof.found(GAP);
-                HOURLY
+                capture_test.set_bypass(BYPASS_MESSAGE);
+                CAPTURE_TEST_INTERVAL
             }
-            None => AGAIN,
+            None => CAPTURE_TEST_RETRY_DELAY,
         };
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::role::tests::{listener, nobody};
+    use crate::role::tests::{closed_address, listener};
 
     #[test]
-    fn a_service_that_the_environment_does_not_name_is_no_reason_not_to_start() {
-        let trial = |to: Option<&str>| -> Result<Trial, String> {
+    fn missing_service_address_does_not_prevent_start() {
+        let target = |to: Option<&str>| -> Result<CaptureTestTarget, String> {
             let to = to.map(|to| to.parse().unwrap());
-            Ok(Trial { from: NonZeroU16::new(15_003).unwrap(), to })
+            Ok(CaptureTestTarget { from: NonZeroU16::new(15_003).unwrap(), to })
         };
-        assert_eq!("15003=[10.96.0.1]:443".parse::<Trial>(), trial(Some("10.96.0.1:443")));
-        assert_eq!("15003=[fd96::1]:443".parse::<Trial>(), trial(Some("[fd96::1]:443")));
-        assert_eq!("15003=[$(KUBERNETES_SERVICE_HOST)]:443".parse::<Trial>(), trial(None));
-        assert!("10.96.0.1:443".parse::<Trial>().is_err());
+        assert_eq!("15003=[10.96.0.1]:443".parse::<CaptureTestTarget>(), target(Some("10.96.0.1:443")));
+        assert_eq!("15003=[fd96::1]:443".parse::<CaptureTestTarget>(), target(Some("[fd96::1]:443")));
+        assert_eq!("15003=[$(KUBERNETES_SERVICE_HOST)]:443".parse::<CaptureTestTarget>(), target(None));
+        assert!("10.96.0.1:443".parse::<CaptureTestTarget>().is_err());
     }
 
     #[tokio::test]
-    async fn a_connection_that_comes_back_proves_it_and_others_are_not_taken_for_it() {
-        let (proof, from) = (Arc::new(Proof::default()), nobody().await.port());
+    async fn captured_test_connection_passes_and_others_are_ignored() {
+        let (capture_test, from) = (Arc::new(CaptureTest::default()), closed_address().await.port());
         let (captured, service) = listener().await;
-        let accepting = Arc::clone(&proof);
+        let accepting = Arc::clone(&capture_test);
         let accepted = tokio::spawn(async move {
             let (_stream, from) = captured.accept().await.unwrap();
             let other = SocketAddr::new(from.ip(), from.port() ^ 1);
-            (accepting.is_back(other), accepting.is_back(from), accepting.is_back(from))
+            (
+                accepting.claim_test_connection(other),
+                accepting.claim_test_connection(from),
+                accepting.claim_test_connection(from),
+            )
         });
         let from = NonZeroU16::new(from).unwrap();
-        assert_eq!(proof.attempt(from, service).await, Some(true));
+        assert_eq!(capture_test.attempt(from, service).await, Some(true));
         assert_eq!(accepted.await.unwrap(), (false, true, false));
     }
 
     #[tokio::test]
-    async fn a_connection_that_ends_elsewhere_proves_nothing() {
-        let (proof, from) = (Proof::default(), NonZeroU16::new(nobody().await.port()).unwrap());
-        assert_eq!(proof.attempt(from, nobody().await).await, Some(false));
+    async fn uncaptured_test_connection_does_not_pass() {
+        let (capture_test, from) =
+            (CaptureTest::default(), NonZeroU16::new(closed_address().await.port()).unwrap());
+        assert_eq!(capture_test.attempt(from, closed_address().await).await, Some(false));
     }
 }

@@ -5,10 +5,12 @@
 
 mod dump;
 
-use crate::io::byte_count::Traffic;
-use crate::telemetry::connection_stats::{Answers, Experience, Failure, PATIENCE, Pair};
-use crate::telemetry::metrics::{Direction, Metrics, Route, Verdict};
-use dump::Shown;
+use crate::io::byte_count::ByteCounters;
+use crate::telemetry::connection_stats::{
+    APP_HANG_TIMEOUT_MS, AppHangDetector, ConnectFailure, ConnectionStats, StatsKey,
+};
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, ProxyMetrics, TrafficDirection};
+use dump::ConnectionDump;
 use prometheus_client::metrics::gauge::Gauge;
 use sealane_core::diagnostics::summary;
 use sealane_core::identity::SpiffeId;
@@ -24,60 +26,62 @@ use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Capacity of the ring of connection records.
-pub(crate) const KEPT: usize = 256;
+pub(crate) const MAX_RECORDS: usize = 256;
 
 /// Capacity of the ring of probe records.
-const PROBES: usize = 16;
+const MAX_PROBE_RECORDS: usize = 16;
 
 /// Why a working connection is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Over {
+pub(crate) struct RevocationReason {
     /// The reason as text.
     pub(crate) why: &'static str,
     /// The failure reason in the stats of the proxy that accepted the connection.
-    pub(crate) reason: summary::Reason,
+    pub(crate) reason: summary::CallFailureReason,
 }
 
-impl Over {
+impl RevocationReason {
     /// The caller is no longer authorized.
-    const fn right(why: &'static str) -> Self {
-        Over { why, reason: summary::Reason::NotAllowed }
+    const fn not_allowed(why: &'static str) -> Self {
+        RevocationReason { why, reason: summary::CallFailureReason::NotAllowed }
     }
 }
 
 /// The export that authorized the connection is gone.
-pub(crate) const REVOKED: Over = Over::right("the service is no longer exported to the caller's cluster");
+pub(crate) const EXPORT_REVOKED: RevocationReason =
+    RevocationReason::not_allowed("the service is no longer exported to the caller's cluster");
 
 /// Access policies no longer allow the caller.
-pub(crate) const BARRED: Over = Over::right("the pod's access policies no longer allow the caller");
+pub(crate) const POLICY_REVOKED: RevocationReason =
+    RevocationReason::not_allowed("the pod's access policies no longer allow the caller");
 
 /// The peer's cluster has left the federation.
-const REMOVED: Over = Over::right("the peer's cluster was removed");
+const CLUSTER_REMOVED: RevocationReason = RevocationReason::not_allowed("the peer's cluster was removed");
 
 /// Signals that a connection must be terminated, and why.
 #[derive(Debug, Default)]
-pub(crate) struct Revoked {
-    why: OnceLock<Over>,
-    told: CancellationToken,
+pub(crate) struct RevocationSignal {
+    why: OnceLock<RevocationReason>,
+    token: CancellationToken,
 }
 
-impl Revoked {
+impl RevocationSignal {
     /// Terminates the connection. Returns whether this is the first revocation; the first reason is kept.
-    pub(crate) fn tell(&self, why: Over) -> bool {
+    pub(crate) fn revoke(&self, why: RevocationReason) -> bool {
         let is_first = self.why.set(why).is_ok();
-        self.told.cancel();
+        self.token.cancel();
         is_first
     }
 
-    async fn told(&self) -> Over {
-        self.told.cancelled().await;
-        self.why.get().copied().unwrap_or(REVOKED)
+    async fn token(&self) -> RevocationReason {
+        self.token.cancelled().await;
+        self.why.get().copied().unwrap_or(EXPORT_REVOKED)
     }
 }
 
 /// The metadata of a connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Facts {
+pub(crate) struct ConnectionInfo {
     /// The service, if the connection named a configured one.
     pub(crate) service: Option<ServiceKey>,
     /// The requested TLS server name.
@@ -89,44 +93,44 @@ pub(crate) struct Facts {
     /// The peer's cluster.
     pub(crate) cluster: Option<ClusterName>,
     /// The kind of path that the connection takes.
-    pub(crate) route: Option<Route>,
+    pub(crate) route: Option<ConnectionPath>,
     /// The upstream address.
     pub(crate) upstream: Option<String>,
     /// The local application that the connection reached.
     pub(crate) application: Option<SocketAddr>,
     /// The result, its reason, and the end time.
-    pub(crate) end: Option<(Verdict, String, Millis)>,
+    pub(crate) end: Option<(ConnectionResult, String, Millis)>,
 }
 
 /// The record of one connection.
 #[derive(Debug)]
-struct Entry {
+struct ConnectionRecord {
     number: u64,
-    direction: Direction,
+    direction: TrafficDirection,
     from: SocketAddr,
     started: Millis,
     began: Instant,
-    made: AtomicBool,
-    traffic: Traffic,
+    established: AtomicBool,
+    traffic: ByteCounters,
     /// The sent and received bytes that are already included in the stats for the agent.
     counted: [AtomicU64; 2],
     /// Whether the connection was already counted as unanswered by the application.
     unanswered: AtomicBool,
-    facts: Mutex<Facts>,
-    revoked: Arc<Revoked>,
+    info: Mutex<ConnectionInfo>,
+    revoked: Arc<RevocationSignal>,
 }
 
-impl Entry {
+impl ConnectionRecord {
     /// Calls `count` to update the agent's stats, if the connection is to a service.
-    fn count(&self, facts: &Facts, count: impl FnOnce(Pair<'_>)) {
-        if let Some(service) = &facts.service {
-            count(Pair { direction: self.direction, service, cluster: facts.cluster.as_ref() });
+    fn count(&self, info: &ConnectionInfo, count: impl FnOnce(StatsKey<'_>)) {
+        if let Some(service) = &info.service {
+            count(StatsKey { direction: self.direction, service, cluster: info.cluster.as_ref() });
         }
     }
 
     /// The bytes sent and received since the last call.
-    fn moved(&self) -> (u64, u64) {
-        let (sent, received) = self.traffic.so_far();
+    fn take_byte_deltas(&self) -> (u64, u64) {
+        let (sent, received) = self.traffic.totals();
         // `fetch_max` ensures that concurrent calls count no byte twice.
         let since = |counted: &AtomicU64, now: u64| now - counted.fetch_max(now, Ordering::Relaxed).min(now);
         let [before_sent, before_received] = &self.counted;
@@ -135,22 +139,22 @@ impl Entry {
 
     /// The local application, if it never responded on this connection and has long ignored the caller's EOF. Without an
     /// EOF, the caller may just be long-polling.
-    fn waits_for(&self, now: u64) -> Option<SocketAddr> {
-        let (answered, asked) = self.traffic.so_far();
+    fn unresponsive_app(&self, now: u64) -> Option<SocketAddr> {
+        let (answered, asked) = self.traffic.totals();
         let since = self.traffic.eof_at().filter(|_| answered == 0 && asked > 0)?;
-        lock(&self.facts).application.filter(|_| now.saturating_sub(since) >= PATIENCE)
+        lock(&self.info).application.filter(|_| now.saturating_sub(since) >= APP_HANG_TIMEOUT_MS)
     }
 }
 
 /// A bounded ring of recent connection records.
 #[derive(Debug, Default)]
-struct Ring(VecDeque<Arc<Entry>>);
+struct RecordRing(VecDeque<Arc<ConnectionRecord>>);
 
-impl Ring {
-    fn push(&mut self, entry: Arc<Entry>, kept: usize) {
-        if self.0.len() >= kept {
+impl RecordRing {
+    fn push(&mut self, entry: Arc<ConnectionRecord>, capacity: usize) {
+        if self.0.len() >= capacity {
             // Evict a finished connection first: records of open ones are more useful.
-            let oldest = self.0.iter().take(32).position(|e| lock(&e.facts).end.is_some()).unwrap_or(0);
+            let oldest = self.0.iter().take(32).position(|e| lock(&e.info).end.is_some()).unwrap_or(0);
             self.0.remove(oldest);
         }
         self.0.push_back(entry);
@@ -159,11 +163,11 @@ impl Ring {
 
 /// An open connection, as the revocation check sees it.
 #[derive(Debug)]
-pub(crate) struct Open {
+pub(crate) struct OpenConnection {
     /// The connection's sequence number.
     pub(crate) number: u64,
     /// The direction, relative to this proxy.
-    pub(crate) direction: Direction,
+    pub(crate) direction: TrafficDirection,
     /// The source address.
     pub(crate) from: SocketAddr,
     /// The service, if the connection named a configured one.
@@ -173,20 +177,20 @@ pub(crate) struct Open {
     /// The local application, once connected.
     pub(crate) application: Option<SocketAddr>,
     /// The signal that terminates the connection.
-    pub(crate) revoked: Arc<Revoked>,
+    pub(crate) revoked: Arc<RevocationSignal>,
 }
 
 /// The recent connections, and the counters that outlive them.
 #[derive(Debug)]
-pub(crate) struct Connections {
-    metrics: Arc<Metrics>,
-    experience: Experience,
-    answers: Mutex<Answers>,
+pub(crate) struct ConnectionLog {
+    metrics: Arc<ProxyMetrics>,
+    stats: ConnectionStats,
+    app_activity: Mutex<AppHangDetector>,
     next: AtomicU64,
-    ring: Mutex<Ring>,
-    probes: Mutex<Ring>,
+    ring: Mutex<RecordRing>,
+    probes: Mutex<RecordRing>,
     /// All open connections, without a limit.
-    open: Mutex<BTreeMap<u64, Arc<Entry>>>,
+    open: Mutex<BTreeMap<u64, Arc<ConnectionRecord>>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -194,13 +198,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Connections {
+impl ConnectionLog {
     /// Creates an empty log.
-    pub(crate) fn new(metrics: Arc<Metrics>) -> Arc<Self> {
-        Arc::new(Connections {
-            experience: Experience::new(Arc::clone(&metrics.services)),
+    pub(crate) fn new(metrics: Arc<ProxyMetrics>) -> Arc<Self> {
+        Arc::new(ConnectionLog {
+            stats: ConnectionStats::new(Arc::clone(&metrics.services)),
             metrics,
-            answers: Mutex::default(),
+            app_activity: Mutex::default(),
             next: AtomicU64::new(1),
             ring: Mutex::default(),
             probes: Mutex::default(),
@@ -211,46 +215,46 @@ impl Connections {
     /// Records a new connection.
     pub(crate) fn begin(
         self: &Arc<Self>,
-        direction: Direction,
+        direction: TrafficDirection,
         service: Option<&ServiceKey>,
         from: SocketAddr,
-    ) -> Connection {
-        let (all_sent, all_received) = self.metrics.flows(direction, service);
-        let entry = Arc::new(Entry {
+    ) -> ConnectionGuard {
+        let (all_sent, all_received) = self.metrics.byte_counters(direction, service);
+        let entry = Arc::new(ConnectionRecord {
             number: self.next.fetch_add(1, Ordering::Relaxed),
             direction,
             from,
             started: sealane_trust::clock::now(),
             began: Instant::now(),
-            made: AtomicBool::new(false),
-            traffic: Traffic::new(all_sent, all_received),
+            established: AtomicBool::new(false),
+            traffic: ByteCounters::new(all_sent, all_received),
             counted: [AtomicU64::new(0), AtomicU64::new(0)],
             unanswered: AtomicBool::new(false),
-            facts: Mutex::new(Facts { service: service.cloned(), ..Facts::default() }),
+            info: Mutex::new(ConnectionInfo { service: service.cloned(), ..ConnectionInfo::default() }),
             revoked: Arc::default(),
         });
         lock(&self.open).insert(entry.number, Arc::clone(&entry));
         match direction {
-            Direction::Probe => lock(&self.probes).push(Arc::clone(&entry), PROBES),
-            _ => lock(&self.ring).push(Arc::clone(&entry), KEPT),
+            TrafficDirection::Probe => lock(&self.probes).push(Arc::clone(&entry), MAX_PROBE_RECORDS),
+            _ => lock(&self.ring).push(Arc::clone(&entry), MAX_RECORDS),
         }
         let active = self.metrics.active(direction);
         active.inc();
-        Connection { entry, connections: Arc::clone(self), active }
+        ConnectionGuard { entry, connections: Arc::clone(self), active }
     }
 
     /// Lists the open connections.
-    pub(crate) fn open(&self) -> Vec<Open> {
-        let entries: Vec<Arc<Entry>> = lock(&self.open).values().cloned().collect();
-        let open = |entry: Arc<Entry>| {
-            let facts = lock(&entry.facts);
-            Open {
+    pub(crate) fn open(&self) -> Vec<OpenConnection> {
+        let entries: Vec<Arc<ConnectionRecord>> = lock(&self.open).values().cloned().collect();
+        let open = |entry: Arc<ConnectionRecord>| {
+            let info = lock(&entry.info);
+            OpenConnection {
                 number: entry.number,
                 direction: entry.direction,
                 from: entry.from,
-                service: facts.service.clone(),
-                peer: facts.peer.clone(),
-                application: facts.application,
+                service: info.service.clone(),
+                peer: info.peer.clone(),
+                application: info.application,
                 revoked: Arc::clone(&entry.revoked),
             }
         };
@@ -258,50 +262,51 @@ impl Connections {
     }
 
     /// The logged connections, oldest first.
-    pub(crate) fn dump(&self) -> Vec<Shown> {
-        let mut entries: Vec<Arc<Entry>> = lock(&self.ring).0.iter().cloned().collect();
+    pub(crate) fn dump(&self) -> Vec<ConnectionDump> {
+        let mut entries: Vec<Arc<ConnectionRecord>> = lock(&self.ring).0.iter().cloned().collect();
         entries.extend(lock(&self.probes).0.iter().cloned());
         entries.sort_by_key(|entry| entry.number);
-        entries.iter().map(|e| Shown::of(e)).collect()
+        entries.iter().map(|e| ConnectionDump::of(e)).collect()
     }
 
     /// Counts a failure in the agent's stats that has no connection record.
-    pub(crate) fn failed(&self, direction: Direction, service: &ServiceKey, failure: Failure) {
-        self.experience.failed(Pair { direction, service, cluster: None }, &[failure], now_ms());
+    pub(crate) fn failed(&self, direction: TrafficDirection, service: &ServiceKey, failure: ConnectFailure) {
+        self.stats.record_failures(StatsKey { direction, service, cluster: None }, &[failure], now_ms());
     }
 
     /// Takes the failures and traffic counted since the last call, including the bytes of open connections.
-    pub(crate) fn experienced(&self) -> (Vec<summary::Failure>, Vec<summary::Traffic>) {
-        self.experienced_until(now_ms())
+    pub(crate) fn take_stats(&self) -> (Vec<summary::CallFailure>, Vec<summary::TrafficStats>) {
+        self.take_stats_at(now_ms())
     }
 
-    fn experienced_until(&self, now: u64) -> (Vec<summary::Failure>, Vec<summary::Traffic>) {
-        let entries: Vec<Arc<Entry>> = lock(&self.open).values().cloned().collect();
+    fn take_stats_at(&self, now: u64) -> (Vec<summary::CallFailure>, Vec<summary::TrafficStats>) {
+        let entries: Vec<Arc<ConnectionRecord>> = lock(&self.open).values().cloned().collect();
         for entry in &entries {
-            self.moved(entry, &lock(&entry.facts));
+            self.count_bytes(entry, &lock(&entry.info));
         }
-        self.unanswered(&entries, now);
-        self.experience.take(now)
+        self.count_unanswered(&entries, now);
+        self.stats.take(now)
     }
 
     /// Adds a connection's new bytes to the stats.
-    fn moved(&self, entry: &Entry, facts: &Facts) {
-        let moved = entry.moved();
-        if let Some(application) = facts.application.filter(|_| moved.0 > 0) {
-            lock(&self.answers).heard(application, now_ms());
+    fn count_bytes(&self, entry: &ConnectionRecord, info: &ConnectionInfo) {
+        let moved = entry.take_byte_deltas();
+        if let Some(application) = info.application.filter(|_| moved.0 > 0) {
+            lock(&self.app_activity).record_response(application, now_ms());
         }
-        entry.count(facts, |pair| self.experience.moved(pair, moved));
+        entry.count(info, |pair| self.stats.record_bytes(pair, moved));
     }
 
     /// Counts each connection that waits for a hung application, once.
-    fn unanswered(&self, entries: &[Arc<Entry>], now: u64) {
-        let waiting = entries.iter().filter_map(|entry| Some((entry.waits_for(now)?, entry)));
-        let waiting: Vec<(SocketAddr, &Arc<Entry>)> = waiting.collect();
-        let hanging = lock(&self.answers).hanging(waiting.iter().map(|(application, _)| *application), now);
+    fn count_unanswered(&self, entries: &[Arc<ConnectionRecord>], now: u64) {
+        let waiting = entries.iter().filter_map(|entry| Some((entry.unresponsive_app(now)?, entry)));
+        let waiting: Vec<(SocketAddr, &Arc<ConnectionRecord>)> = waiting.collect();
+        let hanging =
+            lock(&self.app_activity).hung_apps(waiting.iter().map(|(application, _)| *application), now);
         for (application, entry) in waiting {
             if hanging.contains(&application) && !entry.unanswered.swap(true, Ordering::Relaxed) {
-                let failure = [Failure::unanswered(application)];
-                entry.count(&lock(&entry.facts), |pair| self.experience.failed(pair, &failure, now));
+                let failure = [ConnectFailure::unanswered(application)];
+                entry.count(&lock(&entry.info), |pair| self.stats.record_failures(pair, &failure, now));
             }
         }
     }
@@ -309,42 +314,42 @@ impl Connections {
 
 /// A handle to an open connection. Finishing or dropping it records the end.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    entry: Arc<Entry>,
-    connections: Arc<Connections>,
+pub(crate) struct ConnectionGuard {
+    entry: Arc<ConnectionRecord>,
+    connections: Arc<ConnectionLog>,
     active: Gauge,
 }
 
-impl Connection {
+impl ConnectionGuard {
     /// The connection's byte counters.
-    pub(crate) fn traffic(&self) -> &Traffic {
+    pub(crate) fn traffic(&self) -> &ByteCounters {
         &self.entry.traffic
     }
 
     /// The signal that fires when the connection's authorization is revoked.
-    pub(crate) fn revoked(&self) -> Arc<Revoked> {
+    pub(crate) fn revoked(&self) -> Arc<RevocationSignal> {
         Arc::clone(&self.entry.revoked)
     }
 
     /// Updates the connection's metadata.
-    pub(crate) fn note(&self, note: impl FnOnce(&mut Facts)) {
-        note(&mut lock(&self.entry.facts));
+    pub(crate) fn update(&self, note: impl FnOnce(&mut ConnectionInfo)) {
+        note(&mut lock(&self.entry.info));
     }
 
     /// Records that both ends are connected. Only the first call counts.
-    pub(crate) fn made(&self) {
-        let Connection { entry, connections, .. } = self;
-        if !entry.made.swap(true, Ordering::Relaxed) {
+    pub(crate) fn established(&self) {
+        let ConnectionGuard { entry, connections, .. } = self;
+        if !entry.established.swap(true, Ordering::Relaxed) {
             let waited = entry.began.elapsed();
-            entry.count(&lock(&entry.facts), |pair| connections.experience.made(pair, waited));
+            entry.count(&lock(&entry.info), |pair| connections.stats.record_connect(pair, waited));
         }
     }
 
     /// Waits until the peer's cluster is removed or the connection is revoked, and returns the reason.
-    pub(crate) async fn over(&self, gone: &CancellationToken) -> Over {
+    pub(crate) async fn wait_revoked(&self, gone: &CancellationToken) -> RevocationReason {
         tokio::select! {
-            () = gone.cancelled() => REMOVED,
-            why = self.entry.revoked.told() => why,
+            () = gone.cancelled() => CLUSTER_REMOVED,
+            why = self.entry.revoked.token() => why,
         }
     }
 
@@ -352,51 +357,56 @@ impl Connection {
     pub(crate) async fn or_revoked(&self, other: impl Future<Output = io::Error>) -> io::Error {
         tokio::select! {
             error = other => error,
-            over = self.entry.revoked.told() => io::Error::other(over.why),
+            over = self.entry.revoked.token() => io::Error::other(over.why),
         }
     }
 
     /// Records an end without a failure.
-    pub(crate) fn end(self, verdict: Verdict, reason: impl Into<String>) {
+    pub(crate) fn end(self, verdict: ConnectionResult, reason: impl Into<String>) {
         self.record(verdict, reason.into(), &[]);
     }
 
     /// Records a failed connection, with one failure for each endpoint tried.
-    pub(crate) fn fail(self, verdict: Verdict, reason: impl Into<String>, failures: &[Failure]) {
+    pub(crate) fn fail(
+        self,
+        verdict: ConnectionResult,
+        reason: impl Into<String>,
+        failures: &[ConnectFailure],
+    ) {
         self.record(verdict, reason.into(), failures);
     }
 
-    fn record(&self, verdict: Verdict, mut reason: String, failures: &[Failure]) {
+    fn record(&self, verdict: ConnectionResult, mut reason: String, failures: &[ConnectFailure]) {
         reason.truncate(reason.char_indices().nth(300).map_or(reason.len(), |(at, _)| at));
-        let mut facts = lock(&self.entry.facts);
+        let mut info = lock(&self.entry.info);
         tracing::debug!(
             direction = self.entry.direction.as_str(),
             from = %self.entry.from,
-            service = facts.service.as_ref().map(tracing::field::display),
-            sni = facts.sni,
-            peer = facts.peer.as_ref().map(tracing::field::display),
-            upstream = facts.upstream,
+            service = info.service.as_ref().map(tracing::field::display),
+            sni = info.sni,
+            peer = info.peer.as_ref().map(tracing::field::display),
+            upstream = info.upstream,
             verdict = verdict.as_str(),
             reason,
             "connection ended"
         );
-        facts.end = Some((verdict, reason, sealane_trust::clock::now()));
-        let route = facts.route.unwrap_or(Route::None);
-        self.connections.metrics.ended(self.entry.direction, facts.service.as_ref(), route, verdict);
-        self.connections.moved(&self.entry, &facts);
-        if let Some(application) = facts.application.filter(|_| verdict == Verdict::Closed) {
-            lock(&self.connections.answers).closed(application, now_ms());
+        info.end = Some((verdict, reason, sealane_trust::clock::now()));
+        let route = info.route.unwrap_or(ConnectionPath::None);
+        self.connections.metrics.ended(self.entry.direction, info.service.as_ref(), route, verdict);
+        self.connections.count_bytes(&self.entry, &info);
+        if let Some(application) = info.application.filter(|_| verdict == ConnectionResult::Closed) {
+            lock(&self.connections.app_activity).record_close(application, now_ms());
         }
-        self.entry.count(&facts, |pair| self.connections.experience.failed(pair, failures, now_ms()));
+        self.entry.count(&info, |pair| self.connections.stats.record_failures(pair, failures, now_ms()));
     }
 }
 
-impl Drop for Connection {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.active.dec();
         lock(&self.connections.open).remove(&self.entry.number);
-        if lock(&self.entry.facts).end.is_none() {
-            self.record(Verdict::Failed, "the proxy stopped".into(), &[]);
+        if lock(&self.entry.info).end.is_none() {
+            self.record(ConnectionResult::Failed, "the proxy stopped".into(), &[]);
         }
     }
 }
@@ -407,15 +417,15 @@ mod tests {
 
     #[test]
     fn the_ring_is_bounded_and_keeps_open_connections_longer() {
-        let connections = Connections::new(Arc::new(Metrics::new()));
+        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
         let from = "127.0.0.1:1".parse().unwrap();
-        let open = connections.begin(Direction::Outbound, None, from);
+        let open = connections.begin(TrafficDirection::Outbound, None, from);
         open.traffic().sent(5);
-        for _ in 0..2 * KEPT {
-            connections.begin(Direction::Inbound, None, from).end(Verdict::Closed, "");
+        for _ in 0..2 * MAX_RECORDS {
+            connections.begin(TrafficDirection::Inbound, None, from).end(ConnectionResult::Closed, "");
         }
         let dump = connections.dump();
-        assert_eq!(dump.len(), KEPT);
+        assert_eq!(dump.len(), MAX_RECORDS);
         assert_eq!((dump[0].number, dump[0].result, dump[0].bytes_sent), (1, "active", 5));
         assert_eq!(connections.open().iter().map(|open| open.number).collect::<Vec<_>>(), [1]);
         drop(open);
@@ -425,63 +435,66 @@ mod tests {
     }
 
     #[test]
-    fn probes_take_no_room_from_connections() {
-        let connections = Connections::new(Arc::new(Metrics::new()));
+    fn probes_do_not_evict_connection_records() {
+        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
         let from = "127.0.0.1:1".parse().unwrap();
-        connections.begin(Direction::Gateway, None, from).end(Verdict::Closed, "");
-        for _ in 0..2 * KEPT {
-            connections.begin(Direction::Probe, None, from).end(Verdict::Closed, "");
+        connections.begin(TrafficDirection::Gateway, None, from).end(ConnectionResult::Closed, "");
+        for _ in 0..2 * MAX_RECORDS {
+            connections.begin(TrafficDirection::Probe, None, from).end(ConnectionResult::Closed, "");
         }
         let dump = connections.dump();
-        assert_eq!((dump.len(), dump[0].direction, dump[1].direction), (1 + PROBES, "gateway", "probe"));
+        assert_eq!(
+            (dump.len(), dump[0].direction, dump[1].direction),
+            (1 + MAX_PROBE_RECORDS, "gateway", "probe")
+        );
     }
 
     #[test]
     fn the_bytes_of_an_open_connection_are_counted_once_and_as_they_move() {
-        let connections = Connections::new(Arc::new(Metrics::new()));
+        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
         let (service, from) = (ServiceKey::parse("shop/cart").unwrap(), "127.0.0.1:1".parse().unwrap());
-        let open = connections.begin(Direction::Outbound, Some(&service), from);
+        let open = connections.begin(TrafficDirection::Outbound, Some(&service), from);
         let told = || {
-            let (_, traffic) = connections.experienced();
+            let (_, traffic) = connections.take_stats();
             traffic.iter().map(|t| (t.connections, t.sent, t.received)).collect::<Vec<_>>()
         };
         assert!(told().is_empty());
-        open.made();
-        open.made();
+        open.established();
+        open.established();
         open.traffic().sent(5);
         assert_eq!(told(), [(1, 5, 0)]);
         assert!(told().is_empty());
         open.traffic().received(7);
         open.traffic().sent(1);
-        open.end(Verdict::Closed, "");
+        open.end(ConnectionResult::Closed, "");
         assert_eq!(told(), [(0, 1, 7)]);
     }
 
     #[test]
-    fn an_application_that_takes_connections_and_stops_answering_fails_them_once_each() {
-        let connections = Connections::new(Arc::new(Metrics::new()));
+    fn hung_application_counts_one_failure_per_connection() {
+        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
         let (service, from) = (ServiceKey::parse("shop/cart").unwrap(), "127.0.0.1:1".parse().unwrap());
         let call = || {
-            let call = connections.begin(Direction::Inbound, Some(&service), from);
-            call.note(|facts| facts.application = Some("10.1.2.3:8080".parse().unwrap()));
+            let call = connections.begin(TrafficDirection::Inbound, Some(&service), from);
+            call.update(|info| info.application = Some("10.1.2.3:8080".parse().unwrap()));
             call.traffic().received(9);
             call
         };
         let answered = call();
         answered.traffic().sent(9);
-        answered.end(Verdict::Closed, "");
+        answered.end(ConnectionResult::Closed, "");
         let waiting = [call(), call(), call()];
         let start = now_ms();
         let failures = |after| {
-            let (failures, _) = connections.experienced_until(start + after);
-            failures.into_iter().map(|f| (f.reason, f.place, f.count)).collect::<Vec<_>>()
+            let (failures, _) = connections.take_stats_at(start + after);
+            failures.into_iter().map(|f| (f.reason, f.address, f.count)).collect::<Vec<_>>()
         };
         assert!(failures(0).is_empty());
-        assert!(failures(9 * PATIENCE).is_empty(), "they may wait for news, and there are none");
-        waiting.iter().for_each(|call| call.traffic().heard_all());
-        assert!(failures(PATIENCE - 1).is_empty(), "they gave up just now");
-        let hangs = (summary::Reason::ApplicationHangs, "10.1.2.3:8080".to_owned(), 3);
-        assert_eq!(failures(2 * PATIENCE), [hangs]);
-        assert!(failures(3 * PATIENCE).is_empty());
+        assert!(failures(9 * APP_HANG_TIMEOUT_MS).is_empty(), "they may wait for news, and there are none");
+        waiting.iter().for_each(|call| call.traffic().peer_eof());
+        assert!(failures(APP_HANG_TIMEOUT_MS - 1).is_empty(), "they gave up just now");
+        let hangs = (summary::CallFailureReason::ApplicationHangs, "10.1.2.3:8080".to_owned(), 3);
+        assert_eq!(failures(2 * APP_HANG_TIMEOUT_MS), [hangs]);
+        assert!(failures(3 * APP_HANG_TIMEOUT_MS).is_empty());
     }
 }

@@ -1,22 +1,22 @@
 //! The proxy's metrics. Labels come from enums and configured services, never from unauthenticated input.
 
-use crate::authz::audit::Judged;
-use crate::telemetry::capture_check::Proof;
-use crate::telemetry::session_metrics::Counts;
+use crate::authz::audit::AuthzAudit;
+use crate::telemetry::capture_check::CaptureTest;
+use crate::telemetry::session_metrics::SessionMetrics;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use sealane_core::diagnostics::summary::Totals;
+use sealane_core::diagnostics::summary::ConnectionMetrics;
 use sealane_core::name::ServiceKey;
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The direction of a connection, relative to this proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Direction {
+pub(crate) enum TrafficDirection {
     /// A local application calls an import.
     Outbound,
     /// A peer calls a local application.
@@ -31,23 +31,23 @@ pub(crate) enum Direction {
     Probe,
 }
 
-impl Direction {
+impl TrafficDirection {
     /// The label in dumps and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Direction::Outbound => "outbound",
-            Direction::Inbound => "inbound",
-            Direction::Gateway => "gateway",
-            Direction::Passthrough => "passthrough",
-            Direction::Plain => "plain",
-            Direction::Probe => "probe",
+            TrafficDirection::Outbound => "outbound",
+            TrafficDirection::Inbound => "inbound",
+            TrafficDirection::Gateway => "gateway",
+            TrafficDirection::Passthrough => "passthrough",
+            TrafficDirection::Plain => "plain",
+            TrafficDirection::Probe => "probe",
         }
     }
 }
 
 /// The path that a connection takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Route {
+pub(crate) enum ConnectionPath {
     /// The connection goes directly to the endpoint.
     Direct,
     /// Through a gateway.
@@ -62,7 +62,7 @@ pub(crate) enum Route {
 
 /// How a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Verdict {
+pub(crate) enum ConnectionResult {
     /// Both sides closed.
     Closed,
     /// The connection failed.
@@ -71,73 +71,73 @@ pub(crate) enum Verdict {
     Refused,
 }
 
-impl Route {
+impl ConnectionPath {
     /// The label in dumps and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Route::Direct => "direct",
-            Route::Gateway => "gateway",
-            Route::Spliced => "spliced",
-            Route::Terminated => "terminated",
-            Route::None => "none",
+            ConnectionPath::Direct => "direct",
+            ConnectionPath::Gateway => "gateway",
+            ConnectionPath::Spliced => "spliced",
+            ConnectionPath::Terminated => "terminated",
+            ConnectionPath::None => "none",
         }
     }
 }
 
-impl Verdict {
+impl ConnectionResult {
     /// The label in dumps and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Verdict::Closed => "closed",
-            Verdict::Failed => "failed",
-            Verdict::Refused => "refused",
+            ConnectionResult::Closed => "closed",
+            ConnectionResult::Failed => "failed",
+            ConnectionResult::Refused => "refused",
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended {
-    direction: Direction,
+struct EndedLabels {
+    direction: TrafficDirection,
     service: String,
-    route: Route,
-    verdict: Verdict,
+    route: ConnectionPath,
+    verdict: ConnectionResult,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Flow {
-    direction: Direction,
+struct FlowLabels {
+    direction: TrafficDirection,
     service: String,
-    flow: FlowWay,
+    flow: FlowDirection,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum FlowWay {
+enum FlowDirection {
     Sent,
     Received,
 }
 
-impl FlowWay {
+impl FlowDirection {
     fn as_str(self) -> &'static str {
         match self {
-            FlowWay::Sent => "sent",
-            FlowWay::Received => "received",
+            FlowDirection::Sent => "sent",
+            FlowDirection::Received => "received",
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Of {
-    direction: Direction,
+struct DirectionLabels {
+    direction: TrafficDirection,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ProbeOf {
+struct ProbeLabels {
     cluster: String,
     address: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RefusedBy {
+struct RejectionLabels {
     reason: &'static str,
 }
 
@@ -150,17 +150,17 @@ macro_rules! words {
         }
     )+};
 }
-words!(Direction, Route, Verdict, FlowWay);
+words!(TrafficDirection, ConnectionPath, ConnectionResult, FlowDirection);
 
 /// The proxy's metrics.
 #[derive(Debug)]
-pub(crate) struct Metrics {
+pub(crate) struct ProxyMetrics {
     registry: Registry,
-    ended: Family<Ended, Counter>,
-    bytes: Family<Flow, Counter>,
-    active: Family<Of, Gauge>,
-    turned_away: Family<RefusedBy, Counter>,
-    probes_up: Family<ProbeOf, Gauge>,
+    ended: Family<EndedLabels, Counter>,
+    bytes: Family<FlowLabels, Counter>,
+    active: Family<DirectionLabels, Gauge>,
+    rejected: Family<RejectionLabels, Counter>,
+    probes_up: Family<ProbeLabels, Gauge>,
     /// Ejections of gateways and endpoints.
     pub(crate) ejections: Counter,
     /// The version of the configuration in use.
@@ -171,33 +171,33 @@ pub(crate) struct Metrics {
     /// 1 while the config stream from the agent is connected.
     pub(crate) agent_connected: Gauge,
     /// The calls that violate access policies.
-    pub(crate) judged: Judged,
+    pub(crate) authz_audit: AuthzAudit,
     /// Whether the pod's connections are captured.
-    pub(crate) proof: Proof,
+    pub(crate) capture_test: CaptureTest,
     /// Sessions with other proxies, and their streams.
-    pub(crate) sessions: Counts,
+    pub(crate) sessions: SessionMetrics,
     /// Connections by service, and by the cluster at the other end.
-    pub(crate) services: Arc<Mutex<Totals>>,
+    pub(crate) services: Arc<Mutex<ConnectionMetrics>>,
 }
 
-impl Metrics {
+impl ProxyMetrics {
     /// Creates and registers all metrics.
     pub(crate) fn new() -> Self {
-        let mut metrics = Metrics {
+        let mut metrics = ProxyMetrics {
             registry: Registry::with_prefix("sealane_proxy"),
             ended: Family::default(),
             bytes: Family::default(),
             active: Family::default(),
-            turned_away: Family::default(),
+            rejected: Family::default(),
             probes_up: Family::default(),
             ejections: Counter::default(),
             config_version: Gauge::default(),
             certificate_expiry: Gauge::default(),
             certificate_expired: Gauge::default(),
             agent_connected: Gauge::default(),
-            judged: Judged::default(),
-            proof: Proof::default(),
-            sessions: Counts::default(),
+            authz_audit: AuthzAudit::default(),
+            capture_test: CaptureTest::default(),
+            sessions: SessionMetrics::default(),
             services: Arc::default(),
         };
         let registry = &mut metrics.registry;
@@ -208,7 +208,7 @@ impl Metrics {
             metrics.bytes.clone(),
         );
         registry.register("connections_active", "Open connections", metrics.active.clone());
-        let turned_away = metrics.turned_away.clone();
+        let turned_away = metrics.rejected.clone();
         registry.register(
             "turned_away",
             "Connections dropped before they were routed to a service",
@@ -246,12 +246,12 @@ impl Metrics {
             metrics.agent_connected.clone(),
         );
         metrics.sessions.register(registry);
-        let refused = metrics.judged.refused.clone();
+        let refused = metrics.authz_audit.refused.clone();
         registry.register("policy_refused", "Calls denied or terminated by an access policy", refused);
         registry.register(
             "policy_passed",
             "Calls allowed that an access policy would deny if it were enforced",
-            metrics.judged.passed.clone(),
+            metrics.authz_audit.passed.clone(),
         );
         metrics
     }
@@ -275,44 +275,48 @@ impl Metrics {
     }
 
     /// The byte counters of a connection: sent, received.
-    pub(crate) fn flows(&self, direction: Direction, service: Option<&ServiceKey>) -> (Counter, Counter) {
+    pub(crate) fn byte_counters(
+        &self,
+        direction: TrafficDirection,
+        service: Option<&ServiceKey>,
+    ) -> (Counter, Counter) {
         let of = |flow| {
-            let flow = Flow { direction, service: label(service), flow };
+            let flow = FlowLabels { direction, service: label(service), flow };
             self.bytes.get_or_create(&flow).clone()
         };
-        (of(FlowWay::Sent), of(FlowWay::Received))
+        (of(FlowDirection::Sent), of(FlowDirection::Received))
     }
 
     /// The gauge of open connections in a direction.
-    pub(crate) fn active(&self, direction: Direction) -> Gauge {
-        self.active.get_or_create(&Of { direction }).clone()
+    pub(crate) fn active(&self, direction: TrafficDirection) -> Gauge {
+        self.active.get_or_create(&DirectionLabels { direction }).clone()
     }
 
     /// Counts a connection that ended.
     pub(crate) fn ended(
         &self,
-        direction: Direction,
+        direction: TrafficDirection,
         service: Option<&ServiceKey>,
-        route: Route,
-        verdict: Verdict,
+        route: ConnectionPath,
+        verdict: ConnectionResult,
     ) {
-        self.ended.get_or_create(&Ended { direction, service: label(service), route, verdict }).inc();
+        self.ended.get_or_create(&EndedLabels { direction, service: label(service), route, verdict }).inc();
     }
 
     /// Counts a connection that was rejected before it named a service.
-    pub(crate) fn turned_away(&self, reason: &'static str) {
-        self.turned_away.get_or_create(&RefusedBy { reason }).inc();
+    pub(crate) fn rejected(&self, reason: &'static str) {
+        self.rejected.get_or_create(&RejectionLabels { reason }).inc();
     }
 
     /// Records the result of a probe.
-    pub(crate) fn probed(&self, cluster: &str, address: &str, up: bool) {
-        let of = ProbeOf { cluster: cluster.to_owned(), address: address.to_owned() };
+    pub(crate) fn record_probe(&self, cluster: &str, address: &str, up: bool) {
+        let of = ProbeLabels { cluster: cluster.to_owned(), address: address.to_owned() };
         self.probes_up.get_or_create(&of).set(i64::from(up));
     }
 
     /// Removes the series of a probe address that is gone.
     pub(crate) fn forget_probe(&self, cluster: &str, address: &str) {
-        self.probes_up.remove(&ProbeOf { cluster: cluster.to_owned(), address: address.to_owned() });
+        self.probes_up.remove(&ProbeLabels { cluster: cluster.to_owned(), address: address.to_owned() });
     }
 }
 
@@ -325,12 +329,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_counted_is_scraped() {
-        let metrics = Metrics::new();
+    fn counted_values_appear_in_scrape() {
+        let metrics = ProxyMetrics::new();
         let service = ServiceKey::parse("shop/cart").unwrap();
-        metrics.flows(Direction::Gateway, Some(&service)).0.inc_by(7);
-        metrics.ended(Direction::Outbound, Some(&service), Route::Gateway, Verdict::Closed);
-        metrics.probed("west", "127.0.0.1:1", true);
+        metrics.byte_counters(TrafficDirection::Gateway, Some(&service)).0.inc_by(7);
+        metrics.ended(
+            TrafficDirection::Outbound,
+            Some(&service),
+            ConnectionPath::Gateway,
+            ConnectionResult::Closed,
+        );
+        metrics.record_probe("west", "127.0.0.1:1", true);
         let text = metrics.text();
         for line in [
             "sealane_proxy_bytes_total{direction=\"gateway\",service=\"shop/cart\",flow=\"sent\"} 7",

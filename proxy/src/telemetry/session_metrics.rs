@@ -1,6 +1,6 @@
 //! Metrics for sessions and streams. Streams also count in the connection metrics, which have their bytes.
 
-use crate::telemetry::metrics::Direction;
+use crate::telemetry::metrics::TrafficDirection;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -8,38 +8,38 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Of {
-    direction: Direction,
+struct SessionLabels {
+    direction: TrafficDirection,
 }
 
 /// The session and stream metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    sessions: Family<Of, Gauge>,
-    streams: Family<Of, Gauge>,
-    opened: Family<Of, Counter>,
-    moved: Family<Of, Counter>,
+pub(crate) struct SessionMetrics {
+    sessions: Family<SessionLabels, Gauge>,
+    streams: Family<SessionLabels, Gauge>,
+    opened: Family<SessionLabels, Counter>,
+    migrated: Family<SessionLabels, Counter>,
 }
 
 /// Increments a gauge until dropped.
 #[derive(Debug)]
-pub(crate) struct Open(Gauge);
+pub(crate) struct GaugeGuard(Gauge);
 
-impl Open {
-    fn new(family: &Family<Of, Gauge>, direction: Direction) -> Self {
-        let gauge = family.get_or_create(&Of { direction }).clone();
+impl GaugeGuard {
+    fn new(family: &Family<SessionLabels, Gauge>, direction: TrafficDirection) -> Self {
+        let gauge = family.get_or_create(&SessionLabels { direction }).clone();
         gauge.inc();
-        Open(gauge)
+        GaugeGuard(gauge)
     }
 }
 
-impl Drop for Open {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-impl Counts {
+impl SessionMetrics {
     /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("sessions_active", "Open sessions with other proxies", self.sessions.clone());
@@ -52,35 +52,36 @@ impl Counts {
         registry.register(
             "session_streams_moved",
             "Bulk transfers migrated from a session to a dedicated connection",
-            self.moved.clone(),
+            self.migrated.clone(),
         );
     }
 
     /// Counts a new session.
-    pub(crate) fn session(&self, direction: Direction) -> Open {
-        self.opened.get_or_create(&Of { direction }).inc();
-        Open::new(&self.sessions, direction)
+    pub(crate) fn session(&self, direction: TrafficDirection) -> GaugeGuard {
+        self.opened.get_or_create(&SessionLabels { direction }).inc();
+        GaugeGuard::new(&self.sessions, direction)
     }
 
     /// Counts a new stream.
-    pub(crate) fn stream(&self, direction: Direction) -> Open {
-        Open::new(&self.streams, direction)
+    pub(crate) fn stream(&self, direction: TrafficDirection) -> GaugeGuard {
+        GaugeGuard::new(&self.streams, direction)
     }
 
     /// Counts a stream that migrated to a dedicated connection.
-    pub(crate) fn moved(&self, direction: Direction) {
-        self.moved.get_or_create(&Of { direction }).inc();
+    pub(crate) fn migrated(&self, direction: TrafficDirection) {
+        self.migrated.get_or_create(&SessionLabels { direction }).inc();
     }
 
     /// The number of migrated streams.
     #[cfg(test)]
-    pub(crate) fn all_moved(&self, direction: Direction) -> u64 {
-        self.moved.get_or_create(&Of { direction }).get()
+    pub(crate) fn total_migrated(&self, direction: TrafficDirection) -> u64 {
+        self.migrated.get_or_create(&SessionLabels { direction }).get()
     }
 
     /// The numbers of open sessions and streams in a direction.
-    pub(crate) fn open(&self, direction: Direction) -> (i64, i64) {
-        let of = |family: &Family<Of, Gauge>| family.get_or_create(&Of { direction }).get();
+    pub(crate) fn open(&self, direction: TrafficDirection) -> (i64, i64) {
+        let of =
+            |family: &Family<SessionLabels, Gauge>| family.get_or_create(&SessionLabels { direction }).get();
         (of(&self.sessions), of(&self.streams))
     }
 }

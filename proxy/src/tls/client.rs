@@ -1,24 +1,24 @@
 //! The TLS client. A dial succeeds only when the handshake has finished with one of the expected identities.
 
 use crate::balance::address_health::AddressHealth;
-use crate::balance::{Health, reprobe, retry};
+use crate::balance::{EndpointHealth, reprobe, retry};
 use crate::io::source_addr;
-use crate::io::tcp_stream::{ClientStream, Wire};
+use crate::io::tcp_stream::{BufferedTcpStream, ClientStream};
 use crate::timeouts::{
-    ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, HANDSHAKE, PROXY_CONNECT_TIMEOUT,
+    ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, HANDSHAKE_TIMEOUT, PROXY_CONNECT_TIMEOUT,
 };
-use crate::tls::expected_peer::Answerer;
-use crate::tls::{ALPN_CONTINUE, ALPN_SESSION, alert_of, why};
+use crate::tls::expected_peer::TlsTerminator;
+use crate::tls::{ALPN_CONTINUE, ALPN_SESSION, alert_of, error_text};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use sealane_core::identity::SpiffeId;
-use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, is_of_machine};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, is_host_local};
 use sealane_core::time::Millis;
 use sealane_runtime::egress::DnsCache;
-use sealane_runtime::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::bundle::Bundle;
-use sealane_trust::tls::{FederationPeers, Identity};
+use sealane_trust::tls::{TlsIdentity, TrustDomainPolicy};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -29,31 +29,35 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The message for ephemeral port exhaustion.
-const NO_PORT: &str = "all local ports for connections to it are in use: widen net.ipv4.ip_local_port_range";
+const NO_LOCAL_PORT_MESSAGE: &str =
+    "all local ports for connections to it are in use: widen net.ipv4.ip_local_port_range";
 /// The maximum number of addresses tried for a gateway's DNS name.
 const MAX_RESOLVED: usize = 32;
 
 /// A client configuration that accepts only these identities, verified by the roots of their trust domain.
 pub(crate) fn config(
-    identity: &Identity,
+    identity: &TlsIdentity,
     bundle: Bundle,
     accepted: BTreeSet<SpiffeId>,
-    answerer: Answerer,
+    terminator: TlsTerminator,
 ) -> Arc<rustls::ClientConfig> {
-    let policy = FederationPeers::matching(bundle, move |svid| accepted.contains(&svid.spiffe_id));
-    sealane_trust::tls::client_config(Some(identity), Arc::new(policy), answerer.protocols())
+    let policy = TrustDomainPolicy::matching(bundle, move |svid| accepted.contains(&svid.spiffe_id));
+    sealane_trust::tls::client_config(Some(identity), Arc::new(policy), terminator.protocols())
 }
 
 /// The same configuration with another client identity. Cloning is cheaper than a cache lookup, since all large parts are
 /// shared.
-pub(crate) fn as_whom(config: &rustls::ClientConfig, identity: &Identity) -> Arc<rustls::ClientConfig> {
+pub(crate) fn with_identity(
+    config: &rustls::ClientConfig,
+    identity: &TlsIdentity,
+) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.client_auth_cert_resolver = Arc::new(identity.clone());
     Arc::new(config)
 }
 
 /// The same configuration for a dedicated connection.
-pub(crate) fn single(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
+pub(crate) fn without_sessions(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
     Arc::new(config)
@@ -61,7 +65,7 @@ pub(crate) fn single(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig>
 
 /// The same configuration for a stream migration. It also offers the plain protocol, because released gateways forward only
 /// callers that do.
-pub(crate) fn continuing(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
+pub(crate) fn for_migration(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
     config.alpn_protocols.insert(0, ALPN_CONTINUE.to_vec());
@@ -72,7 +76,7 @@ pub(crate) fn continuing(config: &rustls::ClientConfig) -> Arc<rustls::ClientCon
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The name did not resolve.
-    #[error("cannot resolve {address}: {}", why(.source))]
+    #[error("cannot resolve {address}: {}", error_text(.source))]
     Resolve {
         /// The name that was looked up.
         address: String,
@@ -80,7 +84,7 @@ pub(crate) enum DialError {
         source: io::Error,
     },
     /// The TCP connect failed.
-    #[error("cannot connect to {address}: {}", why(.source))]
+    #[error("cannot connect to {address}: {}", error_text(.source))]
     Connect {
         /// The dialled address.
         address: SocketAddr,
@@ -88,7 +92,7 @@ pub(crate) enum DialError {
         source: io::Error,
     },
     /// The TLS handshake failed, or the peer has the wrong identity.
-    #[error("the TLS handshake with {address} failed: {}", why(.source))]
+    #[error("the TLS handshake with {address} failed: {}", error_text(.source))]
     Handshake {
         /// The dialled address.
         address: SocketAddr,
@@ -99,11 +103,11 @@ pub(crate) enum DialError {
 
 impl DialError {
     /// Whether the cause is local resource exhaustion, which does not count against the endpoint.
-    pub(crate) fn is_ours(&self) -> bool {
+    pub(crate) fn is_local_exhaustion(&self) -> bool {
         let (DialError::Resolve { source, .. }
         | DialError::Connect { source, .. }
         | DialError::Handshake { source, .. }) = self;
-        retry::is_ours(source)
+        retry::is_local_exhaustion(source)
     }
 
     /// Whether the peer does not serve the requested name, which does not count against its address.
@@ -125,8 +129,9 @@ pub(crate) async fn connect(address: SocketAddr, mark: Option<u32>) -> io::Resul
     if let Some(mark) = mark {
         socket2::SockRef::from(&socket).set_mark(mark)?;
     }
-    let stream = socket.connect(address).await.map_err(|error| told_apart(address, error))?;
-    crate::io::tcp_stream::tune(&stream)?;
+    let stream =
+        socket.connect(address).await.map_err(|error| classify_addr_not_available(address, error))?;
+    crate::io::tcp_stream::set_socket_options(&stream)?;
     Ok(stream)
 }
 
@@ -140,33 +145,33 @@ pub(crate) async fn connect_to_proxy(address: SocketAddr, mark: Option<u32>) -> 
 
 /// The kernel reports `EADDRNOTAVAIL` both for an unroutable address (IPv6 on a host without it) and for port exhaustion.
 /// Only the latter is a local fault.
-fn told_apart(address: SocketAddr, error: io::Error) -> io::Error {
+fn classify_addr_not_available(address: SocketAddr, error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::AddrNotAvailable {
         return error;
     }
-    match source_addr::source(address) {
-        Some(_) => io::Error::new(error.kind(), NO_PORT),
+    match source_addr::source_address(address) {
+        Some(_) => io::Error::new(error.kind(), NO_LOCAL_PORT_MESSAGE),
         None => Errno::NETUNREACH.into(),
     }
 }
 
 /// A finished handshake, the address that answered, and how long its TCP connection took.
-pub(crate) type Connected = (ClientStream, SocketAddr, Duration);
+pub(crate) type DialOutcome = (ClientStream, SocketAddr, Duration);
 
 /// Dials once, without health state for the addresses.
 ///
 /// # Errors
 /// Fails if the dial fails or takes more than 5 s in total.
 pub(crate) async fn dial(
-    place: &GatewayAddress,
+    target_address: &GatewayAddress,
     name: &rustls::pki_types::ServerName<'static>,
     tls: &Arc<rustls::ClientConfig>,
     mark: Option<u32>,
     on_kubernetes: bool,
-) -> Result<Connected, DialError> {
+) -> Result<DialOutcome, DialError> {
     let dialer =
         Dialer { name: name.clone(), tls: Arc::clone(tls), mark, on_kubernetes, dns: DnsCache::system() };
-    dialer.dial(place, &AddressHealth::default(), Instant::now() + HANDSHAKE).await
+    dialer.dial(target_address, &AddressHealth::default(), Instant::now() + HANDSHAKE_TIMEOUT).await
 }
 
 /// The settings for connecting to another proxy and finishing the handshake.
@@ -184,7 +189,7 @@ pub(crate) struct Dialer {
     pub(crate) dns: &'static DnsCache,
 }
 
-type AddressAttempt = Attempt<(SocketAddr, Arc<Health>)>;
+type AddressAttempt = HedgedAttempt<(SocketAddr, Arc<EndpointHealth>)>;
 
 impl Dialer {
     /// Dials an address, or all addresses of a name.
@@ -193,14 +198,14 @@ impl Dialer {
     /// Fails if no handshake has succeeded by the deadline.
     pub(crate) async fn dial(
         &self,
-        place: &GatewayAddress,
+        target_address: &GatewayAddress,
         health: &AddressHealth,
         deadline: Instant,
-    ) -> Result<Connected, DialError> {
-        match &place.host {
-            GatewayHost::Ip(ip) => self.handshake(SocketAddr::new(*ip, place.port), deadline).await,
+    ) -> Result<DialOutcome, DialError> {
+        match &target_address.host {
+            GatewayHost::Ip(ip) => self.handshake(SocketAddr::new(*ip, target_address.port), deadline).await,
             GatewayHost::Dns(name) => {
-                Box::pin(self.dial_name(name.as_str(), place.port, health, deadline)).await
+                Box::pin(self.dial_name(name.as_str(), target_address.port, health, deadline)).await
             }
         }
     }
@@ -212,14 +217,16 @@ impl Dialer {
         port: u16,
         health: &AddressHealth,
         deadline: Instant,
-    ) -> Result<Connected, DialError> {
+    ) -> Result<DialOutcome, DialError> {
         let cached = lookup(self.dns, (host, port), self.on_kubernetes, deadline).await?;
         let (mut waiting, mut is_refreshed) = (health.order(&cached).into_iter(), false);
         let (mut attempts, mut last) = (HedgedAttempts::new(), None);
         loop {
             if waiting.len() == 0 && !std::mem::replace(&mut is_refreshed, true) {
                 let fresh = self.dns.resolve_fresh(host, port).await;
-                if let Ok(fresh) = fresh.and_then(|fresh| elsewhere(fresh.into_iter(), self.on_kubernetes)) {
+                if let Ok(fresh) =
+                    fresh.and_then(|fresh| dialable_addresses(fresh.into_iter(), self.on_kubernetes))
+                {
                     let mut added = health.order(&fresh);
                     added.retain(|(address, _)| !cached.contains(address));
                     waiting = added.into_iter();
@@ -232,7 +239,7 @@ impl Dialer {
             match attempts.next().await {
                 HedgeEvent::Slow => {}
                 HedgeEvent::Finished(winner, Ok(connected)) => {
-                    winner.key.1.served();
+                    winner.key.1.record_success();
                     attempts
                         .cancel()
                         .filter(|loser| loser.is_overtaken_by(&winner))
@@ -240,10 +247,10 @@ impl Dialer {
                     return Ok(connected);
                 }
                 HedgeEvent::Finished(attempt, Err(error)) => {
-                    if !error.is_ours() && !error.is_unrecognized() {
+                    if !error.is_local_exhaustion() && !error.is_unrecognized() {
                         self.eject(&attempt);
                     }
-                    last = Some(telling(last, error));
+                    last = Some(more_informative(last, error));
                 }
                 HedgeEvent::Exhausted => {
                     let source = io::ErrorKind::TimedOut.into();
@@ -255,45 +262,49 @@ impl Dialer {
 
     fn eject(&self, attempt: &AddressAttempt) {
         let (address, health) = &attempt.key;
-        health.failed(attempt.started_ms, now_ms());
+        health.record_failure(attempt.started_ms, now_ms());
         if attempt.is_slow() {
-            let place = GatewayAddress { host: GatewayHost::Ip(address.ip()), port: address.port() };
-            self.reprobe(health, ADDRESS_HEDGE_DELAY, place, Arc::default());
+            let target_address = GatewayAddress { host: GatewayHost::Ip(address.ip()), port: address.port() };
+            self.reprobe(health, ADDRESS_HEDGE_DELAY, target_address, Arc::default());
         }
     }
 
     /// Probes an unresponsive gateway or sidecar in the background, until it completes a handshake.
     pub(crate) fn reprobe(
         &self,
-        health: &Arc<Health>,
+        health: &Arc<EndpointHealth>,
         hedge_delay: Duration,
-        place: GatewayAddress,
+        target_address: GatewayAddress,
         addresses: Arc<AddressHealth>,
     ) {
-        let target = Arc::new((Dialer { tls: single(&self.tls), ..self.clone() }, place, addresses));
+        let target = Arc::new((
+            Dialer { tls: without_sessions(&self.tls), ..self.clone() },
+            target_address,
+            addresses,
+        ));
         reprobe::spawn(health, hedge_delay, move || Dialer::probe(Arc::clone(&target)));
     }
 
     /// Runs one background probe. The future is boxed, because a probe of a name can start probes of its addresses.
     fn probe(target: Arc<(Dialer, GatewayAddress, Arc<AddressHealth>)>) -> BoxFuture<'static, bool> {
         Box::pin(async move {
-            let (dialer, place, addresses) = &*target;
-            let dialled = dialer.dial(place, addresses, Instant::now() + CANDIDATE_TIMEOUT).await;
+            let (dialer, target_address, addresses) = &*target;
+            let dialled = dialer.dial(target_address, addresses, Instant::now() + CANDIDATE_TIMEOUT).await;
             let Ok((mut stream, ..)) = dialled else { return false };
             // The handshake is the result. A graceful close only keeps the peer from recording a broken connection.
-            let _ = timeout(HANDSHAKE, stream.shutdown()).await;
+            let _ = timeout(HANDSHAKE_TIMEOUT, stream.shutdown()).await;
             true
         })
     }
 
-    async fn handshake(&self, address: SocketAddr, deadline: Instant) -> Result<Connected, DialError> {
+    async fn handshake(&self, address: SocketAddr, deadline: Instant) -> Result<DialOutcome, DialError> {
         let attempt = async {
             let began = Instant::now();
             let connecting = connect_to_proxy(address, self.mark);
             let stream = connecting.await.map_err(|source| DialError::Connect { address, source })?;
             let connected = began.elapsed();
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.tls));
-            let handshake = connector.connect(self.name.clone(), Wire::new(stream)).await;
+            let handshake = connector.connect(self.name.clone(), BufferedTcpStream::new(stream)).await;
             Ok((handshake.map_err(|source| DialError::Handshake { address, source })?, address, connected))
         };
         let timed_out = |_| DialError::Handshake { address, source: io::ErrorKind::TimedOut.into() };
@@ -302,7 +313,7 @@ impl Dialer {
 }
 
 /// Picks the more informative error for a gateway with several addresses: an unrecognized name over an unreachable address.
-fn telling(before: Option<DialError>, error: DialError) -> DialError {
+fn more_informative(before: Option<DialError>, error: DialError) -> DialError {
     before.filter(DialError::is_unrecognized).unwrap_or(error)
 }
 
@@ -333,13 +344,16 @@ async fn lookup(
     let failed = |source| DialError::Resolve { address: host.to_owned(), source };
     let found = timeout_at(deadline.min(Instant::now() + DNS_TIMEOUT), dns.resolve(host, port)).await;
     let found = found.map_err(|elapsed| failed(elapsed.into()))?.map_err(failed)?;
-    elsewhere(found.into_iter(), on_kubernetes).map_err(failed)
+    dialable_addresses(found.into_iter(), on_kubernetes).map_err(failed)
 }
 
 /// Filters the addresses that may be dialled. The name's owner controls them, and on Kubernetes a loopback or link-local
 /// address would reach other software on the node.
-fn elsewhere(found: impl Iterator<Item = SocketAddr>, on_kubernetes: bool) -> io::Result<Vec<SocketAddr>> {
-    let (here, others): (Vec<_>, Vec<_>) = found.partition(|at| on_kubernetes && is_of_machine(at.ip()));
+fn dialable_addresses(
+    found: impl Iterator<Item = SocketAddr>,
+    on_kubernetes: bool,
+) -> io::Result<Vec<SocketAddr>> {
+    let (here, others): (Vec<_>, Vec<_>) = found.partition(|at| on_kubernetes && is_host_local(at.ip()));
     match here.first() {
         Some(here) if others.is_empty() => {
             let why = format!("DNS returned {}, which refers to the local machine", here.ip());
@@ -355,7 +369,7 @@ pub(crate) fn is_session(stream: &ClientStream) -> bool {
 }
 
 /// Whether the handshake negotiated a stream migration.
-pub(crate) fn is_continuing(stream: &ClientStream) -> bool {
+pub(crate) fn is_migration(stream: &ClientStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_CONTINUE)
 }
 
@@ -365,7 +379,7 @@ pub(crate) fn peer(stream: &ClientStream) -> Option<SpiffeId> {
 }
 
 /// When the server's certificate expires; 0 if none was verified.
-pub(crate) fn holds_until(stream: &ClientStream) -> Millis {
+pub(crate) fn peer_cert_expiry(stream: &ClientStream) -> Millis {
     sealane_trust::tls::peer(stream.get_ref().1).map_or(Millis(0), |verified| verified.not_after)
 }
 
@@ -374,10 +388,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_leads_to_a_node_of_kubernetes() {
+    fn dns_name_never_resolves_to_the_kubernetes_node() {
         let found = |texts: &[&str], on_kubernetes| {
             let found: Vec<SocketAddr> = texts.iter().map(|text| text.parse().unwrap()).collect();
-            elsewhere(found.into_iter(), on_kubernetes).map(|left| left.len()).map_err(|e| e.to_string())
+            dialable_addresses(found.into_iter(), on_kubernetes)
+                .map(|left| left.len())
+                .map_err(|e| e.to_string())
         };
         let own = ["127.0.0.1:1", "169.254.0.1:1", "[::1]:1", "[fe80::1]:1"];
         assert_eq!(found(&own, false), Ok(4), "manifests may describe one machine");
@@ -390,21 +406,25 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_that_does_not_know_a_name_says_so_although_its_other_address_is_dead() {
+    fn unrecognized_name_is_reported_although_another_address_is_dead() {
         let address = "192.0.2.1:1".parse().unwrap();
         let dead = || DialError::Connect { address, source: Errno::NETUNREACH.into() };
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::UnrecognisedName);
         let unknown = DialError::Handshake { address, source: io::Error::other(alert) };
-        assert!(!telling(Some(dead()), dead()).is_unrecognized());
-        let first = telling(Some(dead()), unknown);
+        assert!(!more_informative(Some(dead()), dead()).is_unrecognized());
+        let first = more_informative(Some(dead()), unknown);
         assert!(first.is_unrecognized());
-        assert!(telling(Some(first), dead()).is_unrecognized());
+        assert!(more_informative(Some(first), dead()).is_unrecognized());
     }
 
     #[test]
-    fn a_place_without_a_way_is_told_from_a_machine_without_ports() {
-        let ours =
-            |address: &str| retry::is_ours(&told_apart(address.parse().unwrap(), Errno::ADDRNOTAVAIL.into()));
+    fn unroutable_address_is_distinguished_from_port_exhaustion() {
+        let ours = |address: &str| {
+            retry::is_local_exhaustion(&classify_addr_not_available(
+                address.parse().unwrap(),
+                Errno::ADDRNOTAVAIL.into(),
+            ))
+        };
         assert!(ours("127.0.0.1:1"));
         assert!(!ours("[fe80::1]:1"), "it does not say by which interface");
     }

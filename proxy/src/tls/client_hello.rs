@@ -6,13 +6,13 @@
 use std::fmt;
 
 /// The size limit of a ClientHello, including record headers.
-pub(crate) const MAX_HELLO: usize = 16 * 1024;
+pub(crate) const MAX_HELLO_SIZE: usize = 16 * 1024;
 /// The maximum number of TLS records that a ClientHello may span.
 const MAX_RECORDS: usize = 64;
 /// The maximum number of ALPN protocols kept. No real client offers more.
 const MAX_PROTOCOLS: usize = 16;
 const RECORD_HEADER: usize = 5;
-const HANDSHAKE: u8 = 22;
+const CONTENT_TYPE_HANDSHAKE: u8 = 22;
 const CLIENT_HELLO: u8 = 1;
 const EXTENSION_SERVER_NAME: u16 = 0;
 const EXTENSION_ALPN: u16 = 16;
@@ -32,8 +32,8 @@ pub(crate) struct ClientHello {
 
 impl ClientHello {
     /// Whether any Sealane protocol is offered, even one that this version does not know.
-    pub(crate) fn is_ours(&self) -> bool {
-        self.alpn.iter().any(|protocol| protocol.starts_with(super::ALPN_OURS))
+    pub(crate) fn offers_sealane_protocol(&self) -> bool {
+        self.alpn.iter().any(|protocol| protocol.starts_with(super::ALPN_PREFIX))
     }
 
     /// Whether the client offers an ALPN protocol.
@@ -73,15 +73,15 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
         }
         // The size so far, plus the header of the next record.
         let taken = bytes.len() - rest.len() + RECORD_HEADER;
-        if records >= MAX_RECORDS || taken >= MAX_HELLO {
+        if records >= MAX_RECORDS || taken >= MAX_HELLO_SIZE {
             return Err(HelloError::TooLarge);
         }
         let Some((length, after)) = record_header(rest)? else { return Ok(None) };
-        if taken + length > MAX_HELLO {
+        if taken + length > MAX_HELLO_SIZE {
             return Err(HelloError::TooLarge);
         }
         let Some((fragment, after)) = after.split_at_checked(length) else {
-            announced(&message, after)?;
+            check_partial_header(&message, after)?;
             return Ok(None);
         };
         // Usually the whole message is in its first record, which needs no copy.
@@ -97,20 +97,22 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
 }
 
 /// Rejects a bad message header at once, before its record is complete.
-fn announced(message: &[u8], partial: &[u8]) -> Result<(), HelloError> {
+fn check_partial_header(message: &[u8], partial: &[u8]) -> Result<(), HelloError> {
     let start: Vec<u8> = message.iter().chain(partial).take(4).copied().collect();
     whole_message(&start).map(|_| ())
 }
 
 /// Parses a TLS record header. Returns the content length and the bytes after the header.
 fn record_header(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, HelloError> {
-    if bytes.first().is_some_and(|&kind| kind != HANDSHAKE) || bytes.get(1).is_some_and(|&major| major != 3) {
+    if bytes.first().is_some_and(|&kind| kind != CONTENT_TYPE_HANDSHAKE)
+        || bytes.get(1).is_some_and(|&major| major != 3)
+    {
         return Err(HelloError::NotTls);
     }
     let Some((header, after)) = bytes.split_at_checked(RECORD_HEADER) else { return Ok(None) };
     match usize::from(u16::from_be_bytes([header[3], header[4]])) {
         0 => Err(HelloError::Malformed),
-        length if length > MAX_HELLO => Err(HelloError::TooLarge),
+        length if length > MAX_HELLO_SIZE => Err(HelloError::TooLarge),
         length => Ok(Some((length, after))),
     }
 }
@@ -122,7 +124,7 @@ fn whole_message(message: &[u8]) -> Result<Option<&[u8]>, HelloError> {
     }
     let Some((header, body)) = message.split_at_checked(4) else { return Ok(None) };
     let length = usize::from(header[1]) << 16 | usize::from(header[2]) << 8 | usize::from(header[3]);
-    if length > MAX_HELLO {
+    if length > MAX_HELLO_SIZE {
         return Err(HelloError::TooLarge);
     }
     match body.len().cmp(&length) {
@@ -133,7 +135,7 @@ fn whole_message(message: &[u8]) -> Result<Option<&[u8]>, HelloError> {
 }
 
 fn parse_body(body: &[u8]) -> Option<ClientHello> {
-    let mut at = Reader(body);
+    let mut at = HelloReader(body);
     at.take(2 + 32)?;
     at.vec8()?;
     at.vec16()?;
@@ -142,7 +144,7 @@ fn parse_body(body: &[u8]) -> Option<ClientHello> {
     if at.0.is_empty() {
         return Some(hello);
     }
-    let mut extensions = Reader(at.vec16()?);
+    let mut extensions = HelloReader(at.vec16()?);
     if !at.0.is_empty() {
         return None;
     }
@@ -167,8 +169,8 @@ fn parse_body(body: &[u8]) -> Option<ClientHello> {
 
 /// Parses the SNI extension, which must hold exactly one host name in printable ASCII (RFC 6066, section 3).
 fn server_name(body: &[u8]) -> Option<String> {
-    let mut body = Reader(body);
-    let mut names = Reader(body.vec16()?);
+    let mut body = HelloReader(body);
+    let mut names = HelloReader(body.vec16()?);
     let (kind, name) = (names.take(1)?, names.vec16()?);
     let whole = body.0.is_empty() && names.0.is_empty();
     let good = kind == [0] && !name.is_empty() && name.len() <= 255 && name.iter().all(u8::is_ascii_graphic);
@@ -176,8 +178,8 @@ fn server_name(body: &[u8]) -> Option<String> {
 }
 
 fn alpn(body: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut body = Reader(body);
-    let mut list = Reader(body.vec16()?);
+    let mut body = HelloReader(body);
+    let mut list = HelloReader(body.vec16()?);
     let mut protocols = Vec::new();
     while !list.0.is_empty() {
         let protocol = list.vec8()?;
@@ -192,15 +194,15 @@ fn alpn(body: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 fn versions(body: &[u8]) -> Option<Vec<u16>> {
-    let mut body = Reader(body);
+    let mut body = HelloReader(body);
     let list = body.vec8()?;
     (body.0.is_empty() && list.len() % 2 == 0)
         .then(|| list.chunks_exact(2).map(|v| u16::from_be_bytes([v[0], v[1]])).collect())
 }
 
-struct Reader<'a>(&'a [u8]);
+struct HelloReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> HelloReader<'a> {
     fn take(&mut self, n: usize) -> Option<&'a [u8]> {
         let (head, tail) = self.0.split_at_checked(n)?;
         self.0 = tail;
@@ -224,7 +226,7 @@ impl<'a> Reader<'a> {
 
 /// The alerts that are sent before there is a TLS connection (RFC 8446, section 6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Alert {
+pub(crate) enum TlsAlert {
     /// The bytes are not a ClientHello.
     DecodeError,
     /// The client does not offer TLS 1.3.
@@ -237,28 +239,28 @@ pub(crate) enum Alert {
     InternalError,
 }
 
-impl Alert {
+impl TlsAlert {
     /// The alert as a fatal, unencrypted TLS record.
     pub(crate) fn record(self) -> [u8; 7] {
         let code = match self {
-            Alert::DecodeError => 50,
-            Alert::ProtocolVersion => 70,
-            Alert::InternalError => 80,
-            Alert::UnrecognizedName => 112,
-            Alert::NoApplicationProtocol => 120,
+            TlsAlert::DecodeError => 50,
+            TlsAlert::ProtocolVersion => 70,
+            TlsAlert::InternalError => 80,
+            TlsAlert::UnrecognizedName => 112,
+            TlsAlert::NoApplicationProtocol => 120,
         };
         [21, 3, 3, 0, 2, 2, code]
     }
 }
 
-impl fmt::Display for Alert {
+impl fmt::Display for TlsAlert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Alert::DecodeError => "decode_error",
-            Alert::ProtocolVersion => "protocol_version",
-            Alert::UnrecognizedName => "unrecognized_name",
-            Alert::NoApplicationProtocol => "no_application_protocol",
-            Alert::InternalError => "internal_error",
+            TlsAlert::DecodeError => "decode_error",
+            TlsAlert::ProtocolVersion => "protocol_version",
+            TlsAlert::UnrecognizedName => "unrecognized_name",
+            TlsAlert::NoApplicationProtocol => "no_application_protocol",
+            TlsAlert::InternalError => "internal_error",
         })
     }
 }

@@ -8,39 +8,39 @@ use super::client_hello::ClientHello;
 use super::{ALPN, ALPN_SESSION};
 
 /// Only an endpoint's own proxy may terminate TLS.
-const BY_PROXY: &[u8] = b"sealane-by-proxy";
+const ALPN_BY_PROXY: &[u8] = b"sealane-by-proxy";
 /// The gateway itself is expected to terminate TLS.
-const BY_GATEWAY: &[u8] = b"sealane-by-gateway";
+const ALPN_BY_GATEWAY: &[u8] = b"sealane-by-gateway";
 
 /// What should terminate the caller's TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Answerer {
+pub(crate) enum TlsTerminator {
     /// The proxy or the gateway, depending on the chosen endpoint.
-    Anyone,
+    Any,
     /// Only an endpoint's own proxy.
     Proxy,
     /// The gateway, as long as there is an endpoint without a proxy.
     Gateway,
 }
 
-impl Answerer {
+impl TlsTerminator {
     /// The ALPN protocols that the caller offers. The server chooses between a session and a dedicated connection.
     pub(crate) fn protocols(self) -> &'static [&'static [u8]] {
         match self {
-            Answerer::Anyone => &[ALPN_SESSION, ALPN],
-            Answerer::Proxy => &[ALPN_SESSION, ALPN, BY_PROXY],
-            Answerer::Gateway => &[ALPN_SESSION, ALPN, BY_GATEWAY],
+            TlsTerminator::Any => &[ALPN_SESSION, ALPN],
+            TlsTerminator::Proxy => &[ALPN_SESSION, ALPN, ALPN_BY_PROXY],
+            TlsTerminator::Gateway => &[ALPN_SESSION, ALPN, ALPN_BY_GATEWAY],
         }
     }
 
     /// Reads the caller's hint.
-    pub(crate) fn asked(hello: &ClientHello) -> Self {
-        if hello.offers(BY_PROXY) {
-            Answerer::Proxy
-        } else if hello.offers(BY_GATEWAY) {
-            Answerer::Gateway
+    pub(crate) fn from_hello(hello: &ClientHello) -> Self {
+        if hello.offers(ALPN_BY_PROXY) {
+            TlsTerminator::Proxy
+        } else if hello.offers(ALPN_BY_GATEWAY) {
+            TlsTerminator::Gateway
         } else {
-            Answerer::Anyone
+            TlsTerminator::Any
         }
     }
 }
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_offered_is_what_is_understood() {
-        for answerer in [Answerer::Anyone, Answerer::Proxy, Answerer::Gateway] {
-            let alpn = answerer.protocols().iter().map(|protocol| protocol.to_vec()).collect();
+    fn offered_hint_round_trips() {
+        for terminator in [TlsTerminator::Any, TlsTerminator::Proxy, TlsTerminator::Gateway] {
+            let alpn = terminator.protocols().iter().map(|protocol| protocol.to_vec()).collect();
             let hello = ClientHello { alpn, ..ClientHello::default() };
-            assert_eq!(Answerer::asked(&hello), answerer);
+            assert_eq!(TlsTerminator::from_hello(&hello), terminator);
             assert!(hello.offers(ALPN), "all that former proxies look for");
         }
     }

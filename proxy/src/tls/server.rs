@@ -1,19 +1,19 @@
 //! The TLS server. The client must prove an identity of a known trust domain, and is authorized within the handshake. A
 //! refusal is an alert, sent before any application data.
 
-use crate::authz::peer::Peer;
-use crate::authz::{Admits, Domains, authorize};
+use crate::authz::peer::PeerCluster;
+use crate::authz::{CallerFilter, PeersByDomain, authorize};
 use crate::io::linger::{end_on_drop, reset_on_drop};
-use crate::io::tcp_stream::{Filled, ServerStream, Wire};
-use crate::timeouts::HANDSHAKE;
-use crate::tls::read_hello::part;
+use crate::io::tcp_stream::{BufferedTcpStream, FilledBuffer, ServerStream};
+use crate::timeouts::HANDSHAKE_TIMEOUT;
+use crate::tls::read_hello::close_after_refusal;
 use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_SESSION};
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
 use sealane_trust::svid::Svid;
-use sealane_trust::tls::{ClientAuth, Identity, PeerPolicy};
-use sealane_trust::verify::{Expiry, Usage, Verified, VerifyError, verify_chain};
+use sealane_trust::tls::{ClientAuth, PeerPolicy, TlsIdentity};
+use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, VerifiedSvid, VerifyError, verify_chain};
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -21,19 +21,19 @@ use tokio::time::timeout;
 
 /// Verifies a client against the roots of the trust domain in its SPIFFE ID, and authorizes it.
 #[derive(Debug)]
-pub(crate) struct Admission {
-    domains: Arc<Domains>,
-    admits: Admits,
+pub(crate) struct CallerVerifier {
+    domains: Arc<PeersByDomain>,
+    admits: CallerFilter,
 }
 
-impl Admission {
+impl CallerVerifier {
     /// Creates a verifier for the callers of these clusters that pass the filter.
-    pub(crate) fn new(domains: Arc<Domains>, admits: Admits) -> Arc<Self> {
-        Arc::new(Admission { domains, admits })
+    pub(crate) fn new(domains: Arc<PeersByDomain>, admits: CallerFilter) -> Arc<Self> {
+        Arc::new(CallerVerifier { domains, admits })
     }
 
     /// The cluster that an identity belongs to.
-    pub(crate) fn cluster_of(&self, id: &SpiffeId) -> Option<&Arc<Peer>> {
+    pub(crate) fn cluster_of(&self, id: &SpiffeId) -> Option<&Arc<PeerCluster>> {
         self.domains.get(id.trust_domain())
     }
 
@@ -43,67 +43,68 @@ impl Admission {
     }
 }
 
-impl PeerPolicy for Admission {
+impl PeerPolicy for CallerVerifier {
     fn check(
         &self,
         chain: &[CertificateDer<'_>],
         now: Millis,
-        usage: Usage,
-    ) -> Result<Verified, VerifyError> {
+        usage: CertificateUsage,
+    ) -> Result<VerifiedSvid, VerifyError> {
         let claimed = Svid::parse(chain.first().ok_or(VerifyError::Empty)?)?;
         let refused = |_| VerifyError::WrongIdentity(claimed.spiffe_id.clone());
         let peer = authorize(&self.domains, &self.admits, &claimed.spiffe_id).map_err(refused)?;
         let bundle = peer.bundle.as_ref().ok_or(VerifyError::UnknownIssuer)?;
-        verify_chain(bundle, chain, now, usage, Expiry::Strict)
+        verify_chain(bundle, chain, now, usage, ExpiryPolicy::Strict)
     }
 }
 
 /// A server configuration for exactly these callers. Built once per config change.
 pub(crate) fn config(
-    identity: &Identity,
-    domains: Arc<Domains>,
-    admits: Admits,
+    identity: &TlsIdentity,
+    domains: Arc<PeersByDomain>,
+    admits: CallerFilter,
 ) -> Arc<rustls::ServerConfig> {
-    admitting(identity, Admission::new(domains, admits), Carries::Single)
+    config_with_policy(identity, CallerVerifier::new(domains, admits), MultiplexMode::Dedicated)
 }
 
 /// Whether connections may be multiplexed in sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Carries {
+pub(crate) enum MultiplexMode {
     /// Use a session if the caller supports it.
     #[default]
     Sessions,
     /// Use a dedicated connection for each.
-    Single,
+    Dedicated,
 }
 
-impl Carries {
+impl MultiplexMode {
     fn protocols(self) -> &'static [&'static [u8]] {
         match self {
-            Carries::Sessions => &[ALPN_SESSION, ALPN],
-            Carries::Single => &[ALPN],
+            MultiplexMode::Sessions => &[ALPN_SESSION, ALPN],
+            MultiplexMode::Dedicated => &[ALPN],
         }
     }
 }
 
 /// A server configuration that verifies callers with this policy.
-pub(crate) fn admitting(
-    identity: &Identity,
+pub(crate) fn config_with_policy(
+    identity: &TlsIdentity,
     policy: Arc<dyn PeerPolicy>,
-    carries: Carries,
+    multiplex_mode: MultiplexMode,
 ) -> Arc<rustls::ServerConfig> {
-    sealane_trust::tls::server_config(identity, ClientAuth::Required(policy), carries.protocols())
+    sealane_trust::tls::server_config(identity, ClientAuth::Required(policy), multiplex_mode.protocols())
 }
 
 /// The same configuration for a dedicated connection.
-pub(crate) fn single(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
+pub(crate) fn without_sessions(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
-    config.alpn_protocols = Carries::Single.protocols().iter().map(|protocol| protocol.to_vec()).collect();
+    config.alpn_protocols =
+        MultiplexMode::Dedicated.protocols().iter().map(|protocol| protocol.to_vec()).collect();
     Arc::new(config)
 }
 
 /// The same configuration for a stream migration.
-pub(crate) fn continuing(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
+pub(crate) fn for_migration(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols = vec![ALPN_CONTINUE.to_vec()];
     Arc::new(config)
@@ -121,19 +122,19 @@ pub(crate) fn is_session(stream: &ServerStream) -> bool {
 /// half-close, and keep the other direction open for a silent peer.
 pub(crate) async fn finish(
     stream: TcpStream,
-    hello: Filled,
+    hello: FilledBuffer,
     config: Arc<rustls::ServerConfig>,
 ) -> io::Result<ServerStream> {
     reset_on_drop(&stream);
-    let wire = Wire::replaying(stream, hello);
+    let wire = BufferedTcpStream::replaying(stream, hello);
     let accepting = tokio_rustls::TlsAcceptor::from(config).accept(wire).into_fallible();
-    match timeout(HANDSHAKE, accepting).await? {
+    match timeout(HANDSHAKE_TIMEOUT, accepting).await? {
         Ok(stream) => {
             end_on_drop(stream.get_ref().0.socket());
             Ok(stream)
         }
         Err((error, wire)) => {
-            part(wire.into_socket()).await;
+            close_after_refusal(wire.into_socket()).await;
             Err(error)
         }
     }

@@ -3,21 +3,21 @@
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_trust::bundle::Bundle;
-use sealane_trust::issue::{Authority, Leaf, Validity};
+use sealane_trust::issue::{CertificateAuthority, LeafParams, Validity};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::time::Duration;
 
 /// A cluster's CA.
-pub(crate) struct Ca(Authority);
+pub(crate) struct Ca(CertificateAuthority);
 
 impl Ca {
     pub(crate) fn new(domain: &str) -> Self {
         let domain = TrustDomain::parse(domain).unwrap();
-        Ca(Authority::root(&domain, "test", Self::validity()).unwrap())
+        Ca(CertificateAuthority::root(&domain, "test", Self::validity()).unwrap())
     }
 
-    pub(crate) fn authority(&self) -> &Authority {
+    pub(crate) fn authority(&self) -> &CertificateAuthority {
         &self.0
     }
 
@@ -46,16 +46,16 @@ impl Ca {
     ) -> (Vec<rustls::pki_types::CertificateDer<'static>>, PrivateKey) {
         let key = PrivateKey::generate().unwrap();
         let spiffe_id = SpiffeId::parse(&format!("spiffe://{}/{path}", self.0.trust_domain())).unwrap();
-        let leaf = Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() };
+        let leaf = LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() };
         (self.0.issue(key.public(), &leaf).unwrap().chain, key)
     }
 
-    pub(crate) fn identity(&self, path: &str) -> Identity {
+    pub(crate) fn identity(&self, path: &str) -> TlsIdentity {
         let (chain, key) = self.certify(path);
-        Identity::new(chain, &key).unwrap()
+        TlsIdentity::new(chain, &key).unwrap()
     }
 }
 
-pub(crate) fn identity(domain: &str, path: &str) -> Identity {
+pub(crate) fn identity(domain: &str, path: &str) -> TlsIdentity {
     Ca::new(domain).identity(path)
 }

@@ -1,10 +1,10 @@
 //! The lifecycle of an accepted connection: handshake, admission, serving and closing.
 
-use super::conn_limit::{Phase, Registry, Slot};
-use super::{Limits, Revocations};
+use super::conn_limit::{ConnectionPhase, ConnectionRegistry, ConnectionSlot};
+use super::{AcceptorLimits, Revocations};
 use sealane_core::time::Millis;
 use sealane_trust::svid::Svid;
-use sealane_trust::verify::Verified;
+use sealane_trust::verify::VerifiedSvid;
 use sealane_trust::{clock, tls};
 use std::future::Future;
 use std::net::SocketAddr;
@@ -17,30 +17,30 @@ use tokio_util::sync::CancellationToken;
 
 /// The identity of a connection's peer. Every request carries it as an extension.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Peer {
+pub enum PeerIdentity {
     /// The peer presented no certificate.
     Anonymous,
     /// The peer's certificate had expired, but is within the policy's grace period. The peer may only renew it.
-    Expired(Verified),
+    Expired(VerifiedSvid),
     /// The peer is verified. The connection closes when the certificate expires, so requests need not check again.
-    Verified(Verified),
+    Verified(VerifiedSvid),
 }
 
-impl Peer {
-    fn of(verified: Option<Verified>, now: Millis) -> Self {
+impl PeerIdentity {
+    fn of(verified: Option<VerifiedSvid>, now: Millis) -> Self {
         match verified {
-            None => Peer::Anonymous,
-            Some(v) if v.is_expired(now) => Peer::Expired(v),
-            Some(v) => Peer::Verified(v),
+            None => PeerIdentity::Anonymous,
+            Some(v) if v.is_expired(now) => PeerIdentity::Expired(v),
+            Some(v) => PeerIdentity::Verified(v),
         }
     }
 
     /// The verified peer; `None` for an anonymous one and for one whose certificate had expired.
     #[must_use]
-    pub fn verified(&self) -> Option<&Verified> {
+    pub fn verified(&self) -> Option<&VerifiedSvid> {
         match self {
-            Peer::Verified(verified) => Some(verified),
-            Peer::Anonymous | Peer::Expired(_) => None,
+            PeerIdentity::Verified(verified) => Some(verified),
+            PeerIdentity::Anonymous | PeerIdentity::Expired(_) => None,
         }
     }
 
@@ -50,19 +50,19 @@ impl Peer {
 
     fn svid(&self) -> Option<&Svid> {
         match self {
-            Peer::Verified(verified) | Peer::Expired(verified) => Some(verified),
-            Peer::Anonymous => None,
+            PeerIdentity::Verified(verified) | PeerIdentity::Expired(verified) => Some(verified),
+            PeerIdentity::Anonymous => None,
         }
     }
 }
 
 /// A connection that has completed the TLS handshake.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AcceptedConnection {
     /// The TLS stream.
     pub stream: TlsStream<TcpStream>,
     /// The peer's identity.
-    pub peer: Peer,
+    pub peer: PeerIdentity,
     /// The peer's address.
     pub remote: SocketAddr,
     /// The local address.
@@ -70,26 +70,26 @@ pub struct Accepted {
     /// Cancelled when the connection should drain: finish open requests and start no new ones.
     pub drain: CancellationToken,
     /// The acceptor's limits.
-    pub limits: Limits,
+    pub limits: AcceptorLimits,
 }
 
-pub(super) struct Context {
+pub(super) struct AcceptorContext {
     pub(super) tls: TlsAcceptor,
-    pub(super) limits: Limits,
+    pub(super) limits: AcceptorLimits,
     pub(super) revocations: Revocations,
-    pub(super) registry: Registry,
+    pub(super) registry: ConnectionRegistry,
     pub(super) drain: CancellationToken,
     pub(super) kill: CancellationToken,
 }
 
 pub(super) async fn serve<H, F>(
-    context: Arc<Context>,
+    context: Arc<AcceptorContext>,
     stream: TcpStream,
     remote: SocketAddr,
-    slot: Slot,
+    slot: ConnectionSlot,
     handler: H,
 ) where
-    H: Fn(Accepted) -> F,
+    H: Fn(AcceptedConnection) -> F,
     F: Future<Output = ()>,
 {
     let accepted = tokio::select! {
@@ -102,7 +102,11 @@ pub(super) async fn serve<H, F>(
         accepted = handshake(&context, stream, remote) => accepted,
     };
     let Some(accepted) = accepted else { return };
-    let phase = if accepted.peer == Peer::Anonymous { Phase::Anonymous } else { Phase::Verified };
+    let phase = if accepted.peer == PeerIdentity::Anonymous {
+        ConnectionPhase::Anonymous
+    } else {
+        ConnectionPhase::Verified
+    };
     if let Err(full) = slot.promote(phase) {
         tracing::warn!(%remote, ?full, "connection limit reached: refused a connection");
         return;
@@ -112,7 +116,7 @@ pub(super) async fn serve<H, F>(
         biased;
         () = slot.evicted() => tracing::debug!(%remote, "connection limit reached: evicted an old connection"),
         () = context.kill.cancelled() => {}
-        () = ended(&context, &peer, &drain) => {
+        () = wait_for_revocation_or_expiry(&context, &peer, &drain) => {
             tracing::info!(%remote, peer = peer.id(), "closed the connection, because the peer's certificate expired or \
                                                        was revoked");
         }
@@ -120,9 +124,15 @@ pub(super) async fn serve<H, F>(
     }
 }
 
-async fn handshake(context: &Context, stream: TcpStream, remote: SocketAddr) -> Option<Accepted> {
+async fn handshake(
+    context: &AcceptorContext,
+    stream: TcpStream,
+    remote: SocketAddr,
+) -> Option<AcceptedConnection> {
     let local = stream.local_addr().ok()?;
-    if let Err(error) = tune(&stream, context.limits.keepalive + context.limits.keepalive_timeout) {
+    if let Err(error) =
+        set_socket_options(&stream, context.limits.keepalive + context.limits.keepalive_timeout)
+    {
         tracing::debug!(%remote, %error, "cannot set socket options");
         return None;
     }
@@ -138,56 +148,62 @@ async fn handshake(context: &Context, stream: TcpStream, remote: SocketAddr) -> 
             return None;
         }
     };
-    let peer = Peer::of(tls::peer(stream.get_ref().1), clock::now());
-    let refuses = context.limits.farewell.is_zero();
+    let peer = PeerIdentity::of(tls::peer(stream.get_ref().1), clock::now());
+    let refuses = context.limits.revocation_grace_period.is_zero();
     if refuses && peer.svid().is_some_and(|svid| context.revocations.is_revoked(svid)) {
         tracing::info!(%remote, peer = peer.id(), "rejected a peer whose certificate was revoked");
         return None;
     }
     let (drain, limits) = (context.drain.child_token(), context.limits.clone());
-    Some(Accepted { stream, peer, remote, local, drain, limits })
+    Some(AcceptedConnection { stream, peer, remote, local, drain, limits })
 }
 
 /// Sets `TCP_NODELAY`, keepalive and `TCP_USER_TIMEOUT`, so that a dead peer is detected both with unacknowledged data and
 /// on an idle connection.
-pub(crate) fn tune(stream: &TcpStream, silence: Duration) -> std::io::Result<()> {
+pub(crate) fn set_socket_options(stream: &TcpStream, idle_timeout: Duration) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
     socket.set_tcp_keepalive(
-        &socket2::TcpKeepalive::new().with_time(silence).with_interval(silence).with_retries(3),
+        &socket2::TcpKeepalive::new().with_time(idle_timeout).with_interval(idle_timeout).with_retries(3),
     )?;
-    socket.set_tcp_user_timeout(Some(silence))
+    socket.set_tcp_user_timeout(Some(idle_timeout))
 }
 
 /// Returns when the peer's certificate expires or is revoked. Triggers `drain` shortly before expiry.
-async fn ended(context: &Context, peer: &Peer, drain: &CancellationToken) {
+async fn wait_for_revocation_or_expiry(
+    context: &AcceptorContext,
+    peer: &PeerIdentity,
+    drain: &CancellationToken,
+) {
     let limits = &context.limits;
     let (svid, end) = match peer {
-        Peer::Anonymous => return std::future::pending().await,
-        Peer::Verified(verified) => (verified, verified.not_after),
-        Peer::Expired(verified) => (verified, clock::now().plus(clock::millis(limits.expired_peer))),
+        PeerIdentity::Anonymous => return std::future::pending().await,
+        PeerIdentity::Verified(verified) => (verified, verified.not_after),
+        PeerIdentity::Expired(verified) => {
+            (verified, clock::now().plus(clock::millis(limits.expired_peer_timeout)))
+        }
     };
     tokio::select! {
         () = async {
             context.revocations.revoked(svid).await;
-            tokio::time::sleep(limits.farewell).await;
+            tokio::time::sleep(limits.revocation_grace_period).await;
         } => {}
-        () = expiry(end, limits.drain, drain) => {}
+        () = wait_for_expiry(end, limits.drain, drain) => {}
     }
 }
 
-async fn expiry(end: Millis, notice: Duration, drain: &CancellationToken) {
-    let finish = Millis(end.0.saturating_sub(clock::millis(notice)));
+async fn wait_for_expiry(end: Millis, drain_period: Duration, drain: &CancellationToken) {
+    let finish = Millis(end.0.saturating_sub(clock::millis(drain_period)));
     // If the certificate is already about to expire, do not drain at once: let it use its remaining time.
     if clock::now() < finish {
-        wall_clock_reaches(finish).await;
+        sleep_until_wall_clock(finish).await;
         drain.cancel();
     }
-    wall_clock_reaches(end).await;
+    sleep_until_wall_clock(end).await;
 }
 
 /// Sleeps until a wall-clock time. Tolerates clock changes and a suspended machine.
-pub(crate) async fn wall_clock_reaches(end: Millis) {
+pub(crate) async fn sleep_until_wall_clock(end: Millis) {
     loop {
         let left = end.since(clock::now());
         if left == 0 {

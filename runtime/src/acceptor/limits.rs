@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Connection limits and timeouts of an acceptor. The defaults suit a federation server with a few hundred clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Limits {
+pub struct AcceptorLimits {
     /// The maximum number of open connections from verified peers.
     pub connections: usize,
     /// The maximum number of open connections without a client certificate.
@@ -18,9 +18,9 @@ pub struct Limits {
     /// The drain period: after shutdown, and before a peer's certificate expires.
     pub drain: Duration,
     /// The maximum age of a connection that was accepted with an expired certificate, for renewal.
-    pub expired_peer: Duration,
+    pub expired_peer_timeout: Duration,
     /// How long a revoked peer's connection stays open, so that the peer can be told why. Zero rejects it at once.
-    pub farewell: Duration,
+    pub revocation_grace_period: Duration,
     /// The interval of HTTP/2 keepalive pings on an idle connection.
     pub keepalive: Duration,
     /// The timeout for a ping's answer and for an HTTP/1.1 request head. Sent data may stay unacknowledged for `keepalive`
@@ -36,9 +36,9 @@ pub struct Limits {
     pub connection_window: u32,
 }
 
-impl Default for Limits {
+impl Default for AcceptorLimits {
     fn default() -> Self {
-        Limits {
+        AcceptorLimits {
             connections: 4096,
             anonymous: 256,
             // All peers may share one address: behind a NAT, or 127.0.0.1 on one machine.
@@ -47,8 +47,8 @@ impl Default for Limits {
             handshakes: 512,
             handshake_timeout: Duration::from_secs(5),
             drain: Duration::from_secs(5),
-            expired_peer: Duration::from_secs(30),
-            farewell: Duration::ZERO,
+            expired_peer_timeout: Duration::from_secs(30),
+            revocation_grace_period: Duration::ZERO,
             keepalive: Duration::from_secs(5),
             keepalive_timeout: Duration::from_secs(5),
             streams: 256,

@@ -3,7 +3,7 @@
 //! HTTP/2 keepalive starts only after the client's preface. Without this timeout, a client that completes the TLS handshake
 //! and then sends nothing, or half a record, would hold its connection slot forever.
 
-use crate::guarded_stream::Guard;
+use crate::guarded_stream::ReadGuard;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,19 +15,19 @@ use tokio::time::Sleep;
 pub(crate) const HTTP2_PREFACE: usize = 24;
 
 /// Fails a stream whose first bytes do not arrive in time.
-pub(crate) struct Opening {
+pub(crate) struct PrefaceDeadline {
     /// The number of missing bytes, and their deadline.
-    awaited: Option<(usize, Pin<Box<Sleep>>)>,
+    pending: Option<(usize, Pin<Box<Sleep>>)>,
 }
 
-impl Opening {
+impl PrefaceDeadline {
     /// Requires `bytes` bytes to arrive within the given time.
     pub(crate) fn new(bytes: usize, within: Duration) -> Self {
-        Opening { awaited: (bytes > 0).then(|| (bytes, Box::pin(tokio::time::sleep(within)))) }
+        PrefaceDeadline { pending: (bytes > 0).then(|| (bytes, Box::pin(tokio::time::sleep(within)))) }
     }
 }
 
-impl Guard for Opening {
+impl ReadGuard for PrefaceDeadline {
     fn read(
         &mut self,
         stream: Pin<&mut impl AsyncRead>,
@@ -36,14 +36,14 @@ impl Guard for Opening {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let read = stream.poll_read(cx, into);
-        let Some((missing, late)) = &mut self.awaited else { return read };
-        if read.is_pending() && late.as_mut().poll(cx).is_ready() {
+        let Some((missing, deadline)) = &mut self.pending else { return read };
+        if read.is_pending() && deadline.as_mut().poll(cx).is_ready() {
             let why = "timed out waiting for the client's first bytes after the TLS handshake";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
         }
         *missing = missing.saturating_sub(into.filled().len() - before);
         if *missing == 0 {
-            self.awaited = None;
+            self.pending = None;
         }
         read
     }
@@ -52,15 +52,15 @@ impl Guard for Opening {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guarded_stream::Guarded;
+    use crate::guarded_stream::GuardedStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     #[tokio::test]
-    async fn what_does_not_come_in_time_breaks_the_stream_and_silence_afterwards_does_not() {
+    async fn late_preface_fails_the_stream_but_later_idleness_does_not() {
         let within = Duration::from_millis(100);
         for (said, breaks) in [(0, true), (23, true), (24, false), (30, false)] {
             let (mut client, server) = duplex(64);
-            let mut server = Guarded::new(server, Opening::new(HTTP2_PREFACE, within));
+            let mut server = GuardedStream::new(server, PrefaceDeadline::new(HTTP2_PREFACE, within));
             client.write_all(&vec![1; said]).await.unwrap();
             let mut heard = vec![0; said];
             server.read_exact(&mut heard).await.unwrap();

@@ -6,11 +6,11 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-type Predicate = Arc<dyn Fn(&Svid) -> bool + Send + Sync>;
+type RevocationPredicate = Arc<dyn Fn(&Svid) -> bool + Send + Sync>;
 
 /// The current revocation predicate. Clones share it.
 #[derive(Clone)]
-pub struct Revocations(watch::Sender<Predicate>);
+pub struct Revocations(watch::Sender<RevocationPredicate>);
 
 impl Revocations {
     /// Starts with no peer revoked.

@@ -3,12 +3,12 @@ use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
-use sealane_trust::fixture::{DAY, Federation, id};
+use sealane_trust::fixture::{DAY, TestPki, id};
 use sealane_trust::issue::Validity;
 use sealane_trust::tls::{
-    ALPN_H2, ClientAuth, FederationPeers, Identity, PeerPolicy, client_config, server_config,
+    ALPN_H2, ClientAuth, PeerPolicy, TlsIdentity, TrustDomainPolicy, client_config, server_config,
 };
-use sealane_trust::verify::Expiry;
+use sealane_trust::verify::ExpiryPolicy;
 use std::net::IpAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
@@ -16,10 +16,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// The timeout for every wait in these tests.
-const DEADLINE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Served {
-    federation: Federation,
+struct TestAcceptor {
+    federation: TestPki,
     address: SocketAddr,
     revocations: Revocations,
     shutdown: CancellationToken,
@@ -27,26 +27,31 @@ struct Served {
 }
 
 /// Starts a server that sends the peer's identity, then holds the connection until drain or until the peer closes.
-async fn serve(limits: Limits) -> Served {
-    let federation = Federation::new();
+async fn serve(limits: AcceptorLimits) -> TestAcceptor {
+    let federation = TestPki::new();
     let policy =
-        FederationPeers::matching(federation.bundle(), |_| true).with_expiry(Expiry::Grace(30 * DAY));
+        TrustDomainPolicy::matching(federation.bundle(), |_| true).with_expiry(ExpiryPolicy::Grace(30 * DAY));
     let tls =
         server_config(&federation.identity("server/1"), ClientAuth::Optional(Arc::new(policy)), &[ALPN_H2]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (revocations, shutdown) = (Revocations::none(), CancellationToken::new());
-    let acceptor =
-        Acceptor { listener, tls, limits, revocations: revocations.clone(), shutdown: shutdown.clone() };
+    let acceptor = BoundedAcceptor {
+        listener,
+        tls,
+        limits,
+        revocations: revocations.clone(),
+        shutdown: shutdown.clone(),
+    };
     let done = tokio::spawn(acceptor.run(greet));
-    Served { federation, address, revocations, shutdown, done }
+    TestAcceptor { federation, address, revocations, shutdown, done }
 }
 
-async fn greet(mut accepted: Accepted) {
+async fn greet(mut accepted: AcceptedConnection) {
     let greeting = match &accepted.peer {
-        Peer::Anonymous => "anonymous".to_owned(),
-        Peer::Expired(v) => format!("expired {}", v.spiffe_id),
-        Peer::Verified(v) => format!("verified {}", v.spiffe_id),
+        PeerIdentity::Anonymous => "anonymous".to_owned(),
+        PeerIdentity::Expired(v) => format!("expired {}", v.spiffe_id),
+        PeerIdentity::Verified(v) => format!("verified {}", v.spiffe_id),
     };
     let sent = async {
         accepted.stream.write_all(format!("{greeting}\n").as_bytes()).await?;
@@ -64,9 +69,9 @@ async fn greet(mut accepted: Accepted) {
     let _ = accepted.stream.shutdown().await;
 }
 
-impl Served {
-    fn client(&self, identity: Option<&Identity>) -> Arc<ClientConfig> {
-        let policy: Arc<dyn PeerPolicy> = Arc::new(FederationPeers::servers(self.federation.bundle()));
+impl TestAcceptor {
+    fn client(&self, identity: Option<&TlsIdentity>) -> Arc<ClientConfig> {
+        let policy: Arc<dyn PeerPolicy> = Arc::new(TrustDomainPolicy::servers(self.federation.bundle()));
         client_config(identity, policy, &[ALPN_H2])
     }
 
@@ -82,7 +87,7 @@ impl Served {
     }
 
     /// Connects and reads the greeting. Fails if the server closes the connection instead.
-    async fn greeted(&self, config: Arc<ClientConfig>) -> io::Result<(TlsStream<TcpStream>, String)> {
+    async fn read_greeting(&self, config: Arc<ClientConfig>) -> io::Result<(TlsStream<TcpStream>, String)> {
         let mut stream = self.dial(config).await?;
         let greeting = line(&mut stream).await?;
         Ok((stream, greeting))
@@ -100,66 +105,75 @@ async fn line(stream: &mut TlsStream<TcpStream>) -> io::Result<String> {
 }
 
 /// Waits until the server closes the connection.
-async fn ended(stream: &mut TlsStream<TcpStream>) {
+async fn wait_for_close(stream: &mut TlsStream<TcpStream>) {
     let mut rest = Vec::new();
     // Accept both a clean close and a reset.
-    let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("the connection ends");
+    let _ =
+        tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await.expect("the connection ends");
 }
 
 #[tokio::test]
-async fn a_handler_knows_who_calls() {
-    let served = serve(Limits::default()).await;
+async fn handler_gets_the_peer_identity() {
+    let served = serve(AcceptorLimits::default()).await;
     let agent = served.federation.identity("agent/west");
-    let (_a, greeting) = served.greeted(served.client(Some(&agent))).await.unwrap();
+    let (_a, greeting) = served.read_greeting(served.client(Some(&agent))).await.unwrap();
     assert_eq!(greeting, "verified spiffe://fed.example/agent/west");
-    let (_b, greeting) = served.greeted(served.client(None)).await.unwrap();
+    let (_b, greeting) = served.read_greeting(served.client(None)).await.unwrap();
     assert_eq!(greeting, "anonymous");
 }
 
 #[tokio::test]
-async fn an_expired_certificate_in_grace_is_called_expired_and_does_not_stay() {
-    let served = serve(Limits { expired_peer: Duration::from_millis(300), ..Limits::default() }).await;
+async fn expired_certificate_in_grace_period_is_marked_and_disconnected() {
+    let served = serve(AcceptorLimits {
+        expired_peer_timeout: Duration::from_millis(300),
+        ..AcceptorLimits::default()
+    })
+    .await;
     let now = clock::now();
     let past = Validity { not_before: Millis(now.0 - 600_000), not_after: Millis(now.0 - 300_000) };
     let (issued, key) = served.federation.leaf_within("agent/west", past);
-    let identity = Identity::new(issued.chain, &key).unwrap();
-    let (mut stream, greeting) = served.greeted(served.client(Some(&identity))).await.unwrap();
+    let identity = TlsIdentity::new(issued.chain, &key).unwrap();
+    let (mut stream, greeting) = served.read_greeting(served.client(Some(&identity))).await.unwrap();
     assert_eq!(greeting, "expired spiffe://fed.example/agent/west");
-    ended(&mut stream).await;
+    wait_for_close(&mut stream).await;
 }
 
 #[tokio::test]
 async fn a_connection_ends_with_its_certificate() {
-    let served = serve(Limits::default()).await;
+    let served = serve(AcceptorLimits::default()).await;
     let (issued, key) = served.federation.leaf("agent/west", Duration::from_secs(2));
-    let identity = Identity::new(issued.chain, &key).unwrap();
-    let (mut stream, greeting) = served.greeted(served.client(Some(&identity))).await.unwrap();
+    let identity = TlsIdentity::new(issued.chain, &key).unwrap();
+    let (mut stream, greeting) = served.read_greeting(served.client(Some(&identity))).await.unwrap();
     assert_eq!(greeting, "verified spiffe://fed.example/agent/west");
-    ended(&mut stream).await;
+    wait_for_close(&mut stream).await;
     assert!(clock::now() >= issued.not_after, "and not before");
 }
 
 #[tokio::test]
 async fn a_revoked_peer_is_cut_off_and_stays_out() {
-    let served = serve(Limits::default()).await;
+    let served = serve(AcceptorLimits::default()).await;
     let (west, east) = (served.federation.identity("agent/west"), served.federation.identity("agent/east"));
-    let (mut cut, _) = served.greeted(served.client(Some(&west))).await.unwrap();
-    let (mut kept, _) = served.greeted(served.client(Some(&east))).await.unwrap();
+    let (mut cut, _) = served.read_greeting(served.client(Some(&west))).await.unwrap();
+    let (mut kept, _) = served.read_greeting(served.client(Some(&east))).await.unwrap();
     served.revocations.set(|svid| svid.spiffe_id == id("agent/west"));
-    ended(&mut cut).await;
-    assert!(served.greeted(served.client(Some(&west))).await.is_err(), "it does not come back");
-    assert!(served.greeted(served.client(Some(&east))).await.is_ok(), "others do");
+    wait_for_close(&mut cut).await;
+    assert!(served.read_greeting(served.client(Some(&west))).await.is_err(), "it does not come back");
+    assert!(served.read_greeting(served.client(Some(&east))).await.is_ok(), "others do");
     served.revocations.set(|_| false);
-    assert!(served.greeted(served.client(Some(&west))).await.is_ok(), "until it is forgiven");
+    assert!(served.read_greeting(served.client(Some(&west))).await.is_ok(), "until it is forgiven");
     served.shutdown.cancel();
     // The remaining connection is drained: it ends with close_notify, not a reset.
     let mut rest = Vec::new();
-    tokio::time::timeout(DEADLINE, kept.read_to_end(&mut rest)).await.unwrap().unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, kept.read_to_end(&mut rest)).await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn a_flood_of_half_open_connections_does_not_shut_others_out() {
-    let limits = Limits { handshakes: 64, handshake_timeout: Duration::from_secs(600), ..Limits::default() };
+    let limits = AcceptorLimits {
+        handshakes: 64,
+        handshake_timeout: Duration::from_secs(600),
+        ..AcceptorLimits::default()
+    };
     let served = serve(limits).await;
     let agent = served.federation.identity("agent/west");
     let mut flood = Vec::new();
@@ -167,11 +181,11 @@ async fn a_flood_of_half_open_connections_does_not_shut_others_out() {
         for _ in 0..200 {
             flood.push(TcpStream::connect(served.address).await.unwrap());
         }
-        let (_, greeting) = served.greeted(served.client(Some(&agent))).await.unwrap();
+        let (_, greeting) = served.read_greeting(served.client(Some(&agent))).await.unwrap();
         assert_eq!(greeting, "verified spiffe://fed.example/agent/west", "after batch {batch}");
     }
     // The server drops all but the newest connection, long before their handshakes time out.
-    let until = tokio::time::Instant::now() + DEADLINE;
+    let until = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let open = flood.iter().filter(|s| is_open(s)).count();
         if open <= 64 {
@@ -188,50 +202,53 @@ fn is_open(stream: &TcpStream) -> bool {
 
 #[tokio::test]
 async fn a_handshake_that_takes_too_long_is_dropped() {
-    let served = serve(Limits { handshake_timeout: Duration::from_millis(100), ..Limits::default() }).await;
+    let served =
+        serve(AcceptorLimits { handshake_timeout: Duration::from_millis(100), ..AcceptorLimits::default() })
+            .await;
     let mut stalled = TcpStream::connect(served.address).await.unwrap();
     stalled.write_all(&[22, 3, 1]).await.unwrap();
     let mut rest = Vec::new();
-    let _ = tokio::time::timeout(DEADLINE, stalled.read_to_end(&mut rest)).await.expect("it is dropped");
+    let _ = tokio::time::timeout(TEST_TIMEOUT, stalled.read_to_end(&mut rest)).await.expect("it is dropped");
 }
 
 #[tokio::test]
 async fn one_source_is_bounded_and_another_is_served() {
-    let served = serve(Limits { per_source: 2, ..Limits::default() }).await;
+    let served = serve(AcceptorLimits { per_source: 2, ..AcceptorLimits::default() }).await;
     let agent = served.federation.identity("agent/west");
     let config = served.client(Some(&agent));
-    let _first = served.greeted(Arc::clone(&config)).await.unwrap();
-    let second = served.greeted(Arc::clone(&config)).await.unwrap();
-    assert!(served.greeted(Arc::clone(&config)).await.is_err(), "the third is refused");
+    let _first = served.read_greeting(Arc::clone(&config)).await.unwrap();
+    let second = served.read_greeting(Arc::clone(&config)).await.unwrap();
+    assert!(served.read_greeting(Arc::clone(&config)).await.is_err(), "the third is refused");
     let mut elsewhere = served.dial_from(Arc::clone(&config), "127.0.0.2".parse().unwrap()).await.unwrap();
     assert!(line(&mut elsewhere).await.is_ok(), "another source is not");
     drop(second);
-    let until = tokio::time::Instant::now() + DEADLINE;
-    while served.greeted(Arc::clone(&config)).await.is_err() {
+    let until = tokio::time::Instant::now() + TEST_TIMEOUT;
+    while served.read_greeting(Arc::clone(&config)).await.is_err() {
         assert!(tokio::time::Instant::now() < until, "a place that was left is not given again");
     }
 }
 
 #[tokio::test]
 async fn shutdown_drains_and_then_cuts() {
-    let served = serve(Limits { drain: Duration::from_millis(200), ..Limits::default() }).await;
+    let served =
+        serve(AcceptorLimits { drain: Duration::from_millis(200), ..AcceptorLimits::default() }).await;
     let agent = served.federation.identity("agent/west");
-    let (mut open, _) = served.greeted(served.client(Some(&agent))).await.unwrap();
+    let (mut open, _) = served.read_greeting(served.client(Some(&agent))).await.unwrap();
     let half_open = TcpStream::connect(served.address).await.unwrap();
     served.shutdown.cancel();
-    ended(&mut open).await;
-    tokio::time::timeout(DEADLINE, served.done).await.unwrap().unwrap();
+    wait_for_close(&mut open).await;
+    tokio::time::timeout(TEST_TIMEOUT, served.done).await.unwrap().unwrap();
     drop(half_open);
     assert!(TcpStream::connect(served.address).await.is_err(), "nobody listens any more");
 }
 
 #[tokio::test]
-async fn every_address_is_heard_whatever_the_machine_has() {
+async fn wildcard_address_binds_with_or_without_ipv6() {
     let listener = bind("[::]:0".parse().unwrap()).unwrap();
     let port = listener.local_addr().unwrap().port();
     // The listener covers IPv4 too, so an IPv4-only bind fails.
     assert_eq!(bind(([0, 0, 0, 0], port).into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-    let refused = |errno: rustix::io::Errno| is_without_ipv6(&io::Error::from(errno));
+    let refused = |errno: rustix::io::Errno| is_ipv6_unavailable(&io::Error::from(errno));
     let errors =
         [rustix::io::Errno::AFNOSUPPORT, rustix::io::Errno::ADDRNOTAVAIL, rustix::io::Errno::ADDRINUSE];
     assert_eq!(errors.map(refused), [true, true, false]);

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 /// The protocol of a forward proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum ForwardProxyProtocol {
     /// HTTP/1.1 with CONNECT.
     Http,
     /// HTTP/1.1 with CONNECT, over TLS.
@@ -19,23 +19,23 @@ pub(super) enum Protocol {
 
 /// A forward proxy. `Display` omits the user and password.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Proxy {
-    protocol: Protocol,
+pub struct ForwardProxy {
+    protocol: ForwardProxyProtocol,
     host: String,
     port: u16,
-    credentials: Option<Credentials>,
+    credentials: Option<ProxyCredentials>,
 }
 
 /// A user and password, as bytes because their encoding is unspecified.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Credentials {
+pub(super) struct ProxyCredentials {
     pub(super) user: Zeroizing<Vec<u8>>,
     pub(super) password: Zeroizing<Vec<u8>>,
 }
 
 /// An unusable proxy URL. The error never shows the URL, which may contain a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProxyError {
+pub enum ProxyUrlError {
     /// The URL is malformed.
     #[error("{0} is not the address of a proxy: write http://HOST:PORT")]
     Malformed(String),
@@ -46,31 +46,32 @@ pub enum ProxyError {
     Scheme(String, String),
 }
 
-impl Proxy {
+impl ForwardProxy {
     /// Parses a proxy URL as curl and kubectl do: `[SCHEME://][USER[:PASSWORD]@]HOST[:PORT]`. `source` names the setting,
     /// for error messages.
-    pub(super) fn parse(source: &str, text: &str) -> Result<Self, ProxyError> {
-        let malformed = || ProxyError::Malformed(source.to_owned());
+    pub(super) fn parse(source: &str, text: &str) -> Result<Self, ProxyUrlError> {
+        let malformed = || ProxyUrlError::Malformed(source.to_owned());
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let (protocol, port) = match scheme.to_ascii_lowercase().as_str() {
-            "http" => (Protocol::Http, 80),
-            "https" => (Protocol::Https, 443),
-            "socks5" | "socks5h" => (Protocol::Socks, 1080),
+            "http" => (ForwardProxyProtocol::Http, 80),
+            "https" => (ForwardProxyProtocol::Https, 443),
+            "socks5" | "socks5h" => (ForwardProxyProtocol::Socks, 1080),
             other
                 if !other.is_empty()
                     && other.chars().all(|c| c.is_ascii_alphanumeric())
                     && other.len() < 10 =>
             {
-                return Err(ProxyError::Scheme(source.to_owned(), other.to_owned()));
+                return Err(ProxyUrlError::Scheme(source.to_owned(), other.to_owned()));
             }
             _ => return Err(malformed()),
         };
         let rest = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        let (user, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
-        let place: Authority = place.parse().map_err(|_| malformed())?;
-        let host = without_brackets(place.host());
-        let rest = &place.as_str()[place.host().len()..];
+        let (user, authority) =
+            rest.rsplit_once('@').map_or((None, rest), |(user, authority)| (Some(user), authority));
+        let authority: Authority = authority.parse().map_err(|_| malformed())?;
+        let host = without_brackets(authority.host());
+        let rest = &authority.as_str()[authority.host().len()..];
         let port = match rest.strip_prefix(':') {
             Some(port) if !port.is_empty() => port.parse().map_err(|_| malformed())?,
             _ => port,
@@ -78,17 +79,17 @@ impl Proxy {
         if host.is_empty() || port == 0 {
             return Err(malformed());
         }
-        let credentials = user.map(Credentials::parse);
-        Ok(Proxy { protocol, host: host.to_owned(), port, credentials })
+        let credentials = user.map(ProxyCredentials::parse);
+        Ok(ForwardProxy { protocol, host: host.to_owned(), port, credentials })
     }
 
     /// Whether the connection to the proxy itself uses TLS.
     #[must_use]
-    pub fn is_secured(&self) -> bool {
-        self.protocol == Protocol::Https
+    pub fn uses_tls(&self) -> bool {
+        self.protocol == ForwardProxyProtocol::Https
     }
 
-    pub(super) fn protocol(&self) -> Protocol {
+    pub(super) fn protocol(&self) -> ForwardProxyProtocol {
         self.protocol
     }
 
@@ -100,33 +101,33 @@ impl Proxy {
         self.port
     }
 
-    pub(super) fn credentials(&self) -> Option<&Credentials> {
+    pub(super) fn credentials(&self) -> Option<&ProxyCredentials> {
         self.credentials.as_ref()
     }
 }
 
-impl fmt::Display for Proxy {
+impl fmt::Display for ForwardProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kind, scheme) = match self.protocol {
-            Protocol::Http => ("HTTP", "http"),
-            Protocol::Https => ("HTTP", "https"),
-            Protocol::Socks => ("SOCKS", "socks5"),
+            ForwardProxyProtocol::Http => ("HTTP", "http"),
+            ForwardProxyProtocol::Https => ("HTTP", "https"),
+            ForwardProxyProtocol::Socks => ("SOCKS", "socks5"),
         };
         let (open, close) = if self.host.contains(':') { ("[", "]") } else { ("", "") };
         write!(f, "{kind} proxy {scheme}://{open}{}{close}:{}", self.host, self.port)
     }
 }
 
-impl fmt::Debug for Proxy {
+impl fmt::Debug for ForwardProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Proxy({self})")
     }
 }
 
-impl Credentials {
+impl ProxyCredentials {
     fn parse(text: &str) -> Self {
         let (user, password) = text.split_once(':').unwrap_or((text, ""));
-        Credentials { user: decoded(user), password: decoded(password) }
+        ProxyCredentials { user: percent_decode(user), password: percent_decode(password) }
     }
 
     /// The value of the `Proxy-Authorization` header.
@@ -137,7 +138,7 @@ impl Credentials {
 }
 
 /// Decodes percent escapes such as `%40`. Invalid escapes are left as they are.
-fn decoded(text: &str) -> Zeroizing<Vec<u8>> {
+fn percent_decode(text: &str) -> Zeroizing<Vec<u8>> {
     let digit =
         |byte: Option<&u8>| byte.and_then(|b| char::from(*b).to_digit(16)).and_then(|d| u8::try_from(d).ok());
     let bytes = text.as_bytes();
@@ -175,14 +176,14 @@ mod tests {
             ("socks5h://proxy.example:1081", "SOCKS proxy socks5://proxy.example:1081"),
         ];
         for (text, expected) in cases {
-            let proxy = Proxy::parse("HTTPS_PROXY", text).unwrap();
+            let proxy = ForwardProxy::parse("HTTPS_PROXY", text).unwrap();
             assert_eq!(proxy.to_string(), expected);
             assert!(!format!("{proxy:?}").contains("secret"));
         }
     }
 
     #[test]
-    fn what_names_no_proxy_is_refused_without_its_password() {
+    fn invalid_proxy_url_is_rejected_without_showing_its_password() {
         let malformed = "HTTPS_PROXY is not the address of a proxy: write http://HOST:PORT";
         for text in [
             "",
@@ -194,9 +195,14 @@ mod tests {
             "http://a:99999",
             "://a",
         ] {
-            assert_eq!(Proxy::parse("HTTPS_PROXY", text).unwrap_err().to_string(), malformed, "{text}");
+            assert_eq!(
+                ForwardProxy::parse("HTTPS_PROXY", text).unwrap_err().to_string(),
+                malformed,
+                "{text}"
+            );
         }
-        let said = Proxy::parse("HTTPS_PROXY", "socks4://me:secret@proxy.example").unwrap_err().to_string();
+        let said =
+            ForwardProxy::parse("HTTPS_PROXY", "socks4://me:secret@proxy.example").unwrap_err().to_string();
         assert!(
             said.starts_with("HTTPS_PROXY names a proxy of the kind socks4://") && !said.contains("secret"),
             "{said}"
@@ -206,7 +212,7 @@ mod tests {
     #[test]
     fn users_and_passwords_may_be_escaped() {
         let basic = |text: &str| {
-            let proxy = Proxy::parse("HTTPS_PROXY", text).unwrap();
+            let proxy = ForwardProxy::parse("HTTPS_PROXY", text).unwrap();
             let basic = proxy.credentials().map(|c| c.basic().to_string());
             basic.map(|b| String::from_utf8(BASE64.decode(&b.as_bytes()["Basic ".len()..]).unwrap()).unwrap())
         };

@@ -1,12 +1,12 @@
 //! Selects the proxy for a connection from the environment variables that curl, kubectl and Go programs use.
 
-use super::forward_proxy::{Proxy, ProxyError};
-use super::{Target, without_brackets};
+use super::forward_proxy::{ForwardProxy, ProxyUrlError};
+use super::{EgressTarget, without_brackets};
 use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
 
 /// The proxy environment variables. An upper-case name takes precedence over its lower-case form.
-pub const VARIABLES: [&str; 8] = [
+pub const PROXY_ENV_VARS: [&str; 8] = [
     "HTTPS_PROXY",
     "https_proxy",
     "HTTP_PROXY",
@@ -18,31 +18,31 @@ pub const VARIABLES: [&str; 8] = [
 ];
 
 /// An invalid proxy URL is reported only for connections that would use it.
-type Named = Result<Proxy, ProxyError>;
+type ProxySetting = Result<ForwardProxy, ProxyUrlError>;
 
 /// The parsed proxy settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Rules {
+pub(super) struct ProxyRules {
     /// The proxy for TLS targets.
-    https: Option<Named>,
+    https: Option<ProxySetting>,
     /// The proxy for plaintext targets.
-    http: Option<Named>,
-    except: Vec<Exception>,
-    loopback: Loopback,
+    http: Option<ProxySetting>,
+    no_proxy: Vec<NoProxyEntry>,
+    loopback: LoopbackPolicy,
 }
 
 /// Whether loopback targets go through the proxy. A remote proxy would connect to its own loopback interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Loopback {
+enum LoopbackPolicy {
     /// Only if the proxy itself has a loopback address.
-    Beside,
+    IfProxyIsLocal,
     Never,
     Always,
 }
 
 /// One entry of `NO_PROXY`, parsed as Go programs do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Exception {
+enum NoProxyEntry {
     /// `*`: matches every host.
     All,
     /// A CIDR range, such as `10.0.0.0/8`.
@@ -53,7 +53,7 @@ enum Exception {
     Domain { name: String, itself: bool, port: Option<u16> },
 }
 
-impl Rules {
+impl ProxyRules {
     /// Reads the rules from environment variables. An empty variable counts as unset.
     pub(super) fn of(variable: impl Fn(&str) -> Option<String>) -> Self {
         let first = |names: &[&str]| {
@@ -62,18 +62,18 @@ impl Rules {
                 Some(((*name).to_owned(), text))
             })
         };
-        let proxy = |names: &[&str]| first(names).map(|(name, text)| Proxy::parse(&name, &text));
-        let [https, https_small, http, http_small, all, all_small, no, no_small] = VARIABLES;
+        let proxy = |names: &[&str]| first(names).map(|(name, text)| ForwardProxy::parse(&name, &text));
+        let [https, https_small, http, http_small, all, all_small, no, no_small] = PROXY_ENV_VARS;
         let (https, http) =
             (proxy(&[https, https_small, all, all_small]), proxy(&[http, http_small, all, all_small]));
-        let except = first(&[no, no_small]).map(|(_, text)| exceptions(&text)).unwrap_or_default();
-        Rules { https, http, except, loopback: Loopback::Beside }
+        let no_proxy = first(&[no, no_small]).map(|(_, text)| parse_no_proxy(&text)).unwrap_or_default();
+        ProxyRules { https, http, no_proxy, loopback: LoopbackPolicy::IfProxyIsLocal }
     }
 
     /// Reads the rules as kubectl does: ignores `ALL_PROXY`, and never proxies loopback targets.
     pub(super) fn of_kubectl(variable: impl Fn(&str) -> Option<String>) -> Self {
         let known = |name: &str| variable(name).filter(|_| !name.eq_ignore_ascii_case("ALL_PROXY"));
-        Rules { loopback: Loopback::Never, ..Rules::of(known) }
+        ProxyRules { loopback: LoopbackPolicy::Never, ..ProxyRules::of(known) }
     }
 
     /// Whether no proxy is configured.
@@ -82,24 +82,29 @@ impl Rules {
     }
 
     /// Rules that use one forward proxy for all connections.
-    pub(super) fn always(proxy: Proxy) -> Self {
+    pub(super) fn always(proxy: ForwardProxy) -> Self {
         let named = Some(Ok(proxy));
-        Rules { https: named.clone(), http: named, except: Vec::new(), loopback: Loopback::Always }
+        ProxyRules {
+            https: named.clone(),
+            http: named,
+            no_proxy: Vec::new(),
+            loopback: LoopbackPolicy::Always,
+        }
     }
 
-    pub(super) fn proxy(&self, target: &Target) -> Result<Option<&Proxy>, ProxyError> {
+    pub(super) fn proxy(&self, target: &EgressTarget) -> Result<Option<&ForwardProxy>, ProxyUrlError> {
         let named = if target.tls { &self.https } else { &self.http };
         let Some(named) = named else { return Ok(None) };
         let host = target.host.trim_end_matches('.').to_ascii_lowercase();
-        if self.except.iter().any(|e| e.holds(&host, target.port)) {
+        if self.no_proxy.iter().any(|e| e.matches(&host, target.port)) {
             return Ok(None);
         }
         let here = is_loopback(&host);
         match (named, self.loopback) {
-            (_, Loopback::Never) if here => Ok(None),
-            (Ok(proxy), Loopback::Beside) if here && !is_loopback(proxy.host()) => Ok(None),
+            (_, LoopbackPolicy::Never) if here => Ok(None),
+            (Ok(proxy), LoopbackPolicy::IfProxyIsLocal) if here && !is_loopback(proxy.host()) => Ok(None),
             (Ok(proxy), _) => Ok(Some(proxy)),
-            (Err(_), Loopback::Beside) if here => Ok(None),
+            (Err(_), LoopbackPolicy::IfProxyIsLocal) if here => Ok(None),
             (Err(error), _) => Err(error.clone()),
         }
     }
@@ -111,43 +116,47 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// Parses entries separated by commas or whitespace. Skips invalid entries, as other tools do.
-fn exceptions(text: &str) -> Vec<Exception> {
-    text.split(|c: char| c == ',' || c.is_whitespace()).filter_map(Exception::parse).collect()
+fn parse_no_proxy(text: &str) -> Vec<NoProxyEntry> {
+    text.split(|c: char| c == ',' || c.is_whitespace()).filter_map(NoProxyEntry::parse).collect()
 }
 
-impl Exception {
+impl NoProxyEntry {
     fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         if text == "*" {
-            return Some(Exception::All);
+            return Some(NoProxyEntry::All);
         }
         if text.contains('/') {
-            return text.parse().ok().map(Exception::Network);
+            return text.parse().ok().map(NoProxyEntry::Network);
         }
         if let Ok(address) = text.parse() {
-            return Some(Exception::Address(address, None));
+            return Some(NoProxyEntry::Address(address, None));
         }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
             None => (text.as_str(), None),
         };
         if let Ok(address) = without_brackets(host).parse() {
-            return Some(Exception::Address(address, port));
+            return Some(NoProxyEntry::Address(address, port));
         }
         let below = host.strip_prefix('*').unwrap_or(host).strip_prefix('.');
         let name = below.unwrap_or(host).trim_end_matches('.');
-        (!name.is_empty()).then(|| Exception::Domain { name: name.to_owned(), itself: below.is_none(), port })
+        (!name.is_empty()).then(|| NoProxyEntry::Domain {
+            name: name.to_owned(),
+            itself: below.is_none(),
+            port,
+        })
     }
 
-    fn holds(&self, host: &str, to: u16) -> bool {
+    fn matches(&self, host: &str, to: u16) -> bool {
         let address = || host.parse::<IpAddr>().ok().map(|a| a.to_canonical());
         match self {
-            Exception::All => true,
-            Exception::Network(network) => address().is_some_and(|a| network.contains(a)),
-            Exception::Address(one, port) => {
+            NoProxyEntry::All => true,
+            NoProxyEntry::Network(network) => address().is_some_and(|a| network.contains(a)),
+            NoProxyEntry::Address(one, port) => {
                 address() == Some(one.to_canonical()) && port.is_none_or(|port| port == to)
             }
-            Exception::Domain { name, itself, port } => {
+            NoProxyEntry::Domain { name, itself, port } => {
                 let above = host.strip_suffix(name.as_str());
                 above.is_some_and(|above| above.ends_with('.') || (*itself && above.is_empty()))
                     && port.is_none_or(|port| port == to)
@@ -164,27 +173,28 @@ mod tests {
         variables.iter().find(|(n, _)| *n == name).map(|(_, value)| (*value).to_owned())
     }
 
-    fn rules(variables: &[(&str, &str)]) -> Rules {
-        Rules::of(|name| value(variables, name))
+    fn rules(variables: &[(&str, &str)]) -> ProxyRules {
+        ProxyRules::of(|name| value(variables, name))
     }
 
-    fn of_kubectl(variables: &[(&str, &str)]) -> Rules {
-        Rules::of_kubectl(|name| value(variables, name))
+    fn of_kubectl(variables: &[(&str, &str)]) -> ProxyRules {
+        ProxyRules::of_kubectl(|name| value(variables, name))
     }
 
     /// The host of the proxy, or `-` for none.
-    fn way(rules: &Rules, target: &str) -> String {
+    fn proxy_host(rules: &ProxyRules, target: &str) -> String {
         let (scheme, place) = target.split_once("://").unwrap();
         let (host, port) = place.rsplit_once(':').unwrap();
-        let target = Target { host: host.to_owned(), port: port.parse().unwrap(), tls: scheme == "https" };
+        let target =
+            EgressTarget { host: host.to_owned(), port: port.parse().unwrap(), tls: scheme == "https" };
         match rules.proxy(&target) {
-            Ok(proxy) => proxy.map_or("-", Proxy::host).to_owned(),
+            Ok(proxy) => proxy.map_or("-", ForwardProxy::host).to_owned(),
             Err(error) => error.to_string(),
         }
     }
 
     #[test]
-    fn the_first_variable_that_says_something_counts() {
+    fn first_non_empty_variable_wins() {
         let far = "https://fed.example:7443";
         type Case<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str);
         let cases: [Case<'_>; 9] = [
@@ -199,12 +209,12 @@ mod tests {
             (&[("HTTPS_PROXY", "a"), ("NO_PROXY", "b"), ("no_proxy", "example")], far, "a"),
         ];
         for (variables, target, expected) in cases {
-            assert_eq!(way(&rules(variables), target), expected, "{variables:?} {target}");
+            assert_eq!(proxy_host(&rules(variables), target), expected, "{variables:?} {target}");
         }
     }
 
     #[test]
-    fn exceptions_are_read_as_go_programs_do() {
+    fn no_proxy_is_parsed_as_in_go() {
         let cases = [
             ("*", "https://any.example:443", true),
             (".svc,.cluster.local,10.0.0.0/8", "https://10.96.0.1:443", true),
@@ -230,41 +240,41 @@ mod tests {
         ];
         for (no, target, direct) in cases {
             let rules = rules(&[("HTTPS_PROXY", "http://p:3128"), ("NO_PROXY", no)]);
-            assert_eq!(way(&rules, target), if direct { "-" } else { "p" }, "{no} {target}");
+            assert_eq!(proxy_host(&rules, target), if direct { "-" } else { "p" }, "{no} {target}");
         }
     }
 
     #[test]
-    fn a_loopback_address_is_another_machine_s_to_a_proxy_elsewhere() {
+    fn loopback_target_bypasses_a_remote_proxy() {
         let here = [("HTTPS_PROXY", "127.0.0.1:3128")];
         let near = rules(&here);
         let far = rules(&[("HTTPS_PROXY", "proxy.example:3128")]);
         for target in ["https://127.0.5.3:7443", "https://localhost:7443", "https://::1:7443"] {
-            assert_eq!(way(&near, target), "127.0.0.1");
-            assert_eq!(way(&far, target), "-");
-            assert_eq!(way(&of_kubectl(&here), target), "-");
-            assert_eq!(way(&Rules::always(Proxy::parse("x", "p").unwrap()), target), "p");
+            assert_eq!(proxy_host(&near, target), "127.0.0.1");
+            assert_eq!(proxy_host(&far, target), "-");
+            assert_eq!(proxy_host(&of_kubectl(&here), target), "-");
+            assert_eq!(proxy_host(&ProxyRules::always(ForwardProxy::parse("x", "p").unwrap()), target), "p");
         }
-        assert_eq!(way(&of_kubectl(&here), "https://192.0.2.1:7443"), "127.0.0.1");
+        assert_eq!(proxy_host(&of_kubectl(&here), "https://192.0.2.1:7443"), "127.0.0.1");
     }
 
     #[test]
-    fn an_api_server_is_reached_without_the_proxy_that_kubectl_does_not_know() {
+    fn kubectl_rules_ignore_all_proxy() {
         for name in ["ALL_PROXY", "all_proxy"] {
             let all = [(name, "socks5://desk.example")];
-            assert_eq!(way(&rules(&all), "https://fed.example:7443"), "desk.example");
-            assert_eq!(way(&of_kubectl(&all), "https://fed.example:6443"), "-");
+            assert_eq!(proxy_host(&rules(&all), "https://fed.example:7443"), "desk.example");
+            assert_eq!(proxy_host(&of_kubectl(&all), "https://fed.example:6443"), "-");
             let both = [("https_proxy", "http://p:3128"), all[0]];
-            assert_eq!(way(&of_kubectl(&both), "https://fed.example:6443"), "p");
+            assert_eq!(proxy_host(&of_kubectl(&both), "https://fed.example:6443"), "p");
         }
     }
 
     #[test]
-    fn an_unusable_address_is_told_to_whom_it_concerns() {
+    fn invalid_proxy_url_fails_only_affected_targets() {
         let broken = rules(&[("https_proxy", "http://"), ("NO_PROXY", "near.example")]);
-        assert_eq!(way(&broken, "https://near.example:1"), "-");
-        assert_eq!(way(&broken, "http://fed.example:1"), "-");
+        assert_eq!(proxy_host(&broken, "https://near.example:1"), "-");
+        assert_eq!(proxy_host(&broken, "http://fed.example:1"), "-");
         let said = "https_proxy is not the address of a proxy: write http://HOST:PORT";
-        assert_eq!(way(&broken, "https://fed.example:1"), said);
+        assert_eq!(proxy_host(&broken, "https://fed.example:1"), said);
     }
 }

@@ -10,38 +10,38 @@ use tokio_rustls::client::TlsStream;
 
 /// An outbound connection, direct or through a forward proxy.
 #[derive(Debug)]
-pub enum Stream {
+pub enum EgressStream {
     /// TCP, direct or tunnelled through a proxy.
     Plain(TcpStream),
     /// A tunnel inside a TLS connection to the proxy.
-    Secured(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl Stream {
+impl EgressStream {
     /// The underlying TCP socket.
     #[must_use]
     pub fn tcp(&self) -> &TcpStream {
         match self {
-            Stream::Plain(stream) => stream,
-            Stream::Secured(stream) => stream.get_ref().0,
+            EgressStream::Plain(stream) => stream,
+            EgressStream::Tls(stream) => stream.get_ref().0,
         }
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for EgressStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Stream::Secured(stream) => Pin::new(stream).poll_read(cx, buf),
+            EgressStream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
+            EgressStream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for EgressStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Stream::Secured(stream) => Pin::new(stream).poll_write(cx, buf),
+            EgressStream::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
+            EgressStream::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
         }
     }
 
@@ -51,34 +51,34 @@ impl AsyncWrite for Stream {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Stream::Secured(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            EgressStream::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            EgressStream::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Secured(stream) => stream.is_write_vectored(),
+            EgressStream::Plain(stream) => stream.is_write_vectored(),
+            EgressStream::Tls(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Stream::Secured(stream) => Pin::new(stream).poll_flush(cx),
+            EgressStream::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            EgressStream::Tls(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Stream::Secured(stream) => Pin::new(stream).poll_shutdown(cx),
+            EgressStream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            EgressStream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 }
 
-impl Connection for Stream {
+impl Connection for EgressStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }

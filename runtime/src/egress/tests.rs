@@ -2,8 +2,8 @@ use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-fn target(host: &str) -> Target {
-    Target { host: host.to_owned(), port: 7443, tls: true }
+fn target(host: &str) -> EgressTarget {
+    EgressTarget { host: host.to_owned(), port: 7443, tls: true }
 }
 
 #[test]
@@ -14,14 +14,14 @@ fn a_request_s_host_and_port_are_the_target() {
         ("https://[2001:db8::1]:6443/api", "[2001:db8::1]:6443"),
     ];
     for (uri, expected) in cases {
-        assert_eq!(Target::of(&uri.parse().unwrap()).unwrap().to_string(), expected);
+        assert_eq!(EgressTarget::from_uri(&uri.parse().unwrap()).unwrap().to_string(), expected);
     }
 }
 
 #[tokio::test]
-async fn small_writes_wait_for_no_acknowledgement() {
+async fn connections_set_tcp_nodelay() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let target = Target { port: listener.local_addr().unwrap().port(), ..target("127.0.0.1") };
+    let target = EgressTarget { port: listener.local_addr().unwrap().port(), ..target("127.0.0.1") };
     assert!(Egress::default().connect(&target, None).await.unwrap().tcp().nodelay().unwrap());
 }
 
@@ -49,12 +49,12 @@ async fn the_proxy_is_given_the_name_and_resolves_it() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_is_away_or_silent_is_named() {
+async fn error_names_an_unreachable_or_unresponsive_proxy() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let egress = Egress::always("proxy-url", &address).unwrap();
     let limit = Duration::from_millis(500);
-    let silent = egress.connect_within(&target("fed.invalid"), None, limit).await.unwrap_err();
+    let silent = egress.connect_with_timeout(&target("fed.invalid"), None, limit).await.unwrap_err();
     let expected =
         format!("no connection to fed.invalid:7443 through the HTTP proxy http://{address} within 0.5 s");
     assert_eq!((silent.kind(), silent.to_string()), (io::ErrorKind::TimedOut, expected));

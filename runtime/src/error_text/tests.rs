@@ -7,21 +7,21 @@ use std::time::Duration;
 /// A Sealane error with a source.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read /a/b: {source}")]
-struct Ours {
+struct ContextError {
     source: io::Error,
 }
 
 /// A library's wrapper around an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Around(&'static str, #[source] Box<dyn Error + Send + Sync>);
+struct WrapperError(&'static str, #[source] Box<dyn Error + Send + Sync>);
 
 fn os(errno: rustix::io::Errno) -> io::Error {
     io::Error::from_raw_os_error(errno.raw_os_error())
 }
 
 #[test]
-fn what_the_operating_system_says_names_a_way_out() {
+fn os_errors_suggest_a_fix() {
     use rustix::io::Errno as E;
     let table = [
         (E::NOENT, "there is no such file or directory"),
@@ -30,7 +30,7 @@ fn what_the_operating_system_says_names_a_way_out() {
         (E::CONNREFUSED, "connection refused, because nothing listens there"),
         (E::CONNRESET, "the other side closed the connection"),
         (E::HOSTUNREACH, "no route to host: check the address, routes and firewalls"),
-        (E::TIMEDOUT, LATE),
+        (E::TIMEDOUT, TIMEOUT_MESSAGE),
         (E::NOSPC, "the disk is full: free up space"),
         (E::DQUOT, "the disk quota is exceeded: free up space, or raise the quota"),
         (E::ROFS, "the file system is read-only: choose another path"),
@@ -39,29 +39,30 @@ fn what_the_operating_system_says_names_a_way_out() {
         (E::LOOP, "too many levels of symbolic links"),
     ];
     for (errno, said) in table {
-        assert_eq!(system(&os(errno)), said);
+        assert_eq!(describe_io_error(&os(errno)), said);
     }
     let user = rustix::process::geteuid().as_raw();
-    assert!(system(&os(E::ACCESS)).starts_with(&format!("permission denied for user {user}: ")));
+    assert!(describe_io_error(&os(E::ACCESS)).starts_with(&format!("permission denied for user {user}: ")));
 }
 
 #[test]
-fn a_cause_is_told_once_and_in_our_words() {
+fn each_cause_appears_once_and_reworded() {
     let said = "cannot read /a/b: there is no such file or directory";
-    let missing = || Ours { source: os(rustix::io::Errno::NOENT) };
-    assert_eq!(causes(&missing()), said);
-    assert_eq!(causes(&Around("begin", missing().into())), format!("begin: {said}"));
+    let missing = || ContextError { source: os(rustix::io::Errno::NOENT) };
+    assert_eq!(error_chain(&missing()), said);
+    assert_eq!(error_chain(&WrapperError("begin", missing().into())), format!("begin: {said}"));
     let refused = os(rustix::io::Errno::CONNREFUSED);
-    let dialled = Around("client error (Connect)", Around("tcp connect error", refused.into()).into());
-    let asked = Around("ServiceError: client error (Connect)", dialled.into());
-    let ours = Around("cannot ask: ServiceError: client error (Connect)", asked.into());
-    assert_eq!(causes(&ours), "cannot ask: connection refused, because nothing listens there");
+    let dialled =
+        WrapperError("client error (Connect)", WrapperError("tcp connect error", refused.into()).into());
+    let asked = WrapperError("ServiceError: client error (Connect)", dialled.into());
+    let ours = WrapperError("cannot ask: ServiceError: client error (Connect)", asked.into());
+    assert_eq!(error_chain(&ours), "cannot ask: connection refused, because nothing listens there");
 }
 
 #[test]
-fn a_name_without_an_address_is_told_as_that() {
+fn dns_failure_is_described() {
     let text = "failed to lookup address information: Name or service not known";
-    let said = system(&io::Error::other(text));
+    let said = describe_io_error(&io::Error::other(text));
     assert_eq!(
         said,
         "this name has no address (Name or service not known): check the name, and this machine's DNS servers"
@@ -69,7 +70,7 @@ fn a_name_without_an_address_is_told_as_that() {
 }
 
 #[test]
-fn a_refused_certificate_is_told_by_whose_it_is_and_by_the_clock() {
+fn certificate_errors_name_the_owner_and_the_clock() {
     let at = |s| UnixTime::since_unix_epoch(Duration::from_secs(s));
     let refused = |why| root_cause(&io::Error::other(rustls::Error::InvalidCertificate(why)));
     let early =
@@ -93,7 +94,7 @@ fn a_refused_certificate_is_told_by_whose_it_is_and_by_the_clock() {
 }
 
 #[test]
-fn what_the_other_side_of_a_handshake_says_is_told_of_this_side() {
+fn tls_alerts_describe_the_local_certificate() {
     let said = |error: rustls::Error| root_cause(&io::Error::other(error));
     let expired = said(rustls::Error::AlertReceived(AlertDescription::CertificateExpired));
     assert!(expired.starts_with("the peer refuses this side's certificate: it has expired"), "{expired}");
@@ -104,8 +105,11 @@ fn what_the_other_side_of_a_handshake_says_is_told_of_this_side() {
 }
 
 #[test]
-fn a_status_says_what_the_server_said_or_why_none_did() {
-    assert_eq!(causes(&tonic::Status::not_found("there is no cluster east")), "there is no cluster east");
+fn grpc_status_shows_server_message_or_transport_error() {
+    assert_eq!(
+        error_chain(&tonic::Status::not_found("there is no cluster east")),
+        "there is no cluster east"
+    );
     let late = tonic::Status::from_error(Box::new(tonic::TimeoutExpired(())));
-    assert_eq!(causes(&late), "it did not answer in time");
+    assert_eq!(error_chain(&late), "it did not answer in time");
 }

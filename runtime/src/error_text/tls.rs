@@ -6,15 +6,15 @@ use sealane_core::time::Millis;
 use sealane_trust::verify::VerifyError;
 
 /// For a server that presents a CA certificate, which most tools create when asked for a self-signed one.
-const AUTHORITY: &str = "the peer presented a CA certificate (CA:TRUE), which cannot be used as a server certificate: give the \
+const CA_AS_LEAF_MESSAGE: &str = "the peer presented a CA certificate (CA:TRUE), which cannot be used as a server certificate: give the \
      server a certificate signed by this CA, or a self-signed one with CA:FALSE";
 
 /// Describes a rustls error for operators.
-pub(super) fn words(error: &rustls::Error) -> String {
+pub(super) fn describe_tls_error(error: &rustls::Error) -> String {
     use rustls::Error as E;
     match error {
-        E::InvalidCertificate(refusal) => refused(refusal),
-        E::AlertReceived(alert) => alerted(*alert),
+        E::InvalidCertificate(refusal) => describe_certificate_error(refusal),
+        E::AlertReceived(alert) => describe_alert(*alert),
         E::NoCertificatesPresented => VerifyError::Empty.to_string(),
         E::InvalidMessage(_) => "the server does not speak TLS: check the address and the port".to_owned(),
         E::PeerIncompatible(_) | E::NoApplicationProtocol => {
@@ -26,11 +26,11 @@ pub(super) fn words(error: &rustls::Error) -> String {
 }
 
 /// Describes the local verifier's error, without the rustls wrapper.
-fn refused(refusal: &CertificateError) -> String {
+fn describe_certificate_error(refusal: &CertificateError) -> String {
     let millis = |time: &UnixTime| Millis(time.as_secs().saturating_mul(1000));
     match refusal {
         CertificateError::Other(refusal) => match refusal.0.downcast_ref::<webpki::Error>() {
-            Some(webpki::Error::CaUsedAsEndEntity) => AUTHORITY.to_owned(),
+            Some(webpki::Error::CaUsedAsEndEntity) => CA_AS_LEAF_MESSAGE.to_owned(),
             Some(other) => format!("the peer's certificate cannot be used ({other})"),
             None => refusal.0.to_string(),
         },
@@ -45,7 +45,7 @@ fn refused(refusal: &CertificateError) -> String {
             VerifyError::WrongUsage.to_string()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            let names: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
+            let names: Vec<&str> = presented.iter().map(|name| unwrap_name(name)).collect();
             let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
             format!(
                 "the peer's certificate is for {names} and not for {}: check the address, or use one of the certificate's \
@@ -58,13 +58,13 @@ fn refused(refusal: &CertificateError) -> String {
 }
 
 /// Extracts the name from text such as `DnsName("web")`.
-fn bare(name: &str) -> &str {
+fn unwrap_name(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
     inner.trim_matches('"')
 }
 
 /// Describes a TLS alert that the peer sent about this side.
-fn alerted(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     use AlertDescription as A;
     let said = match alert {
         A::CertificateExpired => {
@@ -77,7 +77,7 @@ fn alerted(alert: AlertDescription) -> String {
         A::BadCertificate | A::UnsupportedCertificate | A::CertificateUnknown | A::AccessDenied => {
             "the peer does not accept its identity"
         }
-        A::NoApplicationProtocol => return super::NO_HTTP.to_owned(),
+        A::NoApplicationProtocol => return super::NOT_HTTP_MESSAGE.to_owned(),
         other => return format!("the peer aborted the TLS handshake ({other:?})"),
     };
     format!("the peer refuses this side's certificate: {said}")

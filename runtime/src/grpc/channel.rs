@@ -1,9 +1,9 @@
 //! gRPC client channels to Sealane servers, with failover between addresses.
 
-use crate::acceptor::wall_clock_reaches;
-use crate::egress::{self, Egress, Stream, first, without_brackets};
-use crate::error_text::system;
-use crate::guarded_stream::{Guard, Guarded};
+use crate::acceptor::sleep_until_wall_clock;
+use crate::egress::{self, Egress, EgressStream, first_success, without_brackets};
+use crate::error_text::describe_io_error;
+use crate::guarded_stream::{GuardedStream, ReadGuard};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
@@ -23,9 +23,9 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// The maximum number of addresses of one channel.
 pub const MAX_ADDRESSES: usize = 16;
 /// How long to wait for one address before also dialing the next. A hanging address costs at most this much.
-const HEAD_START: Duration = Duration::from_millis(500);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(500);
 /// The upper limit of both the keepalive interval and its timeout, if the channel has another address to fail over to.
-const ELSEWHERE: Duration = Duration::from_secs(2);
+const FAILOVER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why a channel could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,8 +70,8 @@ impl Default for DialOptions {
 }
 
 #[derive(Debug)]
-pub(super) struct Target {
-    pub(super) place: egress::Target,
+pub(super) struct ChannelTarget {
+    pub(super) address: egress::EgressTarget,
     pub(super) name: ServerName<'static>,
 }
 
@@ -92,10 +92,10 @@ pub fn channel(
     if addresses.is_empty() || addresses.len() > MAX_ADDRESSES {
         return Err(ChannelError::Count(addresses.len()));
     }
-    let targets = addresses.iter().map(|a| target(a)).collect::<Result<Vec<_>, _>>()?;
-    let patience = if targets.len() > 1 { ELSEWHERE } else { Duration::MAX };
-    let keepalive = options.keepalive.min(patience);
-    let keepalive_timeout = options.keepalive_timeout.min(patience);
+    let targets = addresses.iter().map(|a| parse_target(a)).collect::<Result<Vec<_>, _>>()?;
+    let max_keepalive = if targets.len() > 1 { FAILOVER_KEEPALIVE_INTERVAL } else { Duration::MAX };
+    let keepalive = options.keepalive.min(max_keepalive);
+    let keepalive_timeout = options.keepalive_timeout.min(max_keepalive);
     // This URI only appears in requests: the connector picks the address, and TLS verifies the peer. With an https URI,
     // tonic would add its own TLS if that feature is enabled.
     let mut endpoint = Endpoint::from_static("http://sealane.internal")
@@ -108,12 +108,12 @@ pub fn channel(
     if let Some(timeout) = options.timeout {
         endpoint = endpoint.timeout(timeout);
     }
-    let dialler = Arc::new(Dialler {
+    let dialler = Arc::new(ChannelDialer {
         targets,
         last_good: AtomicUsize::new(0),
         tls: TlsConnector::from(tls),
         connect_timeout: options.connect_timeout,
-        silence: keepalive + keepalive_timeout,
+        idle_timeout: keepalive + keepalive_timeout,
         mark: options.mark,
         egress: options.egress.clone(),
     });
@@ -127,65 +127,66 @@ pub fn channel(
 /// Whether [`channel`] accepts this address.
 #[must_use]
 pub fn is_address(address: &str) -> bool {
-    target(address).is_ok()
+    parse_target(address).is_ok()
 }
 
-pub(super) fn target(address: &str) -> Result<Target, ChannelError> {
+pub(super) fn parse_target(address: &str) -> Result<ChannelTarget, ChannelError> {
     let bad = || ChannelError::BadAddress(address.chars().take(80).collect());
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     let port = port.parse::<u16>().map_err(|_| bad())?;
     let host = without_brackets(host);
     let name = ServerName::try_from(host.to_owned()).map_err(|_| bad())?;
-    Ok(Target { place: egress::Target { host: host.to_owned(), port, tls: true }, name })
+    Ok(ChannelTarget { address: egress::EgressTarget { host: host.to_owned(), port, tls: true }, name })
 }
 
-struct Dialler {
-    targets: Vec<Target>,
+struct ChannelDialer {
+    targets: Vec<ChannelTarget>,
     last_good: AtomicUsize,
     tls: TlsConnector,
     connect_timeout: Duration,
-    silence: Duration,
+    idle_timeout: Duration,
     mark: Option<u32>,
     egress: Egress,
 }
 
-impl Dialler {
+impl ChannelDialer {
     /// Dials the addresses in turn. The next attempt starts when one fails, or in parallel when one is slow.
-    async fn dial(self: Arc<Self>) -> io::Result<Expiring> {
+    async fn dial(self: Arc<Self>) -> io::Result<ExpiringTlsStream> {
         let last_good = self.last_good.load(Ordering::Relaxed);
         let attempts = (0..self.targets.len()).map(|n| {
             let (dialler, at) = (Arc::clone(&self), (last_good + n) % self.targets.len());
             async move { dialler.attempt(&dialler.targets[at]).await.map(|stream| (at, stream)) }
         });
-        let (at, stream) = first(attempts, HEAD_START).await.map_err(|failed| unreachable(&failed))?;
+        let (at, stream) =
+            first_success(attempts, NEXT_ADDRESS_DELAY).await.map_err(|failed| all_failed_error(&failed))?;
         self.last_good.store(at, Ordering::Relaxed);
         Ok(stream)
     }
 
     /// Connects to one address. The error includes the address.
-    async fn attempt(&self, target: &Target) -> io::Result<Expiring> {
+    async fn attempt(&self, target: &ChannelTarget) -> io::Result<ExpiringTlsStream> {
         let dialled = tokio::time::timeout(self.connect_timeout, self.dial_one(target)).await;
         let dialled =
-            dialled.unwrap_or_else(|_| Err(self.egress.silent(&target.place, self.connect_timeout)));
+            dialled.unwrap_or_else(|_| Err(self.egress.timeout_error(&target.address, self.connect_timeout)));
         dialled.map_err(|error| {
-            tracing::debug!(address = %target.place, %error, "cannot connect");
-            io::Error::new(error.kind(), format!("{} ({})", target.place, system(&error)))
+            tracing::debug!(address = %target.address, %error, "cannot connect");
+            io::Error::new(error.kind(), format!("{} ({})", target.address, describe_io_error(&error)))
         })
     }
 
-    async fn dial_one(&self, target: &Target) -> io::Result<Expiring> {
-        let (tls, name, silence) = (self.tls.clone(), target.name.clone(), self.silence);
-        let handshake = move |stream| Self::handshake(tls.clone(), name.clone(), silence, stream);
-        crate::happy_eyeballs::connect(&self.egress, &target.place, self.mark, handshake).await
+    async fn dial_one(&self, target: &ChannelTarget) -> io::Result<ExpiringTlsStream> {
+        let (tls, name, idle_timeout) = (self.tls.clone(), target.name.clone(), self.idle_timeout);
+        let handshake = move |stream| Self::handshake(tls.clone(), name.clone(), idle_timeout, stream);
+        crate::happy_eyeballs::connect(&self.egress, &target.address, self.mark, handshake).await
     }
 
     async fn handshake(
         tls: TlsConnector,
         name: ServerName<'static>,
-        silence: Duration,
-        stream: Stream,
-    ) -> io::Result<Expiring> {
-        crate::acceptor::tune(stream.tcp(), silence)?;
+        idle_timeout: Duration,
+        stream: EgressStream,
+    ) -> io::Result<ExpiringTlsStream> {
+        crate::acceptor::set_socket_options(stream.tcp(), idle_timeout)?;
         let mut stream = tls.connect(name, stream).await?;
         // In TLS 1.3 the server rejects a client certificate only after the client finishes its handshake. A request sent by
         // then would only see a closed connection. So wait for the first bytes, which an accepting server sends at once.
@@ -195,35 +196,35 @@ impl Dialler {
                 "it closed the connection immediately",
             ));
         }
-        let end = CertificateEnd::of(&stream);
-        Ok(Guarded::new(stream, end))
+        let end = CertificateExpiryGuard::of(&stream);
+        Ok(GuardedStream::new(stream, end))
     }
 }
 
 /// Combines the errors of all addresses into one message, because upper layers keep the text but drop the sources.
-fn unreachable(failed: &[io::Error]) -> io::Error {
-    let said: Vec<String> = failed.iter().map(ToString::to_string).collect();
+fn all_failed_error(failed: &[io::Error]) -> io::Error {
+    let messages: Vec<String> = failed.iter().map(ToString::to_string).collect();
     let kind = failed.last().map_or(io::ErrorKind::NotFound, io::Error::kind);
-    io::Error::new(kind, format!("cannot connect to {}", said.join(", ")))
+    io::Error::new(kind, format!("cannot connect to {}", messages.join(", ")))
 }
 
 /// A TLS stream that fails once the server's certificate expires.
-type Expiring = Guarded<TlsStream<Stream>, CertificateEnd>;
+type ExpiringTlsStream = GuardedStream<TlsStream<EgressStream>, CertificateExpiryGuard>;
 
 /// A read guard that fails when the server's certificate expires.
-struct CertificateEnd(Pin<Box<dyn Future<Output = ()> + Send>>);
+struct CertificateExpiryGuard(Pin<Box<dyn Future<Output = ()> + Send>>);
 
-impl CertificateEnd {
-    fn of(stream: &TlsStream<Stream>) -> Self {
+impl CertificateExpiryGuard {
+    fn of(stream: &TlsStream<EgressStream>) -> Self {
         match tls::peer(stream.get_ref().1) {
-            Some(peer) => CertificateEnd(Box::pin(wall_clock_reaches(peer.not_after))),
+            Some(peer) => CertificateExpiryGuard(Box::pin(sleep_until_wall_clock(peer.not_after))),
             // Cannot happen after a successful handshake. Treat it as expired.
-            None => CertificateEnd(Box::pin(std::future::ready(()))),
+            None => CertificateExpiryGuard(Box::pin(std::future::ready(()))),
         }
     }
 }
 
-impl Guard for CertificateEnd {
+impl ReadGuard for CertificateExpiryGuard {
     fn read(
         &mut self,
         stream: Pin<&mut impl AsyncRead>,

@@ -2,7 +2,7 @@
 //!
 //! A stream ends the same way whether the client closed it or stopped answering pings. The idle time distinguishes the two.
 
-use crate::guarded_stream::Guard;
+use crate::guarded_stream::ReadGuard;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,22 +13,22 @@ use tokio::time::Instant;
 
 /// When a request's connection last received bytes. Clones share the value.
 #[derive(Debug, Clone)]
-pub struct Heard(Arc<Mutex<Instant>>);
+pub struct LastReadTime(Arc<Mutex<Instant>>);
 
-impl Heard {
+impl LastReadTime {
     pub(super) fn now() -> Self {
-        Heard(Arc::new(Mutex::new(Instant::now())))
+        LastReadTime(Arc::new(Mutex::new(Instant::now())))
     }
 
     /// The time since the last received byte. A live client answers a ping every
     /// [`Limits::keepalive`](crate::acceptor::Limits).
     #[must_use]
-    pub fn silence(&self) -> Duration {
+    pub fn idle_time(&self) -> Duration {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 }
 
-impl Guard for Heard {
+impl ReadGuard for LastReadTime {
     fn read(
         &mut self,
         stream: Pin<&mut impl AsyncRead>,
@@ -47,20 +47,20 @@ impl Guard for Heard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guarded_stream::Guarded;
+    use crate::guarded_stream::GuardedStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::time::advance;
 
     #[tokio::test(start_paused = true)]
-    async fn silence_counts_from_the_last_bytes() {
-        let (heard, (mut client, server)) = (Heard::now(), duplex(64));
-        let mut server = Guarded::new(server, heard.clone());
+    async fn idle_time_counts_from_the_last_read() {
+        let (heard, (mut client, server)) = (LastReadTime::now(), duplex(64));
+        let mut server = GuardedStream::new(server, heard.clone());
         advance(Duration::from_secs(4)).await;
         client.write_u8(1).await.unwrap();
         server.read_u8().await.unwrap();
         advance(Duration::from_secs(3)).await;
         drop(client);
         server.read_u8().await.unwrap_err();
-        assert_eq!(heard.silence(), Duration::from_secs(3));
+        assert_eq!(heard.idle_time(), Duration::from_secs(3));
     }
 }

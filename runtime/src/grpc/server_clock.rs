@@ -3,8 +3,8 @@
 //! Every HTTP response has a `Date` header, even an error. So a machine can detect a wrong clock even when each side rejects
 //! the other's certificate as out of date.
 
-use super::channel::{Target, target};
-use crate::egress::{Egress, Stream};
+use super::channel::{ChannelTarget, parse_target};
+use crate::egress::{Egress, EgressStream};
 use http::{HeaderMap, Request, header};
 use http_body_util::Empty;
 use hyper::body::Bytes;
@@ -14,7 +14,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use sealane_core::time::Millis;
-use sealane_trust::tls::{ALPN_H2, Anybody, client_config};
+use sealane_trust::tls::{ALPN_H2, AcceptAnySvid, client_config};
 use std::io;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
@@ -24,9 +24,9 @@ use tokio_rustls::TlsConnector;
 ///
 /// # Errors
 /// Fails if the server is unreachable or its response has no date.
-pub async fn time_of(address: &str, tls: Arc<ClientConfig>) -> io::Result<Millis> {
-    let Target { place, name } = target(address).map_err(io::Error::other)?;
-    ask(Egress::default().connect(&place, None).await?, name, tls).await
+pub async fn fetch_server_time(address: &str, tls: Arc<ClientConfig>) -> io::Result<Millis> {
+    let ChannelTarget { address: egress_target, name } = parse_target(address).map_err(io::Error::other)?;
+    request_date(Egress::default().connect(&egress_target, None).await?, name, tls).await
 }
 
 /// Fetches the time of any Sealane program over an open connection, to the second. The peer is not authenticated, so use the
@@ -34,12 +34,16 @@ pub async fn time_of(address: &str, tls: Arc<ClientConfig>) -> io::Result<Millis
 ///
 /// # Errors
 /// Fails if the peer is not a Sealane program or its response has no date.
-pub async fn time_at(stream: Stream, host: &str) -> io::Result<Millis> {
+pub async fn fetch_unverified_time(stream: EgressStream, host: &str) -> io::Result<Millis> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    ask(stream, name, client_config(None, Arc::new(Anybody), &[ALPN_H2])).await
+    request_date(stream, name, client_config(None, Arc::new(AcceptAnySvid), &[ALPN_H2])).await
 }
 
-async fn ask(stream: Stream, name: ServerName<'static>, tls: Arc<ClientConfig>) -> io::Result<Millis> {
+async fn request_date(
+    stream: EgressStream,
+    name: ServerName<'static>,
+    tls: Arc<ClientConfig>,
+) -> io::Result<Millis> {
     let stream = TlsConnector::from(tls).connect(name, stream).await?;
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (mut http, connection) = handshake.map_err(io::Error::other)?;
@@ -67,7 +71,7 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn the_date_of_an_answer_is_read_and_nothing_else_is_taken_for_one() {
+    fn parses_only_a_valid_date_header() {
         let read = |text: &'static str| {
             date(&HeaderMap::from_iter([(header::DATE, HeaderValue::from_static(text))]))
         };

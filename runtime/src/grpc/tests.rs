@@ -1,11 +1,11 @@
 use super::*;
-use crate::acceptor::Peer;
+use crate::acceptor::PeerIdentity;
 use crate::acceptor::revocation::Revocations;
-use crate::error_text::causes;
+use crate::error_text::error_chain;
 use rustls::ClientConfig;
-use sealane_trust::fixture::{DAY, Federation};
+use sealane_trust::fixture::{DAY, TestPki};
 use sealane_trust::tls::{
-    ALPN_H2, ALPN_HTTP1, ClientAuth, FederationPeers, Identity, PeerPolicy, client_config, server_config,
+    ALPN_H2, ALPN_HTTP1, ClientAuth, PeerPolicy, TlsIdentity, TrustDomainPolicy, client_config, server_config,
 };
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Signals from the handler of a never-ending call.
 #[derive(Clone, Default)]
-struct Endless {
+struct EndlessCallSignals {
     entered: CancellationToken,
     dropped: CancellationToken,
 }
 
 /// A response body: either one frame, or endless with a signal when it is dropped.
-enum Answer {
+enum TestBody {
     Text(Option<String>),
-    Endless(#[expect(dead_code, reason = "it acts when it is dropped")] DropGuard),
+    EndlessCallSignals(#[expect(dead_code, reason = "it acts when it is dropped")] DropGuard),
 }
 
-impl Body for Answer {
+impl Body for TestBody {
     type Data = hyper::body::Bytes;
     type Error = Infallible;
 
@@ -40,64 +40,76 @@ impl Body for Answer {
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<hyper::body::Frame<Self::Data>, Infallible>>> {
         match &mut *self {
-            Answer::Text(text) => Poll::Ready(text.take().map(|t| Ok(hyper::body::Frame::data(t.into())))),
-            Answer::Endless(_) => Poll::Pending,
+            TestBody::Text(text) => Poll::Ready(text.take().map(|t| Ok(hyper::body::Frame::data(t.into())))),
+            TestBody::EndlessCallSignals(_) => Poll::Pending,
         }
     }
 }
 
-async fn answer(request: Request<Incoming>, endless: Endless) -> Result<Response<Answer>, Infallible> {
-    let peer = request.extensions().get::<Peer>().unwrap();
+async fn answer(
+    request: Request<Incoming>,
+    endless: EndlessCallSignals,
+) -> Result<Response<TestBody>, Infallible> {
+    let peer = request.extensions().get::<PeerIdentity>().unwrap();
     let peer = peer.verified().map_or("nobody".to_owned(), |v| v.spiffe_id.to_string());
     let remote = request.extensions().get::<RemoteAddr>().unwrap().0.to_string();
     let body = match request.uri().path() {
-        "/endless" => Answer::Endless(endless.dropped.drop_guard()),
+        "/endless" => TestBody::EndlessCallSignals(endless.dropped.drop_guard()),
         "/silent" => {
             endless.entered.cancel();
             let _guard = endless.dropped.drop_guard();
             std::future::pending().await
         }
-        _ => Answer::Text(Some(peer.clone())),
+        _ => TestBody::Text(Some(peer.clone())),
     };
     Ok(Response::builder().header("peer", peer).header("remote", remote).body(body).unwrap())
 }
 
-struct Served {
-    federation: Federation,
+struct TestGrpcServer {
+    federation: TestPki,
     addresses: Vec<String>,
     revocations: Revocations,
     shutdown: CancellationToken,
-    endless: Endless,
+    endless: EndlessCallSignals,
     done: tokio::task::JoinHandle<()>,
 }
 
-async fn served(limits: Limits, versions: Versions, server: impl FnOnce(&Federation) -> Identity) -> Served {
-    let federation = Federation::new();
-    let policy = Arc::new(FederationPeers::matching(federation.bundle(), |_| true));
-    let alpn: &[&[u8]] = if versions == Versions::Http2 { &[ALPN_H2] } else { &[ALPN_H2, ALPN_HTTP1] };
+async fn start_server(
+    limits: AcceptorLimits,
+    versions: HttpVersions,
+    server: impl FnOnce(&TestPki) -> TlsIdentity,
+) -> TestGrpcServer {
+    let federation = TestPki::new();
+    let policy = Arc::new(TrustDomainPolicy::matching(federation.bundle(), |_| true));
+    let alpn: &[&[u8]] = if versions == HttpVersions::Http2 { &[ALPN_H2] } else { &[ALPN_H2, ALPN_HTTP1] };
     let tls = server_config(&server(&federation), ClientAuth::Optional(policy), alpn);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = vec![listener.local_addr().unwrap().to_string()];
     let (revocations, shutdown) = (Revocations::none(), CancellationToken::new());
-    let acceptor =
-        Acceptor { listener, tls, limits, revocations: revocations.clone(), shutdown: shutdown.clone() };
-    let endless = Endless::default();
+    let acceptor = BoundedAcceptor {
+        listener,
+        tls,
+        limits,
+        revocations: revocations.clone(),
+        shutdown: shutdown.clone(),
+    };
+    let endless = EndlessCallSignals::default();
     let told = endless.clone();
     let service = tower::service_fn(move |request| answer(request, told.clone()));
     let done = match versions {
-        Versions::Http2 => tokio::spawn(serve(acceptor, service)),
-        Versions::Negotiated => tokio::spawn(serve_http(acceptor, service)),
+        HttpVersions::Http2 => tokio::spawn(serve(acceptor, service)),
+        HttpVersions::Negotiated => tokio::spawn(serve_http(acceptor, service)),
     };
-    Served { federation, addresses, revocations, shutdown, endless, done }
+    TestGrpcServer { federation, addresses, revocations, shutdown, endless, done }
 }
 
-async fn grpc_server(limits: Limits) -> Served {
-    served(limits, Versions::Http2, |f| f.identity("server/1")).await
+async fn grpc_server(limits: AcceptorLimits) -> TestGrpcServer {
+    start_server(limits, HttpVersions::Http2, |f| f.identity("server/1")).await
 }
 
-impl Served {
-    fn client(&self, identity: Option<&Identity>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
-        let policy: Arc<dyn PeerPolicy> = Arc::new(FederationPeers::servers(self.federation.bundle()));
+impl TestGrpcServer {
+    fn client(&self, identity: Option<&TlsIdentity>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+        let policy: Arc<dyn PeerPolicy> = Arc::new(TrustDomainPolicy::servers(self.federation.bundle()));
         client_config(identity, policy, alpn)
     }
 
@@ -106,34 +118,37 @@ impl Served {
         self.channel_of(&identity)
     }
 
-    fn channel_of(&self, identity: &Identity) -> Channel {
+    fn channel_of(&self, identity: &TlsIdentity) -> Channel {
         channel(&self.addresses, self.client(Some(identity), &[ALPN_H2]), &DialOptions::default()).unwrap()
     }
 }
 
-type Answered = Result<Response<tonic::body::Body>, String>;
+type CallResult = Result<Response<tonic::body::Body>, String>;
 
-async fn call(channel: &mut Channel, path: &str) -> Answered {
+async fn call(channel: &mut Channel, path: &str) -> CallResult {
     let request = Request::builder().uri(path).body(tonic::body::Body::empty()).unwrap();
     let called = async { channel.ready().await?.call(request).await };
-    tokio::time::timeout(DEADLINE, called).await.unwrap().map_err(|e: tonic::transport::Error| causes(&e))
+    tokio::time::timeout(TEST_TIMEOUT, called)
+        .await
+        .unwrap()
+        .map_err(|e: tonic::transport::Error| error_chain(&e))
 }
 
-fn header<'a>(answered: &'a Answered, name: &str) -> &'a str {
+fn header<'a>(answered: &'a CallResult, name: &str) -> &'a str {
     answered.as_ref().unwrap().headers()[name].to_str().unwrap()
 }
 
 /// Waits until a never-ending response is aborted.
-async fn cut_off(answered: Answered) {
+async fn wait_for_abort(answered: CallResult) {
     let mut body = answered.unwrap().into_body();
     let next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
-    let frame = tokio::time::timeout(DEADLINE, next).await.expect("the stream ends");
+    let frame = tokio::time::timeout(TEST_TIMEOUT, next).await.expect("the stream ends");
     assert!(matches!(frame, Some(Err(_))), "by an error");
 }
 
 #[tokio::test]
 async fn a_call_carries_its_peer_and_uses_one_connection() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let mut channel = served.channel("agent/west");
     let first = call(&mut channel, "/").await;
     assert_eq!(header(&first, "peer"), "spiffe://fed.example/agent/west");
@@ -142,8 +157,8 @@ async fn a_call_carries_its_peer_and_uses_one_connection() {
 }
 
 #[tokio::test]
-async fn a_client_that_says_half_a_record_after_its_handshake_is_let_go() {
-    let limits = Limits { handshake_timeout: Duration::from_secs(1), ..Limits::default() };
+async fn client_that_stalls_mid_record_after_handshake_is_dropped() {
+    let limits = AcceptorLimits { handshake_timeout: Duration::from_secs(1), ..AcceptorLimits::default() };
     let served = grpc_server(limits).await;
     let config = served.client(None, &[ALPN_H2]);
     let stream = TcpStream::connect(&served.addresses[0]).await.unwrap();
@@ -152,20 +167,21 @@ async fn a_client_that_says_half_a_record_after_its_handshake_is_let_go() {
     stream.get_mut().0.write_all(&[23, 3, 3, 0x10, 0, 1, 2, 3]).await.unwrap();
     let mut rest = Vec::new();
     // Accept both a clean close and a reset.
-    let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("it is let go");
+    let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await.expect("it is let go");
 }
 
 #[tokio::test]
 async fn a_refused_server_is_named_in_the_causes() {
-    let served = served(Limits::default(), Versions::Http2, |f| f.identity("agent/west")).await;
+    let served =
+        start_server(AcceptorLimits::default(), HttpVersions::Http2, |f| f.identity("agent/west")).await;
     let refused = call(&mut served.channel("agent/east"), "/").await.unwrap_err();
     assert!(refused.contains("spiffe://fed.example/agent/west, which is not accepted here"), "{refused}");
 }
 
 #[tokio::test]
 async fn a_server_that_refuses_this_sides_certificate_is_named_with_the_reason() {
-    let served = grpc_server(Limits::default()).await;
-    let stranger = Federation::new().identity("agent/west");
+    let served = grpc_server(AcceptorLimits::default()).await;
+    let stranger = TestPki::new().identity("agent/west");
     let refused = call(&mut served.channel_of(&stranger), "/").await.unwrap_err();
     let address = &served.addresses[0];
     let expected = format!("cannot connect to {address} (the peer refuses this side's certificate: ");
@@ -174,7 +190,7 @@ async fn a_server_that_refuses_this_sides_certificate_is_named_with_the_reason()
 
 #[tokio::test]
 async fn servers_that_cannot_be_reached_are_all_named() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let gone = || TcpListener::bind("127.0.0.1:0");
     let (one, other) = (gone().await.unwrap(), gone().await.unwrap());
     let addresses = [one, other].map(|listener| listener.local_addr().unwrap().to_string());
@@ -187,7 +203,7 @@ async fn servers_that_cannot_be_reached_are_all_named() {
 
 #[tokio::test]
 async fn the_next_address_is_tried() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let addresses = vec![gone, served.addresses[0].clone()];
     let tls = served.client(Some(&served.federation.identity("agent/west")), &[ALPN_H2]);
@@ -196,19 +212,19 @@ async fn the_next_address_is_tried() {
 }
 
 #[tokio::test]
-async fn a_silent_address_is_passed_by_while_it_may_still_answer() {
-    let served = grpc_server(Limits::default()).await;
+async fn unresponsive_address_is_skipped_before_its_timeout() {
+    let served = grpc_server(AcceptorLimits::default()).await;
     // The kernel accepts connections into the backlog, but nothing responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = vec![silent.local_addr().unwrap().to_string(), served.addresses[0].clone()];
     let tls = served.client(Some(&served.federation.identity("agent/west")), &[ALPN_H2]);
-    let options = DialOptions { connect_timeout: DEADLINE * 2, ..DialOptions::default() };
+    let options = DialOptions { connect_timeout: TEST_TIMEOUT * 2, ..DialOptions::default() };
     let mut channel = channel(&addresses, tls, &options).unwrap();
     assert!(call(&mut channel, "/").await.is_ok());
 }
 
 /// A TCP relay that can be turned into a black hole: it stops forwarding without closing.
-async fn road(to: String) -> (String, CancellationToken) {
+async fn blackhole_relay(to: String) -> (String, CancellationToken) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, blocked) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
     let told = blocked.clone();
@@ -222,16 +238,16 @@ async fn road(to: String) -> (String, CancellationToken) {
 }
 
 #[tokio::test]
-async fn a_server_that_falls_silent_is_left_in_less_than_a_lease_where_there_is_another() {
-    let served = grpc_server(Limits::default()).await;
-    let (address, blocked) = road(served.addresses[0].clone()).await;
+async fn channel_fails_over_from_unresponsive_server_within_a_lease() {
+    let served = grpc_server(AcceptorLimits::default()).await;
+    let (address, blocked) = blackhole_relay(served.addresses[0].clone()).await;
     let addresses = vec![address, served.addresses[0].clone()];
     let tls = served.client(Some(&served.federation.identity("agent/west")), &[ALPN_H2]);
     let mut channel = channel(&addresses, tls, &DialOptions::default()).unwrap();
     let stream = call(&mut channel, "/endless").await;
     blocked.cancel();
     let began = std::time::Instant::now();
-    cut_off(stream).await;
+    wait_for_abort(stream).await;
     // 4 s plus slack for a busy machine. With one address it takes 10 s.
     assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
     assert!(call(&mut channel, "/").await.is_ok(), "and the other one is found");
@@ -239,7 +255,7 @@ async fn a_server_that_falls_silent_is_left_in_less_than_a_lease_where_there_is_
 
 #[tokio::test]
 async fn malformed_addresses_are_refused() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let make = |addresses: &[&str]| {
         let addresses: Vec<String> = addresses.iter().map(|a| (*a).to_owned()).collect();
         channel(&addresses, served.client(None, &[ALPN_H2]), &DialOptions::default()).map(|_| ())
@@ -253,11 +269,11 @@ async fn malformed_addresses_are_refused() {
 
 #[tokio::test]
 async fn a_long_stream_ends_by_revocation() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let stream = call(&mut served.channel("agent/west"), "/endless").await;
     served.revocations.set(|_| true);
-    cut_off(stream).await;
-    tokio::time::timeout(DEADLINE, served.endless.dropped.cancelled())
+    wait_for_abort(stream).await;
+    tokio::time::timeout(TEST_TIMEOUT, served.endless.dropped.cancelled())
         .await
         .expect("the server forgets the stream");
     let refused = call(&mut served.channel("agent/west"), "/").await;
@@ -266,7 +282,7 @@ async fn a_long_stream_ends_by_revocation() {
 
 #[tokio::test]
 async fn a_handler_that_waits_is_dropped_with_its_connection() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let mut channel = served.channel("agent/west");
     call(&mut channel, "/").await.unwrap();
     let (answered, ()) = tokio::join!(call(&mut channel, "/silent"), async {
@@ -274,18 +290,18 @@ async fn a_handler_that_waits_is_dropped_with_its_connection() {
         served.revocations.set(|_| true);
     });
     assert!(answered.is_err());
-    tokio::time::timeout(DEADLINE, served.endless.dropped.cancelled())
+    tokio::time::timeout(TEST_TIMEOUT, served.endless.dropped.cancelled())
         .await
         .expect("the server forgets the handler");
 }
 
 #[tokio::test]
 async fn a_long_stream_ends_with_the_clients_certificate() {
-    let served = grpc_server(Limits::default()).await;
+    let served = grpc_server(AcceptorLimits::default()).await;
     let (issued, key) = served.federation.leaf("agent/west", Duration::from_secs(2));
-    let identity = Identity::new(issued.chain, &key).unwrap();
+    let identity = TlsIdentity::new(issued.chain, &key).unwrap();
     let mut channel = served.channel_of(&identity);
-    cut_off(call(&mut channel, "/endless").await).await;
+    wait_for_abort(call(&mut channel, "/endless").await).await;
     let (renewed, key) = served.federation.leaf("agent/west", DAY);
     identity.replace(renewed.chain, &key).unwrap();
     assert!(call(&mut channel, "/").await.is_ok(), "the same channel goes on with the renewed one");
@@ -293,35 +309,38 @@ async fn a_long_stream_ends_with_the_clients_certificate() {
 
 #[tokio::test]
 async fn a_long_stream_ends_with_the_servers_certificate() {
-    let served = served(Limits::default(), Versions::Http2, |f| {
+    let served = start_server(AcceptorLimits::default(), HttpVersions::Http2, |f| {
         let (issued, key) = f.leaf("server/1", Duration::from_secs(2));
-        Identity::new(issued.chain, &key).unwrap()
+        TlsIdentity::new(issued.chain, &key).unwrap()
     })
     .await;
-    cut_off(call(&mut served.channel("agent/west"), "/endless").await).await;
+    wait_for_abort(call(&mut served.channel("agent/west"), "/endless").await).await;
 }
 
 #[tokio::test]
 async fn shutdown_ends_long_streams_at_the_deadline() {
-    let served = grpc_server(Limits { drain: Duration::from_millis(200), ..Limits::default() }).await;
+    let served =
+        grpc_server(AcceptorLimits { drain: Duration::from_millis(200), ..AcceptorLimits::default() }).await;
     let stream = call(&mut served.channel("agent/west"), "/endless").await;
     served.shutdown.cancel();
-    tokio::time::timeout(DEADLINE, served.done).await.unwrap().unwrap();
-    cut_off(stream).await;
+    tokio::time::timeout(TEST_TIMEOUT, served.done).await.unwrap().unwrap();
+    wait_for_abort(stream).await;
 }
 
 #[tokio::test]
 async fn shutdown_waits_for_nothing_when_connections_are_idle() {
-    let served = grpc_server(Limits { drain: Duration::from_secs(3600), ..Limits::default() }).await;
+    let served =
+        grpc_server(AcceptorLimits { drain: Duration::from_secs(3600), ..AcceptorLimits::default() }).await;
     let mut channel = served.channel("agent/west");
     call(&mut channel, "/").await.unwrap();
     served.shutdown.cancel();
-    tokio::time::timeout(DEADLINE, served.done).await.unwrap().unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, served.done).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn http_1_and_2_are_served_by_what_was_agreed_on() {
-    let served = served(Limits::default(), Versions::Negotiated, |f| f.identity("server/1")).await;
+async fn http_version_follows_alpn() {
+    let served =
+        start_server(AcceptorLimits::default(), HttpVersions::Negotiated, |f| f.identity("server/1")).await;
     let mut channel = served.channel("reader/me");
     assert_eq!(header(&call(&mut channel, "/").await, "peer"), "spiffe://fed.example/reader/me");
 
@@ -333,19 +352,20 @@ async fn http_1_and_2_are_served_by_what_was_agreed_on() {
         stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
         let mut text = String::new();
         // The response is complete even without a TLS close_notify.
-        let _ = tokio::time::timeout(DEADLINE, stream.read_to_string(&mut text)).await.unwrap();
+        let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_string(&mut text)).await.unwrap();
         assert!(text.starts_with("HTTP/1.1 200 OK") && text.contains("peer: nobody"), "{text}");
     }
 }
 
 #[tokio::test]
 async fn a_silent_http_1_client_is_dropped() {
-    let limits = Limits { keepalive_timeout: Duration::from_millis(200), ..Limits::default() };
-    let served = served(limits, Versions::Negotiated, |f| f.identity("server/1")).await;
+    let limits =
+        AcceptorLimits { keepalive_timeout: Duration::from_millis(200), ..AcceptorLimits::default() };
+    let served = start_server(limits, HttpVersions::Negotiated, |f| f.identity("server/1")).await;
     let tcp = TcpStream::connect(&served.addresses[0]).await.unwrap();
     let name = rustls_pki_types::ServerName::try_from("ignored").unwrap();
     let connector = tokio_rustls::TlsConnector::from(served.client(None, &[ALPN_HTTP1]));
     let mut stream = connector.connect(name, tcp).await.unwrap();
     let mut rest = Vec::new();
-    let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("it is dropped");
+    let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await.expect("it is dropped");
 }

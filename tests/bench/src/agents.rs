@@ -8,16 +8,16 @@ pub(crate) mod catalog;
 pub(crate) mod cost;
 pub(crate) mod member;
 pub(crate) mod session;
-mod watching;
+mod view_watch;
 
-use crate::quantile::Samples;
-use crate::report::{Report, Table};
+use crate::quantile::LatencySamples;
+use crate::report::{BenchReport, ReportTable};
 use anyhow::{Context, Result, ensure};
-use cost::Cost;
+use cost::ServerCost;
 use member::Registrar;
 use sealane_core::name::{Namespace, ServiceKey, ServiceName};
-use sealane_demo::harness::{Federation, Lab};
-use session::Session;
+use sealane_demo::harness::{LocalFederation, LocalLab};
+use session::SimulatedSession;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,23 +25,23 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use watching::{Arrival, Received, Watching};
+use view_watch::{DeltaCounters, FlapArrival, ViewWatcher};
 
 /// The namespace and the name of the service that flaps.
-const FLAPS: (&str, &str) = ("shop", "cart");
+const FLAPPING_SERVICE: (&str, &str) = ("shop", "cart");
 /// All clusters share one network, so endpoints differ by address.
 const NETWORK: &str = "lan";
 /// The number of agents that enroll concurrently.
-const TOGETHER: usize = 16;
+const ENROLL_CONCURRENCY: usize = 16;
 /// The minimum interval of progress messages to an agent after its own writes.
-const OWN: Duration = Duration::from_secs(1);
+const OWN_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of progress messages after other clusters' writes.
-const OTHERS: Duration = Duration::from_secs(10);
+const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for every wait, generous for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct AgentsBenchArgs {
     /// The numbers of connected agents to measure, in ascending order.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
     agents: Vec<usize>,
@@ -60,38 +60,38 @@ pub(crate) struct Args {
 }
 
 /// The federation and its simulated agents.
-struct Crowd {
-    federation: Federation,
+struct AgentFleet {
+    federation: LocalFederation,
     registrar: Registrar,
     importers: usize,
-    received: Arc<Received>,
-    arrivals: mpsc::Receiver<Arrival>,
-    teller: mpsc::Sender<Arrival>,
-    sessions: Vec<Session>,
+    received: Arc<DeltaCounters>,
+    arrivals: mpsc::Receiver<FlapArrival>,
+    arrival_sender: mpsc::Sender<FlapArrival>,
+    sessions: Vec<SimulatedSession>,
     watches: JoinSet<Result<()>>,
     value: u8,
 }
 
 /// The results for one number of agents.
-struct Measured {
+struct FlapMeasurement {
     agents: usize,
     flaps: u32,
-    idle: Cost,
-    busy: Cost,
+    idle: ServerCost,
+    busy: ServerCost,
     window: Duration,
     received: (u64, u64),
     resident: Vec<u64>,
-    latency: Samples,
+    latency: LatencySamples,
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: AgentsBenchArgs) -> Result<BenchReport> {
     ensure!(args.importers > 0 && args.rate > 0 && args.flaps > 0, "there is nothing to measure");
     ensure!(
         args.agents.iter().all(|n| *n > args.importers),
         "there are more importers than agents that could import"
     );
-    let lab = Lab::new(binary()?, &std::env::temp_dir(), "warn,sealane_federation=info")?;
-    let mut crowd = Crowd::gather(&lab, &args).await?;
+    let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "warn,sealane_federation=info")?;
+    let mut crowd = AgentFleet::start(&lab, &args).await?;
     let mut all = Vec::new();
     for agents in &args.agents {
         crowd.grow(*agents).await?;
@@ -116,18 +116,18 @@ pub(crate) fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
-impl Crowd {
-    async fn gather(lab: &Lab, args: &Args) -> Result<Self> {
-        let federation = Federation::of(lab, args.servers).await?;
+impl AgentFleet {
+    async fn start(lab: &LocalLab, args: &AgentsBenchArgs) -> Result<Self> {
+        let federation = LocalFederation::of(lab, args.servers).await?;
         let registrar = Registrar::of(&federation)?;
-        let (teller, arrivals) = mpsc::channel(1024);
-        Ok(Crowd {
+        let (arrival_sender, arrivals) = mpsc::channel(1024);
+        Ok(AgentFleet {
             federation,
             registrar,
             importers: args.importers,
             received: Arc::default(),
             arrivals,
-            teller,
+            arrival_sender,
             sessions: Vec::new(),
             watches: JoinSet::new(),
             value: 1,
@@ -139,25 +139,25 @@ impl Crowd {
         while self.sessions.len() < agents {
             let from = self.sessions.len();
             let mut joining = JoinSet::new();
-            for number in from..agents.min(from + TOGETHER) {
+            for number in from..agents.min(from + ENROLL_CONCURRENCY) {
                 joining.spawn(connect(self.registrar.clone(), number, self.importers));
             }
             let mut synced = Vec::new();
             let mut joined = joining.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
             joined.sort_by_key(|one| one.number);
             for one in joined {
-                let (tell, told) = oneshot::channel();
-                let watching = Watching {
+                let (synced_tx, synced_rx) = oneshot::channel();
+                let watching = ViewWatcher {
                     received: self.received.clone(),
-                    service: FLAPS.1,
-                    arrivals: self.teller.clone(),
+                    service: FLAPPING_SERVICE.1,
+                    arrivals: self.arrival_sender.clone(),
                 };
-                self.watches.spawn(watching.run(one.member, one.channel, tell));
+                self.watches.spawn(watching.run(one.member, one.channel, synced_tx));
                 self.sessions.push(one.session);
-                synced.push(told);
+                synced.push(synced_rx);
             }
-            for told in synced {
-                timeout(PATIENCE, told).await.context("a view was not received in time")??;
+            for synced_rx in synced {
+                timeout(WAIT_TIMEOUT, synced_rx).await.context("a view was not received in time")??;
             }
         }
         self.settle().await
@@ -170,14 +170,14 @@ impl Crowd {
         Ok(())
     }
 
-    async fn measure(&mut self, args: &Args) -> Result<Measured> {
+    async fn measure(&mut self, args: &AgentsBenchArgs) -> Result<FlapMeasurement> {
         let pace = Duration::from_secs(1) / args.rate;
         let window = pace * args.flaps;
-        let before = Cost::now(&self.federation).await?;
+        let before = ServerCost::now(&self.federation).await?;
         tokio::time::sleep(window).await;
-        let rested = Cost::now(&self.federation).await?;
+        let rested = ServerCost::now(&self.federation).await?;
         let had = self.totals();
-        let mut latency = Samples::default();
+        let mut latency = LatencySamples::default();
         let began = Instant::now();
         let mut beat = tokio::time::interval(pace);
         for _ in 0..args.flaps {
@@ -185,9 +185,9 @@ impl Crowd {
             latency.push(self.flap().await?);
         }
         let took = began.elapsed();
-        let done = Cost::now(&self.federation).await?;
+        let done = ServerCost::now(&self.federation).await?;
         let has = self.totals();
-        Ok(Measured {
+        Ok(FlapMeasurement {
             agents: self.sessions.len(),
             flaps: args.flaps,
             idle: rested.since(&before),
@@ -216,7 +216,7 @@ impl Crowd {
         let mut seen = 0;
         while seen < self.importers {
             let arrival = tokio::select! {
-                arrival = timeout(PATIENCE, self.arrivals.recv()) => {
+                arrival = timeout(WAIT_TIMEOUT, self.arrivals.recv()) => {
                     arrival.context("a flap did not come to every importer")?.context("nobody tells")?
                 }
                 ended = self.watches.join_next() => {
@@ -234,32 +234,32 @@ impl Crowd {
 }
 
 /// A simulated agent that has joined and published its catalog.
-struct Connected {
+struct ConnectedAgent {
     number: usize,
-    member: member::Member,
+    member: member::SimulatedMember,
     channel: tonic::transport::Channel,
-    session: Session,
+    session: SimulatedSession,
 }
 
 /// Enrolls an agent that exports a service from its own namespace and imports the previous agent's.
-async fn connect(registrar: Registrar, number: usize, importers: usize) -> Result<Connected> {
+async fn connect(registrar: Registrar, number: usize, importers: usize) -> Result<ConnectedAgent> {
     let member = registrar.enrol(&format!("c{number}")).await?;
     let channel = member.channel(&registrar.servers[number % registrar.servers.len()])?;
-    let mut session = Session::open(&member, channel.clone()).await?;
+    let mut session = SimulatedSession::open(&member, channel.clone()).await?;
     let before = format!("team-{}", number.saturating_sub(1));
     let mut interest = vec![before.as_str()];
     let mut exports = vec![key(&format!("team-{number}"), "api")?];
     if number == 0 {
         exports.push(flapping()?);
     } else if number <= importers {
-        interest.push(FLAPS.0);
+        interest.push(FLAPPING_SERVICE.0);
     }
-    session.write(&catalog::whole(&member, NETWORK, &interest, &exports)?).await?;
-    Ok(Connected { number, member, channel, session })
+    session.write(&catalog::full_catalog(&member, NETWORK, &interest, &exports)?).await?;
+    Ok(ConnectedAgent { number, member, channel, session })
 }
 
 fn flapping() -> Result<ServiceKey> {
-    key(FLAPS.0, FLAPS.1)
+    key(FLAPPING_SERVICE.0, FLAPPING_SERVICE.1)
 }
 
 /// Builds a service key from a namespace and a name.
@@ -270,11 +270,11 @@ pub(crate) fn key(namespace: &str, name: &str) -> Result<ServiceKey> {
     Ok(ServiceKey { namespace: Namespace::parse(namespace)?, name: ServiceName::parse(name)? })
 }
 
-fn report(args: &Args, all: &[Measured]) -> Report {
-    let mut report = Report::new("What one flap of an endpoint costs, by the number of agents");
+fn report(args: &AgentsBenchArgs, all: &[FlapMeasurement]) -> BenchReport {
+    let mut report = BenchReport::new("What one flap of an endpoint costs, by the number of agents");
     if let (Some(few), Some(many)) = (all.first(), all.last()) {
         let verdict = if counts(few) == counts(many) { "equal" } else { "NOT equal" };
-        let each = |n: u64, m: &Measured| n as f64 / f64::from(m.flaps);
+        let each = |n: u64, m: &FlapMeasurement| n as f64 / f64::from(m.flaps);
         report.ratios.push(format!(
             "With {} importers, a flap has {:.2} pairs of cluster and service recomputed and {:.1} bytes sent at {} \
              agents, and {:.2} pairs and {:.1} bytes at {}: {verdict}",
@@ -286,11 +286,12 @@ fn report(args: &Args, all: &[Measured]) -> Report {
             each(many.busy.delta_bytes, many),
             many.agents
         ));
-        let verdict = if [few, many].iter().all(|m| bounded(m)) { "bounded" } else { "NOT bounded" };
+        let verdict =
+            if [few, many].iter().all(|m| is_progress_bounded(m)) { "bounded" } else { "NOT bounded" };
         report.ratios.push(format!(
             "However often it flaps, an agent whose view stays the same is told how far the store is once in {} s at \
              most, which at {} flaps a second adds {:.1} bytes to a flap at {} agents and {:.1} at {}: {verdict}",
-            OTHERS.as_secs(),
+            IDLE_PROGRESS_INTERVAL.as_secs(),
             args.rate,
             each(few.busy.progress_bytes, few),
             few.agents,
@@ -319,21 +320,21 @@ fn report(args: &Args, all: &[Measured]) -> Report {
 }
 
 /// The counters that must not depend on the number of agents.
-fn counts(m: &Measured) -> (u64, u64, u64) {
+fn counts(m: &FlapMeasurement) -> (u64, u64, u64) {
     (m.busy.recomputed, m.busy.deltas, m.busy.delta_bytes)
 }
 
 /// Whether progress messages stayed within their rate limit. Allows one immediate message per long-idle agent, plus those
 /// for the flapping agent's own writes.
-fn bounded(m: &Measured) -> bool {
+fn is_progress_bounded(m: &FlapMeasurement) -> bool {
     let times = |every: Duration| m.window.as_secs_f64() / every.as_secs_f64() + 1.0;
-    m.busy.progress as f64 <= m.agents as f64 * times(OTHERS) + times(OWN)
+    m.busy.progress as f64 <= m.agents as f64 * times(IDLE_PROGRESS_INTERVAL) + times(OWN_PROGRESS_INTERVAL)
 }
 
-fn costs(all: &[Measured]) -> Table {
+fn costs(all: &[FlapMeasurement]) -> ReportTable {
     let caption = "Of all servers together, for one flap:";
     let columns = ["agents", "pairs recomputed", "deltas", "bytes of deltas", "bytes received by agents"];
-    let mut table = Table::new(caption, &columns);
+    let mut table = ReportTable::new(caption, &columns);
     for m in all {
         let each = |n: u64| format!("{:.2}", n as f64 / f64::from(m.flaps));
         let (deltas, bytes) = (each(m.busy.deltas), each(m.busy.delta_bytes));
@@ -348,7 +349,7 @@ fn costs(all: &[Measured]) -> Table {
     table
 }
 
-fn machine(all: &[Measured]) -> Table {
+fn machine(all: &[FlapMeasurement]) -> ReportTable {
     let columns = [
         "agents",
         "CPU of a flap (ms)",
@@ -360,7 +361,7 @@ fn machine(all: &[Measured]) -> Table {
         "p99 (ms)",
     ];
     let mut table =
-        Table::new("Of all servers together, with what does depend on the number of agents:", &columns);
+        ReportTable::new("Of all servers together, with what does depend on the number of agents:", &columns);
     for m in all {
         let seconds = m.window.as_secs_f64();
         let flap = (m.busy.cpu.as_secs_f64() - m.idle.cpu.as_secs_f64()) * 1000.0 / f64::from(m.flaps);

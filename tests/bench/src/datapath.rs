@@ -16,28 +16,28 @@ pub(crate) mod link;
 mod load;
 mod namespace;
 mod peer;
+mod results;
 mod sealane;
-mod tell;
 
-use crate::report::Report;
+use crate::report::BenchReport;
 use anyhow::{Context, Result, ensure};
-use backend::Backend;
-use envoy::Envoy;
-use envoy::config::Speaks;
-use haproxy::Haproxy;
-use hop::Hops;
-use load::{Done, Target};
-use sealane_demo::harness::Lab;
+use backend::BenchBackend;
+use envoy::EnvoyProduct;
+use envoy::config::EnvoyProtocol;
+use haproxy::HaproxyProduct;
+use hop::HopProcesses;
+use load::{LoadResult, LoadTarget};
+use sealane_demo::harness::LocalLab;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long connections stay idle before memory is measured.
-const REST: Duration = Duration::from_secs(2);
+const IDLE_SETTLE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct DatapathArgs {
     /// The number of repetitions, each with new processes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
@@ -55,17 +55,17 @@ pub(crate) struct Args {
     idle: usize,
     /// Run only these loads. By default, all loads run.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Load>,
+    only: Vec<LoadKind>,
     /// Compare Sealane only with these products; all of them by default.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "clusters")]
-    beside: Vec<Who>,
+    beside: Vec<Contender>,
     /// Measure between pods of the two Kubernetes clusters that `clusters up 2 --networks` started, instead of on loopback
     /// addresses. DIR is the directory where `clusters` keeps its files, usually /var/lib/sealane-clusters. This needs root.
     #[arg(long, value_name = "DIR")]
     clusters: Option<PathBuf>,
 }
 
-impl Args {
+impl DatapathArgs {
     /// Whether the run creates pods in clusters, which it must remove when interrupted.
     pub(crate) fn needs_clusters(&self) -> bool {
         self.clusters.is_some()
@@ -74,7 +74,7 @@ impl Args {
 
 /// The proxy under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Who {
+pub(crate) enum Contender {
     /// No proxy between client and backend.
     #[value(skip)]
     Direct,
@@ -93,38 +93,39 @@ pub(crate) enum Who {
 }
 
 /// The products that Sealane is compared with.
-const PEERS: [Who; 4] = [Who::Envoy, Who::EnvoyHttp1, Who::EnvoyHttp2, Who::Haproxy];
+const PEERS: [Contender; 4] =
+    [Contender::Envoy, Contender::EnvoyHttp1, Contender::EnvoyHttp2, Contender::Haproxy];
 
-impl Who {
+impl Contender {
     /// Whether this proxy supports a load. The bulk streams are not HTTP.
-    fn carries(self, load: Load) -> bool {
-        matches!(self, Who::Direct | Who::Envoy | Who::Sealane)
-            || !matches!(load, Load::Upload | Load::Download)
+    fn carries(self, load: LoadKind) -> bool {
+        matches!(self, Contender::Direct | Contender::Envoy | Contender::Sealane)
+            || !matches!(load, LoadKind::Upload | LoadKind::Download)
     }
 
     /// The display name.
     fn name(self) -> &'static str {
         match self {
-            Who::Direct => "direct",
-            Who::Envoy => "Envoy TCP",
-            Who::EnvoyHttp1 => "Envoy HTTP/1.1",
-            Who::EnvoyHttp2 => "Envoy HTTP/2",
-            Who::Haproxy => "HAProxy",
-            Who::Sealane => "Sealane",
+            Contender::Direct => "direct",
+            Contender::Envoy => "Envoy TCP",
+            Contender::EnvoyHttp1 => "Envoy HTTP/1.1",
+            Contender::EnvoyHttp2 => "Envoy HTTP/2",
+            Contender::Haproxy => "HAProxy",
+            Contender::Sealane => "Sealane",
         }
     }
 }
 
 /// The binaries under test.
-struct Programs {
+struct ProxyPrograms {
     sealane: PathBuf,
     envoy: PathBuf,
-    haproxy: Haproxy,
+    haproxy: HaproxyProduct,
 }
 
 /// The kind of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Load {
+pub(crate) enum LoadKind {
     /// Closed loop of small requests.
     Requests,
     /// Open loop of small requests.
@@ -137,19 +138,20 @@ pub(crate) enum Load {
     Connects,
 }
 
-const LOADS: [Load; 5] = [Load::Requests, Load::Paced, Load::Upload, Load::Download, Load::Connects];
+const LOADS: [LoadKind; 5] =
+    [LoadKind::Requests, LoadKind::Paced, LoadKind::Upload, LoadKind::Download, LoadKind::Connects];
 
-impl Load {
+impl LoadKind {
     /// The number of turns per target. One response in a hundred decides the open loop's p99, and one slow second of the
     /// machine delays hundreds. So it runs longer, in turns that spread such noise over all targets.
     fn turns(self) -> usize {
-        if self == Load::Paced { 4 } else { 1 }
+        if self == LoadKind::Paced { 4 } else { 1 }
     }
 }
 
 /// The resident memory of a chain's hops, in bytes.
 #[derive(Debug, Clone)]
-pub(crate) struct Memory {
+pub(crate) struct HopMemory {
     /// The memory of each hop after the first request.
     fresh: Vec<u64>,
     /// The private (unshared) part of `fresh`.
@@ -161,22 +163,25 @@ pub(crate) struct Memory {
 /// The results of one repetition.
 #[derive(Debug, Default)]
 pub(crate) struct Repetition {
-    loads: BTreeMap<(Load, Who), Done>,
-    memory: BTreeMap<Who, Memory>,
+    loads: BTreeMap<(LoadKind, Contender), LoadResult>,
+    memory: BTreeMap<Contender, HopMemory>,
     /// The memory of a sidecar from the proxy-only binary after its first request, in bytes.
-    small: Option<u64>,
+    proxy_only_memory: Option<u64>,
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
     match args.clusters.clone() {
-        Some(folder) => clusters::run(Args { idle: 0, ..args }, &folder).await,
+        Some(folder) => clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await,
         None => on_loopback(args).await,
     }
 }
 
-async fn on_loopback(args: Args) -> Result<Report> {
-    let programs =
-        Programs { sealane: binary()?, envoy: envoy::binary::fetch().await?, haproxy: Haproxy::fetch()? };
+async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
+    let programs = ProxyPrograms {
+        sealane: binary()?,
+        envoy: envoy::binary::fetch().await?,
+        haproxy: HaproxyProduct::fetch()?,
+    };
     let outside = if namespace::inside() {
         None
     } else {
@@ -189,7 +194,7 @@ async fn on_loopback(args: Args) -> Result<Report> {
         eprintln!("repetition {} of {}", number + 1, args.repetitions);
         repetitions.push(repeat(&args, &programs, number.into()).await?);
     }
-    Ok(tell::report(&args, &repetitions, &programs.haproxy.name, outside))
+    Ok(results::report(&args, &repetitions, &programs.haproxy.name, outside))
 }
 
 /// The binary under test: `SEALANE_BIN` if set, otherwise the one from this build.
@@ -205,73 +210,82 @@ fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
-async fn repeat(args: &Args, programs: &Programs, number: usize) -> Result<Repetition> {
-    let lab = Lab::new(programs.sealane.clone(), &std::env::temp_dir(), "info")?;
-    let ours = sealane::Chain::start(&lab, sealane::Reach::Gateway, sealane::Sessions::Kept).await?;
+async fn repeat(args: &DatapathArgs, programs: &ProxyPrograms, number: usize) -> Result<Repetition> {
+    let lab = LocalLab::new(programs.sealane.clone(), &std::env::temp_dir(), "info")?;
+    let ours =
+        sealane::SealaneChain::start(&lab, sealane::ChainTopology::Gateway, sealane::SessionMode::Kept)
+            .await?;
     let at = sealane::backend(&lab);
-    let backend = Arc::new(Backend::start(at)?);
-    let target = |entry, hops| Target { entry, hops, backend: Arc::clone(&backend), client: None };
+    let backend = Arc::new(BenchBackend::start(at)?);
+    let target = |entry, hops| LoadTarget { entry, hops, backend: Arc::clone(&backend), client: None };
     let mut targets = BTreeMap::from([
-        (Who::Direct, target(at, Hops::default())),
-        (Who::Sealane, target(ours.stand().await?, ours.hops()?)),
+        (Contender::Direct, target(at, HopProcesses::default())),
+        (Contender::Sealane, target(ours.wait_until_reachable().await?, ours.hops()?)),
     ]);
     let mut peers = Vec::new();
-    for who in PEERS.into_iter().filter(|who| args.beside.is_empty() || args.beside.contains(who)) {
-        let envoy = |speaks| Envoy { binary: &programs.envoy, speaks };
-        let chain = match who {
-            Who::Haproxy => peer::Chain::start(&lab, &programs.haproxy, at).await?,
-            Who::EnvoyHttp1 => peer::Chain::start(&lab, &envoy(Speaks::Http1), at).await?,
-            Who::EnvoyHttp2 => peer::Chain::start(&lab, &envoy(Speaks::Http2), at).await?,
-            _ => peer::Chain::start(&lab, &envoy(Speaks::Tcp), at).await?,
+    for contender in
+        PEERS.into_iter().filter(|contender| args.beside.is_empty() || args.beside.contains(contender))
+    {
+        let envoy = |protocol| EnvoyProduct { binary: &programs.envoy, protocol };
+        let chain = match contender {
+            Contender::Haproxy => peer::PeerChain::start(&lab, &programs.haproxy, at).await?,
+            Contender::EnvoyHttp1 => peer::PeerChain::start(&lab, &envoy(EnvoyProtocol::Http1), at).await?,
+            Contender::EnvoyHttp2 => peer::PeerChain::start(&lab, &envoy(EnvoyProtocol::Http2), at).await?,
+            _ => peer::PeerChain::start(&lab, &envoy(EnvoyProtocol::Tcp), at).await?,
         };
-        targets.insert(who, target(chain.entry, chain.hops.clone()));
+        targets.insert(contender, target(chain.entry, chain.hops.clone()));
         peers.push(chain);
     }
     let args = args.clone();
-    let small = ours.small(&lab, &programs.sealane).await?;
+    let proxy_only_memory = ours.proxy_only_memory(&lab, &programs.sealane).await?;
     // The loads run on their own threads and block.
     let measured = tokio::task::spawn_blocking(move || measure(&args, &targets, number)).await?;
     drop((ours, peers));
-    Ok(Repetition { small, ..measured? })
+    Ok(Repetition { proxy_only_memory, ..measured? })
 }
 
-fn measure(args: &Args, targets: &BTreeMap<Who, Target>, number: usize) -> Result<Repetition> {
+fn measure(
+    args: &DatapathArgs,
+    targets: &BTreeMap<Contender, LoadTarget>,
+    number: usize,
+) -> Result<Repetition> {
     let mut found = Repetition::default();
     if args.idle > 0 {
-        for (&who, target) in targets.iter().filter(|(who, _)| **who != Who::Direct) {
+        for (&contender, target) in targets.iter().filter(|(contender, _)| **contender != Contender::Direct) {
             let (fresh, own) = (target.hops.resident()?, target.hops.own_memory()?);
-            let idle = target.idle(args.idle, REST).with_context(|| format!("idle, {who:?}"))?;
-            found.memory.insert(who, Memory { fresh, own, idle });
+            let idle =
+                target.idle(args.idle, IDLE_SETTLE_DELAY).with_context(|| format!("idle, {contender:?}"))?;
+            found.memory.insert(contender, HopMemory { fresh, own, idle });
         }
     }
-    let wanted = |load: &Load| args.only.is_empty() || args.only.contains(load);
+    let wanted = |load: &LoadKind| args.only.is_empty() || args.only.contains(load);
     let turns = LOADS.into_iter().filter(wanted).flat_map(|load| std::iter::repeat_n(load, load.turns()));
     for (place, load) in turns.enumerate() {
-        let mut order: Vec<_> = targets.iter().filter(|(who, _)| who.carries(load)).collect();
+        let mut order: Vec<_> = targets.iter().filter(|(contender, _)| contender.carries(load)).collect();
         // Rotate the order, because the first target may suffer from the previous load's leftovers.
         let first = (place + number) % order.len();
         order.rotate_left(first);
-        for (who, target) in order {
-            let done = apply(load, args, target).with_context(|| format!("{load:?}, {who:?}"))?;
-            eprintln!("  {load:?} {who:?}: {:.0} a second", done.rate());
-            let done = match found.loads.remove(&(load, *who)) {
-                Some(before) => before.and(done),
+        for (contender, target) in order {
+            let done = apply(load, args, target).with_context(|| format!("{load:?}, {contender:?}"))?;
+            eprintln!("  {load:?} {contender:?}: {:.0} a second", done.rate());
+            let done = match found.loads.remove(&(load, *contender)) {
+                Some(before) => before.merge(done),
                 None => done,
             };
-            found.loads.insert((load, *who), done);
+            found.loads.insert((load, *contender), done);
         }
     }
     Ok(found)
 }
 
-fn apply(load: Load, args: &Args, target: &Target) -> Result<Done> {
+fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<LoadResult> {
     let span = Duration::from_secs(args.seconds);
-    target.there(|| match load {
-        Load::Requests => target.requests(args.clients, span),
-        Load::Paced => target.paced(args.rate, span),
-        Load::Upload => target.upload(span),
-        Load::Download => target.download(span),
-        Load::Connects => target.connects(span),
+    target.in_client_network(|| match load {
+        LoadKind::Requests => target.requests(args.clients, span),
+        LoadKind::Paced => target.paced(args.rate, span),
+        LoadKind::Upload => target.upload(span),
+        LoadKind::Download => target.download(span),
+        LoadKind::Connects => target.connects(span),
     })
 }
 

@@ -4,64 +4,64 @@
 //! retries at once on failure. The first acknowledgement of a write sent after the loss counts. The lost server is then
 //! restarted and awaited.
 
-use crate::quantile::Samples;
-use crate::report::{Report, Table};
-use crate::store::etcd::{Etcd, Putter, Setup};
-use crate::store::load::Client;
-use crate::store::members::{Member, enrol};
-use crate::store::session::Session;
+use crate::quantile::LatencySamples;
+use crate::report::{BenchReport, ReportTable};
+use crate::store::etcd::{EtcdCluster, EtcdPutClient, EtcdSetup};
+use crate::store::load::StoreClient;
+use crate::store::members::{EnrolledClient, enrol};
+use crate::store::session::BenchSession;
 use crate::store::{directory, sealane_binary};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use sealane_demo::harness::{Federation, Lab, wait};
+use sealane_demo::harness::{LocalFederation, LocalLab, wait};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// The goal for the failover time.
-const GOAL: Duration = Duration::from_secs(1);
+const GOAL_FAILOVER_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for the next write. Exceeding it aborts the run.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay before a retry.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How long to wait for an etcd put before hedging it. A request forwarded to the dead leader is answered only after seven
 /// seconds.
-const ATTEMPT: Duration = Duration::from_millis(100);
+const HEDGE_DELAY: Duration = Duration::from_millis(100);
 
 /// The way in which the leader fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Loss {
+enum LeaderFailure {
     /// The leader is killed with SIGKILL, so its connections are reset.
     Killed,
     /// By SIGSTOP: its connections stay open but nothing responds, as after a power loss.
-    Silent,
+    Frozen,
 }
 
 /// The failover times of each kind of failure.
 #[derive(Debug, Default)]
-struct Taken {
-    killed: Samples,
-    silent: Samples,
+struct FailoverTimes {
+    killed: LatencySamples,
+    frozen: LatencySamples,
 }
 
-impl Taken {
-    fn push(&mut self, loss: Loss, took: Duration) {
+impl FailoverTimes {
+    fn push(&mut self, loss: LeaderFailure, took: Duration) {
         match loss {
-            Loss::Killed => self.killed.push(took),
-            Loss::Silent => self.silent.push(took),
+            LeaderFailure::Killed => self.killed.push(took),
+            LeaderFailure::Frozen => self.frozen.push(took),
         }
     }
 
-    fn of(&self, loss: Loss) -> &Samples {
+    fn of(&self, loss: LeaderFailure) -> &LatencySamples {
         match loss {
-            Loss::Killed => &self.killed,
-            Loss::Silent => &self.silent,
+            LeaderFailure::Killed => &self.killed,
+            LeaderFailure::Frozen => &self.frozen,
         }
     }
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct FailoverArgs {
     /// How often each leader is killed, and how often frozen.
     #[arg(long, default_value_t = 20)]
     repetitions: usize,
@@ -73,25 +73,25 @@ pub(crate) struct Args {
     alone: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: FailoverArgs) -> Result<BenchReport> {
     ensure!(args.repetitions > 0, "there is nothing to measure");
     let binary = sealane_binary()?;
-    let lab = Lab::new(binary, &directory(args.directory.as_deref()), "warn,sealane_federation=info")?;
-    let mut federation = Federation::of(&lab, 3).await?;
+    let lab = LocalLab::new(binary, &directory(args.directory.as_deref()), "warn,sealane_federation=info")?;
+    let mut federation = LocalFederation::of(&lab, 3).await?;
     let members = enrol(&federation.context, federation.servers.len()).await?;
     let mut etcds = Vec::new();
     if !args.alone {
         for setup in setups() {
-            etcds.push((Etcd::start(&lab, setup).await?, Taken::default()));
+            etcds.push((EtcdCluster::start(&lab, setup).await?, FailoverTimes::default()));
         }
     }
-    let mut ours = Taken::default();
+    let mut ours = FailoverTimes::default();
     for repetition in 1..=args.repetitions {
         eprintln!("repetition {repetition} of {}", args.repetitions);
-        for loss in [Loss::Killed, Loss::Silent] {
+        for loss in [LeaderFailure::Killed, LeaderFailure::Frozen] {
             ours.push(loss, fail_sealane(&mut federation, &members, loss).await.context("Sealane")?);
-            for (etcd, taken) in &mut etcds {
-                taken.push(loss, fail_etcd(etcd, loss).await.with_context(|| etcd.title().to_owned())?);
+            for (etcd, times) in &mut etcds {
+                times.push(loss, fail_etcd(etcd, loss).await.with_context(|| etcd.title().to_owned())?);
             }
         }
     }
@@ -99,15 +99,15 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
         Some((etcd, _)) => Some(etcd.program().await?),
         None => None,
     };
-    let theirs: Vec<_> = etcds.into_iter().map(|(etcd, taken)| (etcd.title(), taken)).collect();
+    let theirs: Vec<_> = etcds.into_iter().map(|(etcd, times)| (etcd.title(), times)).collect();
     Ok(report(&ours, &theirs, program.as_deref()))
 }
 
-fn setups() -> [Setup; 2] {
-    let own = Setup { name: "etcd-own", title: "etcd, own timers", network: 1, tls: true, timers: None };
+fn setups() -> [EtcdSetup; 2] {
+    let own = EtcdSetup { name: "etcd-own", title: "etcd, own timers", network: 1, tls: true, timers: None };
     [
         own,
-        Setup {
+        EtcdSetup {
             name: "etcd-500",
             title: "etcd, Sealane's timers",
             network: 2,
@@ -117,24 +117,28 @@ fn setups() -> [Setup; 2] {
     ]
 }
 
-async fn fail_sealane(federation: &mut Federation, members: &[Member], loss: Loss) -> Result<Duration> {
+async fn fail_sealane(
+    federation: &mut LocalFederation,
+    members: &[EnrolledClient],
+    loss: LeaderFailure,
+) -> Result<Duration> {
     let leader = federation.leader().await?;
     let mut writers = Vec::new();
     for at in (0..federation.servers.len()).filter(|at| *at != leader) {
         // A cluster's sessions fence each other, so use one cluster per server.
         let (member, address) = (members[at].clone(), federation.servers[at].grpc.to_string());
-        let session = Session::open(&member, &address).await?;
-        writers.push(async move { write_on(session, member, address).await });
+        let session = BenchSession::open(&member, &address).await?;
+        writers.push(async move { write_until_acked(session, member, address).await });
     }
     let lost = Instant::now();
     match (loss, &federation.servers[leader].process) {
-        (Loss::Silent, Some(process)) => process.signal(Signal::STOP)?,
+        (LeaderFailure::Frozen, Some(process)) => process.signal(Signal::STOP)?,
         _ => federation.kill(leader),
     }
-    let took = first(writers, lost).await?;
+    let took = first_ack_latency(writers, lost).await?;
     federation.kill(leader);
     federation.start(leader).await?;
-    wait::until_true("the lost server has caught up", PATIENCE, async || {
+    wait::until_true("the lost server has caught up", WRITE_TIMEOUT, async || {
         let leader = federation.leader().await?;
         let servers = federation.client_of(leader)?.servers().await?.servers;
         let last = servers.iter().filter_map(|s| s.matched).max();
@@ -145,7 +149,7 @@ async fn fail_sealane(federation: &mut Federation, members: &[Member], loss: Los
 }
 
 /// Writes until a write is acknowledged, opening a new session when one breaks.
-async fn write_on(first: Session, member: Member, address: String) {
+async fn write_until_acked(first: BenchSession, member: EnrolledClient, address: String) {
     let mut open = Some(first);
     loop {
         match &mut open {
@@ -154,32 +158,32 @@ async fn write_on(first: Session, member: Member, address: String) {
                 Err(_) => open = None,
             },
             None => {
-                tokio::time::sleep(AGAIN).await;
-                open = Session::open(&member, &address).await.ok();
+                tokio::time::sleep(RETRY_DELAY).await;
+                open = BenchSession::open(&member, &address).await.ok();
             }
         }
     }
 }
 
-async fn fail_etcd(etcd: &mut Etcd, loss: Loss) -> Result<Duration> {
-    let leader = etcd.settled().await?;
+async fn fail_etcd(etcd: &mut EtcdCluster, loss: LeaderFailure) -> Result<Duration> {
+    let leader = etcd.wait_for_leader().await?;
     let mut writers = Vec::new();
     for at in etcd.running().into_iter().filter(|at| *at != leader) {
-        let mut putter = Putter::new(etcd.connect(at)?, at);
+        let mut putter = EtcdPutClient::new(etcd.connect(at)?, at);
         putter.command().await?;
-        writers.push(put_on(putter));
+        writers.push(put_until_acked(putter));
     }
     // All members run, so a member's index is also its process's index.
     let process = etcd.processes()[leader];
     let lost = Instant::now();
     match loss {
-        Loss::Killed => etcd.kill(leader),
-        Loss::Silent => stop(process)?,
+        LeaderFailure::Killed => etcd.kill(leader),
+        LeaderFailure::Frozen => stop(process)?,
     }
-    let took = first(writers, lost).await?;
+    let took = first_ack_latency(writers, lost).await?;
     etcd.kill(leader);
     etcd.run(leader)?;
-    etcd.settled().await?;
+    etcd.wait_for_leader().await?;
     Ok(took)
 }
 
@@ -189,22 +193,22 @@ fn stop(process: u32) -> Result<()> {
 }
 
 /// Puts until a put is acknowledged. Retries at once on failure, and hedges unanswered puts.
-async fn put_on(putter: Putter) {
+async fn put_until_acked(putter: EtcdPutClient) {
     let mut attempts = JoinSet::new();
     loop {
         let mut attempt = putter.clone();
         attempts.spawn(async move { attempt.command().await });
-        let answered = tokio::time::timeout(ATTEMPT, attempts.join_next()).await;
+        let answered = tokio::time::timeout(HEDGE_DELAY, attempts.join_next()).await;
         match answered {
             Ok(Some(Ok(Ok(())))) => return,
-            Ok(_) => tokio::time::sleep(AGAIN).await,
+            Ok(_) => tokio::time::sleep(RETRY_DELAY).await,
             Err(_) => {}
         }
     }
 }
 
 /// The time from the loss until the first writer succeeds.
-async fn first<W>(writers: Vec<W>, lost: Instant) -> Result<Duration>
+async fn first_ack_latency<W>(writers: Vec<W>, lost: Instant) -> Result<Duration>
 where
     W: Future<Output = ()> + Send + 'static,
 {
@@ -212,32 +216,41 @@ where
     for writer in writers {
         all.spawn(writer);
     }
-    let done = tokio::time::timeout(PATIENCE, all.join_next()).await;
+    let done = tokio::time::timeout(WRITE_TIMEOUT, all.join_next()).await;
     done.context("no write was acknowledged")?.context("nobody writes")?.context("a writer panicked")?;
     Ok(lost.elapsed())
 }
 
 /// Compares Sealane's longest failover with the goal.
-fn verdict(ours: &Taken) -> String {
-    let all = [Loss::Killed, Loss::Silent].map(|loss| ours.of(loss).quantile(1.0).unwrap_or_default());
+fn verdict(ours: &FailoverTimes) -> String {
+    let all = [LeaderFailure::Killed, LeaderFailure::Frozen]
+        .map(|loss| ours.of(loss).quantile(1.0).unwrap_or_default());
     let longest = all.into_iter().max().unwrap_or_default();
-    let met = if longest < GOAL { "met" } else { "missed" };
-    format!("At most {} ms without a write (goal: below {}: {met})", longest.as_millis(), GOAL.as_millis())
+    let met = if longest < GOAL_FAILOVER_DELAY { "met" } else { "missed" };
+    format!(
+        "At most {} ms without a write (goal: below {}: {met})",
+        longest.as_millis(),
+        GOAL_FAILOVER_DELAY.as_millis()
+    )
 }
 
-fn report(ours: &Taken, theirs: &[(&'static str, Taken)], program: Option<&str>) -> Report {
-    let mut report = Report::new("From the loss of the leader to the next acknowledged write");
-    let seconds = |s: &Samples, share| s.quantile(share).map_or(f64::NAN, |d| d.as_secs_f64());
+fn report(
+    ours: &FailoverTimes,
+    theirs: &[(&'static str, FailoverTimes)],
+    program: Option<&str>,
+) -> BenchReport {
+    let mut report = BenchReport::new("From the loss of the leader to the next acknowledged write");
+    let seconds = |s: &LatencySamples, share| s.quantile(share).map_or(f64::NAN, |d| d.as_secs_f64());
     report.ratios.push(verdict(ours));
-    for (loss, signal) in [(Loss::Killed, "SIGKILL"), (Loss::Silent, "SIGSTOP")] {
-        report.ratios.extend(theirs.iter().map(|(name, taken)| {
-            let ratio = |share| seconds(ours.of(loss), share) / seconds(taken.of(loss), share);
+    for (loss, signal) in [(LeaderFailure::Killed, "SIGKILL"), (LeaderFailure::Frozen, "SIGSTOP")] {
+        report.ratios.extend(theirs.iter().map(|(name, times)| {
+            let ratio = |share| seconds(ours.of(loss), share) / seconds(times.of(loss), share);
             format!("{signal}: {:.2} x the median and {:.2} x the maximum of {name}", ratio(0.5), ratio(1.0))
         }));
         let caption = format!("Milliseconds without a write after {signal}");
-        let mut table = Table::new(&caption, &["store", "losses", "min", "p50", "p90", "max"]);
-        for (name, taken) in std::iter::once((&"Sealane", ours)).chain(theirs.iter().map(|(n, t)| (n, t))) {
-            let samples = taken.of(loss);
+        let mut table = ReportTable::new(&caption, &["store", "losses", "min", "p50", "p90", "max"]);
+        for (name, times) in std::iter::once((&"Sealane", ours)).chain(theirs.iter().map(|(n, t)| (n, t))) {
+            let samples = times.of(loss);
             let mut row = vec![(*name).to_owned(), samples.len().to_string()];
             row.extend([0.0, 0.5, 0.9, 1.0].map(|share| samples.millis(share)));
             table.rows.push(row);
@@ -277,10 +290,10 @@ mod tests {
 
     #[test]
     fn the_longest_loss_of_either_kind_decides() {
-        let mut ours = Taken::default();
-        ours.push(Loss::Killed, Duration::from_millis(999));
+        let mut ours = FailoverTimes::default();
+        ours.push(LeaderFailure::Killed, Duration::from_millis(999));
         assert_eq!(verdict(&ours), "At most 999 ms without a write (goal: below 1000: met)");
-        ours.push(Loss::Silent, Duration::from_millis(1200));
+        ours.push(LeaderFailure::Frozen, Duration::from_millis(1200));
         assert_eq!(verdict(&ours), "At most 1200 ms without a write (goal: below 1000: missed)");
     }
 }

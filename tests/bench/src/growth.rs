@@ -8,11 +8,13 @@
 mod table;
 
 use crate::agents::binary;
-use crate::quantile::Samples;
-use crate::report::Report;
+use crate::quantile::LatencySamples;
+use crate::report::BenchReport;
 use crate::usage;
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Lab, Process, Site, SiteSpec, inspect, manifests, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, inspect, manifests, wait,
+};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -26,17 +28,17 @@ const EAST: u8 = 3;
 /// The range of the endpoints, which have no pods and are never called.
 const ENDPOINTS: &str = "192.0.2.0/24";
 /// The timeouts for all imports to reach `east`, and for one change.
-const PATIENCE: Duration = Duration::from_secs(300);
-const CHANGE: Duration = Duration::from_secs(20);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The wait before each measurement, so that late writes of the previous step are not counted.
-const REST: Duration = Duration::from_secs(5);
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// Long enough for everything to be idle before each change.
-const BETWEEN: Duration = Duration::from_millis(1_500);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The number of runs of each CLI command.
 const REPETITIONS: usize = 5;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct GrowthArgs {
     /// The numbers of exported services to measure, each in its own federation.
     #[arg(long, value_delimiter = ',', default_values_t = [100, 1_000, 10_000])]
     services: Vec<usize>,
@@ -49,7 +51,7 @@ pub(crate) struct Args {
 }
 
 /// The results for one number of services.
-struct Measured {
+struct GrowthMeasurement {
     services: usize,
     /// The time from the exporting agent's start until it is ready, and until the importing agent has written every import.
     started: Duration,
@@ -60,20 +62,20 @@ struct Measured {
     resident: [u64; 3],
     /// The CPU time of one change: for each agent, and for all servers together.
     cpu: [Duration; 3],
-    change: Samples,
-    commands: Vec<(&'static str, Samples)>,
+    change: LatencySamples,
+    commands: Vec<(&'static str, LatencySamples)>,
 }
 
 /// The federation and its two clusters.
-struct World {
+struct GrowthFixture {
     // The fields are dropped in this order.
-    west: Site,
-    east: Site,
-    federation: Federation,
-    _lab: Lab,
+    west: LabCluster,
+    east: LabCluster,
+    federation: LocalFederation,
+    _lab: LocalLab,
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: GrowthArgs) -> Result<BenchReport> {
     ensure!(args.changes > 0 && args.servers > 0, "there is nothing to measure");
     ensure!(
         args.services.iter().all(|services| (1..=10_000).contains(services)),
@@ -87,8 +89,8 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
     Ok(table::report(&args, &all))
 }
 
-async fn measure(args: &Args, services: usize) -> Result<Measured> {
-    let mut world = World::new(args.servers).await?;
+async fn measure(args: &GrowthArgs, services: usize) -> Result<GrowthMeasurement> {
+    let mut world = GrowthFixture::new(args.servers).await?;
     world.west.kill_agent();
     for number in 0..services {
         world.write(number, "first")?;
@@ -96,34 +98,34 @@ async fn measure(args: &Args, services: usize) -> Result<Measured> {
     let began = Instant::now();
     world.west.start_agent().await?;
     let started = began.elapsed();
-    world.imported(services).await?;
+    world.wait_for_imports(services).await?;
     let imported = began.elapsed();
 
-    sleep(REST).await;
+    sleep(SETTLE_DELAY).await;
     world.east.kill_agent();
     let began = Instant::now();
     world.east.start_agent().await?;
     let resumed = began.elapsed();
-    world.imported(services).await?;
-    sleep(REST).await;
+    world.wait_for_imports(services).await?;
+    sleep(SETTLE_DELAY).await;
 
     let (change, cpu) = world.changes(args.changes, services).await?;
     let resident = world.resident()?;
     let commands = world.commands().await?;
-    Ok(Measured { services, started, imported, resumed, resident, cpu, change, commands })
+    Ok(GrowthMeasurement { services, started, imported, resumed, resident, cpu, change, commands })
 }
 
-impl World {
+impl GrowthFixture {
     async fn new(servers: usize) -> Result<Self> {
-        let lab = Lab::new(binary()?, &std::env::temp_dir(), "warn,sealane=info")?;
-        let federation = Federation::of(&lab, servers).await?;
+        let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "warn,sealane=info")?;
+        let federation = LocalFederation::of(&lab, servers).await?;
         let site = |name, block| {
-            let mut spec = SiteSpec::new(name, block).with_addresses(ADDRESSES);
+            let mut spec = LabClusterSpec::new(name, block).with_addresses(ADDRESSES);
             spec.agent = ["--allow-endpoints", ENDPOINTS].map(str::to_owned).to_vec();
-            Site::enrol(&federation, &lab, spec)
+            LabCluster::enrol(&federation, &lab, spec)
         };
         let (west, east) = tokio::try_join!(site("west", WEST), site("east", EAST))?;
-        Ok(World { west, east, federation, _lab: lab })
+        Ok(GrowthFixture { west, east, federation, _lab: lab })
     }
 
     /// Writes the manifests of one service, exported with this label.
@@ -140,8 +142,8 @@ impl World {
     }
 
     /// Waits until `east` has written this many imports.
-    async fn imported(&self, services: usize) -> Result<()> {
-        let written = wait::until_true("every import is written", PATIENCE, async || {
+    async fn wait_for_imports(&self, services: usize) -> Result<()> {
+        let written = wait::until_true("every import is written", IMPORT_TIMEOUT, async || {
             let status = inspect::agent(self.east.agent_admin()).await?;
             let (imports, files) = (&status["view"]["imports"], &status["output"]["files"]);
             let enough = |count: &serde_json::Value| count.as_u64().is_some_and(|n| n >= services as u64);
@@ -152,18 +154,18 @@ impl World {
     }
 
     /// Changes one service at a time. Returns each change's latency, and the CPU time per change minus the idle usage.
-    async fn changes(&self, changes: u32, services: usize) -> Result<(Samples, [Duration; 3])> {
-        let (before, began) = (self.used()?, Instant::now());
-        sleep(BETWEEN * changes).await;
+    async fn changes(&self, changes: u32, services: usize) -> Result<(LatencySamples, [Duration; 3])> {
+        let (before, began) = (self.cpu_time()?, Instant::now());
+        sleep(CHANGE_INTERVAL * changes).await;
         let rest = began.elapsed();
-        let (rested, began) = (self.used()?, Instant::now());
-        let mut samples = Samples::default();
+        let (rested, began) = (self.cpu_time()?, Instant::now());
+        let mut samples = LatencySamples::default();
         for round in 0..changes {
-            let next = Instant::now() + BETWEEN;
+            let next = Instant::now() + CHANGE_INTERVAL;
             samples.push(self.change(round as usize % services, &format!("r{round}")).await?);
             sleep(next.saturating_duration_since(Instant::now())).await;
         }
-        let (done, busy) = (self.used()?, began.elapsed());
+        let (done, busy) = (self.cpu_time()?, began.elapsed());
         let cost = |at: usize| {
             let idle = rested[at].saturating_sub(before[at]);
             let idle = idle.mul_f64(busy.as_secs_f64() / rest.as_secs_f64());
@@ -182,24 +184,28 @@ impl World {
             if std::fs::read_to_string(&import).is_ok_and(|text| text.contains(&wanted)) {
                 return Ok(began.elapsed());
             }
-            ensure!(began.elapsed() < CHANGE, "the change `{label}` did not arrive in {}", import.display());
+            ensure!(
+                began.elapsed() < CHANGE_TIMEOUT,
+                "the change `{label}` did not arrive in {}",
+                import.display()
+            );
             sleep(Duration::from_millis(1)).await;
         }
     }
 
-    fn servers(&self) -> Result<Vec<&Process>> {
+    fn servers(&self) -> Result<Vec<&ChildProcess>> {
         let processes = self.federation.servers.iter().map(|server| server.process.as_ref());
         processes.collect::<Option<Vec<_>>>().context("a server does not run")
     }
 
-    fn agents(&self) -> Result<[&Process; 2]> {
+    fn agents(&self) -> Result<[&ChildProcess; 2]> {
         let runs = |site: &'static str| move || format!("the agent of {site} does not run");
         let west = self.west.agent.as_ref().with_context(runs("west"))?;
         Ok([west, self.east.agent.as_ref().with_context(runs("east"))?])
     }
 
     /// The CPU time of each agent, and of all servers together.
-    fn used(&self) -> Result<[Duration; 3]> {
+    fn cpu_time(&self) -> Result<[Duration; 3]> {
         let [west, east] = self.agents()?;
         let servers = self.servers()?.into_iter().map(|server| usage::cpu(server.id()));
         Ok([usage::cpu(west.id())?, usage::cpu(east.id())?, servers.sum::<Result<Duration>>()?])
@@ -207,12 +213,12 @@ impl World {
 
     fn resident(&self) -> Result<[u64; 3]> {
         let [west, east] = self.agents()?;
-        let servers = self.servers()?.into_iter().map(Process::resident).collect::<Result<Vec<_>>>()?;
+        let servers = self.servers()?.into_iter().map(ChildProcess::resident).collect::<Result<Vec<_>>>()?;
         Ok([west.resident()?, east.resident()?, servers.into_iter().max().unwrap_or(0)])
     }
 
     /// Times each read-only CLI command.
-    async fn commands(&self) -> Result<Vec<(&'static str, Samples)>> {
+    async fn commands(&self) -> Result<Vec<(&'static str, LatencySamples)>> {
         let lines = [
             "status",
             "clusters",
@@ -226,7 +232,7 @@ impl World {
         let mut all = Vec::new();
         for line in lines {
             let words: Vec<&str> = line.split(' ').collect();
-            let mut samples = Samples::default();
+            let mut samples = LatencySamples::default();
             for _ in 0..REPETITIONS {
                 let began = Instant::now();
                 self.federation.sealane(&words).await?;

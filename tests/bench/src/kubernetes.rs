@@ -3,7 +3,7 @@
 //! The setup has two real API servers on loopback, one agent each, three federation servers and a flat network. There are no
 //! nodes or pods, so kubelets add no load. One cluster only exports and the other imports. The clock starts before the
 //! request that changes the endpoint count of one exported Service. It stops when a plain watch in the other cluster sees a
-//! slice with that count, and when this process, acting as a proxy (see [`crate::listener`]), receives the delta. A plain
+//! slice with that count, and when this process, acting as a proxy (see [`crate::listener_token`]), receives the delta. A plain
 //! watch in the first cluster gives the baseline ("floor"). The benchmark never waits for the system to go idle. A failed
 //! measurement is reported as such and does not affect the others.
 
@@ -11,32 +11,32 @@ mod arrivals;
 mod failures;
 mod load;
 mod member;
+mod results;
 mod services;
 pub(crate) mod size;
-mod tell;
 mod wire;
 
 use crate::agents::binary;
-use crate::listener::Listener;
-use crate::quantile::Samples;
-use crate::report::Report;
+use crate::quantile::LatencySamples;
+use crate::report::BenchReport;
+use crate::simulated_proxy::SimulatedProxy;
 use anyhow::{Context, Result, ensure};
-use arrivals::Arrivals;
-use load::{Going, Load};
-use member::Member;
-use sealane_demo::harness::{Federation, Lab};
-use services::{Endpoints, FIRST, Others};
+use arrivals::ArrivalWatch;
+use load::{RunningChurn, SliceChurn};
+use member::BenchCluster;
+use sealane_demo::harness::{LocalFederation, LocalLab};
+use services::{BackgroundServices, INITIAL_ENDPOINTS, ServiceEndpoints};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use wire::replace_slice;
 
 /// The timeout for one change to arrive.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long background changes run before the first measured one.
-const WARM_UP: Duration = Duration::from_secs(2);
+const WARM_UP_PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct KubernetesBenchArgs {
     /// The number of changes to measure under each load.
     #[arg(long, default_value_t = 200)]
     changes: u32,
@@ -63,64 +63,64 @@ pub(crate) struct Args {
     away: u64,
 }
 
-impl Args {
-    fn others(&self, exported: bool) -> Others {
-        Others { services: self.services, endpoints: self.endpoints, pods: false, exported }
+impl KubernetesBenchArgs {
+    fn others(&self, exported: bool) -> BackgroundServices {
+        BackgroundServices { services: self.services, endpoints: self.endpoints, pods: false, exported }
     }
 }
 
 /// The measurements under one load.
-struct Measured {
-    load: Load,
-    floor: Samples,
-    slice: Samples,
-    proxy: Samples,
-    slice_over: Samples,
-    proxy_over: Samples,
+struct KubernetesMeasurement {
+    load: SliceChurn,
+    floor: LatencySamples,
+    slice: LatencySamples,
+    proxy: LatencySamples,
+    slice_over: LatencySamples,
+    proxy_over: LatencySamples,
     /// The achieved rate of background changes per second.
-    made: f64,
+    change_rate: f64,
     /// The fraction of background changes that was made. The rest were dropped under overload.
     share: f64,
     /// The error that ended the measurement early.
-    broken: Option<String>,
+    error: Option<String>,
 }
 
 /// The watches on the measured Service.
-struct Watchers {
-    floor: Arrivals,
-    slice: Arrivals,
-    proxy: Listener,
+struct ProbeWatchers {
+    floor: ArrivalWatch,
+    slice: ArrivalWatch,
+    proxy: SimulatedProxy,
 }
 
 /// The benchmark's two clusters and their federation.
-struct World {
-    west: Member,
-    east: Member,
-    federation: Federation,
+struct KubernetesFixture {
+    west: BenchCluster,
+    east: BenchCluster,
+    federation: LocalFederation,
     /// The number of changes to the measured Service so far.
     changes: u32,
     /// The number of exported Services.
     exported: u32,
 }
 
-impl World {
-    async fn begin(lab: &Lab) -> Result<Self> {
-        let federation = Federation::of(lab, 3).await?;
-        let west = Member::enrol(&federation, lab, "west", 1).await?;
+impl KubernetesFixture {
+    async fn begin(lab: &LocalLab) -> Result<Self> {
+        let federation = LocalFederation::of(lab, 3).await?;
+        let west = BenchCluster::enrol(&federation, lab, "west", 1).await?;
         west.import_nothing().await?;
-        let east = Member::enrol(&federation, lab, "east", 2).await?;
-        Ok(World { west, east, federation, changes: 0, exported: 0 })
+        let east = BenchCluster::enrol(&federation, lab, "east", 2).await?;
+        Ok(KubernetesFixture { west, east, federation, changes: 0, exported: 0 })
     }
 
     /// The next change of the measured Service.
-    fn next(&mut self) -> Endpoints {
-        let next = Endpoints::of_probe(self.changes);
+    fn next(&mut self) -> ServiceEndpoints {
+        let next = ServiceEndpoints::of_probe(self.changes);
         self.changes += 1;
         next
     }
 
     /// Restarts the processes that an aborted measurement left stopped.
-    async fn mend(&mut self) -> Result<()> {
+    async fn restart_missing(&mut self) -> Result<()> {
         if self.west.plane.server().is_none() {
             self.west.plane.restart_server().await?;
         }
@@ -133,69 +133,81 @@ impl World {
     }
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: KubernetesBenchArgs) -> Result<BenchReport> {
     ensure!(args.changes > 0 && args.services > 0 && args.endpoints > 1, "there is nothing to measure");
     ensure!(args.endpoints < 250 && args.services < 30_000, "there are not so many addresses");
-    let lab = Lab::new(binary()?, &std::env::temp_dir(), "warn,sealane=info")?;
-    let mut world = World::begin(&lab).await?;
+    let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "warn,sealane=info")?;
+    let mut world = KubernetesFixture::begin(&lab).await?;
     eprintln!("{} Services are on their way to east", args.services + 1);
-    services::begin(&world.west).await?;
+    services::create_probe(&world.west).await?;
     for exported in [true, false] {
-        services::begin_others(&world.west, args.others(exported)).await?;
+        services::create_background(&world.west, args.others(exported)).await?;
     }
     world.exported = args.services + 1;
-    let mut watchers = Watchers {
-        floor: Arrivals::of_probe(&world.west.client, "kubernetes.io/service-name"),
-        slice: Arrivals::of_probe(&world.east.client, "multicluster.kubernetes.io/service-name"),
-        proxy: Listener::open(&world.east.listener().await?).await?,
+    let mut watchers = ProbeWatchers {
+        floor: ArrivalWatch::of_probe(&world.west.client, "kubernetes.io/service-name"),
+        slice: ArrivalWatch::of_probe(&world.east.client, "multicluster.kubernetes.io/service-name"),
+        proxy: SimulatedProxy::open(&world.east.listener_token().await?).await?,
     };
-    watchers.proxy.until_known(world.exported, PATIENCE).await?;
-    timeout(PATIENCE, watchers.slice.endpoints(FIRST as usize)).await.context("no slice came to east")??;
+    watchers.proxy.until_known(world.exported, CHANGE_TIMEOUT).await?;
+    timeout(CHANGE_TIMEOUT, watchers.slice.endpoints(INITIAL_ENDPOINTS as usize))
+        .await
+        .context("no slice came to east")??;
     let mut all = Vec::new();
-    for load in Load::all(&args.rates) {
+    for load in SliceChurn::all(&args.rates) {
         eprintln!("{} changes, {load}", args.changes);
         all.push(measure(&args, load, &mut world, &mut watchers).await);
     }
     let exports = exports(&args, &mut world).await;
     let failures = failures::run(&mut world, &mut watchers, Duration::from_secs(args.away)).await;
-    Ok(tell::report(&args, &all, &exports, failures))
+    Ok(results::report(&args, &all, &exports, failures))
 }
 
-async fn measure(args: &Args, load: Load, world: &mut World, watchers: &mut Watchers) -> Measured {
-    let going = Going::begin(&world.west.client, load, args.others(load.exported));
-    tokio::time::sleep(WARM_UP).await;
-    let (began, before) = (Instant::now(), going.so_far());
-    let samples = Samples::default;
-    let mut measured = Measured {
+async fn measure(
+    args: &KubernetesBenchArgs,
+    load: SliceChurn,
+    world: &mut KubernetesFixture,
+    watchers: &mut ProbeWatchers,
+) -> KubernetesMeasurement {
+    let background = RunningChurn::begin(&world.west.client, load, args.others(load.exported));
+    tokio::time::sleep(WARM_UP_PERIOD).await;
+    let (began, before) = (Instant::now(), background.counts());
+    let samples = LatencySamples::default;
+    let mut measured = KubernetesMeasurement {
         load,
         floor: samples(),
         slice: samples(),
         proxy: samples(),
         slice_over: samples(),
         proxy_over: samples(),
-        made: 0.0,
+        change_rate: 0.0,
         share: 1.0,
-        broken: None,
+        error: None,
     };
     let limit = Duration::from_secs(args.limit);
-    let changes = timeout(limit, measured.take(args, world, watchers)).await;
-    let [made, dropped] = [0, 1].map(|at| (going.so_far()[at] - before[at]) as f64);
-    measured.made = made / began.elapsed().as_secs_f64();
+    let changes = timeout(limit, measured.collect(args, world, watchers)).await;
+    let [made, dropped] = [0, 1].map(|at| (background.counts()[at] - before[at]) as f64);
+    measured.change_rate = made / began.elapsed().as_secs_f64();
     measured.share = made / (made + dropped).max(1.0);
-    let ended = going.end().await;
+    let ended = background.end().await;
     let late = |_| Err(anyhow::anyhow!("{} s were over", args.limit));
-    measured.broken = changes.unwrap_or_else(late).and(ended).err().map(|error| format!("{error:#}"));
+    measured.error = changes.unwrap_or_else(late).and(ended).err().map(|error| format!("{error:#}"));
     measured
 }
 
-impl Measured {
+impl KubernetesMeasurement {
     /// Measures one change after another.
-    async fn take(&mut self, args: &Args, world: &mut World, watchers: &mut Watchers) -> Result<()> {
+    async fn collect(
+        &mut self,
+        args: &KubernetesBenchArgs,
+        world: &mut KubernetesFixture,
+        watchers: &mut ProbeWatchers,
+    ) -> Result<()> {
         for number in 0..args.changes {
             // Vary the pause, or the change would synchronize with the background changes.
             let pause = args.pause / 2 + u64::from(number.wrapping_mul(7919)) % args.pause.max(1);
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            let [floor, slice, proxy] = once(world, watchers).await?;
+            let [floor, slice, proxy] = change_once(world, watchers).await?;
             self.floor.push(floor);
             self.slice.push(slice);
             self.proxy.push(proxy);
@@ -207,50 +219,58 @@ impl Measured {
 }
 
 /// Changes the measured Service once. Returns the latency to the baseline watch, the imported slice and the proxy.
-async fn once(world: &mut World, watchers: &mut Watchers) -> Result<[Duration; 3]> {
+async fn change_once(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers) -> Result<[Duration; 3]> {
     let next = world.next();
     let count = next.count as usize;
-    watchers.floor.forget();
-    watchers.slice.forget();
+    watchers.floor.clear();
+    watchers.slice.clear();
     watchers.proxy.expect(next.count);
     let start = Instant::now();
     replace_slice(&world.west.client, &next).await?;
     let (floor, slice, proxy) = tokio::try_join!(
-        within("the bare watch", watchers.floor.endpoints(count)),
-        within("the EndpointSlices of east", watchers.slice.endpoints(count)),
-        within("the proxy", watchers.proxy.came()),
+        await_arrival("the bare watch", watchers.floor.endpoints(count)),
+        await_arrival("the EndpointSlices of east", watchers.slice.endpoints(count)),
+        await_arrival("the proxy", watchers.proxy.wait_for_arrival()),
     )?;
     Ok([floor - start, slice - start, proxy - start])
 }
 
 /// Waits for an arrival. A timeout error names the destination.
-async fn within(place: &str, came: impl Future<Output = Result<Instant>>) -> Result<Instant> {
-    timeout(PATIENCE, came).await.with_context(|| format!("a change did not arrive at {place}"))?
+async fn await_arrival(place: &str, came: impl Future<Output = Result<Instant>>) -> Result<Instant> {
+    timeout(CHANGE_TIMEOUT, came).await.with_context(|| format!("a change did not arrive at {place}"))?
 }
 
 /// The wait for writes left over from the previous loads.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
 
 /// Measures the latency from creating a ServiceExport to its ServiceImport in the other cluster. On failure, returns the
 /// samples so far and the error.
-async fn exports(args: &Args, world: &mut World) -> (Samples, Option<String>) {
+async fn exports(
+    args: &KubernetesBenchArgs,
+    world: &mut KubernetesFixture,
+) -> (LatencySamples, Option<String>) {
     eprintln!("{} exports", args.exports);
-    tokio::time::sleep(SETTLE).await;
-    let mut samples = Samples::default();
+    tokio::time::sleep(SETTLE_DELAY).await;
+    let mut samples = LatencySamples::default();
     let broken = export_each(args, world, &mut samples).await.err();
     (samples, broken.map(|error| format!("{error:#}")))
 }
 
-async fn export_each(args: &Args, world: &mut World, samples: &mut Samples) -> Result<()> {
-    let mut imports = Arrivals::of_imports(&world.east.client);
+async fn export_each(
+    args: &KubernetesBenchArgs,
+    world: &mut KubernetesFixture,
+    samples: &mut LatencySamples,
+) -> Result<()> {
+    let mut imports = ArrivalWatch::of_imports(&world.east.client);
     for number in 0..args.exports {
-        let late = Endpoints::new(&format!("late-{number}"), 2, 2);
-        services::make(&world.west.client, &late).await?;
+        let late = ServiceEndpoints::new(&format!("late-{number}"), 2, 2);
+        services::create_service(&world.west.client, &late).await?;
         tokio::time::sleep(Duration::from_millis(args.pause)).await;
         let start = Instant::now();
         services::export(&world.west.client, &late.service).await?;
         world.exported += 1;
-        samples.push(within("the ServiceImports of east", imports.named(&late.service)).await? - start);
+        samples
+            .push(await_arrival("the ServiceImports of east", imports.named(&late.service)).await? - start);
     }
     Ok(())
 }

@@ -9,11 +9,11 @@ mod failover;
 mod growth;
 mod host;
 mod kubernetes;
-mod listener;
 mod pages;
 mod propagation;
 mod quantile;
 mod report;
+mod simulated_proxy;
 mod store;
 mod usage;
 mod withdrawal;
@@ -33,37 +33,37 @@ use clap::{Parser, Subcommand};
 struct Args {
     /// The output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
-    output: report::Format,
+    output: report::ReportFormat,
     #[command(subcommand)]
-    what: What,
+    what: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum BenchCommand {
     /// Measure how many exports three servers acknowledge, compared with the puts of a three-node etcd.
-    Store(store::Args),
+    Store(store::StoreBenchArgs),
     /// Measure the time from the SIGKILL of the leader to the next acknowledged write.
-    Failover(failover::Args),
+    Failover(failover::FailoverArgs),
     /// Measure the time from a change of an endpoint in one cluster until it reaches a proxy in another.
-    Propagation(propagation::Args),
+    Propagation(propagation::PropagationArgs),
     /// Measure the server cost of an endpoint flap with many connected agents.
-    Agents(agents::Args),
+    Agents(agents::AgentsBenchArgs),
     /// Measure the cost of a cluster with 100, 1,000 and 10,000 services: startup, one change, memory and each CLI command.
-    Growth(growth::Args),
+    Growth(growth::GrowthArgs),
     /// Measure the latency of every list and page with 500 clusters and 1,000 services, and the cost of 100 open browsers.
-    Pages(pages::Args),
+    Pages(pages::PagesArgs),
     /// Measure how long changes take between two real Kubernetes API servers, also during failures.
-    Kubernetes(kubernetes::Args),
+    Kubernetes(kubernetes::KubernetesBenchArgs),
     /// Measure an agent's memory and CPU usage with very many Services, endpoints and Pods.
-    Size(kubernetes::size::Args),
+    Size(kubernetes::size::SizeArgs),
     /// Measure the time from the loss of a whole Kubernetes cluster to its withdrawal from another cluster.
-    Withdrawal(withdrawal::Args),
+    Withdrawal(withdrawal::WithdrawalArgs),
     /// Measure requests and throughput through a sidecar, a gateway and a second sidecar, compared with Envoy and HAProxy in
     /// the same positions.
-    Datapath(datapath::Args),
+    Datapath(datapath::DatapathArgs),
     /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
     /// that does not read, or packet loss.
-    Link(datapath::link::Args),
+    Link(datapath::link::LinkArgs),
 }
 
 fn main() -> Result<()> {
@@ -72,8 +72,8 @@ fn main() -> Result<()> {
     let report = runtime.block_on(async {
         match args.what {
             // These clean up their clusters themselves, also when interrupted.
-            What::Withdrawal(args) => withdrawal::run(args).await,
-            What::Datapath(args) if args.needs_clusters() => datapath::run(args).await,
+            BenchCommand::Withdrawal(args) => withdrawal::run(args).await,
+            BenchCommand::Datapath(args) if args.needs_clusters() => datapath::run(args).await,
             // Shut down in order, so that third-party processes, which outlive their parent, are stopped too.
             what => tokio::select! {
                 report = measure(what) => report,
@@ -84,18 +84,18 @@ fn main() -> Result<()> {
     report.print(args.output)
 }
 
-async fn measure(what: What) -> Result<report::Report> {
+async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
     match what {
-        What::Store(args) => store::run(args).await,
-        What::Failover(args) => failover::run(args).await,
-        What::Propagation(args) => propagation::run(args).await,
-        What::Kubernetes(args) => kubernetes::run(args).await,
-        What::Size(args) => kubernetes::size::run(args).await,
-        What::Withdrawal(args) => withdrawal::run(args).await,
-        What::Agents(args) => agents::run(args).await,
-        What::Growth(args) => growth::run(args).await,
-        What::Pages(args) => pages::run(args).await,
-        What::Datapath(args) => datapath::run(args).await,
-        What::Link(args) => datapath::link::run(args).await,
+        BenchCommand::Store(args) => store::run(args).await,
+        BenchCommand::Failover(args) => failover::run(args).await,
+        BenchCommand::Propagation(args) => propagation::run(args).await,
+        BenchCommand::Kubernetes(args) => kubernetes::run(args).await,
+        BenchCommand::Size(args) => kubernetes::size::run(args).await,
+        BenchCommand::Withdrawal(args) => withdrawal::run(args).await,
+        BenchCommand::Agents(args) => agents::run(args).await,
+        BenchCommand::Growth(args) => growth::run(args).await,
+        BenchCommand::Pages(args) => pages::run(args).await,
+        BenchCommand::Datapath(args) => datapath::run(args).await,
+        BenchCommand::Link(args) => datapath::link::run(args).await,
     }
 }

@@ -5,25 +5,25 @@
 //! event stream and reloads its page on each change. Rendering time is not measured.
 
 mod browser;
-mod crowd;
+mod fleet;
 
 use crate::agents::{binary, cost};
-use crate::quantile::Samples;
-use crate::report::{Report, Table};
+use crate::quantile::LatencySamples;
+use crate::report::{BenchReport, ReportTable};
 use crate::usage;
 use anyhow::{Context, Result, ensure};
-use browser::Browsers;
-use crowd::Crowd;
+use browser::SimulatedBrowsers;
+use fleet::ClusterFleet;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_demo::harness::{Federation, Lab};
+use sealane_demo::harness::{LocalFederation, LocalLab};
 use sealane_runtime::egress::Egress;
-use sealane_runtime::https::Client;
+use sealane_runtime::https::HttpsClient;
 use sealane_trust::tls::ALPN_HTTP1;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// The measured paths: every endpoint of the status API and every page.
-const ANSWERS: [&str; 20] = [
+const PATHS: [&str; 20] = [
     "/api/v1/status",
     "/api/v1/problems",
     "/api/v1/servers",
@@ -46,14 +46,14 @@ const ANSWERS: [&str; 20] = [
     "/ui/what-if?cluster_down=c0",
 ];
 /// The wait before each measurement.
-const REST: Duration = Duration::from_secs(5);
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// The size limit and timeout of a response. The event stream sends keepalives more often than this timeout.
-const MOST: usize = 64 * 1024 * 1024;
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: f64 = 1024.0 * 1024.0;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct PagesArgs {
     /// The number of clusters.
     #[arg(long, default_value_t = 500)]
     clusters: usize,
@@ -75,16 +75,16 @@ pub(crate) struct Args {
 }
 
 /// The timings of one list or page.
-struct Answer {
+struct PathTimings {
     path: &'static str,
     /// The HTTP status code.
     status: u16,
     bytes: usize,
-    times: Samples,
+    times: LatencySamples,
 }
 
 /// The servers' resource usage over a period.
-struct Span {
+struct ServerUsage {
     what: &'static str,
     browsers: usize,
     /// The CPU time of all servers.
@@ -96,65 +96,73 @@ struct Span {
     pages: u64,
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: PagesArgs) -> Result<BenchReport> {
     ensure!(!cfg!(debug_assertions), "this is a debug build: run it with cargo run --release");
     ensure!(
         args.clusters > 1 && args.services >= args.clusters,
         "each of two or more clusters exports a service"
     );
     ensure!(args.repetitions > 0 && args.seconds > 0 && args.servers > 0, "there is nothing to measure");
-    let lab = Lab::new(binary()?, &std::env::temp_dir(), "warn,sealane_federation=info")?;
-    let mut crowd = Crowd::gather(&lab, &args).await?;
+    let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "warn,sealane_federation=info")?;
+    let mut fleet = ClusterFleet::start(&lab, &args).await?;
     eprintln!("{} clusters export {} services", args.clusters, args.services);
-    sleep(REST).await;
-    let client = client(&crowd.federation)?;
+    sleep(SETTLE_DELAY).await;
+    let client = client(&fleet.federation)?;
     let mut answers = Vec::new();
-    for path in ANSWERS {
-        answers.push(Answer::ask(&client, &crowd.federation, path, args.repetitions).await?);
+    for path in PATHS {
+        answers.push(PathTimings::measure(&client, &fleet.federation, path, args.repetitions).await?);
     }
     let mut spans = Vec::new();
     for browsers in [0, args.browsers] {
         eprintln!("{browsers} browsers are open");
-        let mut open = Browsers::open(&client, &crowd.federation, browsers).await?;
-        sleep(REST).await;
-        spans.push(span("nothing changes", &mut crowd, &mut open, args.seconds, false).await?);
-        spans
-            .push(span("one endpoint changes each second", &mut crowd, &mut open, args.seconds, true).await?);
+        let mut open = SimulatedBrowsers::open(&client, &fleet.federation, browsers).await?;
+        sleep(SETTLE_DELAY).await;
+        spans.push(measure_usage("nothing changes", &mut fleet, &mut open, args.seconds, false).await?);
+        spans.push(
+            measure_usage("one endpoint changes each second", &mut fleet, &mut open, args.seconds, true)
+                .await?,
+        );
     }
     Ok(report(&args, &answers, &spans))
 }
 
 /// An HTTPS client with the administrator's certificate.
-fn client(federation: &Federation) -> Result<Client> {
+fn client(federation: &LocalFederation) -> Result<HttpsClient> {
     let tls = AdminContext::load(&federation.context)?.tls(&[ALPN_HTTP1]);
-    Ok(Client { tls, egress: Egress::default(), connect: PATIENCE, answer: PATIENCE, most: MOST })
+    Ok(HttpsClient {
+        tls,
+        egress: Egress::default(),
+        connect_timeout: REQUEST_TIMEOUT,
+        response_timeout: REQUEST_TIMEOUT,
+        max_response_bytes: MAX_RESPONSE_BYTES,
+    })
 }
 
 /// Measures the servers for `seconds`. With `changes`, one endpoint changes every second.
-async fn span(
+async fn measure_usage(
     what: &'static str,
-    crowd: &mut Crowd,
-    browsers: &mut Browsers,
+    fleet: &mut ClusterFleet,
+    browsers: &mut SimulatedBrowsers,
     seconds: u32,
     changes: bool,
-) -> Result<Span> {
-    let (before, loaded, began) = (used(&crowd.federation)?, browsers.pages(), Instant::now());
+) -> Result<ServerUsage> {
+    let (before, loaded, began) = (server_cpu_time(&fleet.federation)?, browsers.pages(), Instant::now());
     for second in 1..=seconds {
         if changes {
-            crowd.change().await?;
+            fleet.change().await?;
         }
         sleep((Duration::from_secs(1) * second).saturating_sub(began.elapsed())).await;
     }
-    let (cpu, took) = (used(&crowd.federation)?.saturating_sub(before), began.elapsed());
-    crowd.is_there()?;
-    browsers.are_open()?;
-    let resident = cost::resident(&crowd.federation)?.into_iter().max().unwrap_or(0);
+    let (cpu, took) = (server_cpu_time(&fleet.federation)?.saturating_sub(before), began.elapsed());
+    fleet.check_watches()?;
+    browsers.check_open()?;
+    let resident = cost::resident(&fleet.federation)?.into_iter().max().unwrap_or(0);
     let pages = browsers.pages() - loaded;
-    Ok(Span { what, browsers: browsers.count(), cpu, took, resident, pages })
+    Ok(ServerUsage { what, browsers: browsers.count(), cpu, took, resident, pages })
 }
 
 /// The CPU time of all servers.
-fn used(federation: &Federation) -> Result<Duration> {
+fn server_cpu_time(federation: &LocalFederation) -> Result<Duration> {
     let each = federation
         .servers
         .iter()
@@ -162,16 +170,16 @@ fn used(federation: &Federation) -> Result<Duration> {
     each.sum()
 }
 
-impl Answer {
-    async fn ask(
-        client: &Client,
-        federation: &Federation,
+impl PathTimings {
+    async fn measure(
+        client: &HttpsClient,
+        federation: &LocalFederation,
         path: &'static str,
         repetitions: usize,
     ) -> Result<Self> {
         let server = federation.servers.first().context("there is no server")?;
         let url = format!("https://{}{path}", server.status);
-        let mut answer = Answer { path, status: 0, bytes: 0, times: Samples::default() };
+        let mut answer = PathTimings { path, status: 0, bytes: 0, times: LatencySamples::default() };
         for _ in 0..repetitions {
             let began = Instant::now();
             let (status, body) = client.get(&url).await.with_context(|| url.clone())?;
@@ -182,8 +190,8 @@ impl Answer {
     }
 }
 
-fn report(args: &Args, answers: &[Answer], spans: &[Span]) -> Report {
-    let mut report = Report::new("What it takes to look at a large federation");
+fn report(args: &PagesArgs, answers: &[PathTimings], spans: &[ServerUsage]) -> BenchReport {
+    let mut report = BenchReport::new("What it takes to look at a large federation");
     if let Some(slowest) = answers.iter().max_by_key(|answer| answer.times.quantile(0.5)) {
         report.ratios.push(format!(
             "With {} clusters and {} services, the slowest answer is {}, with {} ms",
@@ -214,15 +222,16 @@ fn report(args: &Args, answers: &[Answer], spans: &[Span]) -> Report {
     report
 }
 
-impl Span {
+impl ServerUsage {
     /// CPU usage in percent of one core.
     fn share(&self) -> f64 {
         self.cpu.as_secs_f64() * 100.0 / self.took.as_secs_f64()
     }
 }
 
-fn times(answers: &[Answer]) -> Table {
-    let mut table = Table::new("Every list and page:", &["path", "status", "KiB", "p50 (ms)", "max (ms)"]);
+fn times(answers: &[PathTimings]) -> ReportTable {
+    let mut table =
+        ReportTable::new("Every list and page:", &["path", "status", "KiB", "p50 (ms)", "max (ms)"]);
     for answer in answers {
         table.rows.push(vec![
             answer.path.to_owned(),
@@ -235,7 +244,7 @@ fn times(answers: &[Answer]) -> Table {
     table
 }
 
-fn costs(spans: &[Span]) -> Table {
+fn costs(spans: &[ServerUsage]) -> ReportTable {
     let columns = [
         "open browsers",
         "meanwhile",
@@ -243,7 +252,7 @@ fn costs(spans: &[Span]) -> Table {
         "largest server (MiB)",
         "pages a second",
     ];
-    let mut table = Table::new("The servers, with and without open browsers:", &columns);
+    let mut table = ReportTable::new("The servers, with and without open browsers:", &columns);
     for span in spans {
         table.rows.push(vec![
             span.browsers.to_string(),

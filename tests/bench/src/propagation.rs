@@ -10,31 +10,31 @@ mod load;
 mod manifests;
 
 use crate::agents::binary;
-use crate::listener::{self, Listener};
-use crate::quantile::Samples;
-use crate::report::{Report, Table};
+use crate::quantile::LatencySamples;
+use crate::report::{BenchReport, ReportTable};
+use crate::simulated_proxy::{self, SimulatedProxy};
 use anyhow::{Context, Result, ensure};
-use load::{Load, Work};
-use manifests::Manifests;
+use load::{BackgroundChanges, LoadGenerator};
+use manifests::BenchManifests;
 use notify::event::{EventKind, ModifyKind};
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
-use sealane_demo::harness::{Federation, Lab};
-use sealane_demo::topology::World;
+use sealane_demo::harness::{LocalFederation, LocalLab};
+use sealane_demo::topology::DemoEnvironment;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// The timeout for one change. Exceeding it aborts the run.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long background changes run before the first measured one.
-const WARM_UP: Duration = Duration::from_secs(1);
+const WARM_UP_PERIOD: Duration = Duration::from_secs(1);
 /// The latency goals above the baseline watch.
-const GOAL_P50_MS: f64 = 10.0;
-const GOAL_P99_MS: f64 = 30.0;
+const GOAL_P50_DELAY_MS: f64 = 10.0;
+const GOAL_P99_DELAY_MS: f64 = 30.0;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct PropagationArgs {
     /// The number of changes to measure under each load.
     #[arg(long, default_value_t = 200)]
     changes: u32,
@@ -53,61 +53,63 @@ pub(crate) struct Args {
 }
 
 /// The measurements under one load.
-struct Measured {
-    load: Load,
+struct PropagationMeasurement {
+    load: BackgroundChanges,
     /// The latency from just before the write until the change arrives at the proxy.
-    arrival: Samples,
+    arrival: LatencySamples,
     /// The latency from just before the write until a plain watch sees it.
-    floor: Samples,
+    floor: LatencySamples,
     /// `arrival` minus `floor`, for each change.
-    over: Samples,
+    over: LatencySamples,
     /// The achieved rate of background changes per second.
-    made: f64,
+    change_rate: f64,
     /// Background updates per second at the proxy. Several changes may be coalesced into one.
-    came: f64,
+    arrival_rate: f64,
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: PropagationArgs) -> Result<BenchReport> {
     ensure!(args.changes > 0 && args.services > 0 && args.endpoints > 1, "there is nothing to measure");
-    let lab = Lab::new(binary()?, &std::env::temp_dir(), "warn,sealane=info")?;
-    let federation = Federation::of(&lab, 3).await?;
-    let mut world = World::enrol(federation, &lab).await?;
+    let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "warn,sealane=info")?;
+    let federation = LocalFederation::of(&lab, 3).await?;
+    let mut world = DemoEnvironment::enrol(federation, &lab).await?;
     world.populate().await?;
-    let manifests = Manifests::new(args.services, args.endpoints);
+    let manifests = BenchManifests::new(args.services, args.endpoints);
     manifests.begin(&world.west)?;
-    let mut listener = Listener::open(&world.east.workload_token("listener", &listener::WHOM).await?).await?;
+    let mut listener =
+        SimulatedProxy::open(&world.east.workload_token("listener", &simulated_proxy::IDENTITY_ARGS).await?)
+            .await?;
     eprintln!("{} services are on their way to east", args.services + 1);
-    listener.until_known(args.services + 1, PATIENCE).await?;
-    let mut floor = Floor::watch(world.west.root().join("manifests"))?;
+    listener.until_known(args.services + 1, CHANGE_TIMEOUT).await?;
+    let mut floor = BaselineWatch::watch(world.west.root().join("manifests"))?;
     let mut all = Vec::new();
-    let work = Work::new(manifests, &world).await?;
-    for load in Load::all(&args.rates) {
+    let work = LoadGenerator::new(manifests, &world).await?;
+    for load in BackgroundChanges::all(&args.rates) {
         eprintln!("{} changes, {load}", args.changes);
         all.push(measure(&args, load, &world, &work, &mut listener, &mut floor).await?);
-        let ended = world.ended();
+        let ended = world.exited_processes();
         ensure!(ended.is_empty(), "ended meanwhile: {}", ended.join(", "));
     }
     Ok(report(&args, &all))
 }
 
 async fn measure(
-    args: &Args,
-    load: Load,
-    world: &World,
-    work: &Work,
-    listener: &mut Listener,
-    floor: &mut Floor,
-) -> Result<Measured> {
-    let going = work.begin(load, &world.west)?;
-    tokio::time::sleep(WARM_UP).await;
-    let (began, seen, made) = (Instant::now(), listener.others(), going.made());
-    let mut measured = Measured {
+    args: &PropagationArgs,
+    load: BackgroundChanges,
+    world: &DemoEnvironment,
+    work: &LoadGenerator,
+    listener: &mut SimulatedProxy,
+    floor: &mut BaselineWatch,
+) -> Result<PropagationMeasurement> {
+    let background = work.begin(load, &world.west)?;
+    tokio::time::sleep(WARM_UP_PERIOD).await;
+    let (began, seen, made) = (Instant::now(), listener.others(), background.made());
+    let mut measured = PropagationMeasurement {
         load,
-        arrival: Samples::default(),
-        floor: Samples::default(),
-        over: Samples::default(),
-        made: 0.0,
-        came: 0.0,
+        arrival: LatencySamples::default(),
+        floor: LatencySamples::default(),
+        over: LatencySamples::default(),
+        change_rate: 0.0,
+        arrival_rate: 0.0,
     };
     for number in 0..args.changes {
         // Vary the pause, or the change would synchronize with the background changes.
@@ -115,31 +117,34 @@ async fn measure(
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let ready = work.manifests.ready();
         let change = work.manifests.probe(ready);
-        let path = change.place(&world.west);
-        floor.forget();
+        let path = change.path(&world.west);
+        floor.clear();
         listener.expect(ready);
         let start = Instant::now();
         change.write(&world.west)?;
-        let told = timeout(PATIENCE, floor.told(&path)).await.context("the bare watch saw nothing")??;
-        let came = timeout(PATIENCE, listener.came()).await.context("a change did not arrive in east")??;
-        measured.arrival.push(came - start);
-        measured.floor.push(told - start);
-        measured.over.push(came.saturating_duration_since(told));
+        let notified =
+            timeout(CHANGE_TIMEOUT, floor.wait_for(&path)).await.context("the bare watch saw nothing")??;
+        let arrived = timeout(CHANGE_TIMEOUT, listener.wait_for_arrival())
+            .await
+            .context("a change did not arrive in east")??;
+        measured.arrival.push(arrived - start);
+        measured.floor.push(notified - start);
+        measured.over.push(arrived.saturating_duration_since(notified));
     }
     let seconds = began.elapsed().as_secs_f64();
-    measured.came = (listener.others() - seen) as f64 / seconds;
-    measured.made = (going.made() - made) as f64 / seconds;
-    going.end().await?;
+    measured.arrival_rate = (listener.others() - seen) as f64 / seconds;
+    measured.change_rate = (background.made() - made) as f64 / seconds;
+    background.end().await?;
     Ok(measured)
 }
 
 /// A plain inotify watch on the manifest directory.
-struct Floor {
+struct BaselineWatch {
     notices: mpsc::UnboundedReceiver<(Instant, PathBuf)>,
     _watcher: RecommendedWatcher,
 }
 
-impl Floor {
+impl BaselineWatch {
     fn watch(directory: PathBuf) -> Result<Self> {
         // Drained at every change, so the load bounds its size.
         let (sender, notices) = mpsc::unbounded_channel();
@@ -152,14 +157,14 @@ impl Floor {
             }
         })?;
         watcher.watch(&directory, RecursiveMode::NonRecursive)?;
-        Ok(Floor { notices, _watcher: watcher })
+        Ok(BaselineWatch { notices, _watcher: watcher })
     }
 
-    fn forget(&mut self) {
+    fn clear(&mut self) {
         while self.notices.try_recv().is_ok() {}
     }
 
-    async fn told(&mut self, wanted: &PathBuf) -> Result<Instant> {
+    async fn wait_for(&mut self, wanted: &PathBuf) -> Result<Instant> {
         loop {
             let (at, path) = self.notices.recv().await.context("the bare watch ended")?;
             if path == *wanted {
@@ -169,11 +174,11 @@ impl Floor {
     }
 }
 
-fn report(args: &Args, all: &[Measured]) -> Report {
-    let mut report = Report::new("From a change in west to a proxy in east");
+fn report(args: &PropagationArgs, all: &[PropagationMeasurement]) -> BenchReport {
+    let mut report = BenchReport::new("From a change in west to a proxy in east");
     for m in all {
         let over = |share: f64| m.over.quantile(share).map_or(0.0, |d| d.as_secs_f64() * 1000.0);
-        let met = over(0.5) <= GOAL_P50_MS && over(0.99) <= GOAL_P99_MS;
+        let met = over(0.5) <= GOAL_P50_DELAY_MS && over(0.99) <= GOAL_P99_DELAY_MS;
         report.ratios.push(format!(
             "{}: p50 {:.1} ms and p99 {:.1} ms over a bare file watch (goal 10 and 30: {})",
             capitalised(&m.load.to_string()),
@@ -206,7 +211,7 @@ fn capitalised(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-fn times(all: &[Measured]) -> Table {
+fn times(all: &[PropagationMeasurement]) -> ReportTable {
     let columns = [
         "load",
         "over p50",
@@ -219,9 +224,9 @@ fn times(all: &[Measured]) -> Table {
         "floor p99",
         "floor max",
     ];
-    let mut table = Table::new("Milliseconds, over the floor first:", &columns);
+    let mut table = ReportTable::new("Milliseconds, over the floor first:", &columns);
     for m in all {
-        let three = |s: &Samples| [0.5, 0.99, 1.0].map(|share| s.millis(share));
+        let three = |s: &LatencySamples| [0.5, 0.99, 1.0].map(|share| s.millis(share));
         let mut row = vec![m.load.to_string()];
         row.extend([&m.over, &m.arrival, &m.floor].into_iter().flat_map(three));
         table.rows.push(row);
@@ -229,16 +234,16 @@ fn times(all: &[Measured]) -> Table {
     table
 }
 
-fn rates(all: &[Measured]) -> Table {
+fn rates(all: &[PropagationMeasurement]) -> ReportTable {
     let columns = ["load", "measured changes", "other changes made /s", "other imports at the proxy /s"];
     let mut table =
-        Table::new("What went on meanwhile (several changes of a service may come as one):", &columns);
+        ReportTable::new("What went on meanwhile (several changes of a service may come as one):", &columns);
     for m in all {
         table.rows.push(vec![
             m.load.to_string(),
             m.arrival.len().to_string(),
-            format!("{:.1}", m.made),
-            format!("{:.1}", m.came),
+            format!("{:.1}", m.change_rate),
+            format!("{:.1}", m.arrival_rate),
         ]);
     }
     table

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// A set of duration samples.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Samples(Vec<Duration>);
+pub(crate) struct LatencySamples(Vec<Duration>);
 
-impl Samples {
+impl LatencySamples {
     /// Adds a sample.
     pub(crate) fn push(&mut self, sample: Duration) {
         self.0.push(sample);
@@ -18,7 +18,7 @@ impl Samples {
     }
 
     /// Adds all samples of another set.
-    pub(crate) fn extend(&mut self, other: Samples) {
+    pub(crate) fn extend(&mut self, other: LatencySamples) {
         self.0.extend(other.0);
     }
 
@@ -36,9 +36,9 @@ impl Samples {
     }
 }
 
-impl FromIterator<Duration> for Samples {
+impl FromIterator<Duration> for LatencySamples {
     fn from_iter<I: IntoIterator<Item = Duration>>(samples: I) -> Self {
-        Samples(samples.into_iter().collect())
+        LatencySamples(samples.into_iter().collect())
     }
 }
 
@@ -48,9 +48,9 @@ mod tests {
 
     #[test]
     fn quantiles_are_samples() {
-        let samples: Samples = (1..=100).map(Duration::from_millis).collect();
+        let samples: LatencySamples = (1..=100).map(Duration::from_millis).collect();
         let at = |share| samples.quantile(share).unwrap().as_millis();
         assert_eq!([at(0.0), at(0.5), at(0.99), at(0.991), at(1.0)], [1, 50, 99, 100, 100]);
-        assert_eq!(Samples::default().quantile(0.5), None);
+        assert_eq!(LatencySamples::default().quantile(0.5), None);
     }
 }

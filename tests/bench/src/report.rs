@@ -8,7 +8,7 @@ use serde::Serialize;
 
 /// The output format of benchmark results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum ReportFormat {
     /// Markdown, as in docs/benchmarks.md.
     #[default]
     Table,
@@ -18,13 +18,13 @@ pub(crate) enum Format {
 
 /// The result of one benchmark.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct BenchReport {
     /// The benchmark's title.
     pub(crate) title: String,
     /// The headline results, one sentence each: ratios to the other product in the same run.
     pub(crate) ratios: Vec<String>,
     /// The underlying figures.
-    pub(crate) tables: Vec<Table>,
+    pub(crate) tables: Vec<ReportTable>,
     /// Notes on what the run covered and what it left out.
     pub(crate) notes: Vec<String>,
     /// A description of the machine.
@@ -33,7 +33,7 @@ pub(crate) struct Report {
 
 /// A table of figures.
 #[derive(Debug, Serialize)]
-pub(crate) struct Table {
+pub(crate) struct ReportTable {
     /// The caption.
     pub(crate) caption: String,
     /// The column headings, with their units.
@@ -42,27 +42,33 @@ pub(crate) struct Table {
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-impl Table {
+impl ReportTable {
     /// An empty table.
     pub(crate) fn new(caption: &str, columns: &[&str]) -> Self {
         let columns = columns.iter().map(|&c| c.to_owned()).collect();
-        Table { caption: caption.to_owned(), columns, rows: Vec::new() }
+        ReportTable { caption: caption.to_owned(), columns, rows: Vec::new() }
     }
 }
 
-impl Report {
+impl BenchReport {
     /// An empty report that describes this machine.
     pub(crate) fn new(title: &str) -> Self {
         let host = crate::host::describe();
-        Report { title: title.to_owned(), ratios: Vec::new(), tables: Vec::new(), notes: Vec::new(), host }
+        BenchReport {
+            title: title.to_owned(),
+            ratios: Vec::new(),
+            tables: Vec::new(),
+            notes: Vec::new(),
+            host,
+        }
     }
 
     /// Prints the report to standard output.
     ///
     /// # Errors
     /// Fails if JSON serialization fails.
-    pub(crate) fn print(&self, format: Format) -> Result<()> {
-        if format == Format::Json {
+    pub(crate) fn print(&self, format: ReportFormat) -> Result<()> {
+        if format == ReportFormat::Json {
             println!("{}", serde_json::to_string_pretty(self)?);
             return Ok(());
         }

@@ -4,32 +4,32 @@
 //! is the agent of its own cluster and changes an endpoint; an etcd client puts a value. The stores share one disk, and each
 //! is idle while another is measured.
 
-mod cells;
 mod disk;
 pub(crate) mod etcd;
 pub(crate) mod load;
 pub(crate) mod members;
+mod results;
 pub(crate) mod session;
 
-use crate::report::Report;
+use crate::report::BenchReport;
 use anyhow::{Context, Result, bail, ensure};
-use cells::{Cell, Cells};
-use etcd::{Etcd, Putter, Setup};
+use etcd::{EtcdCluster, EtcdPutClient, EtcdSetup};
 use futures::stream::{StreamExt, TryStreamExt};
-use load::{Slice, Timing, drive};
-use members::Member;
-use sealane_demo::harness::{Federation, Lab, Process};
-use session::Session;
+use load::{SliceResult, SliceTiming, drive};
+use members::EnrolledClient;
+use results::{StoreCase, StoreResults};
+use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab};
+use session::BenchSession;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How often a time slice is attempted if the leader changes during it.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// The number of sessions opened concurrently.
-const OPENING: usize = 32;
+const OPEN_CONCURRENCY: usize = 32;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct StoreBenchArgs {
     /// The numbers of clients to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
     clients: Vec<usize>,
@@ -55,18 +55,18 @@ pub(crate) struct Args {
 
 /// The server that all clients connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Via {
+pub(crate) enum EntryServer {
     Leader,
     Follower,
 }
 
 /// A store under test.
-enum Store {
-    Sealane(Federation, Vec<Member>),
-    Etcd(Etcd),
+enum StoreUnderTest {
+    Sealane(LocalFederation, Vec<EnrolledClient>),
+    Etcd(EtcdCluster),
 }
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: StoreBenchArgs) -> Result<BenchReport> {
     ensure!(
         args.repetitions > 0 && args.seconds > 0.0 && !args.clients.is_empty(),
         "there is nothing to measure"
@@ -75,28 +75,28 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
     let directory = directory(args.directory.as_deref());
     std::fs::create_dir_all(&directory)?;
     let disk = disk::describe(&directory)?;
-    let lab = Lab::new(binary, &directory, "warn,sealane_federation=info")?;
-    let most = args.clients.iter().copied().max().unwrap_or(1);
-    let stores = stores(&lab, &args, most).await?;
-    let timing = Timing {
+    let lab = LocalLab::new(binary, &directory, "warn,sealane_federation=info")?;
+    let max_clients = args.clients.iter().copied().max().unwrap_or(1);
+    let stores = stores(&lab, &args, max_clients).await?;
+    let timing = SliceTiming {
         warmup: Duration::try_from_secs_f64(args.warmup)?,
         measured: Duration::try_from_secs_f64(args.seconds)?,
     };
-    let mut cells = Cells::new(stores.iter().map(Store::name).collect());
+    let mut cells = StoreResults::new(stores.iter().map(StoreUnderTest::name).collect());
     for repetition in 1..=args.repetitions {
         for &clients in &args.clients {
-            for via in [Via::Leader, Via::Follower] {
+            for via in [EntryServer::Leader, EntryServer::Follower] {
                 eprintln!("repetition {repetition}: {clients} clients at {}", via.name());
                 for (at, store) in stores.iter().enumerate() {
                     let slice = store.slice(clients, via, timing).await;
                     let slice = slice.with_context(|| format!("{}, {clients} clients", store.name()))?;
-                    cells.put(Cell { via, clients, store: at }, slice);
+                    cells.put(StoreCase { via, clients, store: at }, slice);
                 }
             }
         }
     }
     let program = match stores.get(1) {
-        Some(Store::Etcd(etcd)) => Some(etcd.program().await?),
+        Some(StoreUnderTest::Etcd(etcd)) => Some(etcd.program().await?),
         _ => None,
     };
     Ok(report(&cells, &args, program.as_deref(), &disk))
@@ -122,57 +122,57 @@ pub(crate) fn directory(named: Option<&Path>) -> PathBuf {
     std::path::absolute(&chosen).unwrap_or(chosen)
 }
 
-async fn stores(lab: &Lab, args: &Args, most: usize) -> Result<Vec<Store>> {
-    eprintln!("starting three servers, and having {most} clusters join");
-    let federation = Federation::of(lab, 3).await?;
-    let members = members::enrol(&federation.context, most).await?;
-    let mut stores = vec![Store::Sealane(federation, members)];
+async fn stores(lab: &LocalLab, args: &StoreBenchArgs, max_clients: usize) -> Result<Vec<StoreUnderTest>> {
+    eprintln!("starting three servers, and having {max_clients} clusters join");
+    let federation = LocalFederation::of(lab, 3).await?;
+    let members = members::enrol(&federation.context, max_clients).await?;
+    let mut stores = vec![StoreUnderTest::Sealane(federation, members)];
     if args.alone {
         return Ok(stores);
     }
-    let secure = Setup { name: "etcd-tls", title: "etcd, TLS", network: 1, tls: true, timers: None };
-    let plain = Setup { name: "etcd-plain", title: "etcd, plain", network: 2, tls: false, timers: None };
+    let secure = EtcdSetup { name: "etcd-tls", title: "etcd, TLS", network: 1, tls: true, timers: None };
+    let plain = EtcdSetup { name: "etcd-plain", title: "etcd, plain", network: 2, tls: false, timers: None };
     for setup in [secure, plain].into_iter().take(if args.tls_only { 1 } else { 2 }) {
-        stores.push(Store::Etcd(Etcd::start(lab, setup).await?));
+        stores.push(StoreUnderTest::Etcd(EtcdCluster::start(lab, setup).await?));
     }
     Ok(stores)
 }
 
-impl Via {
+impl EntryServer {
     fn name(self) -> &'static str {
         match self {
-            Via::Leader => "the leader",
-            Via::Follower => "a follower",
+            EntryServer::Leader => "the leader",
+            EntryServer::Follower => "a follower",
         }
     }
 
     /// The index of the clients' server among three, given the leader's.
     fn server(self, leader: usize) -> usize {
         match self {
-            Via::Leader => leader,
-            Via::Follower => (leader + 1) % 3,
+            EntryServer::Leader => leader,
+            EntryServer::Follower => (leader + 1) % 3,
         }
     }
 }
 
-impl Store {
+impl StoreUnderTest {
     fn name(&self) -> &'static str {
         match self {
-            Store::Sealane(..) => "Sealane",
-            Store::Etcd(etcd) => etcd.title(),
+            StoreUnderTest::Sealane(..) => "Sealane",
+            StoreUnderTest::Etcd(etcd) => etcd.title(),
         }
     }
 
     async fn leader(&self) -> Result<usize> {
         match self {
-            Store::Sealane(federation, _) => federation.leader().await,
-            Store::Etcd(etcd) => etcd.settled().await,
+            StoreUnderTest::Sealane(federation, _) => federation.leader().await,
+            StoreUnderTest::Etcd(etcd) => etcd.wait_for_leader().await,
         }
     }
 
     /// Measures one time slice without a leader change.
-    async fn slice(&self, clients: usize, via: Via, timing: Timing) -> Result<Slice> {
-        for _ in 0..TRIES {
+    async fn slice(&self, clients: usize, via: EntryServer, timing: SliceTiming) -> Result<SliceResult> {
+        for _ in 0..MAX_ATTEMPTS {
             let leader = self.leader().await?;
             let slice = self.measure(clients, via.server(leader), timing).await;
             if self.leader().await? == leader {
@@ -180,31 +180,33 @@ impl Store {
             }
             eprintln!("leadership moved; once more");
         }
-        bail!("leadership moved during each of {TRIES} slices: is the machine busy?")
+        bail!("leadership moved during each of {MAX_ATTEMPTS} slices: is the machine busy?")
     }
 
-    async fn measure(&self, clients: usize, server: usize, timing: Timing) -> Result<Slice> {
+    async fn measure(&self, clients: usize, server: usize, timing: SliceTiming) -> Result<SliceResult> {
         match self {
-            Store::Sealane(federation, members) => {
+            StoreUnderTest::Sealane(federation, members) => {
                 let address = federation.servers[server].grpc.to_string();
-                let opening = members.iter().take(clients).map(|m| Session::open(m, &address));
-                let sessions: Vec<Session> =
-                    futures::stream::iter(opening).buffer_unordered(OPENING).try_collect().await?;
-                let processes = federation.servers.iter().filter_map(|s| s.process.as_ref().map(Process::id));
+                let opening = members.iter().take(clients).map(|m| BenchSession::open(m, &address));
+                let sessions: Vec<BenchSession> =
+                    futures::stream::iter(opening).buffer_unordered(OPEN_CONCURRENCY).try_collect().await?;
+                let processes =
+                    federation.servers.iter().filter_map(|s| s.process.as_ref().map(ChildProcess::id));
                 drive(sessions, &processes.collect::<Vec<_>>(), timing).await
             }
-            Store::Etcd(etcd) => {
-                let putters = (0..clients).map(|n| Ok(Putter::new(etcd.connect(server)?, n)));
+            StoreUnderTest::Etcd(etcd) => {
+                let putters = (0..clients).map(|n| Ok(EtcdPutClient::new(etcd.connect(server)?, n)));
                 drive(putters.collect::<Result<Vec<_>>>()?, &etcd.processes(), timing).await
             }
         }
     }
 }
 
-fn report(cells: &Cells, args: &Args, program: Option<&str>, disk: &str) -> Report {
-    let mut report = Report::new("Acknowledged export commands on three servers, beside a three-node etcd");
+fn report(cells: &StoreResults, args: &StoreBenchArgs, program: Option<&str>, disk: &str) -> BenchReport {
+    let mut report =
+        BenchReport::new("Acknowledged export commands on three servers, beside a three-node etcd");
     report.ratios = cells.verdicts(&args.clients);
-    for via in [Via::Leader, Via::Follower] {
+    for via in [EntryServer::Leader, EntryServer::Follower] {
         report.tables.push(cells.table(via, &args.clients));
     }
     report.notes = vec![

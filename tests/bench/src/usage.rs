@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use std::time::Duration;
 
 /// The unit of CPU time in /proc: USER_HZ, which is 100 on every Linux architecture.
-const TICK: Duration = Duration::from_millis(10);
+const CLOCK_TICK_PERIOD: Duration = Duration::from_millis(10);
 
 /// The CPU time of a process: user and system, including threads that have ended.
 ///
@@ -13,7 +13,9 @@ const TICK: Duration = Duration::from_millis(10);
 pub(crate) fn cpu(process: u32) -> Result<Duration> {
     let path = format!("/proc/{process}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
-    ticks(&text).map(|ticks| TICK * ticks).with_context(|| format!("{path} is not what it should be"))
+    ticks(&text)
+        .map(|ticks| CLOCK_TICK_PERIOD * ticks)
+        .with_context(|| format!("{path} is not what it should be"))
 }
 
 /// The anonymous resident memory of a process, in bytes. The file-backed rest is shared with other processes of the same
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_hold_anything() {
+    fn stat_parsing_handles_any_process_name() {
         let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194304 100 200 0 0 31 11 500 600 20 0 4 0 5 1000 200";
         assert_eq!(ticks(stat), Some(42));
         assert_eq!(ticks("7 (a) S 1"), None);

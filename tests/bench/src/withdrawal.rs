@@ -7,18 +7,18 @@
 
 mod proxy;
 
-use crate::quantile::Samples;
-use crate::report::{Report, Table};
+use crate::quantile::LatencySamples;
+use crate::report::{BenchReport, ReportTable};
 use crate::store::directory;
 use anyhow::{Result, bail, ensure};
-use proxy::Proxy;
+use proxy::WithdrawalObserver;
 use rustix::process::Signal;
-use sealane_tests::clusters::{Losing, Place, Product, down};
+use sealane_tests::clusters::{ClusterLossFixture, Place, Product, down};
 use std::path::PathBuf;
 use std::time::Instant;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct WithdrawalArgs {
     /// How often the cluster is frozen, and resumed after its withdrawal.
     #[arg(long, default_value_t = 10)]
     repetitions: usize,
@@ -32,80 +32,92 @@ pub(crate) struct Args {
 
 /// The measurements so far.
 #[derive(Default)]
-struct Seen {
-    hung: Loss,
-    killed: Loss,
-    back: Samples,
+struct WithdrawalResults {
+    hung: WithdrawalTimes,
+    killed: WithdrawalTimes,
+    recovery: LatencySamples,
 }
 
 /// The time until the other cluster has removed all endpoints of the lost cluster.
 #[derive(Default)]
-struct Loss {
-    slices: Samples,
-    proxy: Samples,
+struct WithdrawalTimes {
+    slices: LatencySamples,
+    proxy: LatencySamples,
 }
 
-impl Loss {
-    async fn of(&mut self, losing: &Losing, proxy: &Proxy, signal: Signal) -> Result<()> {
+impl WithdrawalTimes {
+    async fn measure(
+        &mut self,
+        losing: &ClusterLossFixture,
+        proxy: &WithdrawalObserver,
+        signal: Signal,
+    ) -> Result<()> {
         let expected = proxy.expect_loss().await?;
         let sent = Instant::now();
-        self.slices.push(losing.withdrawn(signal).await?);
-        self.proxy.push(expected.came().await? - sent);
+        self.slices.push(losing.measure_withdrawal(signal).await?);
+        self.proxy.push(expected.wait().await? - sent);
         Ok(())
     }
 }
 
 /// Runs the benchmark and then removes the clusters, even when interrupted. If a step fails, earlier measurements are still
 /// reported.
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: WithdrawalArgs) -> Result<BenchReport> {
     ensure!(args.repetitions + args.kills > 0, "there is nothing to measure");
     let place = Place::at(&directory(args.directory.as_deref()).join("clusters"))?;
-    let mut seen = Seen::default();
+    let mut results = WithdrawalResults::default();
     let measured = tokio::select! {
-        measured = measure(&place, &args, &mut seen) => measured,
+        measured = measure(&place, &args, &mut results) => measured,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
     let failed = measured.and(down(&place).await);
-    if seen.hung.slices.len() + seen.killed.slices.len() == 0 {
+    if results.hung.slices.len() + results.killed.slices.len() == 0 {
         failed?;
         bail!("nothing was measured");
     }
-    let mut report = report(&seen);
+    let mut report = report(&results);
     report.notes.extend(failed.err().map(|error| format!("It broke off: {error:#}")));
     Ok(report)
 }
 
-async fn measure(place: &Place, args: &Args, seen: &mut Seen) -> Result<()> {
+async fn measure(place: &Place, args: &WithdrawalArgs, results: &mut WithdrawalResults) -> Result<()> {
     let product = Product::of_this_build().await?;
     for kill in 1..=args.kills.max(1) {
-        let losing = Losing::begin(place.clone(), &product).await?;
-        let proxy = Proxy::open(losing.environment()).await?;
+        let losing = ClusterLossFixture::begin(place.clone(), &product).await?;
+        let proxy = WithdrawalObserver::open(losing.environment()).await?;
         let stops = if kill == 1 { args.repetitions } else { 0 };
         for stop in 1..=stops {
             eprintln!("stop {stop} of {stops}");
-            seen.hung.of(&losing, &proxy, Signal::STOP).await?;
-            seen.back.push(losing.back().await?);
+            results.hung.measure(&losing, &proxy, Signal::STOP).await?;
+            results.recovery.push(losing.resume().await?);
         }
         if args.kills > 0 {
             eprintln!("kill {kill} of {}", args.kills);
-            seen.killed.of(&losing, &proxy, Signal::KILL).await?;
+            results.killed.measure(&losing, &proxy, Signal::KILL).await?;
         }
         down(place).await?;
     }
     Ok(())
 }
 
-fn report(seen: &Seen) -> Report {
+fn report(results: &WithdrawalResults) -> BenchReport {
     let mut report =
-        Report::new("From the loss of a whole Kubernetes cluster to its withdrawal from another");
+        BenchReport::new("From the loss of a whole Kubernetes cluster to its withdrawal from another");
     let columns = ["event", "times", "p50 (ms)", "max (ms)"];
-    let mut table = Table::new("As kubectl finds it in the EndpointSlices of the other cluster.", &columns);
+    let mut table =
+        ReportTable::new("As kubectl finds it in the EndpointSlices of the other cluster.", &columns);
     for (event, samples) in [
-        ("every process stopped, until no EndpointSlice has its endpoints (goal 10000)", &seen.hung.slices),
-        ("the same, until a proxy was told", &seen.hung.proxy),
-        ("every process continued, until its endpoints are back", &seen.back),
-        ("every process killed, until no EndpointSlice has its endpoints (goal 10000)", &seen.killed.slices),
-        ("the same, until a proxy was told", &seen.killed.proxy),
+        (
+            "every process stopped, until no EndpointSlice has its endpoints (goal 10000)",
+            &results.hung.slices,
+        ),
+        ("the same, until a proxy was told", &results.hung.proxy),
+        ("every process continued, until its endpoints are back", &results.recovery),
+        (
+            "every process killed, until no EndpointSlice has its endpoints (goal 10000)",
+            &results.killed.slices,
+        ),
+        ("the same, until a proxy was told", &results.killed.proxy),
     ] {
         let count = samples.len().to_string();
         table.rows.push(vec![event.to_owned(), count, samples.millis(0.5), samples.millis(1.0)]);

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use sealane_tests::charts::golden::Golden;
+use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{CHARTS, readme, root};
 use std::io::Write;
 
@@ -34,7 +34,7 @@ fn main() -> Result<()> {
         }
         std::fs::write(readme::readme(chart), readme::updated(chart)?)?;
     }
-    for golden in Golden::all()? {
+    for golden in GoldenRender::all()? {
         std::fs::write(golden.path(), golden.render()?)?;
         writeln!(out, "{}", golden.path().display())?;
     }

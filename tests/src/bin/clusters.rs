@@ -3,9 +3,9 @@
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use sealane_tests::charts::{CHARTS, NAMESPACE};
-use sealane_tests::clusters::layout::{MOST, NodePlan, Plan, Topology, plan, usual, with_workers};
+use sealane_tests::clusters::layout::{MAX_CLUSTERS, NodePlan, Plan, Topology, plan, usual, with_workers};
 use sealane_tests::clusters::{self, Environment, Place, Product};
-use sealane_tests::former::{self, Release};
+use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{terraform, tools};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -24,13 +24,13 @@ use std::process::ExitCode;
 )]
 struct Arguments {
     #[command(subcommand)]
-    command: Word,
+    command: ClustersCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Word {
+enum ClustersCommand {
     /// Start clusters. The clusters and their kubeconfig contexts are named east, west, north, south and so on.
-    Up(Up),
+    Up(UpArgs),
     /// Show the clusters and their state.
     Status,
     /// Print the path of the kubeconfig, which has a context for each cluster.
@@ -51,7 +51,7 @@ enum Word {
     },
     /// Load images into the nodes; there is no registry.
     #[command(subcommand)]
-    Images(Images),
+    Images(ImagesCommand),
     /// Install missing packages (as root), and build the tools and images that are not built yet. Otherwise this happens
     /// when they are first needed.
     Tools {
@@ -67,9 +67,9 @@ enum Word {
 }
 
 #[derive(Debug, Args)]
-struct Up {
+struct UpArgs {
     /// The number of clusters.
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=MOST as i64))]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=MAX_CLUSTERS as i64))]
     count: u8,
     /// Do not install Sealane.
     #[arg(long)]
@@ -98,7 +98,7 @@ struct Up {
 }
 
 #[derive(Debug, Subcommand)]
-enum Images {
+enum ImagesCommand {
     /// Import an OCI archive into every node.
     Load {
         /// The OCI archive to import.
@@ -108,41 +108,41 @@ enum Images {
 
 fn main() -> ExitCode {
     // Print a one-line error, never a backtrace.
-    work(Arguments::parse().command).unwrap_or_else(|error| {
+    run(Arguments::parse().command).unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
     })
 }
 
-fn work(word: Word) -> Result<ExitCode> {
+fn run(command: ClustersCommand) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    match word {
-        Word::Up(arguments) => runtime.block_on(up(&arguments))?,
-        Word::Status => return runtime.block_on(status()),
-        Word::Kubeconfig => println!("{}", running()?.kubeconfig().display()),
-        Word::Exec { words } => {
+    match command {
+        ClustersCommand::Up(arguments) => runtime.block_on(up(&arguments))?,
+        ClustersCommand::Status => return runtime.block_on(status()),
+        ClustersCommand::Kubeconfig => println!("{}", running()?.kubeconfig().display()),
+        ClustersCommand::Exec { words } => {
             let (program, arguments) = words.split_first().context("no command")?;
             let error = running()?.command(program)?.args(arguments).exec();
             return Err(error).with_context(|| format!("cannot run {program}"));
         }
-        Word::Node { node, words } => {
+        ClustersCommand::Node { node, words } => {
             let error = running()?.node_command(&node, &words)?.exec();
             return Err(error).context("cannot enter the node");
         }
-        Word::Images(Images::Load { file }) => {
+        ClustersCommand::Images(ImagesCommand::Load { file }) => {
             for line in runtime.block_on(running()?.load(&file))? {
                 println!("{line}");
             }
         }
-        Word::Tools { released: true, .. } => {
-            for release in [Release::First, Release::Latest] {
-                if former::missing(release).is_none() {
-                    former::find(release)?;
+        ClustersCommand::Tools { released: true, .. } => {
+            for release in [ReleaseChoice::First, ReleaseChoice::Latest] {
+                if previous_release::missing(release).is_none() {
+                    previous_release::find(release)?;
                 }
             }
         }
-        Word::Tools { packages, .. } => {
-            runtime.block_on(clusters::furnish())?;
+        ClustersCommand::Tools { packages, .. } => {
+            runtime.block_on(clusters::install_packages())?;
             if packages {
                 return Ok(ExitCode::SUCCESS);
             }
@@ -151,14 +151,14 @@ fn work(word: Word) -> Result<ExitCode> {
             for tool in tools::ALL {
                 println!("{}", tool.path()?.display());
             }
-            println!("{}", terraform::bench::program()?.display());
+            println!("{}", terraform::runner::program()?.display());
         }
-        Word::Down => runtime.block_on(clusters::down(&Place::usual()?))?,
+        ClustersCommand::Down => runtime.block_on(clusters::down(&Place::usual()?))?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn up(arguments: &Up) -> Result<()> {
+async fn up(arguments: &UpArgs) -> Result<()> {
     let topology = if arguments.networks { Topology::Networks } else { Topology::Flat };
     let count = arguments.count.into();
     let plans = match &arguments.dual_stack[..] {
@@ -208,9 +208,9 @@ fn values(text: &str) -> Result<(String, PathBuf), String> {
 
 /// Opens the existing environment. Dead nodes only cause a warning, so the other clusters stay usable.
 fn running() -> Result<Environment> {
-    let environment = Environment::left(Place::usual()?)?;
-    for node in environment.lost() {
-        eprintln!("warning: {}", clusters::dead(&node.name()));
+    let environment = Environment::existing(Place::usual()?)?;
+    for node in environment.dead_nodes() {
+        eprintln!("warning: {}", clusters::dead_node_message(&node.name()));
     }
     Ok(environment)
 }
@@ -224,13 +224,13 @@ async fn interrupted() -> Result<()> {
 }
 
 async fn status() -> Result<ExitCode> {
-    let environment = Environment::left(Place::usual()?)?;
-    let lost: Vec<NodePlan<'_>> = environment.lost().collect();
+    let environment = Environment::existing(Place::usual()?)?;
+    let lost: Vec<NodePlan<'_>> = environment.dead_nodes().collect();
     let mut all = true;
     for node in environment.plans().flat_map(Plan::nodes) {
         let (name, cluster) = (node.name(), node.cluster);
         let state = match (lost.contains(&node), node.number) {
-            (true, _) => Err(anyhow::anyhow!("lost: {}", clusters::dead(&name))),
+            (true, _) => Err(anyhow::anyhow!("lost: {}", clusters::dead_node_message(&name))),
             (false, 0) => ready(&environment, &cluster.name).await,
             (false, _) => worker(&environment, &cluster.name, &name).await,
         };
@@ -240,7 +240,7 @@ async fn status() -> Result<ExitCode> {
         println!("{name:8} {at}  pods {}  {state}", node.pods().join(","));
     }
     println!("kubeconfig {}", environment.kubeconfig().display());
-    if environment.is_worked_on()? {
+    if environment.is_locked()? {
         all = false;
         println!("not finished: the clusters are still being started or stopped");
     }
@@ -255,7 +255,8 @@ async fn ready(environment: &Environment, cluster: &str) -> Result<String> {
 
 /// Checks that a worker node is ready.
 async fn worker(environment: &Environment, cluster: &str, node: &str) -> Result<String> {
-    let ready = environment.kubectl(cluster, &["get", "node", node, "--output", clusters::READY]).await?;
+    let ready =
+        environment.kubectl(cluster, &["get", "node", node, "--output", clusters::READY_JSONPATH]).await?;
     if ready != "True" {
         bail!("not ready");
     }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use clap::Parser;
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use sealane_tests::sim::{self, Counts, Fault, Outcome};
+use sealane_tests::sim::{self, InjectedFault, SimCounts, SimOutcome};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// How often a long run prints its progress.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tests the consensus with three real replicas on simulated disks, clocks and networks. Each seed gives one random
 /// history, in which every property must hold.
@@ -43,17 +43,17 @@ struct Args {
 }
 
 fn defects() -> PossibleValuesParser {
-    PossibleValuesParser::new(Fault::ALL.map(|(name, _, what)| PossibleValue::new(name).help(what)))
+    PossibleValuesParser::new(InjectedFault::ALL.map(|(name, _, what)| PossibleValue::new(name).help(what)))
 }
 
 /// The totals of a run so far.
-struct Tally {
+struct SweepTotals {
     seeds: u64,
-    counts: Counts,
+    counts: SimCounts,
     /// For each violated property: the number of violations and the first seed.
     failed: BTreeMap<&'static str, (u64, u64)>,
     started: Instant,
-    said: Instant,
+    last_progress: Instant,
 }
 
 fn main() -> Result<ExitCode> {
@@ -66,11 +66,16 @@ fn main() -> Result<ExitCode> {
     // Silence panics: a replica that breaks an invariant panics, and the outcome reports it.
     std::panic::set_hook(Box::new(|_| {}));
     let started = Instant::now();
-    let mut tally =
-        Tally { seeds: 0, counts: Counts::default(), failed: BTreeMap::new(), started, said: started };
+    let mut tally = SweepTotals {
+        seeds: 0,
+        counts: SimCounts::default(),
+        failed: BTreeMap::new(),
+        started,
+        last_progress: started,
+    };
     sim::sweep(first..first.saturating_add(seeds), fault, threads, |outcome| {
         tally.add(&outcome, seeds);
-        match outcome.complaint(broken) {
+        match outcome.failure_report(broken) {
             Some(_) if args.keep_going => {}
             Some(complaint) => {
                 println!("{complaint}");
@@ -81,16 +86,16 @@ fn main() -> Result<ExitCode> {
         }
         ControlFlow::Continue(())
     });
-    tally.say(broken);
+    tally.print_summary(broken);
     Ok(if tally.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn show(outcome: &Outcome) {
+fn show(outcome: &SimOutcome) {
     outcome.tail.iter().for_each(|line| println!("{line}"));
     println!("seed {}: hash {:016x}", outcome.seed, outcome.hash);
 }
 
-impl Tally {
+impl SweepTotals {
     fn rate(&self) -> f64 {
         self.seeds as f64 / self.took()
     }
@@ -99,20 +104,20 @@ impl Tally {
         self.started.elapsed().as_secs_f64().max(1e-6)
     }
 
-    fn add(&mut self, outcome: &Outcome, of: u64) {
+    fn add(&mut self, outcome: &SimOutcome, of: u64) {
         self.seeds += 1;
-        self.counts = self.counts.and(outcome.counts);
+        self.counts = self.counts.merge(outcome.counts);
         if let Some(violation) = &outcome.violation {
             self.failed.entry(violation.property).or_insert((0, outcome.seed)).0 += 1;
         }
-        if self.said.elapsed() >= PROGRESS {
-            self.said = Instant::now();
+        if self.last_progress.elapsed() >= PROGRESS_INTERVAL {
+            self.last_progress = Instant::now();
             eprintln!("{} of {of} seeds, {:.1} seeds/s", self.seeds, self.rate());
         }
     }
 
-    fn say(&self, broken: Option<&str>) {
-        let Tally { seeds, counts, failed, .. } = self;
+    fn print_summary(&self, broken: Option<&str>) {
+        let SweepTotals { seeds, counts, failed, .. } = self;
         let (took, simulated) = (self.took(), counts.simulated_ms as f64 / 1000.0);
         println!(
             "{seeds} seeds in {took:.1} s: {:.1} seeds/s, {:.1} simulated hours, {:.0} times real time",
@@ -140,7 +145,7 @@ mod tests {
         // Compare independently of the terminal's line wrapping.
         let help = Args::command().render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-        for (name, _, what) in Fault::ALL {
+        for (name, _, what) in InjectedFault::ALL {
             let command = sim::command(42, Some(name));
             let (_, arguments) = command.split_once(" -- ").unwrap();
             let args = Args::try_parse_from(["sim"].into_iter().chain(arguments.split(' '))).unwrap();

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use sealane_tests::traffic::{Request, healthy, repeat, serve};
+use sealane_tests::traffic::{TrafficRequest, healthy, repeat, serve};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -64,10 +64,10 @@ async fn main() -> Result<()> {
         Command::Serve { listen, text } => serve(listen, text).await,
         Command::Healthy { listen } => healthy(listen).await,
         Command::Call { target, expected, every_ms } => {
-            repeat(Request::Call { target, expected }, Duration::from_millis(every_ms)).await
+            repeat(TrafficRequest::Call { target, expected }, Duration::from_millis(every_ms)).await
         }
         Command::Resolve { server, name, every_ms } => {
-            repeat(Request::resolve(server, &name)?, Duration::from_millis(every_ms)).await
+            repeat(TrafficRequest::resolve(server, &name)?, Duration::from_millis(every_ms)).await
         }
     }
 }

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 
 /// One golden render of a chart.
 #[derive(Debug)]
-pub struct Golden {
+pub struct GoldenRender {
     /// The chart's name.
     pub chart: &'static str,
     /// The additional values file, or `None` for the defaults.
     pub variant: Option<String>,
 }
 
-impl Golden {
+impl GoldenRender {
     /// Lists all golden renders.
     ///
     /// # Errors
@@ -21,8 +21,8 @@ impl Golden {
     pub fn all() -> Result<Vec<Self>> {
         let mut all = Vec::new();
         for chart in CHARTS {
-            all.push(Golden { chart, variant: None });
-            all.extend(variants(chart)?.into_iter().map(|v| Golden { chart, variant: Some(v) }));
+            all.push(GoldenRender { chart, variant: None });
+            all.extend(variants(chart)?.into_iter().map(|v| GoldenRender { chart, variant: Some(v) }));
         }
         Ok(all)
     }

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 /// The packaged charts of one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packages {
+pub struct ChartPackages {
     folder: PathBuf,
     version: String,
 }
 
-impl Packages {
+impl ChartPackages {
     /// Packages a directory's charts into a folder, with this version for both the charts and their image.
     ///
     /// # Errors
     /// Fails if Helm rejects a chart.
     pub fn make(charts: &Path, folder: &Path, version: &str) -> Result<Self> {
-        let made = Packages { folder: folder.to_owned(), version: version.to_owned() };
+        let made = ChartPackages { folder: folder.to_owned(), version: version.to_owned() };
         let out = folder.to_str().with_context(|| format!("{} is no text", folder.display()))?;
         for chart in CHARTS {
             let from = charts.join(chart).display().to_string();

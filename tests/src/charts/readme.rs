@@ -11,13 +11,13 @@ const END: &str = "<!-- end of values -->";
 
 /// One chart value, as a row of the README table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row {
+pub struct ChartValueRow {
     /// The value's path, such as `agent.replicas`.
     pub key: String,
     /// The value's default, as JSON.
     pub default: String,
     /// The description from its comment.
-    pub says: String,
+    pub description: String,
 }
 
 /// The path of a chart's README.
@@ -40,8 +40,10 @@ pub fn updated(chart: &str) -> Result<String> {
     let (before, rest) =
         text.split_once(BEGIN).with_context(|| format!("{chart}/README.md has no {BEGIN}"))?;
     let (_, after) = rest.split_once(END).with_context(|| format!("{chart}/README.md has no {END}"))?;
-    let table =
-        rows.iter().map(|r| format!("| `{}` | `{}` | {} |\n", r.key, r.default, r.says)).collect::<String>();
+    let table = rows
+        .iter()
+        .map(|r| format!("| `{}` | `{}` | {} |\n", r.key, r.default, r.description))
+        .collect::<String>();
     Ok(format!("{before}{BEGIN}\n\n| value | default | what it is |\n|---|---|---|\n{table}\n{END}{after}"))
 }
 
@@ -49,7 +51,7 @@ pub fn updated(chart: &str) -> Result<String> {
 ///
 /// # Errors
 /// Fails if the text is not YAML or a value has no comment.
-pub fn rows(text: &str) -> Result<Vec<Row>> {
+pub fn rows(text: &str) -> Result<Vec<ChartValueRow>> {
     let values = serde_saphyr::from_str::<Value>(text)?;
     let mut rows = Vec::new();
     let mut above: Vec<&str> = Vec::new();
@@ -76,9 +78,9 @@ pub fn rows(text: &str) -> Result<Vec<Row>> {
             group != comment.is_some(),
             "{path}: a value has a comment `# -- …` above it, and a group has none"
         );
-        if let Some(says) = comment.take() {
+        if let Some(description) = comment.take() {
             let default = above.iter().fold(&values, |value, key| &value[*key]).to_string();
-            rows.push(Row { key: path, default, says: says.replace('|', "\\|") });
+            rows.push(ChartValueRow { key: path, default, description: description.replace('|', "\\|") });
         }
     }
     Ok(rows)
@@ -89,12 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_is_a_path_a_default_and_what_the_comment_says() {
+    fn row_has_path_default_and_description() {
         let text = "a:\n  # -- The first,\n  # in two lines\n  b: {c: 1}\n# -- The second\nd: []\n";
-        let row = |key: &str, default: &str, says: &str| Row {
+        let row = |key: &str, default: &str, description: &str| ChartValueRow {
             key: key.to_owned(),
             default: default.to_owned(),
-            says: says.to_owned(),
+            description: description.to_owned(),
         };
         let expected = [row("a.b", r#"{"c":1}"#, "The first, in two lines"), row("d", "[]", "The second")];
         assert_eq!(rows(text).unwrap(), expected);

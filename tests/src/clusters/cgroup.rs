@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The cgroup v1 hierarchies in which a kubelet needs its cgroup.
-const WANTED: [&str; 6] = ["cpu", "cpuacct", "cpuset", "memory", "pids", "name=systemd"];
+const KUBELET_CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "cpuset", "memory", "pids", "name=systemd"];
 /// The timeout for killed processes to exit.
-const DYING: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A mounted cgroup hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Hierarchy {
+struct CgroupHierarchy {
     mount: PathBuf,
     /// The controllers of a v1 hierarchy, or `None` for v2.
     controllers: Option<BTreeSet<String>>,
@@ -23,18 +23,18 @@ struct Hierarchy {
 
 /// The cgroups of one environment.
 #[derive(Debug, Clone)]
-pub(super) struct Groups {
+pub(super) struct EnvironmentCgroups {
     name: String,
-    hierarchies: Vec<Hierarchy>,
+    hierarchies: Vec<CgroupHierarchy>,
 }
 
-impl Groups {
+impl EnvironmentCgroups {
     /// The cgroups with this name, which need not exist.
     pub(super) fn of(name: &str) -> Result<Self> {
         let mounts = std::fs::read_to_string("/proc/self/mounts").context("no list of mounts")?;
         let hierarchies = hierarchies(&mounts);
         ensure!(!hierarchies.is_empty(), "no control groups are mounted on this machine");
-        Ok(Groups { name: name.to_owned(), hierarchies })
+        Ok(EnvironmentCgroups { name: name.to_owned(), hierarchies })
     }
 
     /// A node's cgroup, as the kubelet's `cgroupRoot`.
@@ -55,7 +55,7 @@ impl Groups {
             )?;
             enter.push(path.join("cgroup.procs"));
             if crate::is_shared() {
-                hierarchy.prefer(&self.name)?;
+                hierarchy.raise_cpu_weight(&self.name)?;
             }
         }
         Ok(enter)
@@ -73,7 +73,7 @@ impl Groups {
                 return Ok(());
             }
             ensure!(
-                start.elapsed() < DYING,
+                start.elapsed() < KILL_TIMEOUT,
                 "processes of the control groups {} do not end: {inside:?}",
                 self.name
             );
@@ -106,23 +106,23 @@ impl Groups {
         all.filter(|group| std::fs::remove_dir(group).is_err()).count() == 0
     }
 
-    fn used(&self) -> impl Iterator<Item = &Hierarchy> {
+    fn used(&self) -> impl Iterator<Item = &CgroupHierarchy> {
         let version_1 = self.hierarchies.iter().any(|h| h.is_used() && h.controllers.is_some());
         self.hierarchies.iter().filter(move |h| h.is_used() && h.controllers.is_some() == version_1)
     }
 }
 
-impl Hierarchy {
+impl CgroupHierarchy {
     fn is_used(&self) -> bool {
         match &self.controllers {
-            Some(controllers) => WANTED.iter().any(|wanted| controllers.contains(*wanted)),
+            Some(controllers) => KUBELET_CONTROLLERS.iter().any(|wanted| controllers.contains(*wanted)),
             None => true,
         }
     }
 
     /// Gives a cgroup four times the default CPU weight. Otherwise all processes of its clusters together get as much CPU as
     /// one process of another test.
-    fn prefer(&self, group: &str) -> Result<()> {
+    fn raise_cpu_weight(&self, group: &str) -> Result<()> {
         let (file, weight) = match &self.controllers {
             None => ("cpu.weight", "400"),
             Some(controllers) if controllers.contains("cpu") => ("cpu.shares", "4096"),
@@ -158,8 +158,8 @@ impl Hierarchy {
     }
 }
 
-fn hierarchies(mounts: &str) -> Vec<Hierarchy> {
-    let mut found: Vec<Hierarchy> = Vec::new();
+fn hierarchies(mounts: &str) -> Vec<CgroupHierarchy> {
+    let mut found: Vec<CgroupHierarchy> = Vec::new();
     for line in mounts.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [_, mount, kind, options, ..] = words[..] else { continue };
@@ -168,7 +168,7 @@ fn hierarchies(mounts: &str) -> Vec<Hierarchy> {
             "cgroup2" => None,
             _ => continue,
         };
-        let hierarchy = Hierarchy { mount: mount.into(), controllers };
+        let hierarchy = CgroupHierarchy { mount: mount.into(), controllers };
         if !found.contains(&hierarchy) {
             found.push(hierarchy);
         }
@@ -193,12 +193,12 @@ mod tests {
     use super::*;
 
     fn used(mounts: &str) -> Vec<String> {
-        let groups = Groups { name: "x".into(), hierarchies: hierarchies(mounts) };
+        let groups = EnvironmentCgroups { name: "x".into(), hierarchies: hierarchies(mounts) };
         groups.used().map(|h| h.mount.display().to_string()).collect()
     }
 
     #[test]
-    fn of_the_first_version_only_what_a_kubelet_wants_is_made() {
+    fn cgroup_v1_creates_only_the_kubelet_controllers() {
         let mounts = "tmpfs /sys/fs/cgroup tmpfs rw 0 0\n\
                       cgroup /sys/fs/cgroup/cpu,cpuacct cgroup rw,relatime,cpu,cpuacct 0 0\n\
                       cgroup /sys/fs/cgroup/devices cgroup rw,devices 0 0\n\

@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The HTTP proxy environment variables.
-const PROXIES: [&str; 6] =
+const PROXY_ENV_VARS: [&str; 6] =
     ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy"];
 
 /// The timeout for short commands.
-pub const QUICK: Duration = Duration::from_secs(60);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of kubectl for a server-side apply. The API server validates the objects. Client-side validation would download the
 /// OpenAPI document, which times out on a busy machine.
@@ -21,7 +21,7 @@ pub(super) const APPLY: [&str; 3] = ["apply", "--server-side", "--validate=false
 pub(super) const NO_OPENAPI: &str = "--disable-openapi-validation";
 
 /// Builds a command with arguments and no stdin.
-pub(super) fn words<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S]) -> Command {
+pub(super) fn command_with_args<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());
     command
@@ -30,7 +30,7 @@ pub(super) fn words<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S]
 /// Removes the proxy variables, for commands in the clusters' networks. The machine's HTTP proxy is unreachable from there,
 /// but programs would use it for API servers.
 pub(super) fn without_proxy(command: &mut std::process::Command) -> &mut std::process::Command {
-    PROXIES.iter().fold(command, |command, name| command.env_remove(name))
+    PROXY_ENV_VARS.iter().fold(command, |command, name| command.env_remove(name))
 }
 
 /// Runs a command and returns its stdout.
@@ -38,26 +38,26 @@ pub(super) fn without_proxy(command: &mut std::process::Command) -> &mut std::pr
 /// # Errors
 /// Fails on timeout, or with the command's error output.
 pub async fn run(command: &mut Command, limit: Duration) -> Result<String> {
-    let said = shown(command);
+    let command_text = command_line(command);
     let output = output(command, limit).await?;
     let text = String::from_utf8_lossy(&output.stderr);
     let text = if text.trim().is_empty() { String::from_utf8_lossy(&output.stdout) } else { text };
-    ensure!(output.status.success(), "`{said}` failed ({}): {}", output.status, text.trim());
-    String::from_utf8(output.stdout).with_context(|| format!("`{said}` did not print text"))
+    ensure!(output.status.success(), "`{command_text}` failed ({}): {}", output.status, text.trim());
+    String::from_utf8(output.stdout).with_context(|| format!("`{command_text}` did not print text"))
 }
 
 /// Runs a command and returns its status and all output.
 pub(super) async fn output(command: &mut Command, limit: Duration) -> Result<Output> {
-    let said = shown(command);
+    let command_text = command_line(command);
     command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = command.spawn().with_context(|| format!("can not run `{said}`"))?;
+    let child = command.spawn().with_context(|| format!("can not run `{command_text}`"))?;
     tokio::time::timeout(limit, child.wait_with_output())
         .await
-        .with_context(|| format!("`{said}` did not end within {limit:?}"))?
-        .with_context(|| format!("`{said}` was not waited for"))
+        .with_context(|| format!("`{command_text}` did not end within {limit:?}"))?
+        .with_context(|| format!("`{command_text}` was not waited for"))
 }
 
-fn shown(command: &Command) -> String {
+fn command_line(command: &Command) -> String {
     let command = command.as_std();
     let mut text = command.get_program().to_string_lossy().into_owned();
     for word in command.get_args() {
@@ -72,10 +72,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_runs_in_the_clusters_networks_knows_of_no_proxy() {
+    async fn commands_in_cluster_networks_get_no_proxy_variables() {
         let mut command = std::process::Command::new("env");
-        command.env_clear().envs(PROXIES.map(|name| (name, "http://192.0.2.1:3128"))).env("KEPT", "1");
+        command.env_clear().envs(PROXY_ENV_VARS.map(|name| (name, "http://192.0.2.1:3128"))).env("KEPT", "1");
         without_proxy(&mut command);
-        assert_eq!(run(&mut command.into(), QUICK).await.unwrap(), "KEPT=1\n");
+        assert_eq!(run(&mut command.into(), COMMAND_TIMEOUT).await.unwrap(), "KEPT=1\n");
     }
 }

@@ -1,12 +1,12 @@
 //! Generates a node's configuration files, without I/O.
 
 use super::layout::{NodePlan, Topology};
-use super::needs::CNI;
+use super::requirements::CNI_PLUGIN_DIR;
 use serde_json::{Value, json};
 use std::path::Path;
 
 /// The path of containerd's socket inside a node.
-pub(super) const SOCKET: &str = "/run/containerd/containerd.sock";
+pub(super) const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 
 /// The containerd configuration.
 pub(super) fn containerd(state: &Path, snapshotter: &str, pause: &str) -> String {
@@ -16,14 +16,14 @@ pub(super) fn containerd(state: &Path, snapshotter: &str, pause: &str) -> String
 root = "{state}/containerd"
 state = "/run/containerd"
 [grpc]
-address = "{SOCKET}"
+address = "{CONTAINERD_SOCKET}"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "{pause}"
 # Without it a root without CAP_SYS_RESOURCE can not start a container.
 restrict_oom_score_adj = true
 disable_apparmor = true
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "{CNI}"
+bin_dir = "{CNI_PLUGIN_DIR}"
 conf_dir = "{state}/cni"
 [plugins."io.containerd.grpc.v1.cri".containerd]
 snapshotter = "{snapshotter}"
@@ -76,7 +76,7 @@ pub(super) fn kubelet(state: &Path, pki: &Path, node: NodePlan<'_>, group: &str)
         "authorization": {"mode": "Webhook"},
         "tlsCertFile": own.with_extension("pem"),
         "tlsPrivateKeyFile": own.with_extension("key"),
-        "containerRuntimeEndpoint": format!("unix://{SOCKET}"),
+        "containerRuntimeEndpoint": format!("unix://{CONTAINERD_SOCKET}"),
         "cgroupDriver": "cgroupfs",
         "cgroupRoot": group,
         "failCgroupV1": false,
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dual_stack_node_gives_pods_an_address_and_a_way_out_of_each_family() {
+    fn dual_stack_node_gives_pods_an_address_and_default_route_per_family() {
         let plans = plan(2, Topology::Flat, &["east".to_owned()]).unwrap();
         let bridge = &network(plans[0].first())["plugins"][0];
         assert_eq!(
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn where_addresses_overlap_a_pod_leaves_as_its_node() {
+    fn overlapping_pod_addresses_are_masqueraded() {
         let plans = plan(1, Topology::Networks, &[]).unwrap();
         assert_eq!(network(plans[0].first())["plugins"][0]["ipMasq"], true);
     }

@@ -1,6 +1,6 @@
 //! A standard CoreDNS deployment with the multi-cluster zone.
 
-use super::images::COREDNS;
+use super::images::COREDNS_IMAGE;
 use super::layout::Plan;
 use serde_json::{Value, json};
 
@@ -93,7 +93,7 @@ fn pod() -> Value {
         "dnsPolicy": "Default",
         "containers": [{
             "name": "coredns",
-            "image": COREDNS,
+            "image": COREDNS_IMAGE,
             "imagePullPolicy": "IfNotPresent",
             "args": ["-conf", "/etc/coredns/Corefile"],
             "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")],
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_service_has_the_address_that_pods_are_told() {
+    fn dns_service_has_the_address_that_pods_use() {
         let plans = plan(2, Topology::Flat, &[]).unwrap();
         let objects = objects(&plans[1]);
         let service = &objects[5];

@@ -1,9 +1,9 @@
 //! Fault injection: kills, freezes, resumes or restarts one program or a whole cluster.
 
-use super::cgroup::Groups;
-use super::node::daemon::Daemon;
-use super::{Environment, Running};
-use crate::PATIENCE;
+use super::cgroup::EnvironmentCgroups;
+use super::node::daemon::NodeDaemon;
+use super::{Environment, RunningCluster};
+use crate::WAIT_TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use sealane_demo::harness::wait::until_true;
@@ -38,7 +38,7 @@ impl Environment {
     /// # Errors
     /// Fails if there is no such cluster or process.
     pub fn kill_one(&self, cluster: &str, argument: &str) -> Result<()> {
-        let found = self.processes(cluster)?.into_iter().find(|pid| was_told(*pid, argument));
+        let found = self.processes(cluster)?.into_iter().find(|pid| has_argument(*pid, argument));
         let found = found.with_context(|| format!("nothing runs with {argument} in {cluster}"))?;
         let sent = send(vec![found], Signal::KILL)?;
         ensure!(sent == 1, "it ended by itself");
@@ -50,20 +50,20 @@ impl Environment {
     /// # Errors
     /// Fails if there is no such cluster or program, or it keeps running.
     pub async fn restart(&self, cluster: &str, program: &str) -> Result<()> {
-        until_true(&format!("{program} of {cluster} ends"), PATIENCE, async || {
+        until_true(&format!("{program} of {cluster} ends"), WAIT_TIMEOUT, async || {
             Ok(!self.processes(cluster)?.into_iter().any(|pid| runs(pid, program)))
         })
         .await?;
         let nodes = self.cluster(cluster)?.plan.nodes().map(|node| self.place.node(node));
-        let started: Vec<PathBuf> = nodes.filter(|node| Daemon::was_started(node, program)).collect();
+        let started: Vec<PathBuf> = nodes.filter(|node| NodeDaemon::was_started(node, program)).collect();
         ensure!(!started.is_empty(), "no {program} was started in {cluster}");
-        started.iter().try_for_each(|node| Daemon::again(node, program).map(drop))
+        started.iter().try_for_each(|node| NodeDaemon::restart(node, program).map(drop))
     }
 
     /// The IDs of all processes of a cluster, including its pods.
     pub(super) fn processes(&self, cluster: &str) -> Result<Vec<i32>> {
-        let Running { plan, .. } = self.cluster(cluster)?;
-        Ok(Groups::of(&self.place.group())?.processes_of(&plan.name).into_iter().collect())
+        let RunningCluster { plan, .. } = self.cluster(cluster)?;
+        Ok(EnvironmentCgroups::of(&self.place.group())?.processes_of(&plan.name).into_iter().collect())
     }
 }
 
@@ -74,7 +74,7 @@ fn runs(pid: i32, program: &str) -> bool {
 }
 
 /// Whether `argument` is on the process's command line.
-fn was_told(pid: i32, argument: &str) -> bool {
+fn has_argument(pid: i32, argument: &str) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).any(|word| word == argument.as_bytes())
 }

@@ -1,10 +1,10 @@
 //! Builds the images that every node has. There is no registry.
 
-use super::command::{output, run, words};
-use super::config::SOCKET;
-use super::state::Identity;
-use crate::oci::layer::Tree;
-use crate::oci::{Image, Layer, write_together};
+use super::command::{command_with_args, output, run};
+use super::config::CONTAINERD_SOCKET;
+use super::state::ProcessIdentity;
+use crate::oci::layer::LayerTree;
+use crate::oci::{ImageLayer, OciImage, write_together};
 use crate::tools;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
@@ -14,93 +14,96 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 /// The pause image, which holds a pod's namespaces.
-pub const PAUSE: &str = "registry.k8s.io/pause:3.10";
+pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
 /// The name of the CoreDNS image.
-pub(super) const COREDNS: &str = "registry.k8s.io/coredns/coredns:v1.15.0";
+pub(super) const COREDNS_IMAGE: &str = "registry.k8s.io/coredns/coredns:v1.15.0";
 /// A userland image with `socat` as its entrypoint, which an MCS API conformance suite requires.
-pub(super) const SOCAT: &str = "docker.io/alpine/socat:1.7.4.4";
+pub(super) const SOCAT_IMAGE: &str = "docker.io/alpine/socat:1.7.4.4";
 /// The same userland image without an entrypoint, so a pod's arguments are the whole command.
-const NETSHOOT: &str = "docker.io/nicolaka/netshoot:v0.15";
+const NETSHOOT_IMAGE: &str = "docker.io/nicolaka/netshoot:v0.15";
 
 /// The Debian packages in the userland image.
-const PACKAGES: &str = "dash,grep,mawk,coreutils,socat,netcat-openbsd,bind9-dnsutils,curl,iproute2";
-const SUITE: &str = "bookworm";
+const DEBIAN_PACKAGES: &str = "dash,grep,mawk,coreutils,socat,netcat-openbsd,bind9-dnsutils,curl,iproute2";
+const DEBIAN_SUITE: &str = "bookworm";
 /// Package directories that no test reads. They hold more than half of the files, which every node would unpack.
-const UNREAD: [&str; 3] = ["/usr/share/doc", "/usr/share/locale", "/usr/share/man"];
+const EXCLUDED_PATHS: [&str; 3] = ["/usr/share/doc", "/usr/share/locale", "/usr/share/man"];
 /// The timeout for building the userland image, whose packages come from a mirror.
-const MAKING: Duration = Duration::from_secs(600);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout for importing one image archive.
-const IMPORT: Duration = Duration::from_secs(300);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the image archives, and builds any that are missing.
-pub(super) async fn archives(say: &dyn Fn(&str)) -> Result<Vec<PathBuf>> {
+pub(super) async fn archives(progress: &dyn Fn(&str)) -> Result<Vec<PathBuf>> {
     let folder = tools::cache()?.join("images");
     std::fs::create_dir_all(&folder).with_context(|| format!("can not make {}", folder.display()))?;
     let mut archives = Vec::new();
-    for (name, tool) in [(PAUSE, &tools::PAUSE), (COREDNS, &tools::COREDNS)] {
+    for (name, tool) in [(PAUSE_IMAGE, &tools::PAUSE), (COREDNS_IMAGE, &tools::COREDNS)] {
         archives.push(program(&folder, name, tool).await?);
     }
-    archives.push(user_lands(&folder, say).await?);
+    archives.push(user_lands(&folder, progress).await?);
     Ok(archives)
 }
 
 /// Builds an image with one static program.
-async fn program(folder: &Path, name: &str, tool: &'static tools::Tool) -> Result<PathBuf> {
+async fn program(folder: &Path, name: &str, tool: &'static tools::GoTool) -> Result<PathBuf> {
     let binary = tool.ready().await?;
     let archive = folder.join(format!("{}-{}.tar", tool.name(), tools::version()?));
     let entrypoint = format!("/{}", tool.name());
     write(&archive, || {
-        Ok(vec![Image {
+        Ok(vec![OciImage {
             names: vec![name.to_owned()],
             entrypoint: vec![entrypoint.clone()],
-            layers: vec![Tree::new().copy(&entrypoint, 0o755, &binary)?.into()],
-            ..Image::default()
+            layers: vec![LayerTree::new().copy(&entrypoint, 0o755, &binary)?.into()],
+            ..OciImage::default()
         }])
     })?;
     Ok(archive)
 }
 
 /// Builds the userland image under both names. They share an archive, so that a node reads and hashes it once.
-async fn user_lands(folder: &Path, say: &dyn Fn(&str)) -> Result<PathBuf> {
-    let hash = tools::digits(&sealane_trust::sha256(format!("{SUITE} {PACKAGES} {UNREAD:?}").as_bytes()));
+async fn user_lands(folder: &Path, progress: &dyn Fn(&str)) -> Result<PathBuf> {
+    let hash = tools::short_hash(&sealane_trust::sha256(
+        format!("{DEBIAN_SUITE} {DEBIAN_PACKAGES} {EXCLUDED_PATHS:?}").as_bytes(),
+    ));
     let archive = folder.join(format!("user-land-{hash}.tar"));
     if archive.exists() {
         return Ok(archive);
     }
-    say("making the images of the user land from Debian's packages (once)");
+    progress("making the images of the user land from Debian's packages (once)");
     let layers = vec![user_land(folder).await?, links()];
-    let image = |name: &str, entrypoint: Option<&str>| Image {
+    let image = |name: &str, entrypoint: Option<&str>| OciImage {
         names: vec![name.to_owned()],
         entrypoint: entrypoint.into_iter().map(str::to_owned).collect(),
         environment: [("PATH".to_owned(), "/usr/sbin:/usr/bin:/sbin:/bin".to_owned())].into(),
         layers: layers.clone(),
-        ..Image::default()
+        ..OciImage::default()
     };
-    write(&archive, || Ok(vec![image(SOCAT, Some("/usr/bin/socat")), image(NETSHOOT, None)]))?;
+    write(&archive, || Ok(vec![image(SOCAT_IMAGE, Some("/usr/bin/socat")), image(NETSHOOT_IMAGE, None)]))?;
     Ok(archive)
 }
 
 /// Builds the image layer with the files of the Debian packages.
-async fn user_land(folder: &Path) -> Result<Layer> {
+async fn user_land(folder: &Path) -> Result<ImageLayer> {
     let whole = NamedTempFile::new_in(folder).context("no temporary file")?;
-    let (include, path) = (format!("--include={PACKAGES}"), whole.path().display().to_string());
-    let arguments = ["--quiet", "--format=tar", "--variant=extract", &include, SUITE, &path];
-    run(&mut words("mmdebstrap", &arguments), MAKING).await?;
-    let mut filter = words("mmtarfilter", &UNREAD.map(|unread| format!("--path-exclude={unread}/*")));
+    let (include, path) = (format!("--include={DEBIAN_PACKAGES}"), whole.path().display().to_string());
+    let arguments = ["--quiet", "--format=tar", "--variant=extract", &include, DEBIAN_SUITE, &path];
+    run(&mut command_with_args("mmdebstrap", &arguments), BUILD_TIMEOUT).await?;
+    let mut filter =
+        command_with_args("mmtarfilter", &EXCLUDED_PATHS.map(|unread| format!("--path-exclude={unread}/*")));
     filter.stdin(File::open(&path).with_context(|| format!("can not open {path}"))?);
-    let filtered = output(&mut filter, MAKING).await?;
+    let filtered = output(&mut filter, BUILD_TIMEOUT).await?;
     ensure!(filtered.status.success(), "mmtarfilter: {}", String::from_utf8_lossy(&filtered.stderr).trim());
-    Ok(Layer::Tar(filtered.stdout))
+    Ok(ImageLayer::Tar(filtered.stdout))
 }
 
 /// The links and files that the packages' install scripts would create.
-fn links() -> Layer {
-    let tree = Tree::new().symlink("bin/nc", "nc.openbsd").symlink("usr/bin/awk", "mawk");
+fn links() -> ImageLayer {
+    let tree = LayerTree::new().symlink("bin/nc", "nc.openbsd").symlink("usr/bin/awk", "mawk");
     tree.directory("tmp", 0o1777).file("etc/passwd", 0o644, "root:x:0:0:root:/root:/bin/sh\n").into()
 }
 
 /// Writes an archive atomically, unless it exists.
-fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<Image>>) -> Result<()> {
+fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<OciImage>>) -> Result<()> {
     if archive.exists() {
         return Ok(());
     }
@@ -110,14 +113,14 @@ fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<Image>>) -> Result<
 }
 
 /// Imports an archive into a node. Returns the image names that containerd prints.
-pub(super) async fn import(init: Identity, archive: &Path) -> Result<String> {
+pub(super) async fn import(init: ProcessIdentity, archive: &Path) -> Result<String> {
     let file = File::open(archive).with_context(|| format!("can not open {}", archive.display()))?;
     // Pipe the archive in, because the node may not see its path.
-    let ctr = ["ctr", "--address", SOCKET, "--namespace=k8s.io", "images", "import", "-"];
+    let ctr = ["ctr", "--address", CONTAINERD_SOCKET, "--namespace=k8s.io", "images", "import", "-"];
     let mut command = super::node::enter(init, &ctr);
     command.stdin(Stdio::from(file));
-    let output = output(&mut command, IMPORT).await?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{} can not be imported: {}", archive.display(), said.trim());
+    let output = output(&mut command, IMPORT_TIMEOUT).await?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{} can not be imported: {}", archive.display(), stderr.trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

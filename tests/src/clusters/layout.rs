@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 /// The maximum number of clusters in an environment.
-pub const MOST: usize = 8;
-const NAMES: [&str; MOST] = ["east", "west", "north", "south", "up", "down", "left", "right"];
+pub const MAX_CLUSTERS: usize = 8;
+const NAMES: [&str; MAX_CLUSTERS] = ["east", "west", "north", "south", "up", "down", "left", "right"];
 /// The zones of a cluster's region. Each node has its own zone, so this also limits the number of nodes.
 const ZONES: [char; 4] = ['a', 'b', 'c', 'd'];
 
@@ -49,8 +49,8 @@ pub struct NodePlan<'a> {
 /// # Errors
 /// Fails if there are too many clusters, or a dual-stack name is unknown.
 pub fn plan(count: usize, topology: Topology, dual_stack: &[String]) -> Result<Vec<Plan>, String> {
-    if !(1..=MOST).contains(&count) {
-        return Err(format!("from 1 to {MOST} clusters, not {count}"));
+    if !(1..=MAX_CLUSTERS).contains(&count) {
+        return Err(format!("from 1 to {MAX_CLUSTERS} clusters, not {count}"));
     }
     let plan = |(name, number): (&&str, u8)| Plan {
         name: (*name).to_owned(),
@@ -237,11 +237,14 @@ mod tests {
         );
         let names = NAMES.map(str::to_owned);
         let most = [&names[..], &names, &names].concat();
-        let plans = with_workers(plan(MOST, Topology::Flat, &names).unwrap(), &most).unwrap();
+        let plans = with_workers(plan(MAX_CLUSTERS, Topology::Flat, &names).unwrap(), &most).unwrap();
         let nodes: Vec<NodePlan<'_>> = plans.iter().flat_map(Plan::nodes).collect();
         let addresses: BTreeSet<String> =
             nodes.iter().flat_map(|n| [n.addresses(), n.pods()].concat()).collect();
-        assert_eq!((nodes.len(), addresses.len()), (MOST * ZONES.len(), MOST * ZONES.len() * 4));
+        assert_eq!(
+            (nodes.len(), addresses.len()),
+            (MAX_CLUSTERS * ZONES.len(), MAX_CLUSTERS * ZONES.len() * 4)
+        );
     }
 
     #[test]
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_there_can_not_be_dual_stack() {
+    fn unknown_cluster_cannot_be_dual_stack() {
         let error = plan(2, Topology::Flat, &["north".to_owned()]).unwrap_err();
         assert_eq!(error, "there is no cluster north; there are east, west");
         assert_eq!(plan(9, Topology::Flat, &[]).unwrap_err(), "from 1 to 8 clusters, not 9");

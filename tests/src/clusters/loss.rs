@@ -1,30 +1,30 @@
 //! A fixture for losing a whole cluster: two clusters on a flat network, where `west` serves and `east` calls.
 
-use super::{Environment, Place, Product, export, shop, two};
-use crate::{PATIENCE, TTL};
+use super::{Environment, Place, Product, export, shop, two_flat_clusters};
+use crate::{LEASE_TTL, WAIT_TIMEOUT};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::wait::{until, until_true};
 use std::time::{Duration, Instant};
 
 /// The timeout for a whole cluster to become ready, or ready again.
-const WORKING: Duration = Duration::from_secs(90);
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A fixture of two clusters without gateways, one of which can be lost. The federation servers run in `east`.
 #[derive(Debug)]
-pub struct Losing {
+pub struct ClusterLossFixture {
     environment: Environment,
     known: String,
 }
 
-impl Losing {
+impl ClusterLossFixture {
     /// Starts the clusters. `west` exports `shop/echo`. Waits until `east` has its endpoints and a successful probe of
     /// `west`, without which it is not a witness.
     ///
     /// # Errors
     /// Fails if a step times out.
     pub async fn begin(place: Place, product: &Product) -> Result<Self> {
-        let environment = Environment::prepared(place, &two(), product).await?;
+        let environment = Environment::prepared(place, &two_flat_clusters(), product).await?;
         for cluster in ["east", "west"] {
             environment.apply(cluster, &shop(cluster).to_string()).await?;
         }
@@ -32,12 +32,12 @@ impl Losing {
         environment.kubectl("east", &["delete", "service/echo", "--namespace=shop"]).await?;
         environment.apply("west", &export("echo").to_string()).await?;
         environment.install(product).await?;
-        let found = async || Ok(Some(of_west(&environment).await?).filter(|found| !found.is_empty()));
-        let (known, _) = until("east has the endpoints of west", WORKING, found).await?;
-        let losing = Losing { environment, known };
-        losing.answered().await?;
-        until_true("a pod of west answers one of east", WORKING, async || {
-            losing.reached().await.map(|()| true)
+        let found = async || Ok(Some(west_endpoints(&environment).await?).filter(|found| !found.is_empty()));
+        let (known, _) = until("east has the endpoints of west", READY_TIMEOUT, found).await?;
+        let losing = ClusterLossFixture { environment, known };
+        losing.wait_for_lane_up().await?;
+        until_true("a pod of west answers one of east", READY_TIMEOUT, async || {
+            losing.call_west().await.map(|()| true)
         })
         .await?;
         Ok(losing)
@@ -53,17 +53,17 @@ impl Losing {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn withdrawn(&self, signal: Signal) -> Result<Duration> {
+    pub async fn measure_withdrawal(&self, signal: Signal) -> Result<Duration> {
         let sent = Instant::now();
         self.environment.signal("west", signal)?;
-        until_true("west is withdrawn from east", PATIENCE, async || {
-            let found = of_west(&self.environment).await?;
+        until_true("west is withdrawn from east", WAIT_TIMEOUT, async || {
+            let found = west_endpoints(&self.environment).await?;
             ensure!(found.is_empty(), "there is {found}");
             Ok(true)
         })
         .await?;
         let took = sent.elapsed();
-        self.standing("withdrawn").await?;
+        self.wait_for_standing("withdrawn").await?;
         Ok(took)
     }
 
@@ -71,16 +71,16 @@ impl Losing {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn back(&self) -> Result<Duration> {
+    pub async fn resume(&self) -> Result<Duration> {
         let sent = Instant::now();
         self.environment.signal("west", Signal::CONT)?;
-        until_true("east has the endpoints of west again", WORKING, async || {
-            self.unchanged().await.map(|()| true)
+        until_true("east has the endpoints of west again", READY_TIMEOUT, async || {
+            self.check_unchanged().await.map(|()| true)
         })
         .await?;
         let took = sent.elapsed();
-        self.standing("live").await?;
-        self.answered().await?;
+        self.wait_for_standing("live").await?;
+        self.wait_for_lane_up().await?;
         Ok(took)
     }
 
@@ -88,8 +88,8 @@ impl Losing {
     ///
     /// # Errors
     /// Fails with the current endpoints.
-    pub async fn unchanged(&self) -> Result<()> {
-        let found = of_west(&self.environment).await?;
+    pub async fn check_unchanged(&self) -> Result<()> {
+        let found = west_endpoints(&self.environment).await?;
         ensure!(found == self.known, "east has {found:?} of west, where it had {:?}", self.known);
         Ok(())
     }
@@ -97,23 +97,23 @@ impl Losing {
     /// Checks for three lease TTLs that the endpoints stay unchanged and that calls from east to west succeed.
     ///
     /// # Errors
-    /// Fails like [`Losing::unchanged`], and if a request fails.
+    /// Fails like [`ClusterLossFixture::check_unchanged`], and if a request fails.
     pub async fn stays_unchanged(&self) -> Result<()> {
         let since = Instant::now();
-        while since.elapsed() < 3 * TTL {
-            self.unchanged().await?;
-            self.reached().await?;
-            tokio::time::sleep(TTL / 10).await;
+        while since.elapsed() < 3 * LEASE_TTL {
+            self.check_unchanged().await?;
+            self.call_west().await?;
+            tokio::time::sleep(LEASE_TTL / 10).await;
         }
         Ok(())
     }
 
     /// Calls the import `shop/echo` from a pod in east.
-    async fn reached(&self) -> Result<()> {
+    async fn call_west(&self) -> Result<()> {
         let ask = ["nc", "-w", "3", "echo.shop.svc.clusterset.local", "42"];
         let words = [&["exec", "--namespace=shop", "client", "--"][..], &ask].concat();
-        let said = self.environment.kubectl("east", &words).await?;
-        ensure!(said.trim() == "here is west", "east is answered {said:?}");
+        let output = self.environment.kubectl("east", &words).await?;
+        ensure!(output.trim() == "here is west", "east is answered {output:?}");
         Ok(())
     }
 
@@ -121,8 +121,8 @@ impl Losing {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn standing(&self, wanted: &str) -> Result<()> {
-        until_true(&format!("west is {wanted}"), PATIENCE, async || {
+    pub async fn wait_for_standing(&self, wanted: &str) -> Result<()> {
+        until_true(&format!("west is {wanted}"), WAIT_TIMEOUT, async || {
             let west = self.environment.member("east", "west").await?;
             ensure!(west["standing"] == wanted, "{west}");
             Ok(true)
@@ -131,10 +131,10 @@ impl Losing {
         .map(drop)
     }
 
-    async fn answered(&self) -> Result<()> {
-        until_true("the lane to west is up", PATIENCE, async || {
-            let said = self.environment.sealane("east", &["clusters", "--output=json"]).await?;
-            ensure!(said.contains("\"up\""), "{said}");
+    async fn wait_for_lane_up(&self) -> Result<()> {
+        until_true("the lane to west is up", WAIT_TIMEOUT, async || {
+            let output = self.environment.sealane("east", &["clusters", "--output=json"]).await?;
+            ensure!(output.contains("\"up\""), "{output}");
             Ok(true)
         })
         .await
@@ -143,7 +143,7 @@ impl Losing {
 }
 
 /// West's endpoints in the EndpointSlices that east's kube-proxy reads.
-async fn of_west(environment: &Environment) -> Result<String> {
+async fn west_endpoints(environment: &Environment) -> Result<String> {
     let chosen = "multicluster.kubernetes.io/source-cluster=west,kubernetes.io/service-name";
     let addresses = "--output=jsonpath={.items[*].endpoints[*].addresses[0]}";
     environment.kubectl("east", &["get", "endpointslices", "--namespace=shop", "-l", chosen, addresses]).await

@@ -2,25 +2,25 @@
 
 pub(super) mod daemon;
 
-use super::cgroup::Groups;
-use super::command::{QUICK, run, without_proxy, words};
+use super::cgroup::EnvironmentCgroups;
+use super::command::{COMMAND_TIMEOUT, command_with_args, run, without_proxy};
 use super::config;
 use super::layout::{NodePlan, Plan};
-use super::state::{Identity, Place};
-use crate::kubernetes::arguments::{self, ApiServer};
-use crate::kubernetes::kubeconfig::{self, Access};
-use crate::kubernetes::pki::{MASTERS, NODES, Pki, Subject};
+use super::state::{Place, ProcessIdentity};
+use crate::kubernetes::arguments::{self, ApiServerOptions};
+use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
+use crate::kubernetes::pki::{CertificateSubject, ClusterPki, MASTERS, NODES};
 use crate::tools;
 use anyhow::{Context, Result};
-use daemon::Daemon;
+use daemon::NodeDaemon;
 use sealane_demo::harness::wait::until;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The timeout for a daemon to become ready on a busy machine.
-const READY: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(200);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Only the local API server connects to etcd.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The client identities of a cluster's own components: file, name, group.
@@ -33,43 +33,44 @@ const USERS: [(&str, &str, &str); 5] = [
 ];
 
 /// A node that is being started.
-pub(super) struct Node<'a> {
+pub(super) struct StartingNode<'a> {
     pub(super) plan: NodePlan<'a>,
     state: PathBuf,
     /// The directory with the cluster's certificates.
     pki: PathBuf,
     group: String,
     enter: Vec<PathBuf>,
-    init: Option<Identity>,
-    daemons: Vec<Daemon>,
+    init: Option<ProcessIdentity>,
+    daemons: Vec<NodeDaemon>,
 }
 
-impl<'a> Node<'a> {
+impl<'a> StartingNode<'a> {
     /// Creates the cluster's certificates, and each node's folder and cgroups. Returns the nodes in order. Their network
     /// namespaces must exist.
-    pub(super) fn prepare(place: &Place, groups: &Groups, plan: &'a Plan) -> Result<Vec<Self>> {
+    pub(super) fn prepare(place: &Place, groups: &EnvironmentCgroups, plan: &'a Plan) -> Result<Vec<Self>> {
         let pki = place.cluster(&plan.name).join("pki");
         certificates(&pki, plan)?;
         plan.nodes().map(|node| Self::make(place, groups, node, &pki)).collect()
     }
 
-    fn make(place: &Place, groups: &Groups, plan: NodePlan<'a>, pki: &Path) -> Result<Self> {
+    fn make(place: &Place, groups: &EnvironmentCgroups, plan: NodePlan<'a>, pki: &Path) -> Result<Self> {
         let state = place.node(plan);
         for name in ["logs", "daemons", "cni", "etcd", "plugins", "volumes"] {
             std::fs::create_dir_all(state.join(name)).with_context(|| format!("can not make {name}"))?;
         }
         let (group, enter) = (groups.root(plan), groups.make(plan)?);
-        let node = Node { plan, state, pki: pki.to_owned(), group, enter, init: None, daemons: Vec::new() };
-        node.files()?;
+        let node =
+            StartingNode { plan, state, pki: pki.to_owned(), group, enter, init: None, daemons: Vec::new() };
+        node.write_files()?;
         Ok(node)
     }
 
-    fn files(&self) -> Result<()> {
+    fn write_files(&self) -> Result<()> {
         let write = |name: &str, text: String| {
             std::fs::write(self.state.join(name), text).with_context(|| format!("can not write {name}"))
         };
         let snapshotter = snapshotter(&self.state)?;
-        write("containerd.toml", config::containerd(&self.state, snapshotter, super::images::PAUSE))?;
+        write("containerd.toml", config::containerd(&self.state, snapshotter, super::images::PAUSE_IMAGE))?;
         write("node.sh", include_str!("../../clusters/node.sh").to_owned())?;
         write("cni/10-pods.conflist", config::network(self.plan).to_string())?;
         write("kubelet.json", config::kubelet(&self.state, &self.pki, self.plan, &self.group).to_string())?;
@@ -80,7 +81,8 @@ impl<'a> Node<'a> {
         let control = if self.plan.number == 0 { &control[..] } else { &[] };
         let cluster = self.plan.cluster;
         for (file, client) in clients.iter().chain(control) {
-            let access = Access { name: &cluster.name, server: cluster.server(), pki: &self.pki, client };
+            let access =
+                KubeconfigEntry { name: &cluster.name, server: cluster.server(), pki: &self.pki, client };
             kubeconfig::write(&self.kubeconfig(file), &[access])?;
         }
         Ok(())
@@ -91,7 +93,7 @@ impl<'a> Node<'a> {
     }
 
     /// Starts the node's init process, the container runtime, and waits until it responds.
-    pub(super) async fn boot(&mut self) -> Result<Identity> {
+    pub(super) async fn boot(&mut self) -> Result<ProcessIdentity> {
         let ipv6 = if self.plan.cluster.dual_stack { "1" } else { "0" };
         let command: Vec<String> = [
             "nsenter",
@@ -112,25 +114,25 @@ impl<'a> Node<'a> {
         ]
         .map(str::to_owned)
         .into();
-        let daemon = Daemon::start(&self.state, "containerd", &self.enter, &command)?;
+        let daemon = NodeDaemon::start(&self.state, "containerd", &self.enter, &command)?;
         let parent = daemon.pid();
         self.daemons.push(daemon);
         let what = format!("the node {} has a first process", self.plan.name());
-        let init = self.ready(&what, async || first_child(parent)).await?;
+        let init = self.wait_until(&what, async || first_child(parent)).await?;
         self.init = Some(init);
         let what = format!("containerd of {} answers", self.plan.name());
-        self.ready(&what, async || {
-            let mut ask = enter(init, &["ctr", "--address", config::SOCKET, "version"]);
-            run(&mut ask, QUICK).await.map(Some)
+        self.wait_until(&what, async || {
+            let mut ask = enter(init, &["ctr", "--address", config::CONTAINERD_SOCKET, "version"]);
+            run(&mut ask, COMMAND_TIMEOUT).await.map(Some)
         })
         .await?;
         Ok(init)
     }
 
     /// Starts etcd and the API server, and waits until the API server is ready.
-    pub(super) async fn serve(&mut self, hub: &Path) -> Result<()> {
+    pub(super) async fn start_api_server(&mut self, hub: &Path) -> Result<()> {
         self.daemon(&tools::ETCD, arguments::etcd(&self.state.join("etcd"), LOOPBACK)).await?;
-        let server = ApiServer {
+        let server = ApiServerOptions {
             issuer: arguments::ISSUER,
             bind: Ipv4Addr::UNSPECIFIED.into(),
             advertise: self.plan.address().into(),
@@ -139,25 +141,25 @@ impl<'a> Node<'a> {
             services: &self.plan.cluster.services().join(","),
             more: &[],
         };
-        self.daemon(&tools::API_SERVER, server.words()).await?;
+        self.daemon(&tools::API_SERVER, server.to_arguments()).await?;
         let kubectl = tools::KUBECTL.ready().await?;
         let admin = self.kubeconfig("admin").display().to_string();
         let what = format!("the API server of {} is ready", self.plan.cluster.name);
-        self.ready(&what, async || {
+        self.wait_until(&what, async || {
             // Poll slowly: kubectl is expensive, and the API server needs the CPU.
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(READY_POLL_INTERVAL).await;
             let mut ask =
-                super::space::inside(hub, &kubectl, &["--kubeconfig", &admin, "get", "--raw", "/readyz"]);
-            run(&mut ask, QUICK).await.map(Some)
+                super::netns::inside(hub, &kubectl, &["--kubeconfig", &admin, "get", "--raw", "/readyz"]);
+            run(&mut ask, COMMAND_TIMEOUT).await.map(Some)
         })
         .await?;
         Ok(())
     }
 
     /// Starts the controller manager and the scheduler.
-    pub(super) async fn control(&mut self) -> Result<()> {
+    pub(super) async fn start_controllers(&mut self) -> Result<()> {
         let config = self.kubeconfig("controllers");
-        let words = arguments::controllers(&self.pki, &config, LOOPBACK, &ranges(self.plan.cluster));
+        let words = arguments::controllers(&self.pki, &config, LOOPBACK, &cidr_arguments(self.plan.cluster));
         self.daemon(&tools::CONTROLLERS, words).await?;
         let scheduler = self.kubeconfig("scheduler").display().to_string();
         let words = vec![
@@ -169,7 +171,7 @@ impl<'a> Node<'a> {
     }
 
     /// Starts the kubelet and kube-proxy.
-    pub(super) async fn work(&mut self) -> Result<()> {
+    pub(super) async fn start_kubelet_and_proxy(&mut self) -> Result<()> {
         let (region, zone) = (self.plan.region(), self.plan.zone());
         let words = vec![
             format!("--config={}", self.state.join("kubelet.json").display()),
@@ -186,87 +188,90 @@ impl<'a> Node<'a> {
     }
 
     /// Waits for a condition. Fails early if a daemon exits.
-    pub(super) async fn ready<T>(
+    pub(super) async fn wait_until<T>(
         &mut self,
         what: &str,
         mut condition: impl AsyncFnMut() -> Result<Option<T>>,
     ) -> Result<T> {
         let daemons = &mut self.daemons;
-        let looked = until(what, READY, async || {
-            if let Some(end) = daemons.iter_mut().find_map(Daemon::end) {
+        let waited = until(what, READY_TIMEOUT, async || {
+            if let Some(end) = daemons.iter_mut().find_map(NodeDaemon::exit_report) {
                 return Ok(Some(Err(anyhow::Error::msg(end))));
             }
             Ok(condition().await?.map(Ok))
         });
-        looked.await?.0
+        waited.await?.0
     }
 
     /// Starts a shell script that runs as long as the node.
     pub(super) fn script(&mut self, name: &str, words: &[String]) -> Result<()> {
         let init = self.init.context("the node has not booted")?;
-        let mut command: Vec<String> = entering(init).into();
+        let mut command: Vec<String> = nsenter_prefix(init).into();
         command.push("sh".to_owned());
         command.extend_from_slice(words);
-        self.daemons.push(Daemon::start(&self.state, name, &self.enter, &command)?);
+        self.daemons.push(NodeDaemon::start(&self.state, name, &self.enter, &command)?);
         Ok(())
     }
 
-    async fn daemon(&mut self, tool: &'static tools::Tool, words: Vec<String>) -> Result<()> {
+    async fn daemon(&mut self, tool: &'static tools::GoTool, words: Vec<String>) -> Result<()> {
         let init = self.init.context("the node has not booted")?;
         let binary = tool.ready().await?.display().to_string();
-        let mut command: Vec<String> = entering(init).into();
+        let mut command: Vec<String> = nsenter_prefix(init).into();
         command.push(binary);
         command.extend(words);
-        self.daemons.push(Daemon::start(&self.state, tool.name(), &self.enter, &command)?);
+        self.daemons.push(NodeDaemon::start(&self.state, tool.name(), &self.enter, &command)?);
         Ok(())
     }
 }
 
 /// The `nsenter` prefix that runs a command in a node.
-fn entering(init: Identity) -> [String; 6] {
+fn nsenter_prefix(init: ProcessIdentity) -> [String; 6] {
     let pid = init.pid.to_string();
     ["nsenter", "--target", &pid, "--mount", "--pid", "--net"].map(str::to_owned)
 }
 
 /// Builds a command that runs in a node's process, mount and network namespaces.
-pub(super) fn enter<S: AsRef<std::ffi::OsStr>>(init: Identity, command: &[S]) -> tokio::process::Command {
-    let [program, arguments @ ..] = entering(init);
-    let mut entered = words(program, &arguments);
+pub(super) fn enter<S: AsRef<std::ffi::OsStr>>(
+    init: ProcessIdentity,
+    command: &[S],
+) -> tokio::process::Command {
+    let [program, arguments @ ..] = nsenter_prefix(init);
+    let mut entered = command_with_args(program, &arguments);
     entered.arg("--").args(command);
     without_proxy(entered.as_std_mut());
     entered
 }
 
 /// The first child of a process, if any.
-fn first_child(parent: u32) -> Result<Option<Identity>> {
+fn first_child(parent: u32) -> Result<Option<ProcessIdentity>> {
     let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
     let children =
         children.context("this kernel does not say whose child a process is, or the parent is gone")?;
-    children.split_whitespace().next().map(|pid| Identity::of(pid.parse()?)).transpose()
+    children.split_whitespace().next().map(|pid| ProcessIdentity::of(pid.parse()?)).transpose()
 }
 
 fn certificates(folder: &Path, plan: &Plan) -> Result<()> {
-    let pki = Pki::create(folder)?;
+    let pki = ClusterPki::create(folder)?;
     for (file, name, group) in USERS {
-        pki.issue(file, Subject { name, group, reached: &[] })?;
+        pki.issue(file, CertificateSubject { name, group, sans: &[] })?;
     }
     let names = ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "localhost"];
-    let mut reached: Vec<String> = names.map(str::to_owned).into();
-    reached.push("kubernetes.default.svc.cluster.local".to_owned());
-    reached.extend(
+    let mut sans: Vec<String> = names.map(str::to_owned).into();
+    sans.push("kubernetes.default.svc.cluster.local".to_owned());
+    sans.extend(
         [plan.first().address().into(), LOOPBACK, plan.api_service()].map(|address| address.to_string()),
     );
-    pki.issue("apiserver", Subject { name: "kube-apiserver", group: "", reached: &reached })?;
+    pki.issue("apiserver", CertificateSubject { name: "kube-apiserver", group: "", sans: &sans })?;
     for node in plan.nodes() {
-        let reached = [vec![node.name()], node.addresses()].concat();
+        let sans = [vec![node.name()], node.addresses()].concat();
         let name = format!("system:node:{}", node.name());
-        pki.issue(&config::certificate(node), Subject { name: &name, group: NODES, reached: &reached })?;
+        pki.issue(&config::certificate(node), CertificateSubject { name: &name, group: NODES, sans: &sans })?;
     }
     Ok(())
 }
 
 /// The controller manager's address arguments. The nodes' pod CIDRs come from the plan, so it allocates none.
-fn ranges(plan: &Plan) -> Vec<String> {
+fn cidr_arguments(plan: &Plan) -> Vec<String> {
     vec![
         format!("--cluster-name={}", plan.name),
         format!("--service-cluster-ip-range={}", plan.services().join(",")),

@@ -15,22 +15,22 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct Pod {
     object: Value,
-    processes: Vec<Process>,
+    processes: Vec<HostProcess>,
 }
 
 /// A process, identified by its host PID.
 #[derive(Debug, Clone)]
-struct Process {
+struct HostProcess {
     pid: u32,
     /// The process's cgroups, as listed in `/proc/PID/cgroup`.
     groups: String,
 }
 
-impl Process {
+impl HostProcess {
     /// Returns `None` if the process has exited.
     fn of(pid: i32) -> Option<Self> {
         let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        Some(Process { pid: pid.try_into().ok()?, groups })
+        Some(HostProcess { pid: pid.try_into().ok()?, groups })
     }
 
     /// Whether the process is in this cgroup or below it.
@@ -39,7 +39,7 @@ impl Process {
     }
 
     /// Whether the process is PID 1 of its container.
-    fn is_first(&self) -> bool {
+    fn is_container_init(&self) -> bool {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
         numbers.is_some_and(|numbers| numbers.split_whitespace().next_back() == Some("1"))
@@ -53,8 +53,8 @@ impl Environment {
     /// Fails if there are none.
     pub async fn pods(&self, cluster: &str, namespace: &str, labels: &str) -> Result<Vec<Pod>> {
         let words = ["get", "pods", "--namespace", namespace, "--selector", labels, "--output=json"];
-        let said = self.kubectl(cluster, &words).await?;
-        let list: Value = serde_json::from_str(&said).context("kubectl writes no JSON")?;
+        let output = self.kubectl(cluster, &words).await?;
+        let list: Value = serde_json::from_str(&output).context("kubectl writes no JSON")?;
         let processes = self.with_groups(cluster)?;
         let items = list["items"].as_array().into_iter().flatten();
         let staying = items.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
@@ -71,8 +71,8 @@ impl Environment {
         Pod::of(object, &self.with_groups(cluster)?)
     }
 
-    fn with_groups(&self, cluster: &str) -> Result<Vec<Process>> {
-        Ok(self.processes(cluster)?.into_iter().filter_map(Process::of).collect())
+    fn with_groups(&self, cluster: &str) -> Result<Vec<HostProcess>> {
+        Ok(self.processes(cluster)?.into_iter().filter_map(HostProcess::of).collect())
     }
 
     /// Dry-runs the creation of a pod that asks for a sidecar, and returns its `inject-status` annotation. Empty if no
@@ -83,14 +83,14 @@ impl Environment {
     pub async fn injection(&self, cluster: &str, namespace: &str) -> Result<String> {
         let label = "--labels=sealane.dev/inject=enabled";
         let path = r"--output=jsonpath={.metadata.annotations.sealane\.dev/inject-status}";
-        let trial =
+        let dry_run =
             ["run", "trial", "--namespace", namespace, "--image=trial", label, "--dry-run=server", path];
-        Ok(self.kubectl(cluster, &trial).await?.trim().to_owned())
+        Ok(self.kubectl(cluster, &dry_run).await?.trim().to_owned())
     }
 }
 
 impl Pod {
-    fn of(object: &Value, all: &[Process]) -> Result<Self> {
+    fn of(object: &Value, all: &[HostProcess]) -> Result<Self> {
         let uid = object["metadata"]["uid"].as_str().context("a pod has no UID")?;
         let group = format!("pod{uid}");
         let processes = all.iter().filter(|process| process.is_in(&group)).cloned().collect();
@@ -133,7 +133,7 @@ impl Pod {
     /// Fails if the container is not running.
     pub fn shell(&self, container: &str, script: &str) -> Result<Command> {
         let id = self.container(container)?;
-        let first = self.processes.iter().find(|process| process.is_in(id) && process.is_first());
+        let first = self.processes.iter().find(|process| process.is_in(id) && process.is_container_init());
         let first = first.with_context(|| format!("{container} of the pod {} does not run", self.name()))?;
         let mut command = Command::new("nsenter");
         command.args(["--target", &first.pid.to_string(), "--mount", "--net", "--uts", "--pid", "--"]);
@@ -155,11 +155,11 @@ impl Pod {
     ///
     /// # Errors
     /// Fails if no process runs in the pod.
-    pub fn network(&self) -> Result<Network> {
+    pub fn network(&self) -> Result<PodNetwork> {
         let process = self.processes.first().with_context(|| format!("nothing runs in {}", self.name()))?;
         let path = format!("/proc/{}/ns/net", process.pid);
         let file = File::open(&path).with_context(|| format!("can not open {path}"))?;
-        Ok(Network(Arc::new(file)))
+        Ok(PodNetwork(Arc::new(file)))
     }
 
     fn name(&self) -> &str {
@@ -169,9 +169,9 @@ impl Pod {
 
 /// A handle to a pod's network namespace. It keeps the namespace alive after the pod ends.
 #[derive(Debug, Clone)]
-pub struct Network(Arc<File>);
+pub struct PodNetwork(Arc<File>);
 
-impl Network {
+impl PodNetwork {
     /// Runs a closure in the namespace on a separate thread. Sockets that it creates stay in the namespace.
     ///
     /// # Errors
@@ -191,13 +191,13 @@ impl Network {
     ///
     /// # Errors
     /// Fails if the kernel rejects the value.
-    pub fn set(&self, name: &str, value: &str) -> Result<String> {
+    pub fn set_sysctl(&self, name: &str, value: &str) -> Result<String> {
         // A thread sees the sysctl values of its own network namespace.
         self.within(|| {
             let path = format!("/proc/sys/net/ipv4/{name}");
-            let former = std::fs::read_to_string(&path).with_context(|| format!("can not read {path}"))?;
+            let previous = std::fs::read_to_string(&path).with_context(|| format!("can not read {path}"))?;
             std::fs::write(&path, value).with_context(|| format!("can not write {value} to {path}"))?;
-            Ok(former.trim().to_owned())
+            Ok(previous.trim().to_owned())
         })
     }
 }
@@ -207,8 +207,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn process(pid: u32, group: &str) -> Process {
-        Process { pid, groups: format!("9:pids:/x/east{group}\n0::/x/east{group}\n") }
+    fn process(pid: u32, group: &str) -> HostProcess {
+        HostProcess { pid, groups: format!("9:pids:/x/east{group}\n0::/x/east{group}\n") }
     }
 
     #[test]

@@ -4,15 +4,15 @@
 //! The federation servers run in the first cluster. They are exposed on node ports, which the pods of every cluster can
 //! reach from any network.
 
-mod pods;
+mod pod_status;
 mod rollout;
 mod upgrade;
 mod values;
 
-use super::command::{APPLY, NO_OPENAPI, QUICK, run};
+use super::command::{APPLY, COMMAND_TIMEOUT, NO_OPENAPI, run};
 use super::layout::{Plan, Topology};
-use super::{Environment, space};
-use crate::charts::packages::Packages;
+use super::{Environment, netns};
+use crate::charts::packages::ChartPackages;
 use crate::charts::{self, NAMESPACE};
 use crate::oci::product as image;
 use crate::{binary, tools};
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 /// The timeout for a Helm command. An uninstall waits for a Job.
-const HELM: Duration = Duration::from_secs(360);
+const HELM_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// Each release is named after its chart.
 const CRDS: &str = "sealane-crds";
@@ -45,7 +45,7 @@ pub struct Product {
     /// Additional values files, by chart. The last one wins.
     pub values: Vec<(String, PathBuf)>,
     /// The packaged charts, whose version is also the image tag. `None` uses this checkout's chart directories.
-    pub packages: Option<Packages>,
+    pub packages: Option<ChartPackages>,
 }
 
 impl Product {
@@ -62,7 +62,7 @@ impl Product {
     /// The version of Sealane to install.
     #[must_use]
     pub fn version(&self) -> &str {
-        self.packages.as_ref().map_or(env!("CARGO_PKG_VERSION"), Packages::version)
+        self.packages.as_ref().map_or(env!("CARGO_PKG_VERSION"), ChartPackages::version)
     }
 
     /// The values of the chart `sealane-cluster` for a cluster.
@@ -110,14 +110,14 @@ pub(super) async fn crds(hub: &Path, kubeconfig: &Path, product: &Product) -> Re
     std::fs::write(file.path(), namespace.to_string()).context("can not write the namespace")?;
     let path = file.path().display().to_string();
     let words = [&APPLY[..], &["--kubeconfig", &config, "--filename", &path]].concat();
-    run(&mut space::inside(hub, tools::KUBECTL.ready().await?, &words), QUICK).await?;
+    run(&mut netns::inside(hub, tools::KUBECTL.ready().await?, &words), COMMAND_TIMEOUT).await?;
     let chart = product.chart(CRDS);
     let words = ["--kubeconfig", &config, "install", CRDS, &chart, "--namespace", NAMESPACE, NO_OPENAPI];
-    let mut helm = space::inside(hub, tools::HELM.ready().await?, &words);
+    let mut helm = netns::inside(hub, tools::HELM.ready().await?, &words);
     for file in product.files(CRDS) {
         helm.arg("--values").arg(file);
     }
-    run(&mut helm, HELM).await.map(drop)
+    run(&mut helm, HELM_TIMEOUT).await.map(drop)
 }
 
 impl Environment {
@@ -127,7 +127,7 @@ impl Environment {
     /// Fails if a component does not become ready, with its pods' events and logs.
     pub async fn install(&self, product: &Product) -> Result<()> {
         let first = self.plans().next().context("no clusters")?.clone();
-        self.found(&first.name, product).await?;
+        self.install_federation(&first.name, product).await?;
         try_join_all(self.plans().map(|plan| self.join(&first.name, plan, product))).await?;
         Ok(())
     }
@@ -136,13 +136,13 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if the servers do not become ready.
-    pub async fn found(&self, cluster: &str, product: &Product) -> Result<()> {
+    pub async fn install_federation(&self, cluster: &str, product: &Product) -> Result<()> {
         let plan = &self.cluster(cluster)?.plan;
         let values = values::federation(plan, product.servers);
         self.release("install", plan, FEDERATION, &values, product).await?;
-        self.say(cluster, "the federation is installed, its servers start");
+        self.log_progress(cluster, "the federation is installed, its servers start");
         self.rolled_out(cluster, "statefulset/sealane-federation").await?;
-        self.say(cluster, "the federation is founded");
+        self.log_progress(cluster, "the federation is founded");
         Ok(())
     }
 
@@ -153,14 +153,14 @@ impl Environment {
     /// Fails if they do not become ready.
     pub async fn join(&self, federation: &str, plan: &Plan, product: &Product) -> Result<()> {
         let cluster = &plan.name;
-        self.invite(federation, cluster).await?;
+        self.provision_join_token(federation, cluster).await?;
         self.release("install", plan, CLUSTER, &product.values_of(plan), product).await?;
-        self.say(cluster, "the agent is installed, it joins");
+        self.log_progress(cluster, "the agent is installed, it joins");
         self.rolled_out(cluster, "statefulset/sealane-agent").await?;
-        self.say(cluster, "the agent is ready");
+        self.log_progress(cluster, "the agent is ready");
         if plan.topology == Topology::Networks {
             self.rolled_out(cluster, "deployment/sealane-gateway").await?;
-            self.say(cluster, "the gateways are ready");
+            self.log_progress(cluster, "the gateways are ready");
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if the token cannot be created, or the Secret exists.
-    pub async fn invite(&self, federation: &str, cluster: &str) -> Result<()> {
+    pub async fn provision_join_token(&self, federation: &str, cluster: &str) -> Result<()> {
         let token = self.sealane(federation, &["token", "create", "--cluster", cluster]).await?;
         self.secret(cluster, "sealane-join-token", &token).await
     }
@@ -203,13 +203,13 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if the command fails.
-    pub async fn sealane_reading(&self, cluster: &str, arguments: &[&str], input: &str) -> Result<String> {
+    pub async fn sealane_with_stdin(&self, cluster: &str, arguments: &[&str], input: &str) -> Result<String> {
         let mut file = tempfile::tempfile().context("no temporary file")?;
         file.write_all(input.as_bytes()).and_then(|()| file.rewind()).context("can not keep the input")?;
         let exec = ["exec", "--stdin", "sealane-federation-0", "-c", "server", "--", "/sealane"];
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster, "--namespace", NAMESPACE]).args(exec).args(arguments).stdin(file);
-        run(&mut command.into(), HELM).await
+        run(&mut command.into(), HELM_TIMEOUT).await
     }
 
     /// A member's row in `sealane clusters`, from the federation hosted in `cluster`.
@@ -217,10 +217,10 @@ impl Environment {
     /// # Errors
     /// Fails if the command fails or there is no such member.
     pub async fn member(&self, cluster: &str, name: &str) -> Result<Value> {
-        let said: Value =
+        let output: Value =
             serde_json::from_str(&self.sealane(cluster, &["clusters", "--output=json"]).await?)?;
-        let rows = said["clusters"].as_array().context("no clusters")?;
-        rows.iter().find(|row| row["name"] == name).cloned().with_context(|| format!("no {name} in {said}"))
+        let rows = output["clusters"].as_array().context("no clusters")?;
+        rows.iter().find(|row| row["name"] == name).cloned().with_context(|| format!("no {name} in {output}"))
     }
 
     /// Runs Helm in a cluster's context and returns its output.
@@ -232,7 +232,7 @@ impl Environment {
         let mut command = self.command("helm")?;
         command.args(["--kube-context", cluster, "--namespace", NAMESPACE]).args(arguments);
         command.stdin(std::process::Stdio::null());
-        run(&mut command.into(), HELM).await
+        run(&mut command.into(), HELM_TIMEOUT).await
     }
 
     /// Installs or upgrades a chart's release. The product's values files override `values`.
@@ -254,8 +254,8 @@ impl Environment {
         self.helm(&plan.name, &words).await.map(drop)
     }
 
-    fn say(&self, cluster: &str, what: &str) {
-        self.progress.say(&format!("{cluster}: {what}"));
+    fn log_progress(&self, cluster: &str, what: &str) {
+        self.progress.log(&format!("{cluster}: {what}"));
     }
 }
 

@@ -4,16 +4,16 @@ use std::time::Instant;
 
 /// The progress output of one command.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Progress {
+pub(super) struct ProgressLog {
     begun: Instant,
 }
 
-impl Progress {
+impl ProgressLog {
     pub(super) fn begin() -> Self {
-        Progress { begun: Instant::now() }
+        ProgressLog { begun: Instant::now() }
     }
 
-    pub(super) fn say(&self, what: &str) {
+    pub(super) fn log(&self, what: &str) {
         eprintln!("[{:6.1} s] {what}", self.begun.elapsed().as_secs_f64());
     }
 }

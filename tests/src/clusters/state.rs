@@ -10,52 +10,52 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// The environment variable that names the state directory. The default is `/var/lib/sealane-clusters`.
-pub const STATE: &str = "SEALANE_CLUSTERS";
+pub const STATE_ENV_VAR: &str = "SEALANE_CLUSTERS";
 
 /// The marker file of an environment's directory, which is also its lock.
-pub(super) const MARK: &str = ".sealane-clusters";
+pub(super) const MARKER_FILE: &str = ".sealane-clusters";
 
 /// The content of `environment.json`, written once everything runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) clusters: Vec<Running>,
+pub(super) struct EnvironmentRecord {
+    pub(super) clusters: Vec<RunningCluster>,
 }
 
 /// A running cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Running {
+pub(super) struct RunningCluster {
     pub(super) plan: Plan,
     /// The init processes of the cluster's nodes, in node order.
-    pub(super) inits: Vec<Identity>,
+    pub(super) inits: Vec<ProcessIdentity>,
 }
 
-impl Running {
+impl RunningCluster {
     /// The cluster's nodes with their init processes.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = (NodePlan<'_>, Identity)> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (NodePlan<'_>, ProcessIdentity)> {
         self.plan.nodes().zip(self.inits.iter().copied())
     }
 }
 
 /// A PID with its start time, to detect PID reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identity {
+pub(super) struct ProcessIdentity {
     pub(super) pid: u32,
     start: u64,
 }
 
-impl Identity {
+impl ProcessIdentity {
     /// Identifies a running process.
     pub(super) fn of(pid: u32) -> Result<Self> {
-        Ok(Identity { pid, start: started(pid).with_context(|| format!("process {pid} is gone"))? })
+        Ok(ProcessIdentity { pid, start: start_time(pid).with_context(|| format!("process {pid} is gone"))? })
     }
 
-    pub(super) fn lives(self) -> bool {
-        started(self.pid) == Some(self.start)
+    pub(super) fn alive(self) -> bool {
+        start_time(self.pid) == Some(self.start)
     }
 }
 
 /// A process's start time in ticks since boot, or `None` if it is dead.
-fn started(pid: u32) -> Option<u64> {
+fn start_time(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name in parentheses may contain any character, including spaces and parentheses.
     let mut after = stat.get(stat.rfind(')')? + 2..)?.split(' ');
@@ -73,7 +73,7 @@ impl Place {
     /// # Errors
     /// Fails in the same cases as [`Place::at`].
     pub fn usual() -> Result<Self> {
-        let folder = std::env::var_os(STATE).unwrap_or_else(|| "/var/lib/sealane-clusters".into());
+        let folder = std::env::var_os(STATE_ENV_VAR).unwrap_or_else(|| "/var/lib/sealane-clusters".into());
         Self::at(Path::new(&folder))
     }
 
@@ -132,11 +132,11 @@ impl Place {
     pub(super) fn lock(&self) -> Result<File> {
         let mut folder = std::fs::DirBuilder::new();
         folder.recursive(true).mode(0o700).create(&self.0).with_context(|| self.0.display().to_string())?;
-        let path = self.0.join(MARK);
+        let path = self.0.join(MARKER_FILE);
         let foreign = !path.exists() && std::fs::read_dir(&self.0)?.next().is_some();
         anyhow::ensure!(
             !foreign,
-            "{} has something in it that is not of test clusters: name an empty folder, or one that does not exist, in {STATE}",
+            "{} has something in it that is not of test clusters: name an empty folder, or one that does not exist, in {STATE_ENV_VAR}",
             self.0.display()
         );
         let file = File::create(&path).with_context(|| format!("can not make {}", path.display()))?;
@@ -150,8 +150,8 @@ impl Place {
     }
 
     /// Whether another process holds the lock.
-    pub(super) fn is_worked_on(&self) -> Result<bool> {
-        let path = self.0.join(MARK);
+    pub(super) fn is_locked(&self) -> Result<bool> {
+        let path = self.0.join(MARKER_FILE);
         let file = match File::open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
@@ -167,7 +167,7 @@ impl Place {
     }
 
     /// Reads the record, which exists only after a complete start.
-    pub(super) fn record(&self) -> Result<Option<Record>> {
+    pub(super) fn record(&self) -> Result<Option<EnvironmentRecord>> {
         let path = self.0.join("environment.json");
         match std::fs::read(&path) {
             Ok(text) => serde_json::from_slice(&text).map(Some).with_context(|| path.display().to_string()),
@@ -176,7 +176,7 @@ impl Place {
         }
     }
 
-    pub(super) fn write(&self, record: &Record) -> Result<()> {
+    pub(super) fn write(&self, record: &EnvironmentRecord) -> Result<()> {
         let path = self.0.join("environment.json");
         let unfinished = path.with_extension("new");
         std::fs::write(&unfinished, serde_json::to_vec_pretty(record)?)
@@ -185,15 +185,15 @@ impl Place {
     }
 }
 
-impl Record {
+impl EnvironmentRecord {
     /// All nodes with their init processes.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = (NodePlan<'_>, Identity)> {
-        self.clusters.iter().flat_map(Running::nodes)
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (NodePlan<'_>, ProcessIdentity)> {
+        self.clusters.iter().flat_map(RunningCluster::nodes)
     }
 
     /// Whether all nodes are running.
-    pub(super) fn lives(&self) -> bool {
-        self.nodes().all(|(_, init)| init.lives())
+    pub(super) fn is_alive(&self) -> bool {
+        self.nodes().all(|(_, init)| init.alive())
     }
 }
 
@@ -203,14 +203,14 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn a_number_alone_is_not_the_process() {
-        let own = Identity::of(std::process::id()).unwrap();
-        assert!(own.lives() && own.start > 0);
-        assert!(!Identity { start: own.start + 1, ..own }.lives());
-        assert!(Identity::of(u32::MAX).is_err());
+    fn reused_pid_is_not_the_same_process() {
+        let own = ProcessIdentity::of(std::process::id()).unwrap();
+        assert!(own.alive() && own.start > 0);
+        assert!(!ProcessIdentity { start: own.start + 1, ..own }.alive());
+        assert!(ProcessIdentity::of(u32::MAX).is_err());
     }
 
-    fn soon(holds: impl Fn() -> bool) {
+    fn eventually(holds: impl Fn() -> bool) {
         let end = Instant::now() + Duration::from_secs(10);
         while !holds() {
             assert!(Instant::now() < end, "the lock is still held");
@@ -223,20 +223,20 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let folders = ["a", "b"].map(|name| Place(parent.path().join(name)));
         assert_ne!(folders[0].group(), folders[1].group());
-        assert!(!folders[0].is_worked_on().unwrap(), "there is no lock yet");
+        assert!(!folders[0].is_locked().unwrap(), "there is no lock yet");
         let held = folders[0].lock().unwrap();
         assert!(folders[0].lock().unwrap_err().to_string().starts_with("another command brings"));
-        assert!(folders[0].is_worked_on().unwrap() && !folders[1].is_worked_on().unwrap());
+        assert!(folders[0].is_locked().unwrap() && !folders[1].is_locked().unwrap());
         folders[1].lock().unwrap();
         drop(held);
         // A process forked by another test holds copies of our descriptors, and so the lock, until it execs.
-        soon(|| !folders[0].is_worked_on().unwrap());
-        soon(|| folders[0].lock().is_ok());
+        eventually(|| !folders[0].is_locked().unwrap());
+        eventually(|| folders[0].lock().is_ok());
         assert_eq!(folders[0].record().unwrap(), None);
     }
 
     #[test]
-    fn a_slash_at_the_end_names_the_same_place() {
+    fn trailing_slash_names_the_same_directory() {
         let groups = ["/x/clusters", "/x/clusters/"].map(|path| Place::at(Path::new(path)).unwrap().group());
         assert_eq!(groups[0], groups[1]);
     }

@@ -1,22 +1,22 @@
 //! Starts all clusters concurrently.
 
-use super::cgroup::Groups;
-use super::command::{APPLY, QUICK, run};
+use super::cgroup::EnvironmentCgroups;
+use super::command::{APPLY, COMMAND_TIMEOUT, run};
 use super::images;
 use super::layout::Plan;
-use super::node::Node;
-use super::progress::Progress;
-use super::space;
-use super::state::{Place, Record, Running};
+use super::netns;
+use super::node::StartingNode;
+use super::progress::ProgressLog;
+use super::state::{EnvironmentRecord, Place, RunningCluster};
 use super::{Product, dns, product, tools, volumes};
-use crate::kubernetes::kubeconfig::{self, Access};
+use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
 /// The tools that every cluster needs.
-const TOOLS: [&tools::Tool; 9] = [
+const TOOLS: [&tools::GoTool; 9] = [
     &tools::ETCD,
     &tools::API_SERVER,
     &tools::KUBECTL,
@@ -29,52 +29,52 @@ const TOOLS: [&tools::Tool; 9] = [
 ];
 
 /// The kubectl output format for the Ready condition of a node or pod.
-pub const READY: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
+pub const READY_JSONPATH: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
 
 /// The clusters to start, and their state directory.
 #[derive(Clone, Copy)]
-pub(super) struct Order<'a> {
+pub(super) struct StartRequest<'a> {
     pub(super) place: &'a Place,
-    pub(super) groups: &'a Groups,
+    pub(super) groups: &'a EnvironmentCgroups,
     pub(super) plans: &'a [Plan],
     /// The source of the image and CRDs. `None` for clusters without Sealane.
     pub(super) product: Option<&'a Product>,
-    pub(super) progress: Progress,
+    pub(super) progress: ProgressLog,
 }
 
 /// Builds the tools and starts the clusters, until nodes and DNS are ready.
-pub(super) async fn up(order: &Order<'_>) -> Result<Record> {
-    let Order { place, plans, product, progress, .. } = *order;
+pub(super) async fn up(order: &StartRequest<'_>) -> Result<EnvironmentRecord> {
+    let StartRequest { place, plans, product, progress, .. } = *order;
     // Installing Sealane also needs Helm.
     let needed: &[_] = if product.is_some() { &tools::ALL } else { &TOOLS };
     tools::ready(needed).await?;
-    let mut archives = images::archives(&|what| progress.say(what)).await?;
+    let mut archives = images::archives(&|what| progress.log(what)).await?;
     let own = match product {
         Some(product) => Some(product.image().await?),
         None => None,
     };
     archives.extend(own.iter().map(|archive| archive.path().to_owned()));
-    progress.say("tools and images are there");
-    space::hub(place).await?;
+    progress.log("tools and images are there");
+    netns::hub(place).await?;
     for node in plans.iter().flat_map(Plan::nodes) {
         std::fs::create_dir_all(place.node(node)).context("no folder for the node")?;
-        space::node(place, node).await?;
+        netns::node(place, node).await?;
     }
-    space::routes(place, plans).await?;
-    progress.say("networks are there");
+    netns::routes(place, plans).await?;
+    progress.log("networks are there");
     let clusters = try_join_all(plans.iter().map(|plan| cluster(order, plan, &archives))).await?;
-    let record = Record { clusters };
+    let record = EnvironmentRecord { clusters };
     merge(place, plans)?;
     place.write(&record)?;
-    progress.say(&format!("the clusters are ready: {}", place.kubeconfig().display()));
+    progress.log(&format!("the clusters are ready: {}", place.kubeconfig().display()));
     Ok(record)
 }
 
-async fn cluster(order: &Order<'_>, plan: &Plan, archives: &[PathBuf]) -> Result<Running> {
-    let Order { place, groups, product, progress, .. } = *order;
-    let say = |what: &str| progress.say(&format!("{}: {what}", plan.name));
-    let mut nodes = Node::prepare(place, groups, plan)?;
-    let inits = try_join_all(nodes.iter_mut().map(Node::boot)).await?;
+async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) -> Result<RunningCluster> {
+    let StartRequest { place, groups, product, progress, .. } = *order;
+    let say = |what: &str| progress.log(&format!("{}: {what}", plan.name));
+    let mut nodes = StartingNode::prepare(place, groups, plan)?;
+    let inits = try_join_all(nodes.iter_mut().map(StartingNode::boot)).await?;
     say("containerd answers");
     let hub = place.hub();
     let import = async |init| {
@@ -84,14 +84,14 @@ async fn cluster(order: &Order<'_>, plan: &Plan, archives: &[PathBuf]) -> Result
         anyhow::Ok(())
     };
     let first = nodes.first_mut().context("a cluster without nodes")?;
-    tokio::try_join!(first.serve(&hub), try_join_all(inits.iter().copied().map(import)))?;
+    tokio::try_join!(first.start_api_server(&hub), try_join_all(inits.iter().copied().map(import)))?;
     say("the API server is ready, images are imported");
     let kubectl = tools::KUBECTL.ready().await?;
     let state = place.cluster(&plan.name);
-    first.control().await?;
+    first.start_controllers().await?;
     volumes::serve(first, &state, plan, &kubectl)?;
     for node in &mut nodes {
-        node.work().await?;
+        node.start_kubelet_and_proxy().await?;
     }
     let kubeconfig = state.join("admin.kubeconfig");
     if let Some(product) = product {
@@ -99,27 +99,28 @@ async fn cluster(order: &Order<'_>, plan: &Plan, archives: &[PathBuf]) -> Result
     }
     let admin = kubeconfig.display().to_string();
     let ask = |words: &[&str]| {
-        let mut command = space::inside(&hub, &kubectl, &["--kubeconfig", &admin]);
+        let mut command = netns::inside(&hub, &kubectl, &["--kubeconfig", &admin]);
         command.args(words);
         command
     };
     let manifests = state.join("cluster.json");
     std::fs::write(&manifests, objects(plan).to_string()).context("can not write cluster.json")?;
-    run(ask(&APPLY).arg("--filename").arg(&manifests), QUICK).await?;
+    run(ask(&APPLY).arg("--filename").arg(&manifests), COMMAND_TIMEOUT).await?;
     for node in &mut nodes {
         let name = node.plan.name();
-        node.ready(&format!("the node {name} is ready"), async || {
+        node.wait_until(&format!("the node {name} is ready"), async || {
             tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-            let said = run(&mut ask(&["get", "node", &name, "--output", READY]), QUICK).await?;
-            Ok((said == "True").then_some(()))
+            let output =
+                run(&mut ask(&["get", "node", &name, "--output", READY_JSONPATH]), COMMAND_TIMEOUT).await?;
+            Ok((output == "True").then_some(()))
         })
         .await?;
         say(&format!("the node {name} is ready"));
     }
     let words = ["--namespace=kube-system", "rollout", "status", "deployment/coredns", "--timeout=50s"];
-    run(&mut ask(&words), QUICK).await.context("CoreDNS does not come up")?;
+    run(&mut ask(&words), COMMAND_TIMEOUT).await.context("CoreDNS does not come up")?;
     say("DNS answers");
-    Ok(Running { plan: plan.clone(), inits })
+    Ok(RunningCluster { plan: plan.clone(), inits })
 }
 
 /// The base objects of every cluster, as one list.
@@ -137,7 +138,7 @@ fn objects(plan: &Plan) -> Value {
 /// Writes one kubeconfig with a context for each cluster. The first is current.
 fn merge(place: &Place, plans: &[Plan]) -> Result<()> {
     let folders: Vec<PathBuf> = plans.iter().map(|plan| place.cluster(&plan.name).join("pki")).collect();
-    let access = plans.iter().zip(&folders).map(|(plan, pki)| Access {
+    let access = plans.iter().zip(&folders).map(|(plan, pki)| KubeconfigEntry {
         name: &plan.name,
         server: plan.server(),
         pki,

@@ -2,7 +2,7 @@
 //! The kubelet sets their owner as it does on a disk.
 
 use super::layout::Plan;
-use super::node::Node;
+use super::node::StartingNode;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -26,7 +26,7 @@ pub(super) fn class() -> Value {
 }
 
 /// Starts the provisioner.
-pub(super) fn serve(node: &mut Node<'_>, state: &Path, plan: &Plan, kubectl: &Path) -> Result<()> {
+pub(super) fn serve(node: &mut StartingNode<'_>, state: &Path, plan: &Plan, kubectl: &Path) -> Result<()> {
     let script = state.join("volumes.sh");
     std::fs::write(&script, SCRIPT).context("can not write volumes.sh")?;
     let admin = state.join("admin.kubeconfig");

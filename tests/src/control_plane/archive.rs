@@ -3,26 +3,26 @@
 //! An API server serves watches from a cache that starts when it does, as in real clusters. A second API server without that
 //! cache reads the history from etcd. Only the test's own queries use it.
 
-use super::{ControlPlane, READY, server_words};
-use crate::control_plane::program::Program;
-use crate::kubernetes::ask;
-use crate::kubernetes::kubeconfig::{self, Access};
+use super::{ControlPlane, READY_TIMEOUT, server_arguments};
+use crate::control_plane::program::RestartableProgram;
+use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
+use crate::kubernetes::readiness;
 use crate::tools;
 use anyhow::{Context, Result};
-use sealane_demo::harness::Lab;
+use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::until;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The second API server's port.
-const PORT: u16 = 6444;
+const ARCHIVE_PORT: u16 = 6444;
 
 /// A second API server, used to read the watch history.
 #[derive(Debug)]
-pub struct Archive<'a> {
+pub struct UncachedApiServer<'a> {
     plane: &'a ControlPlane,
     kubeconfig: PathBuf,
-    _server: Program,
+    _server: RestartableProgram,
 }
 
 impl ControlPlane {
@@ -30,27 +30,28 @@ impl ControlPlane {
     ///
     /// # Errors
     /// Fails with the log tail if it does not become ready.
-    pub async fn archive(&self, lab: &Lab) -> Result<Archive<'_>> {
+    pub async fn archive(&self, lab: &LocalLab) -> Result<UncachedApiServer<'_>> {
         let name = format!("{}-archive", self.shape.name);
-        let address = SocketAddr::new(self.address, PORT);
+        let address = SocketAddr::new(self.address, ARCHIVE_PORT);
         let kubeconfig = self.folder.join("archive.kubeconfig");
         let server = format!("https://{address}");
-        let access = Access { name: &name, server, pki: self.pki.folder(), client: "admin" };
+        let access = KubeconfigEntry { name: &name, server, pki: self.pki.folder(), client: "admin" };
         kubeconfig::write(&kubeconfig, &[access])?;
-        let mut words = server_words(&self.shape, self.address, self.pki.folder());
-        words.extend([format!("--secure-port={PORT}"), "--watch-cache=false".to_owned()]);
+        let mut words = server_arguments(&self.shape, self.address, self.pki.folder());
+        words.extend([format!("--secure-port={ARCHIVE_PORT}"), "--watch-cache=false".to_owned()]);
         let binary = tools::API_SERVER.ready().await?;
-        let mut server = Program::new(lab.launcher().logs(), name.clone(), binary, words);
+        let mut server = RestartableProgram::new(lab.launcher().logs(), name.clone(), binary, words);
         server.start()?;
         let authority = self.authority();
         let what = format!("{name} is ready");
-        let looked = until(&what, READY, async || ask::ready(address, &authority).await.map(Some));
+        let looked =
+            until(&what, READY_TIMEOUT, async || readiness::ready(address, &authority).await.map(Some));
         looked.await.with_context(|| server.tail())?;
-        Ok(Archive { plane: self, kubeconfig, _server: server })
+        Ok(UncachedApiServer { plane: self, kubeconfig, _server: server })
     }
 }
 
-impl Archive<'_> {
+impl UncachedApiServer<'_> {
     /// Runs kubectl against it as admin and returns the output.
     ///
     /// # Errors

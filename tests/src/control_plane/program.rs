@@ -1,27 +1,27 @@
 //! A restartable third-party program that is killed when this process dies.
 
-use crate::kubernetes::GARBAGE;
+use crate::kubernetes::GOGC_ENV;
 use anyhow::Result;
-use sealane_demo::harness::{Launcher, Process};
+use sealane_demo::harness::{ChildProcess, ProcessLauncher};
 use std::path::{Path, PathBuf};
 
 /// A program with its arguments, and its process while it runs.
 #[derive(Debug)]
-pub(super) struct Program {
+pub(super) struct RestartableProgram {
     name: String,
-    launcher: Launcher,
+    launcher: ProcessLauncher,
     words: Vec<String>,
-    running: Option<Process>,
+    running: Option<ChildProcess>,
 }
 
-impl Program {
+impl RestartableProgram {
     pub(super) fn new(logs: &Path, name: String, binary: PathBuf, words: Vec<String>) -> Self {
         // Third-party programs do not exit with their parent, so `setpriv` (from util-linux) sets a parent-death signal.
-        let launcher = Launcher::new("setpriv".into(), logs.to_owned(), "off");
-        let garbage = format!("{}={}", GARBAGE.0, GARBAGE.1);
+        let launcher = ProcessLauncher::new("setpriv".into(), logs.to_owned(), "off");
+        let garbage = format!("{}={}", GOGC_ENV.0, GOGC_ENV.1);
         let bound = ["--pdeathsig", "KILL", "--", "env", &garbage].map(str::to_owned).into_iter();
         let words = bound.chain([binary.display().to_string()]).chain(words).collect();
-        Program { name, launcher, words, running: None }
+        RestartableProgram { name, launcher, words, running: None }
     }
 
     pub(super) fn start(&mut self) -> Result<()> {
@@ -29,7 +29,7 @@ impl Program {
         Ok(())
     }
 
-    pub(super) fn process(&self) -> Option<&Process> {
+    pub(super) fn process(&self) -> Option<&ChildProcess> {
         self.running.as_ref()
     }
 
@@ -38,15 +38,15 @@ impl Program {
     }
 
     /// The exit status and log tail, if the program has exited.
-    pub(super) fn end(&mut self) -> Option<String> {
-        let status = self.running.as_mut()?.ended()?;
+    pub(super) fn exit_report(&mut self) -> Option<String> {
+        let status = self.running.as_mut()?.exit_status()?;
         Some(format!("{} ended ({status}):\n{}", self.name, self.tail()))
     }
 
     /// The last lines of its output.
     pub(super) fn tail(&self) -> String {
-        let said = self.running.as_ref().map(Process::said).unwrap_or_default();
-        let lines: Vec<&str> = said.lines().collect();
+        let output = self.running.as_ref().map(ChildProcess::log_text).unwrap_or_default();
+        let lines: Vec<&str> = output.lines().collect();
         format!("{}:\n{}", self.name, lines[lines.len().saturating_sub(10)..].join("\n"))
     }
 }

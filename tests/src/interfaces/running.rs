@@ -1,15 +1,15 @@
 //! Collects routes, JSON keys and metrics from a running federation.
 
 use super::{Interfaces, keys};
-use crate::{Pair, call};
+use crate::{ClusterPair, call};
 use anyhow::{Context, Result};
-use sealane_demo::harness::{Lab, http};
+use sealane_demo::harness::{LocalLab, http};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The wait for periodic reports. It is longer than the report interval from proxies to agents to servers.
-const SETTLE_TIME: Duration = Duration::from_secs(25);
+const SETTLE_DELAY: Duration = Duration::from_secs(25);
 
 /// Commands that print JSON with `--output=json`. Words in capitals are paths. An older version may lack a command.
 const COMMANDS: [&str; 21] = [
@@ -41,36 +41,37 @@ const ADMIN_PATHS: [&str; 8] =
     ["/config", "/connections", "/drain", "/livez", "/metrics", "/proxies", "/readyz", "/status"];
 
 /// Two clusters, with one working and one failing service.
-pub(super) struct Scenario {
-    lab: Lab,
-    pair: Pair,
+pub(super) struct InterfaceScenario {
+    lab: LocalLab,
+    pair: ClusterPair,
 }
 
-impl Scenario {
-    pub(super) async fn start(lab: &Lab) -> Result<Self> {
-        let pair = Pair::new(lab, 1).await?;
+impl InterfaceScenario {
+    pub(super) async fn start(lab: &LocalLab) -> Result<Self> {
+        let pair = ClusterPair::new(lab, 1).await?;
         pair.west.serve("shop", "cart", 80)?;
         pair.west.export("shop", "cart")?;
         std::fs::write(lab.path().join("JWKS"), crate::released::JWKS)?;
-        Ok(Scenario { lab: lab.clone(), pair })
+        Ok(InterfaceScenario { lab: lab.clone(), pair })
     }
 
     /// Samples the interfaces after every periodic report has arrived.
     pub(super) async fn settled(&self) -> Result<Interfaces> {
         self.sample().await?;
-        tokio::time::sleep(SETTLE_TIME).await;
+        tokio::time::sleep(SETTLE_DELAY).await;
         self.sample().await
     }
 
     /// Collects the interfaces that the running programs show now.
     pub(super) async fn sample(&self) -> Result<Interfaces> {
-        let Pair { federation, east, west } = &self.pair;
+        let ClusterPair { federation, east, west } = &self.pair;
         call(east, "echo").await?;
         // `cart` has no endpoints, so this call fails. Failure metrics exist only after a failure.
         let _refused = call(east, "cart").await;
         let client = federation.client()?;
         let server = client.context().servers().first().context("the context has no server")?;
-        let mut found = of_openapi(&serde_json::from_str(&client.own(server, "openapi.json").await?)?);
+        let mut found =
+            of_openapi(&serde_json::from_str(&client.server_text(server, "openapi.json").await?)?);
         for (program, address) in [
             ("server", federation.servers[0].metrics),
             ("agent", east.agent_admin()),

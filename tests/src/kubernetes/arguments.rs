@@ -12,7 +12,7 @@ pub const ETCD_PORT: u16 = 2379;
 
 /// The settings of an API server.
 #[derive(Debug, Clone)]
-pub struct ApiServer<'a> {
+pub struct ApiServerOptions<'a> {
     /// The issuer of its ServiceAccount tokens.
     pub issuer: &'a str,
     /// The API server's listen address.
@@ -29,11 +29,11 @@ pub struct ApiServer<'a> {
     pub more: &'a [String],
 }
 
-impl ApiServer<'_> {
+impl ApiServerOptions<'_> {
     /// The command-line arguments.
     #[must_use]
-    pub fn words(&self) -> Vec<String> {
-        let ApiServer { issuer, bind, advertise, etcd, services, .. } = self;
+    pub fn to_arguments(&self) -> Vec<String> {
+        let ApiServerOptions { issuer, bind, advertise, etcd, services, .. } = self;
         let pki = self.pki.display();
         let mut words = vec![
             format!("--etcd-servers=http://{etcd}:{ETCD_PORT}"),
@@ -115,7 +115,7 @@ mod tests {
     fn an_api_servers_own_arguments_come_last_so_that_they_win() {
         let more = ["--max-requests-inflight=1".to_owned()];
         let address: IpAddr = "127.16.0.1".parse().unwrap();
-        let server = ApiServer {
+        let server = ApiServerOptions {
             issuer: ISSUER,
             bind: address,
             advertise: address,
@@ -124,7 +124,7 @@ mod tests {
             services: "10.111.0.0/16",
             more: &more,
         };
-        let words = server.words();
+        let words = server.to_arguments();
         assert_eq!(words[0], "--etcd-servers=http://127.16.0.1:2379");
         assert_eq!(words.last().unwrap(), "--max-requests-inflight=1");
         assert!(words.contains(&"--client-ca-file=/p/ca.pem".to_owned()));

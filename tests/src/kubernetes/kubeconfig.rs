@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// One cluster with its client credentials.
 #[derive(Debug, Clone)]
-pub struct Access<'a> {
+pub struct KubeconfigEntry<'a> {
     /// The name of the context, the cluster and the user.
     pub name: &'a str,
     /// The API server's URL, as `https://ADDRESS:PORT`.
@@ -25,7 +25,7 @@ pub struct Access<'a> {
 ///
 /// # Errors
 /// Fails if a certificate cannot be read or the file cannot be written.
-pub fn write(path: &Path, access: &[Access<'_>]) -> Result<()> {
+pub fn write(path: &Path, access: &[KubeconfigEntry<'_>]) -> Result<()> {
     let text = serde_json::to_string_pretty(&document(access)?)?;
     // Replace the file atomically.
     let unfinished = path.with_extension("new");
@@ -37,11 +37,11 @@ pub fn write(path: &Path, access: &[Access<'_>]) -> Result<()> {
         .with_context(|| format!("can not write {}", path.display()))
 }
 
-fn document(access: &[Access<'_>]) -> Result<Value> {
+fn document(access: &[KubeconfigEntry<'_>]) -> Result<Value> {
     let mut clusters = Vec::new();
     let mut users = Vec::new();
     let mut contexts = Vec::new();
-    for Access { name, server, pki, client } in access {
+    for KubeconfigEntry { name, server, pki, client } in access {
         let inside = |file: String| {
             std::fs::read(pki.join(&file))
                 .map(|b| BASE64.encode(&b))
@@ -77,8 +77,12 @@ mod tests {
         for file in ["ca.pem", "admin.pem", "admin.key"] {
             std::fs::write(pki.path().join(file), file).unwrap();
         }
-        let access =
-            |name, server: &str| Access { name, server: server.into(), pki: pki.path(), client: "admin" };
+        let access = |name, server: &str| KubeconfigEntry {
+            name,
+            server: server.into(),
+            pki: pki.path(),
+            client: "admin",
+        };
         let path = pki.path().join("kubeconfig");
         write(&path, &[access("east", "https://10.0.0.1:6443"), access("west", "https://10.0.0.2:6443")])
             .unwrap();

@@ -17,23 +17,23 @@ pub const NODES: &str = "system:nodes";
 
 /// The subject of a certificate.
 #[derive(Debug, Clone, Copy)]
-pub struct Subject<'a> {
+pub struct CertificateSubject<'a> {
     /// The name of the user or server.
     pub name: &'a str,
     /// The user's group, or empty for none.
     pub group: &'a str,
     /// The server's DNS names and IP addresses. Empty for a client.
-    pub reached: &'a [String],
+    pub sans: &'a [String],
 }
 
 /// A cluster's CA, and the directory of its files.
 #[derive(Debug)]
-pub struct Pki {
+pub struct ClusterPki {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Pki {
+impl ClusterPki {
     /// Creates a CA (`ca.pem`, `ca.key`) and the key pair that signs ServiceAccount tokens (`sa.pub`, `sa.key`).
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl Pki {
         let accounts = KeyPair::generate()?;
         write(&folder.join("sa.pub"), &accounts.public_key_pem())?;
         write(&folder.join("sa.key"), &accounts.serialize_pem())?;
-        Ok(Pki { folder: folder.to_owned(), issuer: Issuer::new(params, key) })
+        Ok(ClusterPki { folder: folder.to_owned(), issuer: Issuer::new(params, key) })
     }
 
     /// Opens an existing CA.
@@ -60,7 +60,7 @@ impl Pki {
     pub fn open(folder: &Path) -> Result<Self> {
         let read = |name: &str| std::fs::read_to_string(folder.join(name)).with_context(|| name.to_owned());
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
-        Ok(Pki { folder: folder.to_owned(), issuer })
+        Ok(ClusterPki { folder: folder.to_owned(), issuer })
     }
 
     /// The directory of the certificate and key files.
@@ -73,13 +73,13 @@ impl Pki {
     ///
     /// # Errors
     /// Fails if a name is invalid or a file cannot be written.
-    pub fn issue(&self, file: &str, subject: Subject<'_>) -> Result<()> {
+    pub fn issue(&self, file: &str, subject: CertificateSubject<'_>) -> Result<()> {
         let key = KeyPair::generate()?;
-        let mut params = CertificateParams::new(subject.reached)?;
+        let mut params = CertificateParams::new(subject.sans)?;
         params.distinguished_name = distinguished(subject.name, subject.group);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !subject.reached.is_empty() {
+        if !subject.sans.is_empty() {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let certificate = params.signed_by(&key, &self.issuer)?;
@@ -111,10 +111,10 @@ mod tests {
     #[test]
     fn an_authority_that_is_opened_again_signs_under_the_same_name() {
         let folder = tempfile::tempdir().unwrap();
-        Pki::create(folder.path()).unwrap();
+        ClusterPki::create(folder.path()).unwrap();
         let reached = ["127.0.0.1".to_owned(), "kubernetes.default.svc".to_owned()];
-        let server = Subject { name: "kube-apiserver", group: "", reached: &reached };
-        Pki::open(folder.path()).unwrap().issue("server", server).unwrap();
+        let server = CertificateSubject { name: "kube-apiserver", group: "", sans: &reached };
+        ClusterPki::open(folder.path()).unwrap().issue("server", server).unwrap();
         let read = |name: &str| std::fs::read(folder.path().join(name)).unwrap();
         let root = sealane_trust::pem::certificates(&read("ca.pem")).unwrap();
         let leaf = sealane_trust::pem::certificates(&read("server.pem")).unwrap();

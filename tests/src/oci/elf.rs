@@ -10,7 +10,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The loader's default search path.
-const PLACES: [&str; 6] = [
+const LIBRARY_DIRS: [&str; 6] = [
     "/lib/x86_64-linux-gnu",
     "/usr/lib/x86_64-linux-gnu",
     "/lib/aarch64-linux-gnu",
@@ -19,13 +19,13 @@ const PLACES: [&str; 6] = [
     "/lib",
 ];
 /// The size of a 64-bit ELF header, in bytes.
-const HEADER: u64 = 64;
+const ELF_HEADER_SIZE: u64 = 64;
 /// Limits what a corrupt file can request. Far above what our programs need.
 const MAX_OBJECTS: usize = 64;
 
 /// The direct dependencies of one ELF file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Needs {
+pub(super) struct ElfDependencies {
     /// The absolute path of the loader. `None` for a static program or a shared object.
     pub(super) loader: Option<String>,
     /// The names of the required shared objects.
@@ -51,7 +51,7 @@ pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
             "{} needs more than {MAX_OBJECTS} shared objects",
             program.display()
         );
-        let path = PLACES.iter().map(|place| Path::new(place).join(&name)).find(|path| path.exists());
+        let path = LIBRARY_DIRS.iter().map(|place| Path::new(place).join(&name)).find(|path| path.exists());
         let path = path.with_context(|| format!("{} needs {name}, which is not here", program.display()))?;
         waiting.extend(read(&path)?.objects);
         found.insert(path.to_string_lossy().into_owned(), path);
@@ -59,16 +59,16 @@ pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
     Ok(found)
 }
 
-fn read(path: &Path) -> Result<Needs> {
+fn read(path: &Path) -> Result<ElfDependencies> {
     let bytes = std::fs::read(path).with_context(|| format!("can not read {}", path.display()))?;
-    needs(&bytes).with_context(|| format!("{} is no program for this kind of machine", path.display()))
+    dependencies(&bytes).with_context(|| format!("{} is no program for this kind of machine", path.display()))
 }
 
 /// A program's CPU architecture in OCI terms.
 pub(super) fn architecture(program: &Path) -> Result<&'static str> {
     let mut header = Vec::new();
     File::open(program)
-        .and_then(|file| file.take(HEADER).read_to_end(&mut header))
+        .and_then(|file| file.take(ELF_HEADER_SIZE).read_to_end(&mut header))
         .with_context(|| format!("can not read {}", program.display()))?;
     machine(&header).with_context(|| format!("{} is no program that an image can hold", program.display()))
 }
@@ -91,7 +91,7 @@ const NEEDED: u64 = 1;
 const STRINGS: u64 = 5;
 
 /// An ELF program header: the segment's type, file offset, address and size.
-struct Segment {
+struct ElfSegment {
     kind: u32,
     offset: u64,
     address: u64,
@@ -99,7 +99,7 @@ struct Segment {
 }
 
 /// Parses the dependencies of a program or shared object.
-fn needs(bytes: &[u8]) -> Result<Needs> {
+fn dependencies(bytes: &[u8]) -> Result<ElfDependencies> {
     ensure!(
         bytes.get(..6) == Some(b"\x7fELF\x02\x01"),
         "it has no header of a 64-bit little-endian ELF file"
@@ -108,7 +108,7 @@ fn needs(bytes: &[u8]) -> Result<Needs> {
     let loader = segments.iter().find(|s| s.kind == INTERPRETER);
     let loader = loader.map(|s| text(bytes, s.offset)).transpose()?;
     let Some(dynamic) = segments.iter().find(|s| s.kind == DYNAMIC) else {
-        return Ok(Needs { loader, objects: Vec::new() });
+        return Ok(ElfDependencies { loader, objects: Vec::new() });
     };
     let mut names = Vec::new();
     let mut strings = None;
@@ -120,21 +120,21 @@ fn needs(bytes: &[u8]) -> Result<Needs> {
             _ => {}
         }
     }
-    let Some(strings) = strings else { return Ok(Needs { loader, objects: Vec::new() }) };
+    let Some(strings) = strings else { return Ok(ElfDependencies { loader, objects: Vec::new() }) };
     let holds =
-        |s: &&Segment| s.kind == LOAD && (s.address..s.address.saturating_add(s.size)).contains(&strings);
+        |s: &&ElfSegment| s.kind == LOAD && (s.address..s.address.saturating_add(s.size)).contains(&strings);
     let segment = segments.iter().find(holds).context("its strings are in no segment")?;
     let base = segment.offset + (strings - segment.address);
     let objects = names.into_iter().map(|name| text(bytes, base.saturating_add(name)));
-    Ok(Needs { loader, objects: objects.collect::<Result<_>>()? })
+    Ok(ElfDependencies { loader, objects: objects.collect::<Result<_>>()? })
 }
 
-fn segments(bytes: &[u8]) -> Result<Vec<Segment>> {
+fn segments(bytes: &[u8]) -> Result<Vec<ElfSegment>> {
     let table = word(bytes, 32)?;
     let (size, count) = (u64::from(half(bytes, 54)?), u64::from(half(bytes, 56)?));
     let segment = |at: u64| {
         let kind = word(bytes, at)? as u32;
-        Ok(Segment {
+        Ok(ElfSegment {
             kind,
             offset: word(bytes, at + 8)?,
             address: word(bytes, at + 16)?,
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_says_which_kind_of_machine_it_is_for() {
+    fn architecture_is_read_from_the_header() {
         let own = std::fs::read(std::env::current_exe().unwrap()).unwrap();
         assert_eq!(machine(&own).unwrap(), super::super::architecture());
         let mut other = own[..64].to_vec();
@@ -190,11 +190,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_program_is_refused_and_never_read_behind_its_end() {
-        assert!(needs(b"#!/bin/sh\n").is_err());
+    fn invalid_elf_is_rejected_without_reading_out_of_bounds() {
+        assert!(dependencies(b"#!/bin/sh\n").is_err());
         let own = std::fs::read(std::env::current_exe().unwrap()).unwrap();
         for end in [6, 40, 64, 200, 700] {
-            assert!(needs(&own[..end]).is_err(), "{end}");
+            assert!(dependencies(&own[..end]).is_err(), "{end}");
         }
     }
 }

@@ -4,8 +4,8 @@
 //! Sealane's components trust only their own roots. A dynamically linked program gets the loader and shared libraries of its
 //! build machine, because only those are known to match.
 
-use super::layer::Tree;
-use super::{Image, elf, write_platforms};
+use super::layer::LayerTree;
+use super::{OciImage, elf, write_platforms};
 use anyhow::{Context, Result, ensure};
 use sealane_trust::pem;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub const USER: u32 = 65532;
 
 /// The standard path of the public CA bundle.
-const AUTHORITIES: &str = "etc/ssl/certs/ca-certificates.crt";
+const CA_BUNDLE_PATH: &str = "etc/ssl/certs/ca-certificates.crt";
 
 /// The full image name that a pod's `sealane:VERSION` resolves to.
 #[must_use]
@@ -32,7 +32,7 @@ pub fn default_name() -> String {
 ///
 /// # Errors
 /// Fails if the binary is not a supported ELF program, or needs a missing library.
-pub fn image(binary: &Path, names: Vec<String>) -> Result<Image> {
+pub fn image(binary: &Path, names: Vec<String>) -> Result<OciImage> {
     let labels = [
         ("org.opencontainers.image.title", "sealane"),
         ("org.opencontainers.image.description", "Joins clusters into a federation"),
@@ -43,8 +43,8 @@ pub fn image(binary: &Path, names: Vec<String>) -> Result<Image> {
     let authorities = pem::encode_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS);
     // Put this layer between the C library and the program, because it changes only with this checkout.
     let at = image.layers.len().saturating_sub(1);
-    image.layers.insert(at, Tree::new().file(AUTHORITIES, 0o644, authorities).into());
-    Ok(Image { labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(), ..image })
+    image.layers.insert(at, LayerTree::new().file(CA_BUNDLE_PATH, 0o644, authorities).into());
+    Ok(OciImage { labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(), ..image })
 }
 
 /// Writes one archive with an image per architecture, and returns its digest.
@@ -63,7 +63,7 @@ pub fn write(binaries: &[PathBuf], names: &[String], out: &Path) -> Result<Strin
 ///
 /// # Errors
 /// Fails if the binary is not a supported ELF program, or needs a missing library.
-pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
+pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<OciImage> {
     let architecture = elf::architecture(binary)?;
     let needed = elf::closure(binary)?;
     ensure!(
@@ -72,7 +72,7 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
         binary.display()
     );
     ensure!(is_executable(binary)?, "{} is not executable", binary.display());
-    let mut base = Tree::new()
+    let mut base = LayerTree::new()
         .file(
             "etc/passwd",
             0o644,
@@ -85,8 +85,8 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
     for (path, from) in &needed {
         base = base.copy(path, 0o755, from)?;
     }
-    let program = Tree::new().copy(name, 0o755, binary)?;
-    Ok(Image {
+    let program = LayerTree::new().copy(name, 0o755, binary)?;
+    Ok(OciImage {
         names,
         entrypoint: vec![format!("/{name}")],
         user: format!("{USER}:{USER}"),
@@ -94,7 +94,7 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
         architecture: architecture.to_owned(),
         // Rarely changing files go in the lower layer, so that an upgrade pulls only the program.
         layers: vec![base.into(), program.into()],
-        ..Image::default()
+        ..OciImage::default()
     })
 }
 

@@ -3,56 +3,56 @@
 use anyhow::{Context, Result, ensure};
 use std::io::Write;
 
-const BLOCK: usize = 512;
+const BLOCK_SIZE: usize = 512;
 /// The largest size that fits in eleven octal digits.
 const MAX_SIZE: usize = 0o777_7777_7777;
 
 /// A writer for one tar archive.
-pub(super) struct Writer<W> {
+pub(super) struct TarWriter<W> {
     out: W,
 }
 
 /// The type of a tar entry.
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum TarEntryKind {
     File,
     Symlink,
     Directory,
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> TarWriter<W> {
     pub(super) fn new(out: W) -> Self {
-        Writer { out }
+        TarWriter { out }
     }
 
     pub(super) fn file(&mut self, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
-        self.header(path, Kind::File, mode, "", bytes.len())?;
+        self.header(path, TarEntryKind::File, mode, "", bytes.len())?;
         self.out.write_all(bytes)?;
-        let rest = bytes.len() % BLOCK;
+        let rest = bytes.len() % BLOCK_SIZE;
         if rest > 0 {
-            self.out.write_all(&[0; BLOCK][rest..])?;
+            self.out.write_all(&[0; BLOCK_SIZE][rest..])?;
         }
         Ok(())
     }
 
     pub(super) fn directory(&mut self, path: &str, mode: u32) -> Result<()> {
-        self.header(&format!("{path}/"), Kind::Directory, mode, "", 0)
+        self.header(&format!("{path}/"), TarEntryKind::Directory, mode, "", 0)
     }
 
     pub(super) fn symlink(&mut self, path: &str, target: &str) -> Result<()> {
-        self.header(path, Kind::Symlink, 0o777, target, 0)
+        self.header(path, TarEntryKind::Symlink, 0o777, target, 0)
     }
 
     pub(super) fn finish(mut self) -> Result<()> {
-        self.out.write_all(&[0; 2 * BLOCK])?;
+        self.out.write_all(&[0; 2 * BLOCK_SIZE])?;
         Ok(self.out.flush()?)
     }
 
-    fn header(&mut self, path: &str, kind: Kind, mode: u32, target: &str, size: usize) -> Result<()> {
+    fn header(&mut self, path: &str, kind: TarEntryKind, mode: u32, target: &str, size: usize) -> Result<()> {
         ensure!(target.len() <= 100, "the target of {path} has more than 100 bytes");
         ensure!(size <= MAX_SIZE, "{path} is larger than 8 GiB");
         let (prefix, name) = split(path).with_context(|| format!("the path {path} is too long for tar"))?;
-        let mut header = [0; BLOCK];
+        let mut header = [0; BLOCK_SIZE];
         let mut put = |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
         put(0, name);
         put(100, &format!("{mode:07o}"));
@@ -64,9 +64,9 @@ impl<W: Write> Writer<W> {
         put(
             156,
             match kind {
-                Kind::File => "0",
-                Kind::Symlink => "2",
-                Kind::Directory => "5",
+                TarEntryKind::File => "0",
+                TarEntryKind::Symlink => "2",
+                TarEntryKind::Directory => "5",
             },
         );
         put(157, target);
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_path_is_parted_at_a_slash() {
+    fn long_path_is_split_at_a_slash() {
         assert_eq!(split("a/b"), Some(("", "a/b")));
         let (dir, file) = ("d".repeat(90), "f".repeat(60));
         assert_eq!(split(&format!("{dir}/{file}")), Some((dir.as_str(), file.as_str())));
@@ -100,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_tar_reads_what_was_written() {
+    fn system_tar_reads_the_archive() {
         let mut bytes = Vec::new();
-        let mut tar = Writer::new(&mut bytes);
+        let mut tar = TarWriter::new(&mut bytes);
         tar.directory("etc", 0o755).unwrap();
         tar.file("etc/passwd", 0o644, b"x:0:0\n").unwrap();
         tar.symlink("bin", "usr/bin").unwrap();

@@ -1,25 +1,25 @@
 //! Tests that write whole OCI archives and read them back.
 
-use super::layer::Tree;
+use super::layer::LayerTree;
 use super::*;
 use std::collections::BTreeMap;
 use std::process::Command;
 
-fn pause(name: &str) -> Image {
-    let tree = Tree::new()
+fn pause(name: &str) -> OciImage {
+    let tree = LayerTree::new()
         .file("pause", 0o755, "not a program")
         .directory("tmp", 0o1777)
         .symlink("bin/nc", "nc.openbsd");
-    Image {
+    OciImage {
         names: vec![name.to_owned()],
         entrypoint: vec!["/pause".to_owned()],
         user: "65532:65532".to_owned(),
         layers: vec![tree.into()],
-        ..Image::default()
+        ..OciImage::default()
     }
 }
 
-fn archive(image: &Image) -> (Vec<u8>, String) {
+fn archive(image: &OciImage) -> (Vec<u8>, String) {
     let mut bytes = Vec::new();
     let digest = image.write_to(&mut bytes).unwrap();
     (bytes, digest)
@@ -40,11 +40,11 @@ fn unpacked(bytes: &[u8]) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn the_same_content_is_the_same_bytes_in_whatever_order_it_was_put_in() {
+fn archive_is_independent_of_insertion_order() {
     let name = "docker.io/library/pause:1";
-    let other = Image {
+    let other = OciImage {
         layers: vec![
-            Tree::new()
+            LayerTree::new()
                 .symlink("/bin/nc", "nc.openbsd")
                 .directory("tmp", 0o1777)
                 .file("/pause", 0o755, "not a program")
@@ -53,7 +53,7 @@ fn the_same_content_is_the_same_bytes_in_whatever_order_it_was_put_in() {
         ..pause(name)
     };
     assert_eq!(archive(&pause(name)), archive(&other));
-    let changed = Image { user: "0:0".to_owned(), ..pause(name) };
+    let changed = OciImage { user: "0:0".to_owned(), ..pause(name) };
     assert_ne!(archive(&pause(name)).1, archive(&changed).1);
     // The name does not affect the digest.
     assert_eq!(archive(&pause(name)).1, archive(&pause("example.org/pause:2")).1);
@@ -62,7 +62,7 @@ fn the_same_content_is_the_same_bytes_in_whatever_order_it_was_put_in() {
 #[test]
 fn images_in_one_archive_keep_their_digests_and_share_their_layer() {
     let first = pause("docker.io/library/pause:1");
-    let second = Image { entrypoint: Vec::new(), ..pause("docker.io/library/shell:2") };
+    let second = OciImage { entrypoint: Vec::new(), ..pause("docker.io/library/shell:2") };
     let mut bytes = Vec::new();
     write_together_to(&[first.clone(), second.clone()], &mut bytes).unwrap();
     let files = unpacked(&bytes);
@@ -77,7 +77,7 @@ fn images_in_one_archive_keep_their_digests_and_share_their_layer() {
 }
 
 #[test]
-fn every_digest_of_an_archive_is_that_of_what_it_names() {
+fn every_digest_matches_its_blob() {
     let (bytes, digest) = archive(&pause("docker.io/library/pause:1"));
     let files = unpacked(&bytes);
     for (name, content) in files.iter().filter(|(name, _)| name.starts_with("blobs/")) {
@@ -106,12 +106,12 @@ fn every_digest_of_an_archive_is_that_of_what_it_names() {
 }
 
 #[test]
-fn an_image_for_two_kinds_of_machine_is_one_name_for_both() {
-    let of = |architecture: &str| Image {
+fn multi_platform_image_has_one_name() {
+    let of = |architecture: &str| OciImage {
         architecture: architecture.to_owned(),
         ..pause("docker.io/library/pause:1")
     };
-    let written = |images: &[Image]| {
+    let written = |images: &[OciImage]| {
         let mut bytes = Vec::new();
         let digest = write_platforms_to(images, &mut bytes).unwrap();
         (bytes, digest)
@@ -138,7 +138,7 @@ fn an_image_for_two_kinds_of_machine_is_one_name_for_both() {
 }
 
 #[test]
-fn a_name_that_no_pod_would_find_again_is_refused() {
+fn unqualified_image_name_is_rejected() {
     for bad in [
         "sealane",
         "sealane:1",
@@ -147,16 +147,16 @@ fn a_name_that_no_pod_would_find_again_is_refused() {
         "localhost:5000/sealane",
         "",
     ] {
-        assert!(whole(bad).is_err(), "{bad}");
+        assert!(check_full_name(bad).is_err(), "{bad}");
     }
     for good in ["docker.io/library/sealane:0.1.0", "localhost:5000/sealane:1", "registry.example.org/a/b:c"]
     {
-        whole(good).unwrap();
+        check_full_name(good).unwrap();
     }
 }
 
 #[test]
-fn a_program_with_its_objects_runs_where_nothing_else_is() {
+fn program_runs_in_its_image_root_alone() {
     let binary = std::env::current_exe().unwrap();
     let image = product::image(&binary, vec![product::default_name()]).unwrap();
     let root = tempfile::tempdir().unwrap();
@@ -179,10 +179,7 @@ fn a_program_with_its_objects_runs_where_nothing_else_is() {
         .output()
         .unwrap();
     if !run.status.success() && String::from_utf8_lossy(&run.stderr).contains("unshare") {
-        return crate::skip(
-            "a_program_with_its_objects_runs_where_nothing_else_is",
-            "unshare -r is not allowed here",
-        );
+        return crate::skip("program_runs_in_its_image_root_alone", "unshare -r is not allowed here");
     }
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     assert!(

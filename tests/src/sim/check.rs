@@ -11,8 +11,8 @@ mod revisions;
 mod soundness;
 mod votes;
 
-use super::client::Client;
-use super::machine::{Noted, Observed, Op};
+use super::client::SimClient;
+use super::machine::{ClientOp, JournalEntry, ObservedMachine};
 use sealane_proto::peer::v1::RaftMessage;
 use std::fmt;
 use std::sync::Arc;
@@ -33,27 +33,27 @@ impl fmt::Display for Violation {
 }
 
 /// A server's state at the end of a history.
-pub(super) struct Final {
+pub(super) struct FinalState {
     pub(super) server: u64,
-    pub(super) state: Arc<(u64, Observed)>,
+    pub(super) state: Arc<(u64, ObservedMachine)>,
 }
 
 /// An event that properties observe.
-pub(super) enum Seen<'a> {
+pub(super) enum Observation<'a> {
     /// A server process started with the state at this log index.
     Started { server: u64, index: u64 },
     /// A server applied a command.
-    Applied { server: u64, noted: &'a Noted },
+    Applied { server: u64, noted: &'a JournalEntry },
     /// A server's state after a round.
     State { server: u64, index: u64 },
     /// A server sent a raft message.
     Sent { from: u64, message: &'a RaftMessage },
     /// A client received the acknowledgement of its command.
-    Acknowledged { op: Op, index: u64 },
+    Acknowledged { op: ClientOp, index: u64 },
     /// A client's read returned `server_state`. `floor` was the highest acknowledged revision when it started.
     Read { server_state: u64, floor: u64 },
     /// The end of the history, after time to converge. `healed` is when the network healed.
-    End { finals: &'a [Final], clients: &'a [Client], healed: u64 },
+    End { finals: &'a [FinalState], clients: &'a [SimClient], healed: u64 },
 }
 
 /// A safety or liveness property.
@@ -61,15 +61,15 @@ pub(super) trait Property {
     /// The property's name.
     fn name(&self) -> &'static str;
     /// Observes an event. Returns a message if the property is violated.
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String>;
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String>;
 }
 
 /// All properties.
-pub(super) struct Properties(Vec<Box<dyn Property>>);
+pub(super) struct PropertySet(Vec<Box<dyn Property>>);
 
-impl Properties {
+impl PropertySet {
     pub(super) fn all() -> Self {
-        Properties(vec![
+        PropertySet(vec![
             // Check this first, so that a lagging replica is not reported as data loss.
             Box::new(convergence::Convergence),
             Box::new(acknowledged::AcknowledgedNeverLost::default()),
@@ -82,9 +82,9 @@ impl Properties {
         ])
     }
 
-    pub(super) fn see(&mut self, seen: &Seen<'_>) -> Result<(), Violation> {
+    pub(super) fn observe(&mut self, observation: &Observation<'_>) -> Result<(), Violation> {
         for property in &mut self.0 {
-            property.see(seen).map_err(|what| Violation { property: property.name(), what })?;
+            property.observe(observation).map_err(|what| Violation { property: property.name(), what })?;
         }
         Ok(())
     }

@@ -5,13 +5,13 @@
 //! writes.
 
 use super::genesis;
-use super::machine::Op;
-use super::random::Random;
+use super::machine::ClientOp;
+use super::random::SimRng;
 use anyhow::Context;
 use sealane_core::command::{Action, AdminAction, CatalogChange, admin_key};
 use sealane_core::identity::{ClusterId, InstanceId, Principal, SessionId};
 use sealane_core::model::endpoint::Endpoint;
-use sealane_core::model::service::{Export, Invalid};
+use sealane_core::model::service::{Export, InvalidExportReason};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::reply::{CatalogError, Reply};
 use sealane_core::state::Hash;
@@ -21,28 +21,28 @@ use std::collections::{BTreeMap, BTreeSet};
 const SERVICES: [&str; 3] = ["shop/cart", "shop/till", "bank/vault"];
 
 /// The exports that an agent wants to publish.
-pub(super) type Catalog = BTreeMap<ServiceKey, (Millis, BTreeMap<EndpointId, Endpoint>)>;
+pub(super) type DesiredCatalog = BTreeMap<ServiceKey, (Millis, BTreeMap<EndpointId, Endpoint>)>;
 
 /// A request to a server.
 #[derive(Debug, Clone)]
-pub(super) enum Body {
+pub(super) enum RequestBody {
     Command(Option<Principal>, Action),
     Read,
 }
 
 /// A client's request in flight.
 #[derive(Debug, Clone)]
-pub(super) struct Pending {
+pub(super) struct PendingClientRequest {
     pub(super) number: u64,
-    pub(super) op: Op,
-    pub(super) body: Body,
+    pub(super) op: ClientOp,
+    pub(super) body: RequestBody,
     pub(super) attempt: u64,
     pub(super) since: u64,
 }
 
 /// A server's reply.
 #[derive(Debug, Clone)]
-pub(super) enum Said {
+pub(super) enum ServerReply {
     Applied(u64, Reply),
     Read(u64),
     NotLeader(Option<u64>),
@@ -51,31 +51,31 @@ pub(super) enum Said {
 
 /// What a client does with a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Reaction {
+pub(super) enum ClientReaction {
     /// The request succeeded at this index.
     Done(u64),
     /// The request is abandoned.
     GivenUp,
     /// The request is retried.
-    Again,
+    Retry,
     /// The reply violates the protocol.
-    Wrong(String),
+    Violation(String),
 }
 
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(super) struct SimAgent {
     pub(super) cluster: ClusterId,
     name: &'static str,
     session: Option<(SessionId, u64)>,
     opened: u64,
     resync: bool,
-    pub(super) wants: Catalog,
+    pub(super) wants: DesiredCatalog,
     stamp: u64,
 }
 
 #[derive(Debug)]
-pub(super) enum Role {
-    Agent(Agent),
+pub(super) enum ClientRole {
+    SimAgent(SimAgent),
     /// Holds the tokens whose creation was acknowledged.
     Admin(BTreeSet<Hash>),
     Reader,
@@ -83,32 +83,32 @@ pub(super) enum Role {
 
 /// A simulated client.
 #[derive(Debug)]
-pub(super) struct Client {
-    pub(super) role: Role,
-    pub(super) pending: Option<Pending>,
+pub(super) struct SimClient {
+    pub(super) role: ClientRole,
+    pub(super) pending: Option<PendingClientRequest>,
     /// The server to try next.
     pub(super) server: u64,
     /// The start time of its last completed request.
     pub(super) finished_since: Option<u64>,
     numbers: u64,
-    random: Random,
+    random: SimRng,
 }
 
 /// Creates all clients.
-pub(super) fn all(random: &mut Random) -> Vec<Client> {
+pub(super) fn all(random: &mut SimRng) -> Vec<SimClient> {
     let agents = (1..).zip(genesis::CLUSTERS).map(|(id, name)| {
-        Role::Agent(Agent {
+        ClientRole::SimAgent(SimAgent {
             cluster: ClusterId(id),
             name,
             session: None,
             opened: 0,
             resync: false,
-            wants: Catalog::new(),
+            wants: DesiredCatalog::new(),
             stamp: 0,
         })
     });
-    let roles = agents.chain([Role::Admin(BTreeSet::new()), Role::Reader]).collect::<Vec<_>>();
-    let new = |role| Client {
+    let roles = agents.chain([ClientRole::Admin(BTreeSet::new()), ClientRole::Reader]).collect::<Vec<_>>();
+    let new = |role| SimClient {
         role,
         pending: None,
         server: 1,
@@ -119,90 +119,97 @@ pub(super) fn all(random: &mut Random) -> Vec<Client> {
     roles.into_iter().map(new).collect()
 }
 
-impl Client {
+impl SimClient {
     /// Starts a new request.
     pub(super) fn begin(&mut self, now: u64) -> anyhow::Result<()> {
         let body = match &mut self.role {
-            Role::Agent(agent) => agent.next(&mut self.random)?,
-            Role::Admin(_) => {
+            ClientRole::SimAgent(agent) => agent.next(&mut self.random)?,
+            ClientRole::Admin(_) => {
                 let bytes = self.random.bytes16();
                 let unique = bytes.first_chunk().context("sixteen bytes hold ten")?;
                 let key = admin_key(Millis(1_000 + now / 1000), *unique);
                 let hash = [self.random.bytes16(); 2].concat();
                 let hash: Hash = hash.try_into().ok().context("twice sixteen bytes are a hash")?;
                 let scope = genesis::token_scope(self.numbers)?;
-                let action = AdminAction::CreateToken { hash, scope, expires: genesis::FAR };
-                Body::Command(Some(genesis::admin()?), Action::Admin { key, action })
+                let action = AdminAction::CreateToken { hash, scope, expires: genesis::FAR_FUTURE };
+                RequestBody::Command(Some(genesis::admin()?), Action::Admin { key, action })
             }
-            Role::Reader => Body::Read,
+            ClientRole::Reader => RequestBody::Read,
         };
         let op = match &body {
-            Body::Command(_, action) => Op::of(action),
-            Body::Read => Op::Other,
+            RequestBody::Command(_, action) => ClientOp::of(action),
+            RequestBody::Read => ClientOp::Other,
         };
         self.numbers += 1;
-        self.pending = Some(Pending { number: self.numbers, op, body, attempt: 0, since: now });
+        self.pending = Some(PendingClientRequest { number: self.numbers, op, body, attempt: 0, since: now });
         Ok(())
     }
 
     /// Handles a reply to the pending request.
-    pub(super) fn hear(&mut self, said: &Said) -> Reaction {
-        let Some(pending) = &self.pending else { return Reaction::Again };
-        let reaction = match said {
-            Said::NotLeader(Some(leader)) => {
+    pub(super) fn on_reply(&mut self, server_reply: &ServerReply) -> ClientReaction {
+        let Some(pending) = &self.pending else { return ClientReaction::Retry };
+        let reaction = match server_reply {
+            ServerReply::NotLeader(Some(leader)) => {
                 self.server = *leader;
-                Reaction::Again
+                ClientReaction::Retry
             }
-            Said::NotLeader(None) | Said::Unknown => Reaction::Again,
-            Said::Read(revision) => Reaction::Done(*revision),
-            Said::Applied(index, reply) => self.role.hear(pending, *index, reply),
+            ServerReply::NotLeader(None) | ServerReply::Unknown => ClientReaction::Retry,
+            ServerReply::Read(revision) => ClientReaction::Done(*revision),
+            ServerReply::Applied(index, reply) => self.role.on_applied(pending, *index, reply),
         };
         match reaction {
-            Reaction::Done(_) => {
+            ClientReaction::Done(_) => {
                 self.finished_since = Some(pending.since);
                 self.pending = None;
             }
-            Reaction::GivenUp => self.pending = None,
-            Reaction::Again | Reaction::Wrong(_) => {}
+            ClientReaction::GivenUp => self.pending = None,
+            ClientReaction::Retry | ClientReaction::Violation(_) => {}
         }
         reaction
     }
 }
 
-impl Role {
-    fn hear(&mut self, pending: &Pending, index: u64, reply: &Reply) -> Reaction {
+impl ClientRole {
+    fn on_applied(&mut self, pending: &PendingClientRequest, index: u64, reply: &Reply) -> ClientReaction {
         match (self, pending.op, reply) {
-            (Role::Agent(agent), Op::Open(session), Reply::Session(Ok(()))) => {
+            (ClientRole::SimAgent(agent), ClientOp::Open(session), Reply::Session(Ok(()))) => {
                 (agent.session, agent.resync) = (Some((session, 0)), true);
-                Reaction::Done(index)
+                ClientReaction::Done(index)
             }
-            (Role::Agent(agent), Op::Write(session, sequence), Reply::Catalog(result)) => match result {
-                Ok(result) if result.refused.is_empty() => {
-                    (agent.session, agent.resync) = (Some((session, sequence)), false);
-                    Reaction::Done(index)
+            (ClientRole::SimAgent(agent), ClientOp::Write(session, sequence), Reply::Catalog(result)) => {
+                match result {
+                    Ok(result) if result.refused.is_empty() => {
+                        (agent.session, agent.resync) = (Some((session, sequence)), false);
+                        ClientReaction::Done(index)
+                    }
+                    // A delayed request for an older session fenced this one. Open a new session and resync.
+                    Err(CatalogError::Fenced) => {
+                        agent.session = None;
+                        ClientReaction::GivenUp
+                    }
+                    other => ClientReaction::Violation(format!(
+                        "write {sequence} of {} is answered {other:?}",
+                        agent.name
+                    )),
                 }
-                // A delayed request for an older session fenced this one. Open a new session and resync.
-                Err(CatalogError::Fenced) => {
-                    agent.session = None;
-                    Reaction::GivenUp
-                }
-                other => Reaction::Wrong(format!("write {sequence} of {} is answered {other:?}", agent.name)),
-            },
-            (Role::Admin(made), Op::Admin(_), Reply::TokenCreated { .. }) => {
-                if let Body::Command(_, Action::Admin { action: AdminAction::CreateToken { hash, .. }, .. }) =
-                    &pending.body
+            }
+            (ClientRole::Admin(made), ClientOp::Admin(_), Reply::TokenCreated { .. }) => {
+                if let RequestBody::Command(
+                    _,
+                    Action::Admin { action: AdminAction::CreateToken { hash, .. }, .. },
+                ) = &pending.body
                 {
                     made.insert(*hash);
                 }
-                Reaction::Done(index)
+                ClientReaction::Done(index)
             }
-            (_, op, reply) => Reaction::Wrong(format!("{op:?} is answered {reply:?}")),
+            (_, op, reply) => ClientReaction::Violation(format!("{op:?} is answered {reply:?}")),
         }
     }
 }
 
-impl Agent {
-    fn next(&mut self, random: &mut Random) -> anyhow::Result<Body> {
+impl SimAgent {
+    fn next(&mut self, random: &mut SimRng) -> anyhow::Result<RequestBody> {
         let principal = Some(Principal::Agent(ClusterName::parse(self.name)?));
         let cluster = self.cluster;
         let Some((session, sequence)) = self.session.filter(|_| !random.permille(20)) else {
@@ -210,18 +217,21 @@ impl Agent {
             self.opened += 1;
             let session = SessionId::numbered(self.opened, random.bytes8());
             let instance = InstanceId([1; 16]);
-            return Ok(Body::Command(
+            return Ok(RequestBody::Command(
                 principal,
                 Action::OpenSession { cluster, session, instance, uid: None },
             ));
         };
         let changes = if self.resync { self.all() } else { vec![self.change(random)?] };
-        Ok(Body::Command(principal, Action::Catalog { cluster, session, sequence: sequence + 1, changes }))
+        Ok(RequestBody::Command(
+            principal,
+            Action::Catalog { cluster, session, sequence: sequence + 1, changes },
+        ))
     }
 
     fn export(created: Millis) -> Export {
         // The export's content does not matter here. `created` makes it distinguishable.
-        Export { spec: Err(Invalid::InvalidServiceType), importers: None, created }
+        Export { spec: Err(InvalidExportReason::InvalidServiceType), importers: None, created }
     }
 
     /// The changes that publish the whole catalog, as at the start of a session.
@@ -239,7 +249,7 @@ impl Agent {
         changes
     }
 
-    fn change(&mut self, random: &mut Random) -> anyhow::Result<CatalogChange> {
+    fn change(&mut self, random: &mut SimRng) -> anyhow::Result<CatalogChange> {
         let service = ServiceKey::parse(random.pick(&SERVICES))?;
         self.stamp += 1;
         let stamp = Millis(self.stamp);

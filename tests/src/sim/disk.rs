@@ -9,36 +9,36 @@ mod snapshots;
 
 pub(super) use image::SimImage;
 pub(super) use log::SimLog;
-pub(super) use snapshots::{Job, SimSnapshots, Snapshot};
+pub(super) use snapshots::{BackgroundJob, SimSnapshot, SimSnapshots};
 
-use super::random::Random;
-use image::Image;
-use log::Log;
+use super::random::SimRng;
+use image::ImageState;
+use log::LogState;
 use raft::eraftpb::{HardState, SnapshotMetadata};
-use sealane_federation_consensus::sim::Position;
-use sealane_federation_consensus::state_machine::Record;
-use snapshots::Shelf;
+use sealane_federation_consensus::sim::LogPosition;
+use sealane_federation_consensus::state_machine::KeyValueRecord;
+use snapshots::SnapshotFiles;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The disk's content and the crash state of its process.
 #[derive(Debug)]
-pub(super) struct Inner {
-    log: Log,
-    image: Image,
-    shelf: Shelf,
+pub(super) struct DiskState {
+    log: LogState,
+    image: ImageState,
+    snapshots: SnapshotFiles,
     /// The number of disk operations left until the process crashes.
-    fuse: Option<u32>,
+    crash_after: Option<u32>,
     /// Whether the process has crashed. Its further disk operations have no effect.
     dead: bool,
     /// The number of syncs since the last `take_syncs`.
     syncs: u64,
     /// Which operations fail because the disk is full.
-    full: Option<Full>,
+    full: Option<DiskFullMode>,
 }
 
 /// Which operations fail on a full disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Full {
+pub(super) enum DiskFullMode {
     /// Writes to the log.
     Writes,
     /// Syncs of the log, after the writes succeeded.
@@ -47,59 +47,67 @@ pub(super) enum Full {
 
 /// A handle to a disk. Only one thread uses it; the lock exists because the storage traits support several.
 #[derive(Debug, Clone)]
-pub(super) struct Disk(Arc<Mutex<Inner>>);
+pub(super) struct SimDisk(Arc<Mutex<DiskState>>);
 
 /// The error for an operation after the process crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Dead;
+pub(super) struct ProcessCrashed;
 
-impl Inner {
+impl DiskState {
     /// Counts one operation, or crashes the process if the countdown is over.
-    fn burn(&mut self) -> Result<(), Dead> {
-        match &mut self.fuse {
+    fn count_operation(&mut self) -> Result<(), ProcessCrashed> {
+        match &mut self.crash_after {
             Some(0) => self.dead = true,
             Some(left) => *left -= 1,
             None => {}
         }
-        if self.dead { Err(Dead) } else { Ok(()) }
+        if self.dead { Err(ProcessCrashed) } else { Ok(()) }
     }
 }
 
-impl Disk {
+impl SimDisk {
     /// The disk of a founding server, whose restart image lags by `behind` rounds.
     pub(super) fn new(
         metadata: &SnapshotMetadata,
         hard_state: &HardState,
-        records: Vec<Record>,
+        records: Vec<KeyValueRecord>,
         behind: usize,
     ) -> Self {
-        let at = Position { index: metadata.index, term: metadata.term };
-        let shelf = Shelf::new(metadata, records);
-        let (log, image) = (Log::new(at, hard_state), Image::new(behind));
-        Disk(Arc::new(Mutex::new(Inner { log, image, shelf, fuse: None, dead: false, syncs: 0, full: None })))
+        let at = LogPosition { index: metadata.index, term: metadata.term };
+        let snapshots = SnapshotFiles::new(metadata, records);
+        let (log, image) = (LogState::new(at, hard_state), ImageState::new(behind));
+        SimDisk(Arc::new(Mutex::new(DiskState {
+            log,
+            image,
+            snapshots,
+            crash_after: None,
+            dead: false,
+            syncs: 0,
+            full: None,
+        })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts one effect other than a disk operation.
-    pub(super) fn burn(&self) -> Result<(), Dead> {
-        self.lock().burn()
+    pub(super) fn count_operation(&self) -> Result<(), ProcessCrashed> {
+        self.lock().count_operation()
     }
 
     /// Makes the process crash after this many operations.
-    pub(super) fn set_fuse(&self, operations: u32) {
-        self.lock().fuse = Some(operations);
+    pub(super) fn crash_after(&self, operations: u32) {
+        self.lock().crash_after = Some(operations);
     }
 
     /// Cancels a scheduled crash.
-    pub(super) fn no_fuse(&self) {
-        self.lock().fuse = None;
+    pub(super) fn cancel_crash(&self) {
+        self.lock().crash_after = None;
     }
 
     /// Makes the disk full, or frees it.
-    pub(super) fn set_full(&self, full: Option<Full>) {
+    pub(super) fn set_full(&self, full: Option<DiskFullMode>) {
         self.lock().full = full;
     }
 
@@ -114,11 +122,11 @@ impl Disk {
     }
 
     /// Cuts the power, and randomly decides which unsynced writes survive.
-    pub(super) fn crash(&self, random: &mut Random) {
+    pub(super) fn crash(&self, random: &mut SimRng) {
         let mut inner = self.lock();
         inner.log.crash(random);
         inner.image.crash(random);
-        inner.shelf.crash();
-        (inner.fuse, inner.dead) = (None, false);
+        inner.snapshots.crash();
+        (inner.crash_after, inner.dead) = (None, false);
     }
 }

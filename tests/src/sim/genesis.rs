@@ -4,7 +4,7 @@ use sealane_core::command::{Action, AdminAction, Command};
 use sealane_core::identity::{FederationId, Principal};
 use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::{ClusterName, NameError, ServiceAccount, TrustDomain};
-use sealane_core::state::{Grant, Limits, State, TokenScope};
+use sealane_core::state::{CatalogLimits, NamespaceGrant, State, TokenScope};
 use sealane_core::time::Millis;
 
 /// The ID of the simulated federation.
@@ -12,7 +12,7 @@ pub(super) const FEDERATION: FederationId = FederationId([7; 16]);
 /// The names of the member clusters.
 pub(super) const CLUSTERS: [&str; 3] = ["east", "west", "edge"];
 /// A time after the end of every history.
-pub(super) const FAR: Millis = Millis(1 << 40);
+pub(super) const FAR_FUTURE: Millis = Millis(1 << 40);
 
 fn domain(cluster: &str) -> Result<TrustDomain, NameError> {
     TrustDomain::parse(&format!("{cluster}.fed"))
@@ -24,7 +24,7 @@ pub(super) fn admin() -> Result<Principal, NameError> {
 }
 
 fn scope(cluster: &str) -> Result<TokenScope, NameError> {
-    let (exports, imports) = (Grant::all(), Grant::all());
+    let (exports, imports) = (NamespaceGrant::all(), NamespaceGrant::all());
     Ok(TokenScope::Cluster {
         name: ClusterName::parse(cluster)?,
         trust_domain: domain(cluster)?,
@@ -69,11 +69,11 @@ pub(super) fn state() -> anyhow::Result<State> {
         Ok(())
     };
     let trust_domain = TrustDomain::parse("fed")?;
-    run(None, Action::Found { federation: FEDERATION, trust_domain, limits: Limits::default() })?;
+    run(None, Action::Found { federation: FEDERATION, trust_domain, limits: CatalogLimits::default() })?;
     for (n, cluster) in (1u8..).zip(CLUSTERS) {
-        let create = AdminAction::CreateToken { hash: [n; 32], scope: scope(cluster)?, expires: FAR };
+        let create = AdminAction::CreateToken { hash: [n; 32], scope: scope(cluster)?, expires: FAR_FUTURE };
         run(Some(admin()?), Action::Admin { key: [n; 16], action: create })?;
-        run(None, Action::Join { token: [n; 32], key: [n; 32], not_after: FAR })?;
+        run(None, Action::Join { token: [n; 32], key: [n; 32], not_after: FAR_FUTURE })?;
     }
     Ok(state)
 }

@@ -5,21 +5,23 @@ use sealane_core::command::{Action, AdminAction, Command};
 use sealane_core::identity::SessionId;
 use sealane_core::reply::Reply;
 use sealane_core::state::State;
-use sealane_federation::replication::state_machine::Machine;
-use sealane_federation_consensus::state_machine::{Applied, Fatal, Record, StateMachine};
+use sealane_federation::replication::state_machine::FederationMachine;
+use sealane_federation_consensus::state_machine::{
+    AppliedCommand, FatalReplicaError, KeyValueRecord, StateMachine,
+};
 use sealane_proto::Wire;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The number of commands between full invariant checks.
-const LOOK_EVERY: u64 = 64;
+const COMMANDS_PER_CHECK: u64 = 64;
 /// The key of the metadata record. It holds the revision and the clock, so every command changes it.
-const META: &[u8] = &[1];
+const META_RECORD_KEY: &[u8] = &[1];
 
 /// Identifies a client's request across retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Op {
+pub(super) enum ClientOp {
     /// A catalog write, by session and sequence number.
     Write(SessionId, u64),
     /// Opening a session.
@@ -30,72 +32,72 @@ pub(super) enum Op {
     Other,
 }
 
-impl Op {
+impl ClientOp {
     /// Classifies an action.
-    pub(super) fn of(action: &Action) -> Op {
+    pub(super) fn of(action: &Action) -> ClientOp {
         match action {
-            Action::Catalog { session, sequence, .. } => Op::Write(*session, *sequence),
-            Action::OpenSession { session, .. } => Op::Open(*session),
-            Action::Admin { key, action: AdminAction::CreateToken { .. } } => Op::Admin(*key),
-            _ => Op::Other,
+            Action::Catalog { session, sequence, .. } => ClientOp::Write(*session, *sequence),
+            Action::OpenSession { session, .. } => ClientOp::Open(*session),
+            Action::Admin { key, action: AdminAction::CreateToken { .. } } => ClientOp::Admin(*key),
+            _ => ClientOp::Other,
         }
     }
 }
 
 /// One command as a replica applied it.
 #[derive(Debug, Clone)]
-pub(super) struct Noted {
+pub(super) struct JournalEntry {
     pub(super) index: u64,
     pub(super) term: u64,
-    pub(super) op: Op,
+    pub(super) op: ClientOp,
     pub(super) digest: u64,
     /// Whether the command changed more than the revision.
     pub(super) effect: bool,
     /// The hash of the state after the command.
     pub(super) hash: u64,
     /// The invariant violations that the domain's checker found.
-    pub(super) notes: Vec<String>,
+    pub(super) violations: Vec<String>,
 }
 
 /// The commands that a server applied in the current round.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Journal(Arc<Mutex<Vec<Noted>>>);
+pub(super) struct ApplyJournal(Arc<Mutex<Vec<JournalEntry>>>);
 
-impl Journal {
-    pub(super) fn take(&self) -> Vec<Noted> {
+impl ApplyJournal {
+    pub(super) fn take(&self) -> Vec<JournalEntry> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn push(&self, noted: Noted) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(noted);
+    fn push(&self, entry: JournalEntry) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
     }
 }
 
 thread_local! {
     /// The journal of the server that is running. It is thread-local because `restore` takes no extra argument.
-    static CURRENT: RefCell<Journal> = RefCell::default();
+    static CURRENT: RefCell<ApplyJournal> = RefCell::default();
 }
 
 /// Makes new machines use this server's journal.
-pub(super) fn enter(journal: &Journal) {
+pub(super) fn enter(journal: &ApplyJournal) {
     CURRENT.with_borrow_mut(|current| *current = journal.clone());
 }
 
 /// The instrumented state machine. Clones are for readers and record nothing.
 #[derive(Debug)]
-pub(super) struct Observed {
-    machine: Machine,
-    watch: Option<Watch>,
+pub(super) struct ObservedMachine {
+    machine: FederationMachine,
+    tracker: Option<StateHashTracker>,
 }
 
 #[derive(Debug)]
-struct Watch {
-    journal: Journal,
+struct StateHashTracker {
+    journal: ApplyJournal,
     sums: BTreeMap<Vec<u8>, u64>,
     sum: u64,
 }
 
-impl Watch {
+impl StateHashTracker {
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
         let new = value.map(|value| mix(digest(key) ^ mix(digest(value))));
         let old = match new {
@@ -106,66 +108,76 @@ impl Watch {
     }
 }
 
-impl Clone for Observed {
+impl Clone for ObservedMachine {
     fn clone(&self) -> Self {
-        Observed { machine: self.machine.clone(), watch: None }
+        ObservedMachine { machine: self.machine.clone(), tracker: None }
     }
 }
 
 /// Hashes a state from all of its records.
-pub(super) fn hash_of(records: impl Iterator<Item = Record>) -> u64 {
-    let mut watch = Watch { journal: Journal::default(), sums: BTreeMap::new(), sum: 0 };
-    records.for_each(|(key, value)| watch.set(&key, Some(&value)));
-    watch.sum
+pub(super) fn hash_of(records: impl Iterator<Item = KeyValueRecord>) -> u64 {
+    let mut tracker = StateHashTracker { journal: ApplyJournal::default(), sums: BTreeMap::new(), sum: 0 };
+    records.for_each(|(key, value)| tracker.set(&key, Some(&value)));
+    tracker.sum
 }
 
-impl Observed {
+impl ObservedMachine {
     /// The state machine's current state.
     pub(super) fn state(&self) -> &State {
         &self.machine.state
     }
 }
 
-fn look(state: &State) -> Vec<String> {
+fn check_invariants(state: &State) -> Vec<String> {
     sealane_core::diagnostics::invariants::check(state).iter().map(ToString::to_string).collect()
 }
 
-impl StateMachine for Observed {
+impl StateMachine for ObservedMachine {
     type Reply = Reply;
 
-    fn apply(&mut self, index: u64, term: u64, command: &[u8]) -> Result<Applied<Reply>, Fatal> {
+    fn apply(
+        &mut self,
+        index: u64,
+        term: u64,
+        command: &[u8],
+    ) -> Result<AppliedCommand<Reply>, FatalReplicaError> {
         let applied = self.machine.apply(index, term, command)?;
-        let Some(watch) = &mut self.watch else { return Ok(applied) };
+        let Some(tracker) = &mut self.tracker else { return Ok(applied) };
         for (key, value) in &applied.dirty {
-            watch.set(key, value.as_deref());
+            tracker.set(key, value.as_deref());
         }
-        let op = Command::decode(command).map(|c| Op::of(&c.action)).map_err(Fatal::new)?;
-        let effect = applied.dirty.iter().any(|(key, _)| key != META);
-        let notes = if index.is_multiple_of(LOOK_EVERY) { look(&self.machine.state) } else { Vec::new() };
-        watch.journal.push(Noted {
+        let op = Command::decode(command).map(|c| ClientOp::of(&c.action)).map_err(FatalReplicaError::new)?;
+        let effect = applied.dirty.iter().any(|(key, _)| key != META_RECORD_KEY);
+        let violations = if index.is_multiple_of(COMMANDS_PER_CHECK) {
+            check_invariants(&self.machine.state)
+        } else {
+            Vec::new()
+        };
+        tracker.journal.push(JournalEntry {
             index,
             term,
             op,
             digest: digest(command),
             effect,
-            hash: watch.sum,
-            notes,
+            hash: tracker.sum,
+            violations,
         });
         Ok(applied)
     }
 
-    fn records(&self) -> Box<dyn Iterator<Item = Record> + Send + '_> {
+    fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_> {
         self.machine.records()
     }
 
-    fn restore<I>(records: I) -> Result<Self, Fatal>
+    fn restore<I>(records: I) -> Result<Self, FatalReplicaError>
     where
-        I: Iterator<Item = Result<Record, Fatal>>,
+        I: Iterator<Item = Result<KeyValueRecord, FatalReplicaError>>,
     {
-        let machine = Machine::restore(records)?;
-        let mut watch = Watch { journal: CURRENT.with_borrow(Clone::clone), sums: BTreeMap::new(), sum: 0 };
-        machine.records().for_each(|(key, value)| watch.set(&key, Some(&value)));
-        Ok(Observed { machine, watch: Some(watch) })
+        let machine = FederationMachine::restore(records)?;
+        let mut tracker =
+            StateHashTracker { journal: CURRENT.with_borrow(Clone::clone), sums: BTreeMap::new(), sum: 0 };
+        machine.records().for_each(|(key, value)| tracker.set(&key, Some(&value)));
+        Ok(ObservedMachine { machine, tracker: Some(tracker) })
     }
 
     fn min_version(&self) -> u32 {

@@ -1,23 +1,23 @@
 //! The nemesis: picks the faults to inject.
 
-use super::profile::Profile;
-use super::random::Random;
+use super::profile::FaultProfile;
+use super::random::SimRng;
 
 /// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum NemesisFault {
     /// Every process crashes, and every disk loses unsynced data.
     PowerCut,
     /// A process crashes.
     Crash(u64),
     /// A process crashes after this many effects, in the middle of a round.
-    Fuse(u64, u32),
+    CrashMidRound(u64, u32),
     /// A server is partitioned in both directions.
     Isolate(u64),
     /// Messages from one server to another are dropped.
     OneWay(u64, u64),
     /// A server can send but receives nothing.
-    Deaf(u64),
+    DropInbound(u64),
     /// A process pauses for this many microseconds.
     Pause(u64, u64),
     /// Each sync takes this many microseconds from now on.
@@ -26,8 +26,8 @@ pub(super) enum Trouble {
     Transfer(u64),
 }
 
-impl Trouble {
-    pub(super) fn draw(profile: &Profile, random: &mut Random) -> Self {
+impl NemesisFault {
+    pub(super) fn draw(profile: &FaultProfile, random: &mut SimRng) -> Self {
         let mut at = random.below(profile.weights.iter().sum());
         let kind = profile.weights.iter().take_while(|weight| {
             let here = at < **weight;
@@ -37,15 +37,15 @@ impl Trouble {
         let kind = kind.count();
         let (one, other) = (random.between(1, 4), random.between(1, 3));
         match kind {
-            0 => Trouble::PowerCut,
-            1 => Trouble::Crash(one),
-            2 => Trouble::Fuse(one, u32::try_from(random.below(60)).unwrap_or(0)),
-            3 => Trouble::Isolate(one),
-            4 => Trouble::OneWay(one, (one + other - 1) % 3 + 1),
-            5 => Trouble::Deaf(one),
-            6 => Trouble::Pause(one, random.around(600_000)),
-            7 => Trouble::SlowDisk(one, random.pick(&[100, 3_000, 40_000, 200_000])),
-            _ => Trouble::Transfer(one),
+            0 => NemesisFault::PowerCut,
+            1 => NemesisFault::Crash(one),
+            2 => NemesisFault::CrashMidRound(one, u32::try_from(random.below(60)).unwrap_or(0)),
+            3 => NemesisFault::Isolate(one),
+            4 => NemesisFault::OneWay(one, (one + other - 1) % 3 + 1),
+            5 => NemesisFault::DropInbound(one),
+            6 => NemesisFault::Pause(one, random.exponential(600_000)),
+            7 => NemesisFault::SlowDisk(one, random.pick(&[100, 3_000, 40_000, 200_000])),
+            _ => NemesisFault::Transfer(one),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The simulated network. It may drop, delay, reorder and duplicate messages, and can be partitioned in either direction.
 
-use super::disk::Snapshot;
-use super::profile::Weather;
-use super::random::Random;
+use super::disk::SimSnapshot;
+use super::profile::NetworkConditions;
+use super::random::SimRng;
 use sealane_core::identity::ServerId;
-use sealane_federation_consensus::transport::Transport;
+use sealane_federation_consensus::transport::RaftTransport;
 use sealane_proto::peer::v1::RaftMessage;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,28 +12,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A raft message that a server sent.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingMessage {
     pub(super) to: u64,
     pub(super) message: RaftMessage,
-    pub(super) snapshot: Option<Snapshot>,
+    pub(super) snapshot: Option<SimSnapshot>,
 }
 
 /// The messages that a server sent in the current round.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Outbox(Arc<Mutex<Vec<Outgoing>>>);
+pub(super) struct Outbox(Arc<Mutex<Vec<OutgoingMessage>>>);
 
 impl Outbox {
-    pub(super) fn push(&self, to: ServerId, message: RaftMessage, snapshot: Option<Snapshot>) {
-        let outgoing = Outgoing { to: to.0, message, snapshot };
+    pub(super) fn push(&self, to: ServerId, message: RaftMessage, snapshot: Option<SimSnapshot>) {
+        let outgoing = OutgoingMessage { to: to.0, message, snapshot };
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(outgoing);
     }
 
-    pub(super) fn take(&self) -> Vec<Outgoing> {
+    pub(super) fn take(&self) -> Vec<OutgoingMessage> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Transport for Outbox {
+impl RaftTransport for Outbox {
     fn send(&self, to: ServerId, message: RaftMessage) {
         self.push(to, message, None);
     }
@@ -43,18 +43,18 @@ impl Transport for Outbox {
 }
 
 /// The delay of each delivered copy of a message, in microseconds. Empty if the message is lost.
-pub(super) type Copies = Vec<u64>;
+pub(super) type DeliveryDelays = Vec<u64>;
 
 /// The simulated network links between servers.
 #[derive(Debug)]
-pub(super) struct Network {
-    pub(super) weather: Weather,
+pub(super) struct SimNetwork {
+    pub(super) conditions: NetworkConditions,
     cut: BTreeSet<(u64, u64)>,
 }
 
-impl Network {
-    pub(super) fn new(weather: Weather) -> Self {
-        Network { weather, cut: BTreeSet::new() }
+impl SimNetwork {
+    pub(super) fn new(conditions: NetworkConditions) -> Self {
+        SimNetwork { conditions, cut: BTreeSet::new() }
     }
 
     /// Drops all messages from one server to another.
@@ -71,25 +71,25 @@ impl Network {
         self.cut.contains(&(from, to))
     }
 
-    fn delay(&self, random: &mut Random) -> u64 {
-        if random.permille(self.weather.late) {
+    fn delay(&self, random: &mut SimRng) -> u64 {
+        if random.permille(self.conditions.late) {
             random.between(20_000, 1_500_000)
         } else {
-            random.around(self.weather.delay)
+            random.exponential(self.conditions.delay)
         }
     }
 
     /// Draws the delivery delays of a message between servers.
-    pub(super) fn carry(&self, from: u64, to: u64, random: &mut Random) -> Copies {
+    pub(super) fn carry(&self, from: u64, to: u64, random: &mut SimRng) -> DeliveryDelays {
         if self.is_cut(from, to) { Vec::new() } else { self.carry_client(random) }
     }
 
     /// Draws the delivery delays of a message between a client and a server.
-    pub(super) fn carry_client(&self, random: &mut Random) -> Copies {
-        if random.permille(self.weather.lose) {
+    pub(super) fn carry_client(&self, random: &mut SimRng) -> DeliveryDelays {
+        if random.permille(self.conditions.lose) {
             return Vec::new();
         }
-        let copies = if random.permille(self.weather.repeat) { 2 } else { 1 };
+        let copies = if random.permille(self.conditions.repeat) { 2 } else { 1 };
         (0..copies).map(|_| self.delay(random)).collect()
     }
 }

@@ -1,11 +1,11 @@
 //! The parameters that a seed draws: network conditions, and the rate and severity of faults.
 
-use super::random::Random;
+use super::random::SimRng;
 use sealane_federation_consensus::sim::NodeConfig;
 
 /// Network conditions. Rates are per thousand, and delays in microseconds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Weather {
+pub(super) struct NetworkConditions {
     /// The rate of lost messages.
     pub(super) lose: u64,
     /// The rate of duplicated messages.
@@ -16,19 +16,20 @@ pub(super) struct Weather {
     pub(super) delay: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     /// A healthy network.
-    pub(super) const FAIR: Weather = Weather { lose: 0, repeat: 0, late: 0, delay: 500 };
+    pub(super) const HEALTHY: NetworkConditions =
+        NetworkConditions { lose: 0, repeat: 0, late: 0, delay: 500 };
 }
 
 /// The parameters of one history.
 #[derive(Debug, Clone)]
-pub(super) struct Profile {
-    pub(super) weather: Weather,
+pub(super) struct FaultProfile {
+    pub(super) conditions: NetworkConditions,
     /// The time between faults, in microseconds.
     pub(super) faults_every: u64,
     /// The maximum downtime of a crashed server, in microseconds.
-    pub(super) away: u64,
+    pub(super) max_downtime: u64,
     /// The weight of each kind of fault, in the order of the nemesis's list.
     pub(super) weights: [u64; 9],
     /// How many rounds the restart image lags. A crash loses a random suffix of them.
@@ -36,9 +37,9 @@ pub(super) struct Profile {
     pub(super) node: NodeConfig,
 }
 
-impl Profile {
-    pub(super) fn draw(random: &mut Random) -> Self {
-        let weather = Weather {
+impl FaultProfile {
+    pub(super) fn draw(random: &mut SimRng) -> Self {
+        let conditions = NetworkConditions {
             lose: random.pick(&[0, 5, 30, 150]),
             repeat: random.pick(&[0, 10, 100]),
             late: random.pick(&[0, 5, 40]),
@@ -55,10 +56,10 @@ impl Profile {
             tail_entries: random.pick(&[0, 4, 30]),
             ..NodeConfig::default()
         };
-        Profile {
-            weather,
+        FaultProfile {
+            conditions,
             faults_every: random.pick(&[100_000, 300_000, 1_000_000]),
-            away: random.pick(&[30_000, 400_000, 3_000_000]),
+            max_downtime: random.pick(&[30_000, 400_000, 3_000_000]),
             weights,
             image_behind: random.pick(&[1, 12, 400]),
             node,

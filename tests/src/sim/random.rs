@@ -2,11 +2,11 @@
 
 /// A seeded splitmix64 generator.
 #[derive(Debug, Clone)]
-pub(super) struct Random(u64);
+pub(super) struct SimRng(u64);
 
-impl Random {
+impl SimRng {
     pub(super) fn new(seed: u64) -> Self {
-        Random(seed)
+        SimRng(seed)
     }
 
     pub(super) fn next(&mut self) -> u64 {
@@ -18,8 +18,8 @@ impl Random {
     }
 
     /// Forks an independent generator, so that one component's draws do not shift another's.
-    pub(super) fn fork(&mut self) -> Random {
-        Random(self.next())
+    pub(super) fn fork(&mut self) -> SimRng {
+        SimRng(self.next())
     }
 
     /// A number below `of`, which must not be 0.
@@ -43,7 +43,7 @@ impl Random {
     }
 
     /// An approximately exponentially distributed number with this mean.
-    pub(super) fn around(&mut self, mean: u64) -> u64 {
+    pub(super) fn exponential(&mut self, mean: u64) -> u64 {
         // Compute the logarithm in integers from 53 uniform bits, so that every machine gets the same result.
         let bits = (self.next() >> 11) | 1;
         let leading = u64::from(bits.leading_zeros() - 11);

@@ -1,6 +1,6 @@
 //! Runs many histories on several threads, and reports them in seed order.
 
-use super::{Fault, Outcome, run};
+use super::{InjectedFault, SimOutcome, run};
 use std::ops::{ControlFlow, Range};
 use std::sync::mpsc::{Receiver, sync_channel};
 
@@ -9,23 +9,23 @@ use std::sync::mpsc::{Receiver, sync_channel};
 /// Seeds are assigned to threads round-robin. Each thread is at most one history ahead of the callback.
 pub fn sweep(
     seeds: Range<u64>,
-    fault: Option<Fault>,
+    fault: Option<InjectedFault>,
     threads: usize,
-    mut tell: impl FnMut(Outcome) -> ControlFlow<()>,
+    mut report: impl FnMut(SimOutcome) -> ControlFlow<()>,
 ) {
     std::thread::scope(|scope| {
-        let lane = |lane: usize| -> Receiver<Outcome> {
+        let lane = |lane: usize| -> Receiver<SimOutcome> {
             let (done, outcomes) = sync_channel(1);
             let own = seeds.clone().skip(lane).step_by(threads.max(1));
             // The send fails once the callback has stopped the sweep.
             scope.spawn(move || own.map(|seed| run(seed, fault)).all(|outcome| done.send(outcome).is_ok()));
             outcomes
         };
-        let lanes: Vec<Receiver<Outcome>> = (0..threads.max(1)).map(lane).collect();
+        let lanes: Vec<Receiver<SimOutcome>> = (0..threads.max(1)).map(lane).collect();
         for (_, lane) in seeds.clone().zip(lanes.iter().cycle()) {
             // A thread that ended early panicked, which the scope propagates.
             let Ok(outcome) = lane.recv() else { return };
-            if tell(outcome).is_break() {
+            if report(outcome).is_break() {
                 return;
             }
         }

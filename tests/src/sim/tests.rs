@@ -27,7 +27,7 @@ const DEFECTS: [(&str, &str); 7] = [
 fn every_property_holds_in_a_short_run() {
     let mut seen = 0;
     sweep(0..SHORT_RUN_SEEDS, None, THREADS, |outcome| {
-        if let Some(complaint) = outcome.complaint(None) {
+        if let Some(complaint) = outcome.failure_report(None) {
             panic!("{complaint}");
         }
         seen += 1;
@@ -38,39 +38,39 @@ fn every_property_holds_in_a_short_run() {
 
 #[test]
 fn every_property_holds_of_two_hundred_histories() {
-    let mut all = Counts::default();
+    let mut all = SimCounts::default();
     let mut seen = 0;
     sweep(0..SEEDS, None, THREADS, |outcome| {
-        if let Some(complaint) = outcome.complaint(None) {
+        if let Some(complaint) = outcome.failure_report(None) {
             panic!("{complaint}");
         }
-        (seen, all) = (seen + 1, all.and(outcome.counts));
+        (seen, all) = (seen + 1, all.merge(outcome.counts));
         Continue(())
     });
     assert_eq!(seen, SEEDS);
     // The histories must have enough activity to prove anything.
-    let Counts {
+    let SimCounts {
         simulated_ms,
         acknowledged,
         retries,
         reads,
         crashes,
-        anew,
+        snapshot_restarts,
         leaders,
         installs,
         messages,
-        full,
+        full_disks,
     } = all;
     let each = [
         (acknowledged, 50 * SEEDS),
         (retries, 50 * SEEDS),
         (reads, 20 * SEEDS),
         (crashes, 5 * SEEDS),
-        (anew, 2 * SEEDS),
+        (snapshot_restarts, 2 * SEEDS),
         (leaders, 2 * SEEDS),
         (installs, SEEDS / 5),
         (messages, 1000 * SEEDS),
-        (full, SEEDS / 5),
+        (full_disks, SEEDS / 5),
         (simulated_ms, 10_000 * SEEDS),
     ];
     assert!(each.iter().all(|(found, least)| found >= least), "{all}");
@@ -93,7 +93,7 @@ fn a_seed_has_one_history() {
 #[test]
 fn every_defect_is_caught_by_its_property_within_seeds_that_hold_without_it() {
     const { assert!(CAUGHT_WITHIN <= SEEDS, "these seeds must be known to hold") };
-    assert_eq!(DEFECTS.map(|(name, _)| name), Fault::ALL.map(|(name, ..)| name));
+    assert_eq!(DEFECTS.map(|(name, _)| name), InjectedFault::ALL.map(|(name, ..)| name));
     for (name, property) in DEFECTS {
         let mut said = Vec::new();
         sweep(0..CAUGHT_WITHIN, fault(name), THREADS, |outcome| {
@@ -106,7 +106,7 @@ fn every_defect_is_caught_by_its_property_within_seeds_that_hold_without_it() {
 }
 
 #[test]
-fn a_seed_that_does_not_hold_says_how_to_see_it_again() {
+fn failing_seed_prints_its_replay_command() {
     let broken = fault("answered-before-applied");
     let mut found = None;
     sweep(0..CAUGHT_WITHIN, broken, THREADS, |outcome| match outcome.violation {
@@ -118,7 +118,7 @@ fn a_seed_that_does_not_hold_says_how_to_see_it_again() {
     });
     let found = found.unwrap();
     let seed = found.seed;
-    let complaint = found.complaint(Some("answered-before-applied")).unwrap();
+    let complaint = found.failure_report(Some("answered-before-applied")).unwrap();
     let violation = found.violation.as_ref().unwrap();
     let end = format!(
         "\nseed {seed} does not hold {violation}\nagain: cargo run --release -p sealane-tests --bin sim -- --seed \

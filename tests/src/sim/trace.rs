@@ -1,15 +1,15 @@
 //! The trace of a history: a hash of all events, and the last events as text.
 
-use super::random::Random;
+use super::random::SimRng;
 use std::collections::VecDeque;
 use std::fmt;
 
 /// The number of trace lines that are kept.
-const TAIL: usize = 80;
+const TAIL_LINES: usize = 80;
 
 /// The event trace of one simulation run.
 #[derive(Debug)]
-pub(super) struct Trace {
+pub(super) struct SimTrace {
     hash: u64,
     tail: VecDeque<String>,
 }
@@ -21,26 +21,26 @@ pub(super) fn digest(bytes: &[u8]) -> u64 {
 
 /// Mixes a value so that every output bit depends on every input bit.
 pub(super) fn mix(value: u64) -> u64 {
-    Random::new(value).next()
+    SimRng::new(value).next()
 }
 
-impl Trace {
+impl SimTrace {
     pub(super) fn new() -> Self {
-        Trace { hash: 0, tail: VecDeque::new() }
+        SimTrace { hash: 0, tail: VecDeque::new() }
     }
 
     /// Adds numbers to the hash.
-    pub(super) fn count(&mut self, numbers: &[u64]) {
+    pub(super) fn record(&mut self, numbers: &[u64]) {
         for number in numbers {
             self.hash = mix(self.hash ^ number);
         }
     }
 
     /// Adds a line of text. `now` is in microseconds.
-    pub(super) fn say(&mut self, now: u64, what: fmt::Arguments<'_>) {
+    pub(super) fn log(&mut self, now: u64, what: fmt::Arguments<'_>) {
         let line = format!("{:>6}.{:03} ms  {what}", now / 1000, now % 1000);
-        self.count(&[digest(line.as_bytes())]);
-        if self.tail.len() == TAIL {
+        self.record(&[digest(line.as_bytes())]);
+        if self.tail.len() == TAIL_LINES {
             self.tail.pop_front();
         }
         self.tail.push_back(line);

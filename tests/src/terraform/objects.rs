@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 /// A Kubernetes object and its Terraform resource.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Object {
+pub struct ManagedObject {
     /// The resource's address in Terraform.
     pub address: String,
     /// The object's manifest. A Secret's content is never in the state.
@@ -17,7 +17,7 @@ pub struct Object {
 
 /// Extracts the Kubernetes objects from a Terraform state, as printed by `terraform show -json`.
 #[must_use]
-pub fn objects(state: &Value) -> Vec<Object> {
+pub fn objects(state: &Value) -> Vec<ManagedObject> {
     let object = |resource: &&Value| {
         let (kind, spec) = match resource["type"].as_str()? {
             "kubernetes_service_v1" => ("Service", service(&resource["values"]["spec"][0])),
@@ -25,14 +25,17 @@ pub fn objects(state: &Value) -> Vec<Object> {
             _ => return None,
         };
         let metadata = &resource["values"]["metadata"][0];
-        let metadata = stated(json!({
+        let metadata = without_nulls(json!({
             "name": metadata["name"],
             "namespace": metadata["namespace"],
             "labels": metadata["labels"],
             "annotations": metadata["annotations"],
         }));
         let manifest = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec});
-        Some(Object { address: resource["address"].as_str()?.to_owned(), manifest: stated(manifest) })
+        Some(ManagedObject {
+            address: resource["address"].as_str()?.to_owned(),
+            manifest: without_nulls(manifest),
+        })
     };
     resources(state).iter().filter_map(object).collect()
 }
@@ -42,7 +45,7 @@ fn service(spec: &Value) -> Value {
         let target = port["target_port"].as_str();
         let target =
             target.map(|text| text.parse::<u16>().map_or_else(|_| json!(text), |number| json!(number)));
-        stated(json!({
+        without_nulls(json!({
             "name": port["name"],
             "port": port["port"],
             "protocol": port["protocol"],
@@ -50,7 +53,7 @@ fn service(spec: &Value) -> Value {
         }))
     };
     let ports: Vec<Value> = spec["port"].as_array().into_iter().flatten().map(port).collect();
-    stated(json!({
+    without_nulls(json!({
         "type": spec["type"],
         "loadBalancerClass": spec["load_balancer_class"],
         "loadBalancerSourceRanges": spec["load_balancer_source_ranges"],
@@ -62,7 +65,7 @@ fn service(spec: &Value) -> Value {
 }
 
 /// Removes an object's null members.
-fn stated(object: Value) -> Value {
+fn without_nulls(object: Value) -> Value {
     match object {
         Value::Object(members) => members.into_iter().filter(|(_, value)| !value.is_null()).collect(),
         other => other,
@@ -74,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_told_what_its_resource_states() {
+    fn service_manifest_matches_its_resource() {
         let values = json!({
             "metadata": [{"name": "gateway", "namespace": "here", "labels": null, "uid": "made-uid"}],
             "spec": [{
@@ -96,6 +99,6 @@ mod tests {
                 "ports": [{"port": 53, "targetPort": 5353}, {"port": 443, "targetPort": "gateway"}],
             },
         });
-        assert_eq!(objects(&state), [Object { address: "module.a.it".to_owned(), manifest }]);
+        assert_eq!(objects(&state), [ManagedObject { address: "module.a.it".to_owned(), manifest }]);
     }
 }

@@ -3,17 +3,17 @@
 //! Invariant: a fake knows each type's schema, and only the cloud behaviour listed in `platform`. A plan repeats the
 //! configuration, and computed values are generated on apply. It makes no network calls.
 
+mod computed;
 mod platform;
-mod stage;
 
-use super::packages::{PACKAGES, Package};
-use super::schema::{Attribute, Block, Mode, Shape};
-use super::value::{NULL, Step};
+use super::packages::{PACKAGES, SchemaPackage};
+use super::schema::{AttributeType, NestingMode, SchemaAttribute, SchemaBlock};
+use super::value::{NULL, PathStep};
 use crate::tools;
 use anyhow::{Context, Result};
+use computed::{ComputedStage, fill};
 use platform::Platform;
 use serde_json::{Value, json};
-use stage::{Stage, fill};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -34,14 +34,14 @@ const HOSTS: [&str; 2] = ["registry.terraform.io", "registry.opentofu.org"];
 
 /// The running fake providers.
 #[derive(Debug)]
-pub struct Providers {
+pub struct FakeProviders {
     reattach: String,
     /// `Some` until drop.
     runtime: Option<Runtime>,
     _sockets: TempDir,
 }
 
-impl Providers {
+impl FakeProviders {
     /// Starts the fake providers, with the types that the modules below a directory use.
     ///
     /// # Errors
@@ -53,7 +53,7 @@ impl Providers {
             Builder::new_multi_thread().worker_threads(1).enable_all().build().context("no runtime")?;
         let mut known = serde_json::Map::new();
         for package in &PACKAGES {
-            let provider = Provider::read(package, &used)?;
+            let provider = ProviderSchema::read(package, &used)?;
             let socket = sockets.path().join(package.provider);
             let listener = {
                 let _inside = runtime.enter();
@@ -62,18 +62,18 @@ impl Providers {
             };
             runtime.spawn(serve(Arc::new(provider), listener));
             for host in HOSTS {
-                let way = json!({
+                let reattach_config = json!({
                     "Protocol": "grpc",
                     "ProtocolVersion": 6,
                     "Pid": std::process::id(),
                     "Test": true,
                     "Addr": {"Network": "unix", "String": socket},
                 });
-                known.insert(format!("{host}/hashicorp/{}", package.provider), way);
+                known.insert(format!("{host}/hashicorp/{}", package.provider), reattach_config);
             }
         }
         let reattach = Value::Object(known).to_string();
-        Ok(Providers { reattach, runtime: Some(runtime), _sockets: sockets })
+        Ok(FakeProviders { reattach, runtime: Some(runtime), _sockets: sockets })
     }
 
     /// The value of `TF_REATTACH_PROVIDERS` that points Terraform at the fakes.
@@ -83,7 +83,7 @@ impl Providers {
     }
 }
 
-impl Drop for Providers {
+impl Drop for FakeProviders {
     /// Shuts down without blocking, which would panic in an async test.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
@@ -93,7 +93,7 @@ impl Drop for Providers {
 }
 
 /// Terraform opens one connection for each configuration of a provider, so each connection gets its own instance.
-async fn serve(provider: Arc<Provider>, listener: UnixListener) {
+async fn serve(provider: Arc<ProviderSchema>, listener: UnixListener) {
     while let Ok((stream, _)) = listener.accept().await {
         let instance = ProviderInstance { provider: Arc::clone(&provider), platform: OnceLock::new() };
         let server = Server::builder().add_service(wire::provider_server::ProviderServer::new(instance));
@@ -103,10 +103,10 @@ async fn serve(provider: Arc<Provider>, listener: UnixListener) {
 }
 
 /// A Terraform block kind (`resource` or `data`) and a type name.
-type Used = (String, String);
+type UsedType = (String, String);
 
 /// The types that the `.tf` files below a directory use.
-fn used(folder: &Path) -> Result<BTreeSet<Used>> {
+fn used(folder: &Path) -> Result<BTreeSet<UsedType>> {
     let mut used = BTreeSet::new();
     for path in tools::files(folder, &["tf"])? {
         let text =
@@ -117,7 +117,7 @@ fn used(folder: &Path) -> Result<BTreeSet<Used>> {
 }
 
 /// Parses the kind and type from a line such as `resource "aws_s3_bucket" "kept" {`.
-fn named(line: &str) -> Option<Used> {
+fn named(line: &str) -> Option<UsedType> {
     let (kind, rest) = line.split_once(" \"")?;
     let (name, _) = rest.split_once('"')?;
     matches!(kind, "resource" | "data").then(|| (kind.to_owned(), name.to_owned()))
@@ -125,21 +125,21 @@ fn named(line: &str) -> Option<Used> {
 
 /// The schemas of one provider.
 #[derive(Debug)]
-struct Provider {
-    configuration: Block,
-    resources: BTreeMap<String, Block>,
-    data: BTreeMap<String, Block>,
+struct ProviderSchema {
+    configuration: SchemaBlock,
+    resources: BTreeMap<String, SchemaBlock>,
+    data: BTreeMap<String, SchemaBlock>,
 }
 
 /// A provider with one configuration.
 #[derive(Debug)]
 struct ProviderInstance {
-    provider: Arc<Provider>,
+    provider: Arc<ProviderSchema>,
     platform: OnceLock<Platform>,
 }
 
-impl Provider {
-    fn read(package: &Package, used: &BTreeSet<Used>) -> Result<Self> {
+impl ProviderSchema {
+    fn read(package: &SchemaPackage, used: &BTreeSet<UsedType>) -> Result<Self> {
         let prefix = format!("{}_", package.provider);
         let types = used.iter().filter_map(|(kind, name)| {
             let folder = name.strip_prefix(&prefix)?.replace('_', "-");
@@ -148,10 +148,14 @@ impl Provider {
         });
         let types: BTreeMap<String, (&String, &String)> = types.collect();
         let folders: Vec<String> = ["provider".to_owned()].into_iter().chain(types.keys().cloned()).collect();
-        let mut provider =
-            Provider { configuration: Block::default(), resources: BTreeMap::new(), data: BTreeMap::new() };
+        let mut provider = ProviderSchema {
+            configuration: SchemaBlock::default(),
+            resources: BTreeMap::new(),
+            data: BTreeMap::new(),
+        };
         for (folder, text) in package.read(&folders)? {
-            let block = Block::read(&text).with_context(|| format!("{folder} of {}", package.provider))?;
+            let block =
+                SchemaBlock::read(&text).with_context(|| format!("{folder} of {}", package.provider))?;
             match types.get(&folder) {
                 None => provider.configuration = block,
                 Some((kind, name)) if *kind == "data" => {
@@ -166,10 +170,10 @@ impl Provider {
     }
 }
 
-type Answered = Result<Response<wire::Answer>, Status>;
+type ValueResult = Result<Response<wire::Answer>, Status>;
 
 /// Wraps an encoded value as a gRPC response.
-fn answer(value: Result<Vec<u8>>) -> Answered {
+fn answer(value: Result<Vec<u8>>) -> ValueResult {
     let msgpack = value.map_err(invalid_argument)?;
     Ok(Response::new(wire::Answer { value: Some(wire::Encoded { msgpack, json: Vec::new() }) }))
 }
@@ -178,11 +182,11 @@ fn invalid_argument(error: anyhow::Error) -> Status {
     Status::invalid_argument(format!("{error:#}"))
 }
 
-fn attribute_path(path: &[Step]) -> wire::AttributePath {
+fn attribute_path(path: &[PathStep]) -> wire::AttributePath {
     use wire::attribute_path::step::Selector;
     let steps = path.iter().map(|step| match *step {
-        Step::Key(name) => Selector::AttributeName(name.to_owned()),
-        Step::Index(index) => Selector::ElementKeyInt(index.into()),
+        PathStep::Key(name) => Selector::AttributeName(name.to_owned()),
+        PathStep::Index(index) => Selector::ElementKeyInt(index.into()),
     });
     wire::AttributePath { steps: steps.map(|it| wire::attribute_path::Step { selector: Some(it) }).collect() }
 }
@@ -192,11 +196,11 @@ fn msgpack(value: Option<wire::Encoded>) -> Vec<u8> {
 }
 
 /// Looks up the schema of a type.
-fn known<'a>(types: &'a BTreeMap<String, Block>, name: &str) -> Result<&'a Block, Status> {
+fn known<'a>(types: &'a BTreeMap<String, SchemaBlock>, name: &str) -> Result<&'a SchemaBlock, Status> {
     types.get(name).ok_or_else(|| Status::not_found(format!("there is no type {name}")))
 }
 
-type Agreed = Result<Response<wire::Nothing>, Status>;
+type EmptyResult = Result<Response<wire::Nothing>, Status>;
 
 #[tonic::async_trait]
 impl wire::provider_server::Provider for ProviderInstance {
@@ -204,7 +208,7 @@ impl wire::provider_server::Provider for ProviderInstance {
         &self,
         _: Request<wire::Nothing>,
     ) -> Result<Response<wire::Schemas>, Status> {
-        let of = |types: &BTreeMap<String, Block>| {
+        let of = |types: &BTreeMap<String, SchemaBlock>| {
             types.iter().map(|(name, block)| (name.clone(), schema(block))).collect()
         };
         Ok(Response::new(wire::Schemas {
@@ -215,19 +219,19 @@ impl wire::provider_server::Provider for ProviderInstance {
         }))
     }
 
-    async fn validate_provider_config(&self, _: Request<wire::Nothing>) -> Agreed {
+    async fn validate_provider_config(&self, _: Request<wire::Nothing>) -> EmptyResult {
         Ok(Response::new(wire::Nothing {}))
     }
 
-    async fn validate_resource_config(&self, _: Request<wire::Nothing>) -> Agreed {
+    async fn validate_resource_config(&self, _: Request<wire::Nothing>) -> EmptyResult {
         Ok(Response::new(wire::Nothing {}))
     }
 
-    async fn validate_data_resource_config(&self, _: Request<wire::Nothing>) -> Agreed {
+    async fn validate_data_resource_config(&self, _: Request<wire::Nothing>) -> EmptyResult {
         Ok(Response::new(wire::Nothing {}))
     }
 
-    async fn configure_provider(&self, request: Request<wire::Configure>) -> Agreed {
+    async fn configure_provider(&self, request: Request<wire::Configure>) -> EmptyResult {
         let platform = Platform::of(&msgpack(request.into_inner().config)).map_err(invalid_argument)?;
         if *self.platform.get_or_init(|| platform) != platform {
             return Err(Status::failed_precondition("two configurations share one connection"));
@@ -235,26 +239,26 @@ impl wire::provider_server::Provider for ProviderInstance {
         Ok(Response::new(wire::Nothing {}))
     }
 
-    async fn stop_provider(&self, _: Request<wire::Nothing>) -> Agreed {
+    async fn stop_provider(&self, _: Request<wire::Nothing>) -> EmptyResult {
         Ok(Response::new(wire::Nothing {}))
     }
 
-    async fn upgrade_resource_state(&self, request: Request<wire::Upgrade>) -> Answered {
+    async fn upgrade_resource_state(&self, request: Request<wire::Upgrade>) -> ValueResult {
         let json = request.into_inner().raw_state.unwrap_or_default().json;
         Ok(Response::new(wire::Answer { value: Some(wire::Encoded { msgpack: Vec::new(), json }) }))
     }
 
-    async fn read_resource(&self, request: Request<wire::Read>) -> Answered {
+    async fn read_resource(&self, request: Request<wire::Read>) -> ValueResult {
         let asked = request.into_inner();
         let platform = self.platform.get().copied().unwrap_or_default();
         answer(platform.refresh(&asked.type_name, msgpack(asked.current_state)))
     }
 
-    async fn read_data_source(&self, request: Request<wire::ReadData>) -> Answered {
+    async fn read_data_source(&self, request: Request<wire::ReadData>) -> ValueResult {
         let asked = request.into_inner();
         let block = known(&self.provider.data, &asked.type_name)?;
-        let planned = fill(block, &msgpack(asked.config), Stage::Planned);
-        let generated = planned.and_then(|planned| fill(block, &planned, Stage::Applied));
+        let planned = fill(block, &msgpack(asked.config), ComputedStage::Planned);
+        let generated = planned.and_then(|planned| fill(block, &planned, ComputedStage::Applied));
         answer(generated.and_then(|generated| platform::read_data(&asked.type_name, generated)))
     }
 
@@ -263,10 +267,11 @@ impl wire::provider_server::Provider for ProviderInstance {
         request: Request<wire::Plan>,
     ) -> Result<Response<wire::PlannedChange>, Status> {
         let asked = request.into_inner();
-        let stage = if msgpack(asked.prior_state) == NULL { Stage::Planned } else { Stage::Kept };
+        let stage =
+            if msgpack(asked.prior_state) == NULL { ComputedStage::Planned } else { ComputedStage::Kept };
         let block = known(&self.provider.resources, &asked.type_name)?;
         let planned = fill(block, &msgpack(asked.proposed_new_state), stage).map_err(invalid_argument)?;
-        let is_update = stage == Stage::Kept && planned != NULL;
+        let is_update = stage == ComputedStage::Kept && planned != NULL;
         let force_new = if is_update { platform::force_new(&asked.type_name) } else { &[] };
         Ok(Response::new(wire::PlannedChange {
             planned_state: Some(wire::Encoded { msgpack: planned, json: Vec::new() }),
@@ -274,36 +279,36 @@ impl wire::provider_server::Provider for ProviderInstance {
         }))
     }
 
-    async fn apply_resource_change(&self, request: Request<wire::Apply>) -> Answered {
+    async fn apply_resource_change(&self, request: Request<wire::Apply>) -> ValueResult {
         let asked = request.into_inner();
         answer(fill(
             known(&self.provider.resources, &asked.type_name)?,
             &msgpack(asked.planned_state),
-            Stage::Applied,
+            ComputedStage::Applied,
         ))
     }
 }
 
-fn schema(block: &Block) -> wire::Schema {
+fn schema(block: &SchemaBlock) -> wire::Schema {
     wire::Schema { block: Some(encoded(block)) }
 }
 
-fn encoded(block: &Block) -> wire::Block {
+fn encoded(block: &SchemaBlock) -> wire::Block {
     let nested = block.blocks.iter().map(|nested| wire::NestedBlock {
         type_name: nested.name.clone(),
         block: Some(encoded(&nested.block)),
         nesting: nesting(nested.mode).into(),
-        min_items: nested.least,
-        max_items: nested.most,
+        min_items: nested.min_items,
+        max_items: nested.max_items,
     });
     wire::Block { attributes: attributes(&block.attributes), block_types: nested.collect() }
 }
 
-fn attributes(attributes: &[Attribute]) -> Vec<wire::Attribute> {
+fn attributes(attributes: &[SchemaAttribute]) -> Vec<wire::Attribute> {
     let encoded = attributes.iter().map(|attribute| {
         let (kind, nested_type) = match &attribute.shape {
-            Shape::Plain(kind) => (kind.to_string().into_bytes(), None),
-            Shape::Nested(mode, inner) => {
+            AttributeType::Plain(kind) => (kind.to_string().into_bytes(), None),
+            AttributeType::NestedSchemaBlock(mode, inner) => {
                 let nesting = nesting(*mode).into();
                 (Vec::new(), Some(wire::Object { attributes: self::attributes(inner), nesting }))
             }
@@ -321,12 +326,12 @@ fn attributes(attributes: &[Attribute]) -> Vec<wire::Attribute> {
     encoded.collect()
 }
 
-fn nesting(mode: Mode) -> wire::Nesting {
+fn nesting(mode: NestingMode) -> wire::Nesting {
     match mode {
-        Mode::Single => wire::Nesting::Single,
-        Mode::List => wire::Nesting::List,
-        Mode::Set => wire::Nesting::Set,
-        Mode::Map => wire::Nesting::Map,
+        NestingMode::Single => wire::Nesting::Single,
+        NestingMode::List => wire::Nesting::List,
+        NestingMode::Set => wire::Nesting::Set,
+        NestingMode::Map => wire::Nesting::Map,
     }
 }
 

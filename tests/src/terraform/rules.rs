@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 /// The ports that may be open: those of the gateways, the servers, and the webhook that API servers call.
-const OPEN: [u64; 3] = [15_443, 7443, 7452];
+const ALLOWED_PORTS: [u64; 3] = [15_443, 7443, 7452];
 /// The port on which Cloud DNS queries the agents.
 const DNS: u64 = 53;
 
 /// The name suffixes of secret attributes.
-const SECRET: [&str; 9] = [
+const SECRET_SUFFIXES: [&str; 9] = [
     "password",
     "secret_string",
     "secret_binary",
@@ -21,7 +21,7 @@ const SECRET: [&str; 9] = [
 ];
 
 /// The annotations that make a load balancer internal.
-const INTERNAL: [(&str, &str); 3] = [
+const INTERNAL_LB_ANNOTATIONS: [(&str, &str); 3] = [
     ("service.beta.kubernetes.io/aws-load-balancer-scheme", "internal"),
     ("networking.gke.io/load-balancer-type", "Internal"),
     ("service.beta.kubernetes.io/azure-load-balancer-internal", "true"),
@@ -29,7 +29,7 @@ const INTERNAL: [(&str, &str); 3] = [
 
 /// What may be reachable from the internet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum NetworkExposure {
     /// Nothing.
     Private,
     /// Load balancers, from their allowed source ranges.
@@ -38,13 +38,13 @@ pub enum Reach {
 
 /// The rule violations in the output of `terraform show -json`, one sentence each.
 #[must_use]
-pub fn broken(state: &Value, reach: Reach) -> Vec<String> {
+pub fn violations(state: &Value, reach: NetworkExposure) -> Vec<String> {
     let mut broken = Vec::new();
     for resource in resources(state) {
-        let mut troubles = open(resource, reach);
-        troubles.extend(secrets(resource));
+        let mut found = exposure_violations(resource, reach);
+        found.extend(secrets(resource));
         let address = resource["address"].as_str().unwrap_or("a resource");
-        broken.extend(troubles.into_iter().map(|trouble| format!("{address} {trouble}")));
+        broken.extend(found.into_iter().map(|violation| format!("{address} {violation}")));
     }
     if releases(state).iter().any(|release| release.name == "sealane-federation" && !has_backups(release)) {
         broken.push("the servers have no schedule of backups".to_owned());
@@ -69,7 +69,7 @@ fn collect<'a>(module: &'a Value, resources: &mut Vec<&'a Value>) {
 }
 
 /// A resource's violations of the rules on ports, source ranges and public addresses.
-fn open(resource: &Value, reach: Reach) -> Vec<String> {
+fn exposure_violations(resource: &Value, reach: NetworkExposure) -> Vec<String> {
     let values = &resource["values"];
     let (ports, sources, internal) = match resource["type"].as_str() {
         _ if resource["mode"] != "managed" => return Vec::new(),
@@ -92,7 +92,7 @@ fn open(resource: &Value, reach: Reach) -> Vec<String> {
         Some("kubernetes_service_v1") if values["spec"][0]["type"] == "LoadBalancer" => {
             let spec = &values["spec"][0];
             let annotations = &values["metadata"][0]["annotations"];
-            let internal = INTERNAL.iter().any(|(name, value)| annotations[*name] == *value);
+            let internal = INTERNAL_LB_ANNOTATIONS.iter().any(|(name, value)| annotations[*name] == *value);
             let ports = list(&spec["port"]).map(|port| &port["port"]).collect();
             (ports, list(&spec["load_balancer_source_ranges"]).collect::<Vec<_>>(), internal)
         }
@@ -102,7 +102,7 @@ fn open(resource: &Value, reach: Reach) -> Vec<String> {
     if sources.is_empty() || !sources.iter().all(|source| source.as_str().is_some_and(is_narrow)) {
         wrong.push("lets in everybody".to_owned());
     }
-    if !internal && reach == Reach::Private {
+    if !internal && reach == NetworkExposure::Private {
         wrong.push("has a public address".to_owned());
     }
     wrong
@@ -110,7 +110,7 @@ fn open(resource: &Value, reach: Reach) -> Vec<String> {
 
 /// Returns the ports that must not be open.
 fn ports_of<'a>(ports: impl Iterator<Item = &'a Value>) -> Vec<String> {
-    let closed = ports.filter(|port| number(port).is_none_or(|port| !OPEN.contains(&port)));
+    let closed = ports.filter(|port| number(port).is_none_or(|port| !ALLOWED_PORTS.contains(&port)));
     closed.map(|port| format!("opens port {port}")).collect()
 }
 
@@ -132,19 +132,19 @@ fn secrets(resource: &Value) -> Vec<String> {
         resource["type"] == "azurerm_storage_account" && values["shared_access_key_enabled"] == false;
     let kept = matches!(resource["type"].as_str(), Some("kubernetes_secret_v1" | "azurerm_key_vault_secret"));
     let is_secret = |name: &str| {
-        SECRET.iter().any(|end| name.ends_with(end))
+        SECRET_SUFFIXES.iter().any(|end| name.ends_with(end))
             || (kept && matches!(name, "data" | "binary_data" | "value"))
     };
     let found = values
         .as_object()
         .into_iter()
         .flatten()
-        .filter(|(name, value)| is_secret(name.as_str()) && is_said(value));
+        .filter(|(name, value)| is_secret(name.as_str()) && is_set(value));
     found.filter(|_| !locked).map(|(name, _)| format!("has the secret `{name}` in the state")).collect()
 }
 
 /// Whether a value is set and not empty.
-fn is_said(value: &Value) -> bool {
+fn is_set(value: &Value) -> bool {
     match value {
         Value::String(text) => !text.is_empty(),
         Value::Object(members) => !members.is_empty(),
@@ -155,7 +155,7 @@ fn is_said(value: &Value) -> bool {
 
 /// A Helm release in the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Release {
+pub struct HelmRelease {
     /// The resource's address in Terraform.
     pub address: String,
     /// The Helm release's name.
@@ -168,11 +168,11 @@ pub struct Release {
 
 /// The Helm releases in a Terraform state.
 #[must_use]
-pub fn releases(state: &Value) -> Vec<Release> {
+pub fn releases(state: &Value) -> Vec<HelmRelease> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let release = |resource: &&Value| {
         let values = &resource["values"];
-        Release {
+        HelmRelease {
             address: text(&resource["address"]),
             name: text(&values["name"]),
             chart: text(&values["chart"]),
@@ -184,7 +184,7 @@ pub fn releases(state: &Value) -> Vec<Release> {
 }
 
 /// Whether a release of the federation servers writes backups.
-fn has_backups(release: &Release) -> bool {
+fn has_backups(release: &HelmRelease) -> bool {
     let values = serde_saphyr::from_str::<Value>(&release.values).unwrap_or_default();
     let backup = &values["backup"];
     backup["enabled"] == true
@@ -207,20 +207,23 @@ mod tests {
     }
 
     #[test]
-    fn a_load_balancer_is_internal_and_lets_in_members_at_known_ports() {
+    fn load_balancer_is_internal_with_restricted_sources_and_ports() {
         let service = |scheme: &str, range: &str, port: u32| {
             state(
                 "kubernetes_service_v1",
                 &json!({
-                    "metadata": [{"annotations": {(INTERNAL[0].0): scheme}}],
+                    "metadata": [{"annotations": {(INTERNAL_LB_ANNOTATIONS[0].0): scheme}}],
                     "spec": [{"type": "LoadBalancer", "port": [{"port": port}], "load_balancer_source_ranges": [range]}],
                 }),
             )
         };
         let nothing: [&str; 0] = [];
-        assert_eq!(broken(&service("internal", "10.0.0.0/8", 15_443), Reach::Private), nothing);
-        assert_eq!(broken(&service("internet-facing", "203.0.113.7/32", 7443), Reach::Public), nothing);
-        let refused = broken(&service("internet-facing", "0.0.0.0/0", 80), Reach::Private);
+        assert_eq!(violations(&service("internal", "10.0.0.0/8", 15_443), NetworkExposure::Private), nothing);
+        assert_eq!(
+            violations(&service("internet-facing", "203.0.113.7/32", 7443), NetworkExposure::Public),
+            nothing
+        );
+        let refused = violations(&service("internet-facing", "0.0.0.0/0", 80), NetworkExposure::Private);
         assert_eq!(refused, ["it opens port 80", "it lets in everybody", "it has a public address"]);
     }
 
@@ -228,14 +231,14 @@ mod tests {
     fn a_secret_in_the_state_is_found() {
         let version =
             |text: Value| state("aws_secretsmanager_secret_version", &json!({"secret_string": text}));
-        assert_eq!(broken(&version(Value::Null), Reach::Private).len(), 0);
+        assert_eq!(violations(&version(Value::Null), NetworkExposure::Private).len(), 0);
         assert_eq!(
-            broken(&version(json!("key")), Reach::Private),
+            violations(&version(json!("key")), NetworkExposure::Private),
             ["it has the secret `secret_string` in the state"]
         );
         let account = |open: bool| {
             let values = json!({"shared_access_key_enabled": open, "primary_access_key": "key"});
-            broken(&state("azurerm_storage_account", &values), Reach::Private).len()
+            violations(&state("azurerm_storage_account", &values), NetworkExposure::Private).len()
         };
         assert_eq!((account(false), account(true)), (0, 1));
     }
@@ -243,9 +246,9 @@ mod tests {
     #[test]
     fn servers_without_backups_are_found() {
         let release = |values: &str| {
-            broken(
+            violations(
                 &state("helm_release", &json!({"name": "sealane-federation", "values": [values]})),
-                Reach::Private,
+                NetworkExposure::Private,
             )
         };
         let backup = "backup: {enabled: true, schedule: 17 * * * *, destination: 's3://acme/federation'}";

@@ -7,23 +7,23 @@ mod source;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use source::{Field, Input, Kind, Source};
+use source::{FieldInput, FieldKind, SchemaSource, SourceField};
 
 /// The maximum nesting depth of blocks. Some schemas are recursive.
-const DEPTH: usize = 8;
+const MAX_DEPTH: usize = 8;
 
 /// The schema of a block's body.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Block {
+pub struct SchemaBlock {
     /// The block's attributes, written `name = value`.
-    pub attributes: Vec<Attribute>,
+    pub attributes: Vec<SchemaAttribute>,
     /// The nested blocks, written `name { … }`.
-    pub blocks: Vec<Nested>,
+    pub blocks: Vec<NestedSchemaBlock>,
 }
 
 /// An argument or a computed attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attribute {
+pub struct SchemaAttribute {
     /// The attribute's name.
     pub name: String,
     /// Whether the attribute must be set.
@@ -35,36 +35,36 @@ pub struct Attribute {
     /// Whether it is never stored in the state.
     pub write_only: bool,
     /// The attribute's type.
-    pub shape: Shape,
+    pub shape: AttributeType,
 }
 
 /// The type of an attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Shape {
+pub enum AttributeType {
     /// A plain value, with its type in Terraform's JSON notation.
     Plain(Value),
     /// Nested objects with their own attributes.
-    Nested(Mode, Vec<Attribute>),
+    NestedSchemaBlock(NestingMode, Vec<SchemaAttribute>),
 }
 
 /// A nested block of a schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Nested {
+pub struct NestedSchemaBlock {
     /// The nested block's name.
     pub name: String,
     /// The nesting mode.
-    pub mode: Mode,
+    pub mode: NestingMode,
     /// The minimum number of blocks.
-    pub least: i64,
+    pub min_items: i64,
     /// The maximum number of blocks, or 0 for no limit.
-    pub most: i64,
+    pub max_items: i64,
     /// The schema of its body.
-    pub block: Block,
+    pub block: SchemaBlock,
 }
 
 /// How nested objects are collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum NestingMode {
     /// A single nested object.
     Single,
     /// An ordered list of nested objects.
@@ -75,25 +75,25 @@ pub enum Mode {
     Map,
 }
 
-impl Block {
+impl SchemaBlock {
     /// Parses the schema of a type, or of a provider's configuration, from its JavaScript.
     ///
     /// # Errors
     /// Fails if the text has no such class.
     pub fn read(javascript: &str) -> Result<Self> {
-        let source = Source::read(javascript)?;
+        let source = SchemaSource::read(javascript)?;
         Ok(build(&source, source.main(), source.inputs(""), 0))
     }
 
     /// Converts nested blocks to attributes.
-    fn flat(self) -> Vec<Attribute> {
-        let nested = self.blocks.into_iter().map(|nested| Attribute {
+    fn flat(self) -> Vec<SchemaAttribute> {
+        let nested = self.blocks.into_iter().map(|nested| SchemaAttribute {
             name: nested.name,
-            required: nested.least > 0,
-            optional: nested.least == 0,
+            required: nested.min_items > 0,
+            optional: nested.min_items == 0,
             computed: false,
             write_only: false,
-            shape: Shape::Nested(nested.mode, nested.block.flat()),
+            shape: AttributeType::NestedSchemaBlock(nested.mode, nested.block.flat()),
         });
         self.attributes.into_iter().chain(nested).collect()
     }
@@ -101,51 +101,66 @@ impl Block {
 
 /// The packages' `isBlock` does not distinguish blocks from object attributes, so use the order: attributes come first, and
 /// no block precedes a plain attribute.
-fn build(source: &Source, fields: &[Field], inputs: &[(String, Input)], depth: usize) -> Block {
-    let kinds: Vec<Kind> = fields.iter().map(|field| field.kind(inputs)).collect();
-    let plain = kinds.iter().rposition(|kind| matches!(kind, Kind::Plain(_)));
-    let mut built = Block::default();
+fn build(
+    source: &SchemaSource,
+    fields: &[SourceField],
+    inputs: &[(String, FieldInput)],
+    depth: usize,
+) -> SchemaBlock {
+    let kinds: Vec<FieldKind> = fields.iter().map(|field| field.kind(inputs)).collect();
+    let plain = kinds.iter().rposition(|kind| matches!(kind, FieldKind::Plain(_)));
+    let mut built = SchemaBlock::default();
     for (index, (field, kind)) in fields.iter().zip(kinds).enumerate() {
         if source.is_provider() && field.name == "alias" {
             continue;
         }
         let input = inputs.iter().find(|(name, _)| *name == field.name).map(|(_, input)| input);
         let (class, set) = match kind {
-            Kind::Plain(kind) => {
-                built.attributes.push(attribute(source, field, depth, Shape::Plain(kind)));
+            FieldKind::Plain(kind) => {
+                built.attributes.push(attribute(source, field, depth, AttributeType::Plain(kind)));
                 continue;
             }
-            Kind::Class(_, _) if depth == DEPTH => {
-                built.attributes.push(attribute(source, field, depth, Shape::Plain(json!("dynamic"))));
+            FieldKind::Class(_, _) if depth == MAX_DEPTH => {
+                built.attributes.push(attribute(
+                    source,
+                    field,
+                    depth,
+                    AttributeType::Plain(json!("dynamic")),
+                ));
                 continue;
             }
-            Kind::Class(class, set) => (class, set),
+            FieldKind::Class(class, set) => (class, set),
         };
         let (structure, many) = source.structure(&class);
         let block = build(source, &source.fields(structure), source.inputs(structure), depth + 1);
-        let mode = input.and_then(Input::mode).unwrap_or(if set { Mode::Set } else { many });
+        let mode = input.and_then(FieldInput::mode).unwrap_or(if set { NestingMode::Set } else { many });
         if input.is_some_and(|input| input.block) && plain.is_none_or(|plain| index > plain) {
-            let listed = mode != Mode::Single;
-            built.blocks.push(Nested {
+            let listed = mode != NestingMode::Single;
+            built.blocks.push(NestedSchemaBlock {
                 name: field.name.clone(),
                 mode,
-                least: i64::from(field.required && listed),
-                most: i64::from(many == Mode::Single && listed),
+                min_items: i64::from(field.required && listed),
+                max_items: i64::from(many == NestingMode::Single && listed),
                 block,
             });
         } else if field.optional || field.required {
-            let shape = Shape::Nested(mode, block.flat());
+            let shape = AttributeType::NestedSchemaBlock(mode, block.flat());
             built.attributes.push(attribute(source, field, depth, shape));
         } else {
-            let shape = Shape::Plain(type_of(mode, &block.flat()));
+            let shape = AttributeType::Plain(type_of(mode, &block.flat()));
             built.attributes.push(attribute(source, field, depth, shape));
         }
     }
     built
 }
 
-fn attribute(source: &Source, field: &Field, depth: usize, shape: Shape) -> Attribute {
-    Attribute {
+fn attribute(
+    source: &SchemaSource,
+    field: &SourceField,
+    depth: usize,
+    shape: AttributeType,
+) -> SchemaAttribute {
+    SchemaAttribute {
         name: field.name.clone(),
         required: field.required,
         optional: field.optional,
@@ -156,20 +171,20 @@ fn attribute(source: &Source, field: &Field, depth: usize, shape: Shape) -> Attr
 }
 
 /// The Terraform type of objects with these attributes.
-fn type_of(mode: Mode, attributes: &[Attribute]) -> Value {
+fn type_of(mode: NestingMode, attributes: &[SchemaAttribute]) -> Value {
     let types = attributes.iter().map(|attribute| {
         let value = match &attribute.shape {
-            Shape::Plain(value) => value.clone(),
-            Shape::Nested(mode, attributes) => type_of(*mode, attributes),
+            AttributeType::Plain(value) => value.clone(),
+            AttributeType::NestedSchemaBlock(mode, attributes) => type_of(*mode, attributes),
         };
         (attribute.name.clone(), value)
     });
     let object = json!(["object", Value::Object(types.collect())]);
     match mode {
-        Mode::Single => object,
-        Mode::List => json!(["list", object]),
-        Mode::Set => json!(["set", object]),
-        Mode::Map => json!(["map", object]),
+        NestingMode::Single => object,
+        NestingMode::List => json!(["list", object]),
+        NestingMode::Set => json!(["set", object]),
+        NestingMode::Map => json!(["map", object]),
     }
 }
 
@@ -179,22 +194,23 @@ mod tests {
 
     const RULE: &str = include_str!("schema/rule.js");
 
-    fn plain(name: &str, flags: &str, kind: Value) -> Attribute {
-        Attribute {
+    fn plain(name: &str, flags: &str, kind: Value) -> SchemaAttribute {
+        SchemaAttribute {
             name: name.to_owned(),
             required: flags.contains('r'),
             optional: flags.contains('o'),
             computed: flags.contains('c'),
             write_only: flags.contains('w'),
-            shape: Shape::Plain(kind),
+            shape: AttributeType::Plain(kind),
         }
     }
 
     #[test]
-    fn a_class_tells_attributes_and_blocks() {
+    fn parses_attributes_and_blocks_from_a_class() {
         let status = json!(["list", ["object", {"address": "string"}]]);
-        let port = Block { attributes: vec![plain("number", "r", json!("number"))], blocks: Vec::new() };
-        let expected = Block {
+        let port =
+            SchemaBlock { attributes: vec![plain("number", "r", json!("number"))], blocks: Vec::new() };
+        let expected = SchemaBlock {
             attributes: vec![
                 plain("id", "c", json!("string")),
                 plain("key_wo", "ow", json!("string")),
@@ -202,15 +218,15 @@ mod tests {
                 plain("status", "c", status),
                 plain("tags", "o", json!(["map", "string"])),
             ],
-            blocks: vec![Nested {
+            blocks: vec![NestedSchemaBlock {
                 name: "port".to_owned(),
-                mode: Mode::List,
-                least: 1,
-                most: 1,
+                mode: NestingMode::List,
+                min_items: 1,
+                max_items: 1,
                 block: port,
             }],
         };
-        assert_eq!(Block::read(RULE).unwrap(), expected);
-        assert!(Block::read("class Rule {\n}\n").is_err());
+        assert_eq!(SchemaBlock::read(RULE).unwrap(), expected);
+        assert!(SchemaBlock::read("class Rule {\n}\n").is_err());
     }
 }

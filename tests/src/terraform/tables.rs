@@ -10,7 +10,7 @@ const END: &str = "<!-- end of tables -->";
 
 /// A Terraform variable or output, with its arguments as source text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Declared {
+struct HclDeclaration {
     name: String,
     arguments: Vec<(String, String)>,
 }
@@ -87,7 +87,7 @@ fn outputs(text: &str) -> Result<String> {
     Ok(format!("{table}\n"))
 }
 
-impl Declared {
+impl HclDeclaration {
     fn argument(&self, name: &str) -> Option<&str> {
         self.arguments.iter().find(|(argument, _)| argument == name).map(|(_, value)| value.as_str())
     }
@@ -102,13 +102,13 @@ impl Declared {
 
 /// Parses the blocks of one kind from a file formatted by `terraform fmt`: arguments are indented by two spaces,
 /// continuation lines by more.
-fn declared(text: &str, kind: &str) -> Vec<Declared> {
-    let mut found: Vec<Declared> = Vec::new();
+fn declared(text: &str, kind: &str) -> Vec<HclDeclaration> {
+    let mut found: Vec<HclDeclaration> = Vec::new();
     let mut inside = false;
     for line in text.lines().filter(|line| !line.is_empty()) {
         if let Some(rest) = line.strip_prefix(kind).and_then(|rest| rest.strip_prefix(" \"")) {
             let name = rest.split('"').next().unwrap_or_default().to_owned();
-            found.push(Declared { name, arguments: Vec::new() });
+            found.push(HclDeclaration { name, arguments: Vec::new() });
             inside = true;
         } else if line == "}" {
             inside = false;
@@ -120,14 +120,14 @@ fn declared(text: &str, kind: &str) -> Vec<Declared> {
             let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
             declared.arguments.push((name.trim().to_owned(), value.trim().to_owned()));
         } else if let Some((_, value)) = declared.arguments.last_mut() {
-            go_on(value, line.trim());
+            append_line(value, line.trim());
         }
     }
     found
 }
 
 /// Appends a continuation line to a value, with a comma in place of the line break where needed.
-fn go_on(value: &mut String, line: &str) {
+fn append_line(value: &mut String, line: &str) {
     let begins = value.ends_with(['{', '(', '[']);
     let ends = line.starts_with(['}', ')', ']']);
     *value += if begins || ends || value.ends_with(',') { " " } else { ", " };

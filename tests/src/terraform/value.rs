@@ -15,11 +15,11 @@ pub(super) const FALSE: &[u8] = &[0xc2];
 pub(super) const NO_ENTRIES: &[u8] = &[0x80];
 
 /// The name of a member, and its value.
-pub(super) type Member<'a> = (String, &'a [u8]);
+pub(super) type ObjectMember<'a> = (String, &'a [u8]);
 
 /// Decodes the members of an object or map. `None` for any other value, such as null.
-pub(super) fn members(value: &[u8]) -> Result<Option<Vec<Member<'_>>>> {
-    let mut reader = Reader(value);
+pub(super) fn members(value: &[u8]) -> Result<Option<Vec<ObjectMember<'_>>>> {
+    let mut reader = MsgpackReader(value);
     let count = match reader.byte()? {
         few @ 0x80..=0x8f => usize::from(few & 0x0f),
         0xde => reader.number(2)?,
@@ -31,7 +31,7 @@ pub(super) fn members(value: &[u8]) -> Result<Option<Vec<Member<'_>>>> {
 
 /// Decodes the elements of a list or set. `None` for any other value.
 pub(super) fn elements(value: &[u8]) -> Result<Option<Vec<&[u8]>>> {
-    let mut reader = Reader(value);
+    let mut reader = MsgpackReader(value);
     let count = match reader.byte()? {
         few @ 0x90..=0x9f => usize::from(few & 0x0f),
         0xdc => reader.number(2)?,
@@ -43,7 +43,7 @@ pub(super) fn elements(value: &[u8]) -> Result<Option<Vec<&[u8]>>> {
 
 /// One step of a path into a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum PathStep {
     /// A member of an object or a map.
     Key(&'static str),
     /// An element of a list.
@@ -51,30 +51,32 @@ pub(super) enum Step {
 }
 
 /// The string at a path. `None` if the value is null, unknown or absent.
-pub(super) fn text_at(value: &[u8], path: &[Step]) -> Result<Option<String>> {
+pub(super) fn text_at(value: &[u8], path: &[PathStep]) -> Result<Option<String>> {
     let Some((step, rest)) = path.split_first() else {
         let is_text = matches!(value.first(), Some(0xa0..=0xbf | 0xd9..=0xdb));
-        return is_text.then(|| Reader(value).text()).transpose();
+        return is_text.then(|| MsgpackReader(value).text()).transpose();
     };
     let inner = match *step {
-        Step::Key(key) => members(value)?.into_iter().flatten().find(|(name, _)| name == key).map(|it| it.1),
-        Step::Index(index) => elements(value)?.into_iter().flatten().nth(index.into()),
+        PathStep::Key(key) => {
+            members(value)?.into_iter().flatten().find(|(name, _)| name == key).map(|it| it.1)
+        }
+        PathStep::Index(index) => elements(value)?.into_iter().flatten().nth(index.into()),
     };
     inner.map_or(Ok(None), |inner| text_at(inner, rest))
 }
 
 /// Returns a copy of `value` with a new value at a path. Adds a missing key, even to a null map.
-pub(super) fn set(value: &[u8], path: &[Step], new: &[u8]) -> Result<Vec<u8>> {
+pub(super) fn set(value: &[u8], path: &[PathStep], new: &[u8]) -> Result<Vec<u8>> {
     match path.split_first() {
         None => Ok(new.to_vec()),
-        Some((Step::Key(key), rest)) => {
+        Some((PathStep::Key(key), rest)) => {
             let all = members(value)?.into_iter().flatten().map(|(name, member)| (name, member.to_vec()));
             let mut all: BTreeMap<_, _> = all.collect();
             let member = all.entry((*key).to_owned()).or_insert_with(|| NULL.to_vec());
             *member = set(member, rest, new)?;
             Ok(object(&all.into_iter().collect::<Vec<_>>()))
         }
-        Some((Step::Index(index), rest)) => {
+        Some((PathStep::Index(index), rest)) => {
             let mut all: Vec<_> = elements(value)?.into_iter().flatten().map(<[u8]>::to_vec).collect();
             let element = all.get_mut(usize::from(*index)).context("the list is too short")?;
             *element = set(element, rest, new)?;
@@ -109,9 +111,9 @@ fn head(kind: u8, count: usize) -> Vec<u8> {
 }
 
 /// A cursor over the unread bytes of a value.
-struct Reader<'a>(&'a [u8]);
+struct MsgpackReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> MsgpackReader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8]> {
         let (taken, left) = self.0.split_at_checked(count).context("a value ends in its middle")?;
         self.0 = left;
@@ -178,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn values_round_trip() {
         let inner =
             list(&[text("a"), UNKNOWN.to_vec(), vec![0xcd, 1, 0], vec![0xcb, 0, 0, 0, 0, 0, 0, 0, 0]]);
         let value = object(&[("list".to_owned(), inner.clone()), ("null".to_owned(), NULL.to_vec())]);
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_cut_is_an_error() {
+    fn truncated_value_is_an_error() {
         let value = object(&[("name".to_owned(), text("sealane"))]);
         for length in 0..value.len() {
             assert!(members(&value[..length]).is_err(), "{length}");

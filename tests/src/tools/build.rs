@@ -1,6 +1,6 @@
 //! Builds tools from their Go module into the cache.
 
-use super::{Module, Tool, required};
+use super::{GoModule, GoTool, required};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -11,25 +11,25 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// How often a build prints its progress.
-const PROGRESS: Duration = Duration::from_secs(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 /// The timeout for a build. The first build also downloads hundreds of megabytes, possibly on a slow and busy machine.
-const LIMIT: Duration = Duration::from_secs(7200);
-const LOOK: Duration = Duration::from_millis(100);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(7200);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const NO_GO: &str = "go is not in PATH: these programs are built from their Go modules. Install Go 1.26 or newer \
                      (https://go.dev/dl) and try again; what is built is kept.";
 
 /// Whether Go is installed, so that tools can be built.
-pub(super) fn go_is_there() -> bool {
+pub(super) fn is_go_installed() -> bool {
     let asked = Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     asked.is_ok_and(|status| status.success())
 }
 
 /// Builds the tools of the module in `sources` that are missing from `bin`. Another process may have built them meanwhile.
-pub(super) fn build(tools: &[&Tool], sources: &Path, bin: &Path) -> Result<()> {
+pub(super) fn build(tools: &[&GoTool], sources: &Path, bin: &Path) -> Result<()> {
     std::fs::create_dir_all(bin).with_context(|| format!("can not make {}", bin.display()))?;
     let _lock = lock(&bin.with_file_name("lock"))?;
-    let missing: Vec<&Tool> = tools.iter().copied().filter(|tool| !bin.join(tool.name).exists()).collect();
+    let missing: Vec<&GoTool> = tools.iter().copied().filter(|tool| !bin.join(tool.name).exists()).collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -42,11 +42,11 @@ pub(super) fn build(tools: &[&Tool], sources: &Path, bin: &Path) -> Result<()> {
     eprintln!("building {names} (once; a first build takes some minutes)");
     let status = watch(go(&missing, sources, &unfinished, &log)?, &log, start)?;
     if !status.success() {
-        bail!("`go build` of {names} failed ({status}):\n{}", reason(&said(&log)));
+        bail!("`go build` of {names} failed ({status}):\n{}", reason(&read_log(&log)));
     }
     for tool in missing {
         let binary = bin.join(tool.name);
-        std::fs::rename(unfinished.join(written_as(tool.package)), &binary)
+        std::fs::rename(unfinished.join(binary_name(tool.package)), &binary)
             .with_context(|| format!("can not make {}", binary.display()))?;
     }
     std::fs::remove_dir(&unfinished).with_context(|| format!("can not remove {}", unfinished.display()))?;
@@ -82,7 +82,7 @@ fn remove_unfinished(bin: &Path) -> Result<()> {
 /// The compiler flags. They omit debug information, which the linker would drop. Inlining is off for Kubernetes and Helm:
 /// measured on one package, that cut compile time by a quarter, slowed pod encoding by a fifth and left decoding unchanged.
 /// The tags are those of Kubernetes' own releases.
-const COMPILING: [&str; 4] = [
+const COMPILE_FLAGS: [&str; 4] = [
     "-tags=notest,grpcnotrace",
     "-gcflags=all=-dwarf=false",
     "-gcflags=k8s.io/...=-dwarf=false -l",
@@ -90,7 +90,7 @@ const COMPILING: [&str; 4] = [
 ];
 
 /// Starts one `go build` for all programs, so that each package is compiled once.
-fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Child> {
+fn go(tools: &[&GoTool], sources: &Path, folder: &Path, log: &Path) -> Result<Child> {
     let log = File::create(log).with_context(|| format!("can not make {}", log.display()))?;
     let mut command = Command::new("go");
     command
@@ -105,8 +105,8 @@ fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Chil
         .env("GOGC", "off")
         .env("GOMEMLIMIT", "2GiB")
         .args(["build", "-v", "-trimpath"])
-        .args(COMPILING)
-        .args(["-ldflags", &linking(tools, sources)?, "-o"])
+        .args(COMPILE_FLAGS)
+        .args(["-ldflags", &linker_flags(tools, sources)?, "-o"])
         .arg(folder)
         .args(tools.iter().map(|tool| tool.package))
         .stdin(Stdio::null())
@@ -119,14 +119,14 @@ fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Chil
 }
 
 /// The name that Go gives a binary: the last element of its package path that is not a major version.
-fn written_as(package: &str) -> &str {
+fn binary_name(package: &str) -> &str {
     let version = |word: &str| word.strip_prefix('v').is_some_and(|n| n.parse::<u32>().is_ok());
     package.rsplit('/').find(|word| !version(word)).unwrap_or(package)
 }
 
 /// The linker flags. Without a version, an API server reports v0.0.0-master, and Helm rejects it.
-fn linking(tools: &[&Tool], sources: &Path) -> Result<String> {
-    if tools.iter().all(|tool| tool.module != Module::Tools) {
+fn linker_flags(tools: &[&GoTool], sources: &Path) -> Result<String> {
+    if tools.iter().all(|tool| tool.module != GoModule::Tools) {
         return Ok("-s -w".to_owned());
     }
     let kubernetes = kubernetes_version(&required(sources, "k8s.io/kubernetes")?)?;
@@ -147,26 +147,26 @@ fn kubernetes_version(version: &str) -> Result<String> {
 }
 
 fn watch(mut go: Child, log: &Path, start: Instant) -> Result<ExitStatus> {
-    let mut told = start;
+    let mut last_progress = start;
     loop {
         if let Some(status) = go.try_wait().context("go was not waited for")? {
             return Ok(status);
         }
-        if told.elapsed() >= PROGRESS {
-            told = Instant::now();
-            eprintln!("building: {}, {} s", progress(&said(log)), start.elapsed().as_secs());
+        if last_progress.elapsed() >= PROGRESS_INTERVAL {
+            last_progress = Instant::now();
+            eprintln!("building: {}, {} s", progress(&read_log(log)), start.elapsed().as_secs());
         }
-        if start.elapsed() > LIMIT {
+        if start.elapsed() > BUILD_TIMEOUT {
             let killed = go.kill().and_then(|()| go.wait());
             ensure!(killed.is_ok(), "go does not end");
-            bail!("`go build` did not end within {LIMIT:?}");
+            bail!("`go build` did not end within {BUILD_TIMEOUT:?}");
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// The build log so far.
-fn said(log: &Path) -> String {
+fn read_log(log: &Path) -> String {
     std::fs::read_to_string(log).unwrap_or_default()
 }
 
@@ -178,16 +178,16 @@ fn is_package(line: &str) -> bool {
 }
 
 /// Summarizes a build's progress from its output.
-fn progress(said: &str) -> String {
-    let modules = said.lines().filter(|line| line.starts_with(DOWNLOADING)).count();
-    let packages = said.lines().filter(|line| is_package(line)).count();
+fn progress(log_text: &str) -> String {
+    let modules = log_text.lines().filter(|line| line.starts_with(DOWNLOADING)).count();
+    let packages = log_text.lines().filter(|line| is_package(line)).count();
     format!("{modules} modules downloaded, {packages} packages compiled")
 }
 
 /// The tail of the build log without its progress lines.
-fn reason(said: &str) -> String {
+fn reason(log_text: &str) -> String {
     let lines: Vec<&str> =
-        said.lines().filter(|line| !line.starts_with(DOWNLOADING) && !is_package(line)).collect();
+        log_text.lines().filter(|line| !line.starts_with(DOWNLOADING) && !is_package(line)).collect();
     lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_is_told_its_version() {
+    fn kubernetes_version_is_set_by_linker_flags() {
         let flags = kubernetes_version("v1.37.1").unwrap();
         assert!(flags.starts_with(
             "-X k8s.io/component-base/version.gitVersion=v1.37.1 \
@@ -207,19 +207,19 @@ mod tests {
 
     #[test]
     fn a_program_is_written_under_the_name_of_its_package() {
-        let names = ["go.etcd.io/etcd/server/v3", "helm.sh/helm/v4/cmd/helm", "./coredns"].map(written_as);
+        let names = ["go.etcd.io/etcd/server/v3", "helm.sh/helm/v4/cmd/helm", "./coredns"].map(binary_name);
         assert_eq!(names, ["server", "helm", "coredns"]);
     }
 
     #[test]
-    fn a_failed_build_names_its_reason_among_all_that_went_well() {
-        let said = "go: downloading a.b/c v1.2.3\nunicode\n# a.b/c\nc.go:1:2: undefined: x\na.b/d\n";
-        assert_eq!(reason(said), "# a.b/c\nc.go:1:2: undefined: x");
-        assert_eq!(progress(said), "1 modules downloaded, 2 packages compiled");
+    fn failure_reason_omits_progress_lines() {
+        let log_text = "go: downloading a.b/c v1.2.3\nunicode\n# a.b/c\nc.go:1:2: undefined: x\na.b/d\n";
+        assert_eq!(reason(log_text), "# a.b/c\nc.go:1:2: undefined: x");
+        assert_eq!(progress(log_text), "1 modules downloaded, 2 packages compiled");
     }
 
     #[test]
-    fn a_build_that_was_killed_leaves_nothing_that_looks_whole() {
+    fn leftovers_of_a_killed_build_are_removed() {
         let bin = tempfile::tempdir().unwrap();
         std::fs::create_dir(bin.path().join(".17")).unwrap();
         std::fs::write(bin.path().join(".17/etcd"), "half").unwrap();

@@ -7,11 +7,11 @@ use std::time::Duration;
 /// The prefix of log lines about a failure.
 const FAILED: &str = "FAILED";
 /// The prefix of log lines about a retry.
-const AGAIN: &str = "AGAIN";
+const RETRIED: &str = "AGAIN";
 
 /// Counts of requests since the first success.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Count {
+pub struct RequestCounts {
     /// Successful requests.
     pub answered: u64,
     /// Failed requests.
@@ -22,7 +22,7 @@ pub struct Count {
     pub slowest_ms: u64,
 }
 
-impl Count {
+impl RequestCounts {
     /// Parses the last counts in a client's log.
     ///
     /// # Errors
@@ -36,34 +36,34 @@ impl Count {
 /// The lines about failures and retries in a client's log, with the kubelet's timestamps if the log has them.
 #[must_use]
 pub fn failures(log: &str) -> Vec<&str> {
-    log.lines().filter(|line| line.contains(FAILED) || line.contains(AGAIN)).collect()
+    log.lines().filter(|line| line.contains(FAILED) || line.contains(RETRIED)).collect()
 }
 
 /// How a request succeeded.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Success {
+pub(super) enum RequestSuccess {
     /// On the first attempt.
-    AtOnce,
+    FirstAttempt,
     /// On the retry. Holds the first attempt's failure.
-    Again(String),
+    Retried(String),
 }
 
 /// Accumulates request counts.
 #[derive(Debug, Default)]
-pub(super) struct Counter(Count);
+pub(super) struct RequestCounter(RequestCounts);
 
-impl Counter {
+impl RequestCounter {
     /// Records a finished request. Returns a log line if it is notable.
-    pub(super) fn add(&mut self, took: Duration, done: Result<Success>) -> Option<String> {
-        let Counter(count) = self;
+    pub(super) fn add(&mut self, took: Duration, done: Result<RequestSuccess>) -> Option<String> {
+        let RequestCounter(count) = self;
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         match done {
             Ok(how) => {
                 count.answered += 1;
                 count.slowest_ms = count.slowest_ms.max(took);
-                let Success::Again(lost) = how else { return None };
+                let RequestSuccess::Retried(lost) = how else { return None };
                 count.again += 1;
-                Some(format!("{AGAIN} after {took} ms: {lost}"))
+                Some(format!("{RETRIED} after {took} ms: {lost}"))
             }
             Err(error) if count.answered == 0 => Some(format!("not yet: {error:#}")),
             Err(error) => {
@@ -86,18 +86,21 @@ mod tests {
     #[test]
     fn what_fails_after_the_first_success_is_counted_and_read_again() {
         let ms = Duration::from_millis;
-        let mut counter = Counter::default();
+        let mut counter = RequestCounter::default();
         let refused = || Err(anyhow::anyhow!("refused"));
         assert_eq!(counter.add(ms(1), refused()), Some("not yet: refused".to_owned()));
         let early = counter.line();
-        let again = counter.add(ms(7), Ok(Success::Again("lost".to_owned()))).unwrap();
+        let again = counter.add(ms(7), Ok(RequestSuccess::Retried("lost".to_owned()))).unwrap();
         assert_eq!(again, "AGAIN after 7 ms: lost");
         let failed = counter.add(ms(9), refused()).unwrap();
         assert_eq!(failed, "FAILED after 9 ms: refused");
-        assert_eq!(counter.add(ms(3), Ok(Success::AtOnce)), None);
+        assert_eq!(counter.add(ms(3), Ok(RequestSuccess::FirstAttempt)), None);
         let log = [early, again.clone(), failed.clone(), counter.line(), "FAI".to_owned()].join("\n");
-        assert_eq!(Count::last_of(&log).unwrap(), Count { answered: 2, failed: 1, again: 1, slowest_ms: 7 });
+        assert_eq!(
+            RequestCounts::last_of(&log).unwrap(),
+            RequestCounts { answered: 2, failed: 1, again: 1, slowest_ms: 7 }
+        );
         assert_eq!(failures(&log), [again, failed]);
-        assert!(Count::last_of("not yet: refused").is_err());
+        assert!(RequestCounts::last_of("not yet: refused").is_err());
     }
 }

@@ -36,18 +36,18 @@ struct Answer {
 /// # Errors
 /// Fails if it cannot listen.
 pub async fn healthy(listen: SocketAddr) -> Result<()> {
-    let server = Server::builder().accept_http1(true).add_service(Health);
+    let server = Server::builder().accept_http1(true).add_service(HealthService);
     server.serve(listen).await.with_context(|| format!("can not listen on {listen}"))
 }
 
 #[derive(Debug, Clone)]
-struct Health;
+struct HealthService;
 
-impl NamedService for Health {
+impl NamedService for HealthService {
     const NAME: &'static str = "grpc.health.v1.Health";
 }
 
-impl Service<http::Request<Body>> for Health {
+impl Service<http::Request<Body>> for HealthService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;
@@ -62,14 +62,14 @@ impl Service<http::Request<Body>> for Health {
                 return Ok(http::Response::new(Body::empty()));
             }
             let mut grpc = Grpc::new(ProstCodec::<Answer, Question>::default());
-            Ok(grpc.unary(Well, request).await)
+            Ok(grpc.unary(AlwaysServing, request).await)
         })
     }
 }
 
-struct Well;
+struct AlwaysServing;
 
-impl UnaryService<Question> for Well {
+impl UnaryService<Question> for AlwaysServing {
     type Response = Answer;
     type Future = Ready<Result<Response<Answer>, Status>>;
 

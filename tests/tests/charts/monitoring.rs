@@ -1,6 +1,6 @@
 //! Tests of the charts' Prometheus operator and Grafana objects, and that each problem code has an alert.
 
-use super::{GATEWAY, ready};
+use super::{GATEWAY, helm_available};
 use anyhow::{Context, Result, ensure};
 use sealane_core::diagnostics::problem::Code;
 use sealane_tests::charts::{objects, render};
@@ -34,8 +34,8 @@ fn every_problem_has_an_alert_that_says_what_to_do() -> Result<()> {
 }
 
 #[test]
-fn operators_find_what_the_plain_files_say() -> Result<()> {
-    if !ready("operators_find_what_the_plain_files_say") {
+fn operator_objects_match_the_plain_files() -> Result<()> {
+    if !helm_available("operator_objects_match_the_plain_files") {
         return Ok(());
     }
     let prometheus = "networkPolicy.metricsFrom[0].podSelector.matchLabels.app=prometheus";
@@ -75,8 +75,8 @@ fn operators_find_what_the_plain_files_say() -> Result<()> {
 }
 
 #[test]
-fn a_monitor_that_could_read_nothing_is_refused() {
-    if !ready("a_monitor_that_could_read_nothing_is_refused") {
+fn monitor_that_cannot_scrape_is_rejected() {
+    if !helm_available("monitor_that_cannot_scrape_is_rejected") {
         return;
     }
     for (chart, needed) in

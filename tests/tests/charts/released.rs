@@ -1,6 +1,6 @@
 //! Tests of the charts as `./release` packages them: reproducible, and with the release's image by default.
 
-use super::ready;
+use super::helm_available;
 use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::{CHARTS, NAMESPACE, containers, helm, objects, root};
 use serde_json::json;
@@ -28,7 +28,7 @@ fn charts_are_packed_with_the_same_bytes_every_time() -> Result<()> {
 
 #[test]
 fn a_released_chart_names_its_image_until_a_value_names_another() -> Result<()> {
-    if !ready("a_released_chart_names_its_image_until_a_value_names_another") {
+    if !helm_available("a_released_chart_names_its_image_until_a_value_names_another") {
         return Ok(());
     }
     let (version, digest) = (env!("CARGO_PKG_VERSION"), format!("sha256:{}", "0".repeat(64)));

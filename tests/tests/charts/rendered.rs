@@ -1,8 +1,8 @@
 //! Tests of `helm template` output for tools that apply it: Argo CD, Flux and `kubectl apply`.
 
-use super::ready;
+use super::helm_available;
 use anyhow::{Context, Result, ensure};
-use sealane_tests::charts::golden::Golden;
+use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{WITHOUT_JOB, objects, render};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ const CRD: &str = "CustomResourceDefinition";
 /// `kubectl apply` treats a hook as an ordinary object, and overwrites an existing CRD.
 #[test]
 fn what_is_rendered_neither_uninstalls_nor_replaces_crds() -> Result<()> {
-    if !ready("what_is_rendered_neither_uninstalls_nor_replaces_crds") {
+    if !helm_available("what_is_rendered_neither_uninstalls_nor_replaces_crds") {
         return Ok(());
     }
-    for golden in Golden::all()? {
+    for golden in GoldenRender::all()? {
         for object in objects(&golden.render()?)? {
             let hook = &object["metadata"]["annotations"]["helm.sh/hook"];
             ensure!(hook.is_null() && object["kind"] != CRD, "{}: {object}", golden.chart);
@@ -26,7 +26,7 @@ fn what_is_rendered_neither_uninstalls_nor_replaces_crds() -> Result<()> {
 
 #[test]
 fn the_job_installs_the_crds_that_helm_would_install() -> Result<()> {
-    if !ready("the_job_installs_the_crds_that_helm_would_install") {
+    if !helm_available("the_job_installs_the_crds_that_helm_would_install") {
         return Ok(());
     }
     let by_name = |crds: Vec<Value>| -> BTreeMap<String, Value> {
@@ -44,8 +44,8 @@ fn the_job_installs_the_crds_that_helm_would_install() -> Result<()> {
 
 /// The selected CRD groups are passed to the Job. Without any, there is no Job.
 #[test]
-fn the_job_is_told_which_crds_are_wanted() -> Result<()> {
-    if !ready("the_job_is_told_which_crds_are_wanted") {
+fn crd_job_gets_the_selected_crds() -> Result<()> {
+    if !helm_available("crd_job_gets_the_selected_crds") {
         return Ok(());
     }
     let job = |set: &[&str]| -> Result<Option<Value>> {
@@ -67,7 +67,7 @@ fn the_job_is_told_which_crds_are_wanted() -> Result<()> {
 /// Deleting a CRD deletes all its objects, and deleting the Secret loses the federation's root.
 #[test]
 fn no_tool_deletes_what_has_to_outlive_a_release() -> Result<()> {
-    if !ready("no_tool_deletes_what_has_to_outlive_a_release") {
+    if !helm_available("no_tool_deletes_what_has_to_outlive_a_release") {
         return Ok(());
     }
     let marks = [
@@ -88,8 +88,8 @@ fn no_tool_deletes_what_has_to_outlive_a_release() -> Result<()> {
 }
 
 #[test]
-fn an_authority_of_the_owner_reaches_the_agent() -> Result<()> {
-    if !ready("an_authority_of_the_owner_reaches_the_agent") {
+fn user_supplied_ca_reaches_the_agent() -> Result<()> {
+    if !helm_available("user_supplied_ca_reaches_the_agent") {
         return Ok(());
     }
     let rendered = objects(&render("sealane-cluster", None, &["agent.rootSecretName=mine"])?)?;
@@ -109,8 +109,8 @@ fn an_authority_of_the_owner_reaches_the_agent() -> Result<()> {
 
 /// The API server rejects a ClusterIP Service that has a NodePort.
 #[test]
-fn gateways_that_nobody_calls_any_more_give_up_their_port_at_the_nodes() -> Result<()> {
-    if !ready("gateways_that_nobody_calls_any_more_give_up_their_port_at_the_nodes") {
+fn cluster_ip_gateway_service_drops_its_node_port() -> Result<()> {
+    if !helm_available("cluster_ip_gateway_service_drops_its_node_port") {
         return Ok(());
     }
     let port = |kind: &str| -> Result<Value> {
@@ -128,7 +128,7 @@ fn gateways_that_nobody_calls_any_more_give_up_their_port_at_the_nodes() -> Resu
 /// Without a time zone, a schedule uses that of the controller manager.
 #[test]
 fn backups_are_scheduled_in_utc() -> Result<()> {
-    if !ready("backups_are_scheduled_in_utc") {
+    if !helm_available("backups_are_scheduled_in_utc") {
         return Ok(());
     }
     let set = ["backup.enabled=true,backup.destination=s3://acme/sealane"];

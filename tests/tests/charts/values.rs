@@ -1,12 +1,12 @@
 //! Tests of which values the charts accept and reject.
 
-use super::{ready, understood};
+use super::{helm_available, parsed_subcommand};
 use anyhow::{Context, Result, bail};
 use sealane_tests::charts::{containers, objects, render};
 
 #[test]
-fn values_that_nobody_knows_are_refused_by_name() -> Result<()> {
-    if !ready("values_that_nobody_knows_are_refused_by_name") {
+fn unknown_values_are_rejected_by_name() -> Result<()> {
+    if !helm_available("unknown_values_are_rejected_by_name") {
         return Ok(());
     }
     let refused = [
@@ -38,21 +38,21 @@ fn values_that_nobody_knows_are_refused_by_name() -> Result<()> {
         ("sealane-cluster", "gateway.service.port=0", "/gateway/service/port"),
         ("sealane-cluster", "agent.resources.request.cpu=1", "request"),
     ];
-    refused_by_what_they_say(&refused)
+    assert_rejected_with_message(&refused)
 }
 
 /// Values that would crash-loop the pod because the program rejects them, or that would have no effect.
 #[test]
-fn values_that_the_program_would_not_take_are_refused_by_name() -> Result<()> {
-    if !ready("values_that_the_program_would_not_take_are_refused_by_name") {
+fn invalid_values_are_rejected_by_name() -> Result<()> {
+    if !helm_available("invalid_values_are_rejected_by_name") {
         return Ok(());
     }
-    refused_by_what_they_say(&REFUSED_OF_FEDERATION)?;
-    refused_by_what_they_say(&REFUSED_OF_CLUSTER)
+    assert_rejected_with_message(&REFUSED_OF_FEDERATION)?;
+    assert_rejected_with_message(&REFUSED_OF_CLUSTER)
 }
 
 /// The error for reserved label and annotation keys.
-const RESERVED: &str = "this key is reserved: choose another one";
+const RESERVED_KEY_MESSAGE: &str = "this key is reserved: choose another one";
 
 const REFUSED_OF_FEDERATION: [(&str, &str, &str); 14] = [
     ("sealane-federation", "servers.certificateTtl=1w", "/servers/certificateTtl"),
@@ -92,10 +92,14 @@ const REFUSED_OF_FEDERATION: [(&str, &str, &str); 14] = [
 ];
 
 const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
-    ("sealane-cluster", "derivedServices.labels.sealane\\.dev/x=a", RESERVED),
-    ("sealane-cluster", "derivedServices.labels.app\\.kubernetes\\.io/managed-by=a", RESERVED),
-    ("sealane-cluster", "derivedServices.annotations.service\\.kubernetes\\.io/x=a", RESERVED),
-    ("sealane-cluster", "derivedServices.annotations.argocd\\.argoproj\\.io/instance=a", RESERVED),
+    ("sealane-cluster", "derivedServices.labels.sealane\\.dev/x=a", RESERVED_KEY_MESSAGE),
+    ("sealane-cluster", "derivedServices.labels.app\\.kubernetes\\.io/managed-by=a", RESERVED_KEY_MESSAGE),
+    ("sealane-cluster", "derivedServices.annotations.service\\.kubernetes\\.io/x=a", RESERVED_KEY_MESSAGE),
+    (
+        "sealane-cluster",
+        "derivedServices.annotations.argocd\\.argoproj\\.io/instance=a",
+        RESERVED_KEY_MESSAGE,
+    ),
     ("sealane-cluster", "derivedServices.labels.a/b/c=a", "additional properties 'a/b/c' not allowed"),
     ("sealane-cluster", "derivedServices.labels.owner=a b", "/derivedServices/labels/owner"),
     ("sealane-cluster", "cluster.traffic=everywhere", "/cluster/traffic"),
@@ -129,7 +133,7 @@ const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
     ("sealane-cluster", "join.servers={a:99999}", "/join/servers/0"),
 ];
 
-fn refused_by_what_they_say(refused: &[(&str, &str, &str)]) -> Result<()> {
+fn assert_rejected_with_message(refused: &[(&str, &str, &str)]) -> Result<()> {
     for (chart, value, said) in refused {
         let Err(error) = render(chart, None, &[value]) else { bail!("{chart} takes {value}") };
         // Remove the echoed input, which would always match.
@@ -141,8 +145,8 @@ fn refused_by_what_they_say(refused: &[(&str, &str, &str)]) -> Result<()> {
 
 /// Boundary values that the charts accept must be accepted by the program too.
 #[test]
-fn values_that_are_taken_are_taken_by_the_program_too() -> Result<()> {
-    if !ready("values_that_are_taken_are_taken_by_the_program_too") {
+fn accepted_values_are_valid_for_the_program() -> Result<()> {
+    if !helm_available("accepted_values_are_valid_for_the_program") {
         return Ok(());
     }
     let taken = [
@@ -179,7 +183,7 @@ fn values_that_are_taken_are_taken_by_the_program_too() -> Result<()> {
     for (chart, value) in taken {
         for object in objects(&render(chart, None, &[value]).with_context(|| value.to_owned())?)? {
             for container in containers(&object) {
-                understood(container, &object).with_context(|| format!("{chart} {value}"))?;
+                parsed_subcommand(container, &object).with_context(|| format!("{chart} {value}"))?;
             }
         }
     }

@@ -1,34 +1,40 @@
 //! Extra tests (rows X) for behaviour that the official suite does not cover.
 
-use super::cluster::{Cluster, Kind};
+use super::cluster::{ObjectKind, SpecCluster};
+use super::fixture::{SpecFixture, absent, condition_is, imported, pod, pods};
 use super::names::name;
 use super::objects::{self, HELLO, PORT, REQUEST};
-use super::stage::{Stage, absent, condition_is, imported, pod, pods};
 use super::traffic::{answers, answers_in, connect};
-use super::wait::{SLICES, SOON, STILL, in_a_row, meanwhile, throughout, within};
+use super::wait::{
+    CONVERGE_TIMEOUT, SLICE_TIMEOUT, STABILITY_PERIOD, consistently, consistently_during, eventually,
+    in_a_row,
+};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The number of requests that sample the load balancing.
-const MANY: usize = 30;
+const REQUEST_COUNT: usize = 30;
 
 /// `kubectl wait` detects when exports and imports become ready, also after an export changes.
-pub(crate) async fn x1_kubectl_waits_for_ready(stage: &Stage) -> Result<()> {
+pub(crate) async fn x1_kubectl_waits_for_ready(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     let wait = |object: &'static str| ["wait", "--for=condition=Ready", object, "--timeout=20s"];
     stage.east().kubectl(&wait("serviceexport/hello")).await?;
     for cluster in &stage.clusters {
-        within("there is an import", SOON, async || cluster.get(Kind::ServiceImport, HELLO).await).await?;
+        eventually("there is an import", CONVERGE_TIMEOUT, async || {
+            cluster.get(ObjectKind::ServiceImport, HELLO).await
+        })
+        .await?;
         // An import is ready only if its pods are ready.
         cluster.kubectl(&["wait", "--for=condition=Ready", "serviceimport/hello", "--timeout=60s"]).await?;
     }
     let labels = json!({"spec": {"exportedLabels": {"tier": "gold"}}});
-    stage.east().patch(Kind::ServiceExport, HELLO, &labels).await?;
+    stage.east().patch(ObjectKind::ServiceExport, HELLO, &labels).await?;
     stage.east().kubectl(&wait("serviceexport/hello")).await?;
-    within("the conditions are about the newest export", SOON, async || {
-        let export = stage.east().get(Kind::ServiceExport, HELLO).await?;
+    eventually("the conditions are about the newest export", CONVERGE_TIMEOUT, async || {
+        let export = stage.east().get(ObjectKind::ServiceExport, HELLO).await?;
         let generation = &export["metadata"]["generation"];
         let conditions = export["status"]["conditions"].as_array().context("no conditions")?;
         ensure!(*generation == 2, "its generation is {generation}");
@@ -39,10 +45,10 @@ pub(crate) async fn x1_kubectl_waits_for_ready(stage: &Stage) -> Result<()> {
 }
 
 /// An export may be created before its Service, and may outlive it.
-pub(crate) async fn x2_an_export_without_a_service(stage: &Stage) -> Result<()> {
-    stage.set(&[objects::deployment(1), objects::export()]).await?;
+pub(crate) async fn x2_an_export_without_a_service(stage: &SpecFixture) -> Result<()> {
+    stage.deploy(&[objects::deployment(1), objects::export()]).await?;
     condition_is(stage.east(), "Valid", "False", "NoService").await?;
-    throughout("no import", STILL, async || {
+    consistently("no import", STABILITY_PERIOD, async || {
         for cluster in &stage.clusters {
             absent(cluster, HELLO).await?;
         }
@@ -52,13 +58,13 @@ pub(crate) async fn x2_an_export_without_a_service(stage: &Stage) -> Result<()> 
     stage.east().create(&objects::service()).await?;
     condition_is(stage.east(), "Valid", "True", "Valid").await?;
     stage.imported("is there", |_| Ok(())).await?;
-    stage.east().delete(Kind::Service, HELLO).await?;
+    stage.east().delete(ObjectKind::Service, HELLO).await?;
     condition_is(stage.east(), "Valid", "False", "NoService").await?;
-    stage.gone().await
+    stage.wait_until_import_gone().await
 }
 
 /// A Service changes to a type that cannot be exported, and back.
-pub(crate) async fn x3_a_service_of_another_type(stage: &Stage) -> Result<()> {
+pub(crate) async fn x3_a_service_of_another_type(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     stage.imported("is there", |_| Ok(())).await?;
@@ -66,27 +72,27 @@ pub(crate) async fn x3_a_service_of_another_type(stage: &Stage) -> Result<()> {
         "type": "ExternalName", "externalName": "example.com", "clusterIP": null, "clusterIPs": null,
         "ipFamilies": null, "ipFamilyPolicy": null,
     }});
-    stage.east().patch(Kind::Service, HELLO, &external).await?;
+    stage.east().patch(ObjectKind::Service, HELLO, &external).await?;
     condition_is(stage.east(), "Valid", "False", "InvalidServiceType").await?;
     condition_is(stage.east(), "Ready", "False", "").await?;
-    stage.gone().await?;
+    stage.wait_until_import_gone().await?;
     let one_again = json!({"spec": {"type": "ClusterIP", "externalName": null}});
-    stage.east().patch(Kind::Service, HELLO, &one_again).await?;
+    stage.east().patch(ObjectKind::Service, HELLO, &one_again).await?;
     condition_is(stage.east(), "Valid", "True", "Valid").await?;
     stage.imported("is there again", |_| Ok(())).await
 }
 
 /// A conflict that appears and disappears changes neither the import nor the traffic. The only pod belongs to the newer
 /// export, which causes the conflict, so the other cluster reaches it only through the import.
-pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &Stage) -> Result<()> {
+pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &SpecFixture) -> Result<()> {
     // Use one IP family: only one cluster is dual-stack, which would be a separate conflict.
     let service = objects::service_with(json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]}));
-    stage.set(std::slice::from_ref(&service)).await?;
+    stage.deploy(std::slice::from_ref(&service)).await?;
     stage.west().create(&objects::deployment(1)).await?;
     stage.west().create(&service).await?;
     let pod = pod(stage.west()).await?;
     stage.export_both().await?;
-    stage.both("Conflict", "False", "NoConflicts").await?;
+    stage.wait_for_condition_on_both("Conflict", "False", "NoConflicts").await?;
     answers(stage, PORT, &pod).await?;
     let before = specs(stage).await?;
     let ports = json!([
@@ -99,13 +105,15 @@ pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &Stage) -> Result<()
     ] {
         for (spec, status, reason) in [(other, "True", reason), (usual(), "False", "NoConflicts")] {
             let turn = async {
-                stage.west().patch(Kind::Service, HELLO, &json!({ "spec": spec })).await?;
-                stage.both("Conflict", status, reason).await
+                stage.west().patch(ObjectKind::Service, HELLO, &json!({ "spec": spec })).await?;
+                stage.wait_for_condition_on_both("Conflict", status, reason).await
             };
             let what = format!("{pod} answers both clusters while Conflict becomes {status} ({reason})");
-            meanwhile(&what, turn, async || {
-                let (east, west) =
-                    tokio::try_join!(who(stage.east(), REQUEST, 0.1), who(stage.west(), REQUEST, 0.1))?;
+            consistently_during(&what, turn, async || {
+                let (east, west) = tokio::try_join!(
+                    responding_pods(stage.east(), REQUEST, 0.1),
+                    responding_pods(stage.west(), REQUEST, 0.1)
+                )?;
                 ensure!(east == west && east.iter().eq([&pod]), "{east:?} and {west:?} did");
                 Ok(())
             })
@@ -118,10 +126,10 @@ pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &Stage) -> Result<()
 }
 
 /// The import's spec in each cluster.
-async fn specs(stage: &Stage) -> Result<Vec<Value>> {
+async fn specs(stage: &SpecFixture) -> Result<Vec<Value>> {
     let mut specs = Vec::new();
     for cluster in &stage.clusters {
-        specs.push(cluster.get(Kind::ServiceImport, HELLO).await?["spec"].clone());
+        specs.push(cluster.get(ObjectKind::ServiceImport, HELLO).await?["spec"].clone());
     }
     Ok(specs)
 }
@@ -134,31 +142,39 @@ fn usual() -> Value {
 }
 
 /// The pods that answer a series of requests, sent `pause` seconds apart. Every request must succeed.
-pub(crate) async fn who(cluster: &Cluster, asking: &str, pause: f32) -> Result<BTreeSet<String>> {
+pub(crate) async fn responding_pods(
+    cluster: &SpecCluster,
+    asking: &str,
+    pause: f32,
+) -> Result<BTreeSet<String>> {
     let ask = connect(&name(cluster, "clusterset.local"), PORT);
-    let script = format!("for i in $(seq {MANY}); do {ask} || echo; sleep {pause}; done");
-    let said = cluster.shell_in(asking, &script, SLICES).await?;
+    let script = format!("for i in $(seq {REQUEST_COUNT}); do {ask} || echo; sleep {pause}; done");
+    let said = cluster.shell_in(asking, &script, SLICE_TIMEOUT).await?;
     let answers: Vec<&str> = said.lines().map(str::trim).filter_map(|l| l.strip_prefix("pod ip ")).collect();
-    ensure!(answers.len() == MANY, "{} answers to {MANY} requests: {said:?}", answers.len());
+    ensure!(
+        answers.len() == REQUEST_COUNT,
+        "{} answers to {REQUEST_COUNT} requests: {said:?}",
+        answers.len()
+    );
     Ok(answers.into_iter().map(str::to_owned).collect())
 }
 
 /// Session affinity takes effect: without it, all pods answer a client; with it, only one does.
-pub(crate) async fn x5_client_affinity_takes_effect(stage: &Stage) -> Result<()> {
+pub(crate) async fn x5_client_affinity_takes_effect(stage: &SpecFixture) -> Result<()> {
     let none = json!({"sessionAffinity": "None", "sessionAffinityConfig": null});
-    stage.set(&[objects::deployment(2), objects::service_with(none)]).await?;
+    stage.deploy(&[objects::deployment(2), objects::service_with(none)]).await?;
     pods(stage.east(), 2).await?;
     stage.export().await?;
     let west = stage.west();
-    within("both pods answer", SLICES, async || {
-        let answered = who(west, REQUEST, 0.0).await?;
+    eventually("both pods answer", SLICE_TIMEOUT, async || {
+        let answered = responding_pods(west, REQUEST, 0.0).await?;
         ensure!(answered.len() == 2, "{answered:?}");
         Ok(())
     })
     .await?;
-    stage.east().patch(Kind::Service, HELLO, &json!({ "spec": usual() })).await?;
-    within("one pod answers", SLICES, async || {
-        let answered = who(west, REQUEST, 0.0).await?;
+    stage.east().patch(ObjectKind::Service, HELLO, &json!({ "spec": usual() })).await?;
+    eventually("one pod answers", SLICE_TIMEOUT, async || {
+        let answered = responding_pods(west, REQUEST, 0.0).await?;
         ensure!(answered.len() == 1, "{answered:?}");
         Ok(())
     })
@@ -166,7 +182,7 @@ pub(crate) async fn x5_client_affinity_takes_effect(stage: &Stage) -> Result<()>
 }
 
 /// UDP works through an import too.
-pub(crate) async fn x7_udp_is_answered(stage: &Stage) -> Result<()> {
+pub(crate) async fn x7_udp_is_answered(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;
     stage.export().await?;
@@ -183,7 +199,7 @@ pub(crate) async fn x7_udp_is_answered(stage: &Stage) -> Result<()> {
 }
 
 /// Local pods answer while there are any. The other cluster's pods answer as soon as there are none.
-pub(crate) async fn x8_the_own_pods_come_first(stage: &Stage) -> Result<()> {
+pub(crate) async fn x8_the_own_pods_come_first(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
     stage.west().create(&objects::service()).await?;
@@ -192,14 +208,14 @@ pub(crate) async fn x8_the_own_pods_come_first(stage: &Stage) -> Result<()> {
     answers_in(stage.east(), PORT, &first).await?;
     answers_in(stage.west(), PORT, &second).await?;
     let scale = |replicas: u32| json!({"spec": {"replicas": replicas}});
-    stage.west().patch(Kind::Deployment, HELLO, &scale(0)).await?;
+    stage.west().patch(ObjectKind::Deployment, HELLO, &scale(0)).await?;
     answers_in(stage.west(), PORT, &first).await?;
-    stage.west().patch(Kind::Deployment, HELLO, &scale(1)).await?;
+    stage.west().patch(ObjectKind::Deployment, HELLO, &scale(1)).await?;
     answers_in(stage.west(), PORT, &pod(stage.west()).await?).await
 }
 
 /// A deleted derived Service is recreated with the same address.
-pub(crate) async fn x9_an_address_stays(stage: &Stage) -> Result<()> {
+pub(crate) async fn x9_an_address_stays(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;
     stage.export().await?;
@@ -211,11 +227,11 @@ pub(crate) async fn x9_an_address_stays(stage: &Stage) -> Result<()> {
     let import = imported(west, "has an address", has).await?;
     let derived = import["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"].as_str();
     let derived = derived.context("it names no derived Service")?;
-    let uid = west.get(Kind::Service, derived).await?["metadata"]["uid"].clone();
+    let uid = west.get(ObjectKind::Service, derived).await?["metadata"]["uid"].clone();
     answers_in(west, PORT, &pod).await?;
-    west.delete(Kind::Service, derived).await?;
-    within("it is there again", SOON, async || {
-        let again = west.get(Kind::Service, derived).await?;
+    west.delete(ObjectKind::Service, derived).await?;
+    eventually("it is there again", CONVERGE_TIMEOUT, async || {
+        let again = west.get(ObjectKind::Service, derived).await?;
         ensure!(again["metadata"]["uid"] != uid, "it is there still");
         ensure!(again["spec"]["clusterIPs"] == import["spec"]["ips"], "{}", again["spec"]);
         Ok(())

@@ -1,7 +1,7 @@
 //! A spec's access to a cluster: a namespace at its API server, and a client pod.
 
 use super::objects::REQUEST;
-use super::wait::{SLICES, within};
+use super::wait::{SLICE_TIMEOUT, eventually};
 use anyhow::{Context, Result, bail, ensure};
 use http::{Method, Request};
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -14,13 +14,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 /// The timeout for one command in a pod.
-const EXEC: Duration = Duration::from_secs(4);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for one request to the API server.
-const ANSWER: Duration = Duration::from_secs(10);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A Kubernetes object kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ObjectKind {
     Deployment,
     EndpointSlice,
     Pod,
@@ -30,29 +30,29 @@ pub(crate) enum Kind {
     StatefulSet,
 }
 
-impl Kind {
+impl ObjectKind {
     fn of(object: &Value) -> Result<Self> {
         Ok(match object["kind"].as_str() {
-            Some("Deployment") => Kind::Deployment,
-            Some("EndpointSlice") => Kind::EndpointSlice,
-            Some("Pod") => Kind::Pod,
-            Some("Service") => Kind::Service,
-            Some("ServiceExport") => Kind::ServiceExport,
-            Some("ServiceImport") => Kind::ServiceImport,
-            Some("StatefulSet") => Kind::StatefulSet,
+            Some("Deployment") => ObjectKind::Deployment,
+            Some("EndpointSlice") => ObjectKind::EndpointSlice,
+            Some("Pod") => ObjectKind::Pod,
+            Some("Service") => ObjectKind::Service,
+            Some("ServiceExport") => ObjectKind::ServiceExport,
+            Some("ServiceImport") => ObjectKind::ServiceImport,
+            Some("StatefulSet") => ObjectKind::StatefulSet,
             other => bail!("no specification uses objects of the kind {other:?}"),
         })
     }
 
     fn path(self, namespace: &str) -> String {
         let (group, plural) = match self {
-            Kind::Deployment => ("apis/apps/v1", "deployments"),
-            Kind::EndpointSlice => ("apis/discovery.k8s.io/v1", "endpointslices"),
-            Kind::Pod => ("api/v1", "pods"),
-            Kind::Service => ("api/v1", "services"),
-            Kind::ServiceExport => ("apis/multicluster.x-k8s.io/v1beta1", "serviceexports"),
-            Kind::ServiceImport => ("apis/multicluster.x-k8s.io/v1beta1", "serviceimports"),
-            Kind::StatefulSet => ("apis/apps/v1", "statefulsets"),
+            ObjectKind::Deployment => ("apis/apps/v1", "deployments"),
+            ObjectKind::EndpointSlice => ("apis/discovery.k8s.io/v1", "endpointslices"),
+            ObjectKind::Pod => ("api/v1", "pods"),
+            ObjectKind::Service => ("api/v1", "services"),
+            ObjectKind::ServiceExport => ("apis/multicluster.x-k8s.io/v1beta1", "serviceexports"),
+            ObjectKind::ServiceImport => ("apis/multicluster.x-k8s.io/v1beta1", "serviceimports"),
+            ObjectKind::StatefulSet => ("apis/apps/v1", "statefulsets"),
         };
         format!("/{group}/namespaces/{namespace}/{plural}")
     }
@@ -60,7 +60,7 @@ impl Kind {
 
 /// A cluster in which a spec runs.
 #[derive(Clone)]
-pub(crate) struct Cluster {
+pub(crate) struct SpecCluster {
     /// The name of the cluster's kubeconfig context.
     pub(crate) name: String,
     plan: Plan,
@@ -69,7 +69,7 @@ pub(crate) struct Cluster {
     environment: Environment,
 }
 
-impl Cluster {
+impl SpecCluster {
     /// Connects to a cluster. Call this inside the network between the clusters.
     pub(crate) async fn of(environment: &Environment, plan: &Plan) -> Result<Self> {
         let file = Kubeconfig::read_from(environment.kubeconfig())?;
@@ -79,7 +79,7 @@ impl Cluster {
         config.proxy_url = None;
         let client = Client::try_from(config)?;
         let (plan, environment) = (plan.clone(), environment.clone());
-        Ok(Cluster { name: plan.name.clone(), plan, namespace: String::new(), client, environment })
+        Ok(SpecCluster { name: plan.name.clone(), plan, namespace: String::new(), client, environment })
     }
 
     /// Whether the cluster has both IP families.
@@ -100,51 +100,57 @@ impl Cluster {
     /// Returns the same cluster, scoped to a separate namespace.
     pub(crate) async fn in_namespace(&self, namespace: &str) -> Result<Self> {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
-        self.ask(Method::POST, "/api/v1/namespaces", Some(&object)).await?.context("it was not made")?;
-        Ok(Cluster { namespace: namespace.to_owned(), ..self.clone() })
+        self.api_request(Method::POST, "/api/v1/namespaces", Some(&object))
+            .await?
+            .context("it was not made")?;
+        Ok(SpecCluster { namespace: namespace.to_owned(), ..self.clone() })
     }
 
     /// Starts deleting the namespace, without waiting.
-    pub(crate) async fn leave(&self) -> Result<()> {
-        self.ask(Method::DELETE, &format!("/api/v1/namespaces/{}", self.namespace), None).await.map(drop)
+    pub(crate) async fn delete_namespace(&self) -> Result<()> {
+        self.api_request(Method::DELETE, &format!("/api/v1/namespaces/{}", self.namespace), None)
+            .await
+            .map(drop)
     }
 
     /// The Service of Sealane's DNS servers.
     pub(crate) async fn sealane_dns(&self) -> Result<Value> {
         let path = format!("/api/v1/namespaces/{NAMESPACE}/services/sealane-dns");
-        self.ask(Method::GET, &path, None).await?.with_context(|| format!("there is none in {}", self.name))
+        self.api_request(Method::GET, &path, None)
+            .await?
+            .with_context(|| format!("there is none in {}", self.name))
     }
 
     /// Creates a Kubernetes object.
     pub(crate) async fn create(&self, object: &Value) -> Result<()> {
-        let path = Kind::of(object)?.path(&self.namespace);
-        self.ask(Method::POST, &path, Some(object)).await?.context("there is nowhere to make it")?;
+        let path = ObjectKind::of(object)?.path(&self.namespace);
+        self.api_request(Method::POST, &path, Some(object)).await?.context("there is nowhere to make it")?;
         Ok(())
     }
 
     /// Patches a Kubernetes object.
-    pub(crate) async fn patch(&self, kind: Kind, name: &str, patch: &Value) -> Result<()> {
+    pub(crate) async fn patch(&self, kind: ObjectKind, name: &str, patch: &Value) -> Result<()> {
         let path = format!("{}/{name}", kind.path(&self.namespace));
-        self.ask(Method::PATCH, &path, Some(patch)).await?.context("there is none")?;
+        self.api_request(Method::PATCH, &path, Some(patch)).await?.context("there is none")?;
         Ok(())
     }
 
     /// Gets a Kubernetes object, or `None` if it does not exist.
-    pub(crate) async fn find(&self, kind: Kind, name: &str) -> Result<Option<Value>> {
-        self.ask(Method::GET, &format!("{}/{name}", kind.path(&self.namespace)), None).await
+    pub(crate) async fn find(&self, kind: ObjectKind, name: &str) -> Result<Option<Value>> {
+        self.api_request(Method::GET, &format!("{}/{name}", kind.path(&self.namespace)), None).await
     }
 
     /// Gets a Kubernetes object that must exist.
-    pub(crate) async fn get(&self, kind: Kind, name: &str) -> Result<Value> {
+    pub(crate) async fn get(&self, kind: ObjectKind, name: &str) -> Result<Value> {
         let found = self.find(kind, name).await?;
         found.with_context(|| format!("there is no {kind:?} {name} in {}", self.name))
     }
 
     /// Lists the objects of a kind that match these labels.
-    pub(crate) async fn list(&self, kind: Kind, labels: &str) -> Result<Vec<Value>> {
+    pub(crate) async fn list(&self, kind: ObjectKind, labels: &str) -> Result<Vec<Value>> {
         let labels = labels.replace('=', "%3D").replace(',', "%2C").replace('/', "%2F");
         let path = format!("{}?labelSelector={labels}", kind.path(&self.namespace));
-        let mut list = self.ask(Method::GET, &path, None).await?.context("no list")?;
+        let mut list = self.api_request(Method::GET, &path, None).await?.context("no list")?;
         match list["items"].take() {
             Value::Array(items) => Ok(items),
             other => bail!("no list of {kind:?}: {other}"),
@@ -152,9 +158,9 @@ impl Cluster {
     }
 
     /// Waits until a pod is running.
-    pub(crate) async fn runs(&self, pod: &str) -> Result<()> {
-        within(&format!("{pod} runs in {}", self.name), SLICES, async || {
-            let pod = self.get(Kind::Pod, pod).await?;
+    pub(crate) async fn wait_for_pod(&self, pod: &str) -> Result<()> {
+        eventually(&format!("{pod} runs in {}", self.name), SLICE_TIMEOUT, async || {
+            let pod = self.get(ObjectKind::Pod, pod).await?;
             ensure!(pod["status"]["phase"] == "Running", "{}", pod["status"]);
             Ok(())
         })
@@ -162,18 +168,18 @@ impl Cluster {
     }
 
     /// Deletes a Kubernetes object that must exist.
-    pub(crate) async fn delete(&self, kind: Kind, name: &str) -> Result<()> {
+    pub(crate) async fn delete(&self, kind: ObjectKind, name: &str) -> Result<()> {
         let path = format!("{}/{name}", kind.path(&self.namespace));
-        self.ask(Method::DELETE, &path, None).await?.context("there is none to remove")?;
+        self.api_request(Method::DELETE, &path, None).await?.context("there is none to remove")?;
         Ok(())
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
+    async fn api_request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let said = format!("{method} {path} in {}", self.name);
         let body = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
         let request = Request::builder().method(method).uri(path).header("Content-Type", kind).body(body)?;
-        let answer = tokio::time::timeout(ANSWER, self.client.request::<Value>(request)).await;
+        let answer = tokio::time::timeout(API_TIMEOUT, self.client.request::<Value>(request)).await;
         match answer.with_context(|| format!("{said}: no answer"))? {
             Ok(object) => Ok(Some(object)),
             Err(Error::Api(status)) if status.code == 404 => Ok(None),
@@ -183,12 +189,12 @@ impl Cluster {
 
     /// Runs a script in the client pod and returns its output, whatever its exit status.
     pub(crate) async fn shell(&self, script: &str) -> Result<String> {
-        self.shell_in(REQUEST, script, EXEC).await
+        self.shell_in(REQUEST, script, EXEC_TIMEOUT).await
     }
 
     /// Runs a script in another client pod, with a timeout.
     pub(crate) async fn shell_in(&self, pod: &str, script: &str, limit: Duration) -> Result<String> {
-        let pod = self.environment.pod(&self.name, &self.get(Kind::Pod, pod).await?)?;
+        let pod = self.environment.pod(&self.name, &self.get(ObjectKind::Pod, pod).await?)?;
         let mut command = tokio::process::Command::from(pod.shell(REQUEST, script)?);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let output = tokio::time::timeout(limit, command.output()).await;

@@ -1,9 +1,9 @@
 //! Extra tests for clusters with different IP families.
 
-use super::cluster::Kind;
+use super::cluster::ObjectKind;
+use super::environment::SpecSkipped;
+use super::fixture::{SpecFixture, imported};
 use super::objects::{self, HELLO};
-use super::stage::{Stage, imported};
-use super::world::Skipped;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
@@ -15,9 +15,9 @@ fn ready(import: &Value) -> Result<&Value> {
 
 /// An IP family that only some exports have is reported as a conflict to all until they agree. The oldest export's families
 /// stay, and so do the import's addresses.
-pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &Stage) -> Result<()> {
+pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &SpecFixture) -> Result<()> {
     if !stage.east().is_dual_stack() {
-        return Err(Skipped::because("the first cluster needs both IP families"));
+        return Err(SpecSkipped::because("the first cluster needs both IP families"));
     }
     stage.hello().await?;
     let single = json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]});
@@ -36,12 +36,12 @@ pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &Stage) -> Result<
         );
     }
     stage.west().create(&objects::export()).await?;
-    stage.both("Conflict", "True", "IPFamilyConflict").await?;
+    stage.wait_for_condition_on_both("Conflict", "True", "IPFamilyConflict").await?;
     let single = json!({"spec": {"ipFamilyPolicy": "SingleStack"}});
-    stage.east().patch(Kind::Service, HELLO, &single).await?;
-    stage.both("Conflict", "False", "NoConflicts").await?;
+    stage.east().patch(ObjectKind::Service, HELLO, &single).await?;
+    stage.wait_for_condition_on_both("Conflict", "False", "NoConflicts").await?;
     for (cluster, before) in stage.clusters.iter().zip(before) {
-        let after = cluster.get(Kind::ServiceImport, HELLO).await?["spec"].clone();
+        let after = cluster.get(ObjectKind::ServiceImport, HELLO).await?["spec"].clone();
         let same = |field: &str| after[field] == before[field];
         ensure!(same("ips") && same("ipFamilies"), "{}: {before} became {after}", cluster.name);
     }
@@ -49,13 +49,13 @@ pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &Stage) -> Result<
 }
 
 /// A cluster without the Service's IP family reports that, while another cluster still imports it.
-pub(crate) async fn x11_a_family_that_is_not_supported(stage: &Stage) -> Result<()> {
+pub(crate) async fn x11_a_family_that_is_not_supported(stage: &SpecFixture) -> Result<()> {
     if !stage.east().is_dual_stack() || stage.west().is_dual_stack() {
         let needed = "the first cluster needs both IP families, and the second one IPv4 alone";
-        return Err(Skipped::because(needed));
+        return Err(SpecSkipped::because(needed));
     }
     let single = json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv6"]});
-    stage.set(&[objects::deployment(1), objects::service_with(single)]).await?;
+    stage.deploy(&[objects::deployment(1), objects::service_with(single)]).await?;
     stage.export().await?;
     imported(stage.east(), "is ready", |import| {
         let ready = ready(import)?;

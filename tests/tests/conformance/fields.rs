@@ -1,8 +1,8 @@
 //! The fields that an import takes from the Service: rows R3 to R9, O1, O2.
 
-use super::cluster::Kind;
+use super::cluster::ObjectKind;
+use super::fixture::{SpecFixture, imported};
 use super::objects::{self, AFFINITY_S, HELLO};
-use super::stage::{Stage, imported};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ fn has(field: &'static str, value: Value) -> impl Fn(&Value) -> Result<()> {
 }
 
 /// R3: the import has the Service's session affinity and its timeout.
-pub(crate) async fn r3_session_affinity_matches(stage: &Stage) -> Result<()> {
+pub(crate) async fn r3_session_affinity_matches(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     stage.imported("has its affinity", has("sessionAffinity", json!("ClientIP"))).await?;
@@ -25,23 +25,23 @@ pub(crate) async fn r3_session_affinity_matches(stage: &Stage) -> Result<()> {
 }
 
 /// R4: the import has the Service's internal traffic policy.
-pub(crate) async fn r4_internal_traffic_policy_matches(stage: &Stage) -> Result<()> {
+pub(crate) async fn r4_internal_traffic_policy_matches(stage: &SpecFixture) -> Result<()> {
     let service = objects::service_with(json!({"internalTrafficPolicy": "Local"}));
-    stage.set(&[objects::deployment(1), service]).await?;
+    stage.deploy(&[objects::deployment(1), service]).await?;
     stage.export().await?;
     stage.imported("has its policy", has("internalTrafficPolicy", json!("Local"))).await
 }
 
 /// R5: the import has the Service's traffic distribution.
-pub(crate) async fn r5_traffic_distribution_matches(stage: &Stage) -> Result<()> {
+pub(crate) async fn r5_traffic_distribution_matches(stage: &SpecFixture) -> Result<()> {
     let service = objects::service_with(json!({"trafficDistribution": "PreferClose"}));
-    stage.set(&[objects::deployment(1), service]).await?;
+    stage.deploy(&[objects::deployment(1), service]).await?;
     stage.export().await?;
     stage.imported("has its distribution", has("trafficDistribution", json!("PreferClose"))).await
 }
 
 /// R6: the import has one address for each of its IP families, in the same order.
-pub(crate) async fn r6_one_address_for_each_family(stage: &Stage) -> Result<()> {
+pub(crate) async fn r6_one_address_for_each_family(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     for cluster in &stage.clusters {
@@ -54,11 +54,11 @@ pub(crate) async fn r6_one_address_for_each_family(stage: &Stage) -> Result<()> 
             probe
         };
         cluster.create(&probe).await?;
-        let own = cluster.get(Kind::Service, "probe").await?["spec"]["ipFamilies"].clone();
+        let own = cluster.get(ObjectKind::Service, "probe").await?["spec"]["ipFamilies"].clone();
         let families = |list: &Value| -> BTreeSet<String> {
             list.as_array().into_iter().flatten().map(ToString::to_string).collect()
         };
-        let exported = stage.east().get(Kind::Service, HELLO).await?["spec"]["ipFamilies"].clone();
+        let exported = stage.east().get(ObjectKind::Service, HELLO).await?["spec"]["ipFamilies"].clone();
         let expected: BTreeSet<String> = families(&own).intersection(&families(&exported)).cloned().collect();
         let found = families(&import["spec"]["ipFamilies"]);
         ensure!(found == expected, "{} has {found:?}, not {expected:?}", cluster.name);
@@ -110,14 +110,14 @@ fn ports(service: &Value) -> Vec<Value> {
 }
 
 /// R7: the import has the Service's ports, with their names, protocols and application protocols.
-pub(crate) async fn r7_ports_match(stage: &Stage) -> Result<()> {
+pub(crate) async fn r7_ports_match(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     stage.imported("has its ports", has_ports(&ports(&objects::service()))).await
 }
 
 /// R8: the import has the union of two Services' ports, and both exports report a conflict.
-pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &Stage) -> Result<()> {
+pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let more = json!({"name": "stcp", "protocol": "SCTP", "port": 142});
     let tcp = ports(&objects::service()).remove(0);
@@ -126,11 +126,11 @@ pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &Stage) -
     let mut all = ports(&objects::service());
     all.push(more);
     stage.imported("has all ports", has_ports(&all)).await?;
-    stage.both("Conflict", "True", "PortConflict").await
+    stage.wait_for_condition_on_both("Conflict", "True", "PortConflict").await
 }
 
 /// R9: for conflicting ports the oldest export wins, and both exports report a conflict.
-pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &Stage) -> Result<()> {
+pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     // One port reuses a name with another number, and one a number with another name.
     let others = json!([
@@ -139,7 +139,7 @@ pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &Stage) -> Res
     ]);
     stage.west().create(&objects::service_with(json!({"ports": others}))).await?;
     stage.export_both().await?;
-    stage.both("Conflict", "True", "PortConflict").await?;
+    stage.wait_for_condition_on_both("Conflict", "True", "PortConflict").await?;
     stage.imported("has the oldest ports", has_ports(&ports(&objects::service()))).await
 }
 
@@ -170,24 +170,24 @@ fn labelled(
 }
 
 /// O1: an import has exactly the exported labels and annotations, and no others from the export or the Service.
-pub(crate) async fn o1_only_exported_labels_are_imported(stage: &Stage) -> Result<()> {
+pub(crate) async fn o1_only_exported_labels_are_imported(stage: &SpecFixture) -> Result<()> {
     let mut service = objects::service();
     service["metadata"]["labels"] = json!({"of-service": "yes"});
     service["metadata"]["annotations"] = json!({"of-service": "yes"});
-    stage.set(&[objects::deployment(1), service]).await?;
+    stage.deploy(&[objects::deployment(1), service]).await?;
     let export = exporting(&json!({"of-export": "yes"}), &json!({"exported": "yes"}));
     stage.east().create(&export).await?;
     stage.imported("is labelled", labelled("exported", "yes", &["of-export", "of-service"])).await
 }
 
 /// O2: for conflicting labels the oldest export's set wins as a whole, and both exports report a conflict.
-pub(crate) async fn o2_of_conflicting_labels_the_oldest_win(stage: &Stage) -> Result<()> {
+pub(crate) async fn o2_of_conflicting_labels_the_oldest_win(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::service()).await?;
     let first = exporting(&json!({}), &json!({"exported": "first"}));
     let second = exporting(&json!({}), &json!({"exported": "second", "more": "yes"}));
     stage.export_these(&first, &second).await?;
-    stage.both("Conflict", "True", "LabelsConflict").await?;
-    stage.both("Conflict", "True", "AnnotationsConflict").await?;
+    stage.wait_for_condition_on_both("Conflict", "True", "LabelsConflict").await?;
+    stage.wait_for_condition_on_both("Conflict", "True", "AnnotationsConflict").await?;
     stage.imported("is labelled by the oldest", labelled("exported", "first", &["more"])).await
 }

@@ -1,11 +1,13 @@
 //! The lifecycle and type of imports: rows R1, R2, R10 to R14.
 
-use super::cluster::Kind;
+use super::cluster::ObjectKind;
+use super::fixture::{SpecFixture, absent, condition_is, pods};
 use super::names::name;
 use super::objects::{self, HELLO};
-use super::stage::{Stage, absent, condition_is, pods};
 use super::traffic::request;
-use super::wait::{SOON, STILL, in_a_row, meanwhile, throughout, within};
+use super::wait::{
+    CONVERGE_TIMEOUT, STABILITY_PERIOD, consistently, consistently_during, eventually, in_a_row,
+};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
@@ -20,7 +22,7 @@ fn is_of_type(kind: &'static str) -> impl Fn(&Value) -> Result<()> {
 }
 
 /// R1: a ServiceImport exists while, and only while, at least one cluster exports the Service.
-pub(crate) async fn r1_import_exists_while_a_cluster_exports(stage: &Stage) -> Result<()> {
+pub(crate) async fn r1_import_exists_while_a_cluster_exports(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::service()).await?;
     stage.export_both().await?;
@@ -31,45 +33,45 @@ pub(crate) async fn r1_import_exists_while_a_cluster_exports(stage: &Stage) -> R
             Ok(())
         })
         .await?;
-    stage.east().delete(Kind::ServiceExport, HELLO).await?;
+    stage.east().delete(ObjectKind::ServiceExport, HELLO).await?;
     for cluster in &stage.clusters {
-        throughout("one cluster exports it, and there is an import", STILL, async || {
-            cluster.get(Kind::ServiceImport, HELLO).await.map(drop)
+        consistently("one cluster exports it, and there is an import", STABILITY_PERIOD, async || {
+            cluster.get(ObjectKind::ServiceImport, HELLO).await.map(drop)
         })
         .await?;
     }
-    stage.west().delete(Kind::ServiceExport, HELLO).await?;
-    stage.gone().await
+    stage.west().delete(ObjectKind::ServiceExport, HELLO).await?;
+    stage.wait_until_import_gone().await
 }
 
 /// R2: the export of a Service with a cluster IP is valid, and creates a ClusterSetIP import in every cluster.
-pub(crate) async fn r2_cluster_ip_is_imported_everywhere(stage: &Stage) -> Result<()> {
+pub(crate) async fn r2_cluster_ip_is_imported_everywhere(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     condition_is(stage.east(), "Valid", "True", "Valid").await?;
     stage.imported("is of the type ClusterSetIP", is_of_type("ClusterSetIP")).await?;
-    stage.east().delete(Kind::ServiceExport, HELLO).await?;
-    stage.gone().await
+    stage.east().delete(ObjectKind::ServiceExport, HELLO).await?;
+    stage.wait_until_import_gone().await
 }
 
 /// R10: the export of a headless Service creates a Headless import in every cluster.
-pub(crate) async fn r10_headless_is_imported_everywhere(stage: &Stage) -> Result<()> {
-    stage.set(&[objects::deployment(1), objects::headless()]).await?;
+pub(crate) async fn r10_headless_is_imported_everywhere(stage: &SpecFixture) -> Result<()> {
+    stage.deploy(&[objects::deployment(1), objects::headless()]).await?;
     stage.export().await?;
     condition_is(stage.east(), "Valid", "True", "Valid").await?;
     stage.imported("is of the type Headless", is_of_type("Headless")).await?;
-    stage.east().delete(Kind::ServiceExport, HELLO).await?;
-    stage.gone().await
+    stage.east().delete(ObjectKind::ServiceExport, HELLO).await?;
+    stage.wait_until_import_gone().await
 }
 
 /// R11: an import of the type Headless never has an address.
-pub(crate) async fn r11_headless_has_no_address(stage: &Stage) -> Result<()> {
-    stage.set(&[objects::deployment(1), objects::headless()]).await?;
+pub(crate) async fn r11_headless_has_no_address(stage: &SpecFixture) -> Result<()> {
+    stage.deploy(&[objects::deployment(1), objects::headless()]).await?;
     stage.export().await?;
     stage.imported("is of the type Headless", is_of_type("Headless")).await?;
-    throughout("no address", STILL, async || {
+    consistently("no address", STABILITY_PERIOD, async || {
         for cluster in &stage.clusters {
-            let import = cluster.get(Kind::ServiceImport, HELLO).await?;
+            let import = cluster.get(ObjectKind::ServiceImport, HELLO).await?;
             ensure!(import["spec"]["ips"].as_array().is_none_or(Vec::is_empty), "{}", import["spec"]);
         }
         Ok(())
@@ -78,7 +80,7 @@ pub(crate) async fn r11_headless_has_no_address(stage: &Stage) -> Result<()> {
 }
 
 /// R12: the export of an ExternalName Service is invalid and creates no import.
-pub(crate) async fn r12_external_name_is_not_valid(stage: &Stage) -> Result<()> {
+pub(crate) async fn r12_external_name_is_not_valid(stage: &SpecFixture) -> Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": HELLO},
         "spec": {"type": "ExternalName", "externalName": "example.com"},
@@ -86,10 +88,10 @@ pub(crate) async fn r12_external_name_is_not_valid(stage: &Stage) -> Result<()> 
     // A valid export from the same namespace is imported meanwhile.
     let mut other = objects::service();
     other["metadata"]["name"] = json!("other");
-    stage.set(&[service, other, objects::export_of("other")]).await?;
+    stage.deploy(&[service, other, objects::export_of("other")]).await?;
     stage.export().await?;
     condition_is(stage.east(), "Valid", "False", "InvalidServiceType").await?;
-    throughout("no import", STILL, async || {
+    consistently("no import", STABILITY_PERIOD, async || {
         for cluster in &stage.clusters {
             absent(cluster, HELLO).await?;
         }
@@ -97,20 +99,22 @@ pub(crate) async fn r12_external_name_is_not_valid(stage: &Stage) -> Result<()> 
     })
     .await?;
     for cluster in &stage.clusters {
-        within("the other one is imported", SOON, async || cluster.get(Kind::ServiceImport, "other").await)
-            .await?;
+        eventually("the other one is imported", CONVERGE_TIMEOUT, async || {
+            cluster.get(ObjectKind::ServiceImport, "other").await
+        })
+        .await?;
     }
     Ok(())
 }
 
 /// R13: if the newer export's Service is headless and the older one's is not, both exports report a conflict, and the import
 /// always has the older one's type.
-pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &Stage) -> Result<()> {
+pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::headless()).await?;
     let is_typed = async || {
         for cluster in &stage.clusters {
-            if let Some(import) = cluster.find(Kind::ServiceImport, HELLO).await? {
+            if let Some(import) = cluster.find(ObjectKind::ServiceImport, HELLO).await? {
                 is_of_type("ClusterSetIP")(&import).with_context(|| cluster.name.clone())?;
             }
         }
@@ -118,16 +122,16 @@ pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &Stage) -> Resul
     };
     let told = async {
         stage.export_both().await?;
-        stage.both("Conflict", "True", "TypeConflict").await?;
+        stage.wait_for_condition_on_both("Conflict", "True", "TypeConflict").await?;
         stage.imported("is there", |_| Ok(())).await
     };
-    meanwhile("imports are of the type ClusterSetIP", told, is_typed).await?;
-    throughout("imports are of the type ClusterSetIP", STILL, is_typed).await
+    consistently_during("imports are of the type ClusterSetIP", told, is_typed).await?;
+    consistently("imports are of the type ClusterSetIP", STABILITY_PERIOD, is_typed).await
 }
 
 /// R14: an unexported Service is not reachable by its clusterset name. The same request succeeds by its local name, before
 /// and after, and by its clusterset name once it is exported.
-pub(crate) async fn r14_unexported_is_inaccessible(stage: &Stage) -> Result<()> {
+pub(crate) async fn r14_unexported_is_inaccessible(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
     stage.west().create(&objects::service()).await?;
@@ -150,8 +154,10 @@ pub(crate) async fn r14_unexported_is_inaccessible(stage: &Stage) -> Result<()> 
     for cluster in &stage.clusters {
         // An attempt that did not complete proves nothing.
         for _ in 0..TRIES {
-            let said =
-                within("a try ends", SOON, async || cluster.shell(&ask("clusterset.local")).await).await?;
+            let said = eventually("a try ends", CONVERGE_TIMEOUT, async || {
+                cluster.shell(&ask("clusterset.local")).await
+            })
+            .await?;
             ensure!(said.trim() == "asked", "it was reached in {}: {said}", cluster.name);
         }
     }

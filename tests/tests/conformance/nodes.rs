@@ -1,13 +1,13 @@
 //! Extra tests for routing that depends on the client's node.
 
-use super::beyond::who;
-use super::cluster::{Cluster, Kind};
+use super::beyond::responding_pods;
+use super::cluster::{ObjectKind, SpecCluster};
+use super::environment::SpecSkipped;
+use super::fixture::{SpecFixture, imported, pods};
 use super::names::name;
 use super::objects::{self, HELLO, PORT, REQUEST};
-use super::stage::{Stage, imported, pods};
 use super::traffic::{answers_in, connect};
-use super::wait::{SLICES, in_a_row, within};
-use super::world::Skipped;
+use super::wait::{SLICE_TIMEOUT, eventually, in_a_row};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const OPEN: &str = "open";
 
 /// Starts a server pod on each of these nodes of the first cluster, and a client pod on every node. Returns the server pods'
 /// addresses.
-async fn on(stage: &Stage, nodes: &[String]) -> Result<Vec<String>> {
+async fn on(stage: &SpecFixture, nodes: &[String]) -> Result<Vec<String>> {
     let east = stage.east();
     for node in east.nodes() {
         east.create(&objects::request_on(&node)).await?;
@@ -26,7 +26,7 @@ async fn on(stage: &Stage, nodes: &[String]) -> Result<Vec<String>> {
         east.create(&objects::hello_on(node)).await?;
     }
     for node in east.nodes() {
-        east.runs(&from(&node)).await?;
+        east.wait_for_pod(&from(&node)).await?;
     }
     let pods = pods(east, nodes.len()).await?;
     let address = |node: &String| {
@@ -43,62 +43,66 @@ fn from(node: &str) -> String {
 }
 
 /// Waits until exactly these pods answer a client.
-async fn answered(cluster: &Cluster, asking: &str, by: &[&String]) -> Result<()> {
+async fn answered(cluster: &SpecCluster, asking: &str, by: &[&String]) -> Result<()> {
     let expected: BTreeSet<String> = by.iter().map(|pod| (*pod).clone()).collect();
-    within(&format!("{asking} in {} is answered by {expected:?}", cluster.name), SLICES, async || {
-        let found = who(cluster, asking, 0.0).await?;
-        ensure!(found == expected, "it is by {found:?}");
-        Ok(())
-    })
+    eventually(
+        &format!("{asking} in {} is answered by {expected:?}", cluster.name),
+        SLICE_TIMEOUT,
+        async || {
+            let found = responding_pods(cluster, asking, 0.0).await?;
+            ensure!(found == expected, "it is by {found:?}");
+            Ok(())
+        },
+    )
     .await
 }
 
 /// With the internal traffic policy Local, a client reaches only pods on its own node. Requests from another node or another
 /// cluster fail.
-pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &Stage) -> Result<()> {
+pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &SpecFixture) -> Result<()> {
     let (mut open, first) = (objects::service(), stage.east().nodes()[..1].to_vec());
     open["metadata"]["name"] = json!(OPEN);
-    stage.set(&[objects::service(), open]).await?;
+    stage.deploy(&[objects::service(), open]).await?;
     let pod = on(stage, &first).await?.remove(0);
     stage.export().await?;
     stage.east().create(&objects::export_of(OPEN)).await?;
     let east = stage.east().nodes().into_iter().map(|node| (stage.east(), from(&node)));
-    let clients: Vec<(&Cluster, String)> = east.chain([(stage.west(), REQUEST.to_owned())]).collect();
+    let clients: Vec<(&SpecCluster, String)> = east.chain([(stage.west(), REQUEST.to_owned())]).collect();
     for (cluster, asking) in &clients {
         answered(cluster, asking, &[&pod]).await?;
     }
     let policy = |policy: &str| json!({"spec": {"internalTrafficPolicy": policy}});
-    stage.east().patch(Kind::Service, HELLO, &policy("Local")).await?;
+    stage.east().patch(ObjectKind::Service, HELLO, &policy("Local")).await?;
     let name = name(stage.east(), "clusterset.local");
     // Run both in one script, so that a client that reaches nothing does not pass.
     let both = [name.replacen(HELLO, OPEN, 1), name].map(|name| connect(&name, PORT)).join("; echo; ");
     for (cluster, asking) in &clients[1..] {
         in_a_row(&format!("only {OPEN} answers {asking} in {}", cluster.name), 3, async || {
-            let said = cluster.shell_in(asking, &both, SLICES).await?;
+            let said = cluster.shell_in(asking, &both, SLICE_TIMEOUT).await?;
             ensure!(said.trim() == format!("pod ip {pod}"), "{said:?} was said");
             Ok(())
         })
         .await?;
     }
     answered(stage.east(), &clients[0].1, &[&pod]).await?;
-    stage.east().patch(Kind::Service, HELLO, &policy("Cluster")).await?;
+    stage.east().patch(ObjectKind::Service, HELLO, &policy("Cluster")).await?;
     answers_in(stage.west(), PORT, &pod).await
 }
 
 /// A traffic distribution takes effect: pods in the client's own zone or node answer while there are any. Without a
 /// distribution, all pods answer.
-pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &Stage) -> Result<()> {
+pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &SpecFixture) -> Result<()> {
     let (east, nodes) = (stage.east(), stage.east().nodes());
     let [here, there] = &nodes[..] else {
-        return Err(Skipped::because("the first cluster needs two nodes: `clusters up --worker east`"));
+        return Err(SpecSkipped::because("the first cluster needs two nodes: `clusters up --worker east`"));
     };
     let none = json!({"sessionAffinity": "None", "sessionAffinityConfig": null});
-    stage.set(&[objects::service_with(none)]).await?;
+    stage.deploy(&[objects::service_with(none)]).await?;
     let pods = on(stage, &nodes).await?;
     let [near, far] = &pods[..] else { anyhow::bail!("not two pods: {pods:?}") };
     stage.export().await?;
     let distribute = async |distribution: Value| {
-        east.patch(Kind::Service, HELLO, &json!({"spec": {"trafficDistribution": distribution}})).await
+        east.patch(ObjectKind::Service, HELLO, &json!({"spec": {"trafficDistribution": distribution}})).await
     };
     for distribution in ["PreferClose", "PreferSameZone", "PreferSameNode"] {
         for node in &nodes {
@@ -119,6 +123,6 @@ pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &Stage) -> Resu
     }
     distribute(json!("PreferSameZone")).await?;
     answered(east, &from(here), &[near]).await?;
-    east.delete(Kind::Pod, &objects::on(HELLO, here)).await?;
+    east.delete(ObjectKind::Pod, &objects::on(HELLO, here)).await?;
     answered(east, &from(here), &[far]).await.context("the zone has no pod any more")
 }

@@ -1,9 +1,9 @@
 //! The EndpointSlices of an import: row O3.
 
-use super::cluster::{Cluster, Kind};
+use super::cluster::{ObjectKind, SpecCluster};
+use super::fixture::{SpecFixture, addresses, pods};
 use super::objects::HELLO;
-use super::stage::{Stage, addresses, pods};
-use super::wait::{SLICES, SOON, within};
+use super::wait::{CONVERGE_TIMEOUT, SLICE_TIMEOUT, eventually};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -16,19 +16,19 @@ const MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 const GATEWAYS: usize = 2;
 
 /// The import's EndpointSlices in a cluster.
-pub(crate) async fn slices(cluster: &Cluster) -> Result<Vec<Value>> {
-    cluster.list(Kind::EndpointSlice, &format!("{SERVICE}={HELLO}")).await
+pub(crate) async fn slices(cluster: &SpecCluster) -> Result<Vec<Value>> {
+    cluster.list(ObjectKind::EndpointSlice, &format!("{SERVICE}={HELLO}")).await
 }
 
 /// Waits until a cluster has a slice with this many ready endpoints and the labels that the MCS API requires. Returns their
 /// source cluster's id.
 pub(crate) async fn sliced(
-    cluster: &Cluster,
+    cluster: &SpecCluster,
     family: &str,
     endpoints: usize,
 ) -> Result<(String, Vec<Value>)> {
     let what = format!("{} has a slice with {endpoints} {family} endpoints", cluster.name);
-    within(&what, SLICES, async || {
+    eventually(&what, SLICE_TIMEOUT, async || {
         let all = slices(cluster).await?;
         let slice = all.iter().find(|slice| slice["addressType"] == family);
         let slice = slice.with_context(|| format!("there are {} others", all.len()))?;
@@ -49,11 +49,11 @@ pub(crate) async fn sliced(
 
 /// O3: while the Service is exported, every cluster has slices for each IP family, labelled with their source cluster. On
 /// separate networks, the endpoints are the importing cluster's own gateways.
-pub(crate) async fn o3_slices_are_labelled(stage: &Stage) -> Result<()> {
+pub(crate) async fn o3_slices_are_labelled(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let pod = pods(stage.east(), 1).await?.remove(0);
     stage.export().await?;
-    let service = stage.east().get(Kind::Service, HELLO).await?;
+    let service = stage.east().get(ObjectKind::Service, HELLO).await?;
     let families = service["spec"]["ipFamilies"].as_array().context("no families")?;
     let addresses = addresses(std::slice::from_ref(&pod));
     let mut sources = BTreeSet::new();
@@ -67,9 +67,9 @@ pub(crate) async fn o3_slices_are_labelled(stage: &Stage) -> Result<()> {
         }
     }
     ensure!(sources.len() == 1, "the one cluster that exports has several ids: {sources:?}");
-    stage.east().delete(Kind::ServiceExport, HELLO).await?;
+    stage.east().delete(ObjectKind::ServiceExport, HELLO).await?;
     for cluster in &stage.clusters {
-        within("its slices are gone", SOON, async || {
+        eventually("its slices are gone", CONVERGE_TIMEOUT, async || {
             let left = slices(cluster).await?;
             ensure!(left.is_empty(), "there are {}", left.len());
             Ok(())

@@ -1,9 +1,9 @@
 //! Which pods receive the traffic: rows O10 to O13.
 
-use super::cluster::{Cluster, Kind};
+use super::cluster::{ObjectKind, SpecCluster};
+use super::fixture::{SpecFixture, pod, pods_of_both};
 use super::names::name;
 use super::objects::{self, HELLO, PORT};
-use super::stage::{Stage, pod, pods_of_both};
 use super::wait::in_a_row;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -25,12 +25,12 @@ pub(crate) fn connect(name: &str, port: u16) -> String {
 }
 
 /// Sends one TCP request to the clusterset name.
-pub(crate) async fn ask(cluster: &Cluster, port: u16) -> Result<String> {
+pub(crate) async fn ask(cluster: &SpecCluster, port: u16) -> Result<String> {
     cluster.shell(&request(&name(cluster, "clusterset.local"), port)).await
 }
 
 /// Waits until only this pod answers, in every cluster.
-pub(crate) async fn answers(stage: &Stage, port: u16, pod: &str) -> Result<()> {
+pub(crate) async fn answers(stage: &SpecFixture, port: u16, pod: &str) -> Result<()> {
     for cluster in &stage.clusters {
         answers_in(cluster, port, pod).await?;
     }
@@ -38,7 +38,7 @@ pub(crate) async fn answers(stage: &Stage, port: u16, pod: &str) -> Result<()> {
 }
 
 /// Waits until only this pod answers, in a cluster.
-pub(crate) async fn answers_in(cluster: &Cluster, port: u16, pod: &str) -> Result<()> {
+pub(crate) async fn answers_in(cluster: &SpecCluster, port: u16, pod: &str) -> Result<()> {
     in_a_row(&format!("{pod} answers at {port} in {}", cluster.name), TIMES, async || {
         let said = ask(cluster, port).await?;
         ensure!(said.trim() == format!("pod ip {pod}"), "{said:?} was said");
@@ -48,7 +48,7 @@ pub(crate) async fn answers_in(cluster: &Cluster, port: u16, pod: &str) -> Resul
 }
 
 /// O10: an exported Service is reachable by its name from every cluster.
-pub(crate) async fn o10_exported_is_reached(stage: &Stage) -> Result<()> {
+pub(crate) async fn o10_exported_is_reached(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;
     stage.export().await?;
@@ -56,7 +56,7 @@ pub(crate) async fn o10_exported_is_reached(stage: &Stage) -> Result<()> {
 }
 
 /// O11: if two clusters have the Service, only the one that exports it answers.
-pub(crate) async fn o11_only_the_exporter_answers(stage: &Stage) -> Result<()> {
+pub(crate) async fn o11_only_the_exporter_answers(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
     stage.west().create(&objects::service()).await?;
@@ -66,7 +66,7 @@ pub(crate) async fn o11_only_the_exporter_answers(stage: &Stage) -> Result<()> {
 }
 
 /// Deploys the workload in both clusters, in the second with another port of this name.
-async fn other_port(stage: &Stage, named: &str) -> Result<(String, String)> {
+async fn other_port(stage: &SpecFixture, named: &str) -> Result<(String, String)> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
     let ports = json!([{"name": named, "protocol": "TCP", "port": OTHER, "targetPort": PORT}]);
@@ -78,12 +78,12 @@ async fn other_port(stage: &Stage, named: &str) -> Result<(String, String)> {
 
 /// O12: if two clusters have a port with the same name but different numbers, connections to the older number reach the
 /// cluster that has it.
-pub(crate) async fn o12_a_port_of_the_same_name_goes_to_its_cluster(stage: &Stage) -> Result<()> {
+pub(crate) async fn o12_a_port_of_the_same_name_goes_to_its_cluster(stage: &SpecFixture) -> Result<()> {
     let (first, _) = other_port(stage, "tcp").await?;
-    stage.both("Conflict", "True", "PortConflict").await?;
+    stage.wait_for_condition_on_both("Conflict", "True", "PortConflict").await?;
     answers(stage, PORT, &first).await?;
     for cluster in &stage.clusters {
-        let import = cluster.get(Kind::ServiceImport, HELLO).await?;
+        let import = cluster.get(ObjectKind::ServiceImport, HELLO).await?;
         let offered = import["spec"]["ports"].as_array().context("no ports")?;
         ensure!(offered.iter().all(|p| p["port"] != OTHER), "the younger number is offered: {offered:?}");
     }
@@ -91,9 +91,9 @@ pub(crate) async fn o12_a_port_of_the_same_name_goes_to_its_cluster(stage: &Stag
 }
 
 /// O13: if two clusters have different ports, connections to each port reach the cluster that has it.
-pub(crate) async fn o13_each_port_goes_to_its_cluster(stage: &Stage) -> Result<()> {
+pub(crate) async fn o13_each_port_goes_to_its_cluster(stage: &SpecFixture) -> Result<()> {
     let (first, second) = other_port(stage, "tcp2").await?;
-    stage.both("Conflict", "True", "PortConflict").await?;
+    stage.wait_for_condition_on_both("Conflict", "True", "PortConflict").await?;
     answers(stage, PORT, &first).await?;
     answers(stage, OTHER, &second).await
 }

@@ -1,8 +1,8 @@
 //! Agents that start while the servers are down, restart, or run twice.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Lab, PodSpec, Process, Site, Traffic, inspect, wait};
-use sealane_tests::{PATIENCE, Pair, TTL, benchmark, call, in_lab};
+use sealane_demo::harness::{LocalLab, LocalPodSpec, ChildProcess, LabCluster, TrafficGenerator, inspect, wait};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, LEASE_TTL, benchmark, call, in_lab};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,39 +10,39 @@ use std::time::{Duration, Instant};
 #[test]
 fn an_agent_restarts_with_the_store_away() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
-        let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
+        let mut pair = ClusterPair::new(lab, 1).await?;
+        let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         pair.federation.kill_all();
-        wait::until_true("the agent has its view on disk", PATIENCE, async || {
+        wait::until_true("the agent has its view on disk", WAIT_TIMEOUT, async || {
             let status = inspect::agent(pair.east.agent_admin()).await?;
             Ok(status["view"]["kept_revision"] == status["view"]["revision"])
         })
         .await?;
         pair.east.kill_agent();
         pair.east.start_agent().await?;
-        let late = PodSpec::client("late", "late", lab.address(8, 20), 15_008).calling("echo", 80, 18_001);
+        let late = LocalPodSpec::client("late", "late", lab.address(8, 20), 15_008).calling("echo", 80, 18_001);
         pair.east.start_pod(late).await?;
         let road = pair.east.pod("late")?.calls("shop/echo:80")?;
         let answer: sealane_demo::echo_app::Greeting =
-            sealane_demo::harness::http::ask(road, "late", PATIENCE).await?.json()?;
+            sealane_demo::harness::http::get_with_marker(road, "late", WAIT_TIMEOUT).await?.json()?;
         ensure!(answer.name == "west/echo-1", "{answer:?}");
-        wait::until_true("traffic goes on", PATIENCE, async || Ok(traffic.so_far().answered() > 50)).await?;
+        wait::until_true("traffic goes on", WAIT_TIMEOUT, async || Ok(traffic.so_far().answered() > 50)).await?;
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0, "{tally:?}");
         reconnects(&mut pair).await
     });
 }
 
-async fn reconnects(pair: &mut Pair) -> Result<()> {
+async fn reconnects(pair: &mut ClusterPair) -> Result<()> {
     pair.federation.start_all().await?;
     // A new change propagates, so the agents reconnected by themselves.
     pair.west.unexport("shop", "echo")?;
-    wait::until_true("the un-export arrives in east", PATIENCE, async || {
+    wait::until_true("the un-export arrives in east", WAIT_TIMEOUT, async || {
         Ok(call(&pair.east, "echo").await.is_err())
     })
     .await?;
     pair.west.export("shop", "echo")?;
-    pair.answered("west/echo-1").await?;
+    pair.wait_for_answer("west/echo-1").await?;
     Ok(())
 }
 
@@ -51,11 +51,11 @@ async fn reconnects(pair: &mut Pair) -> Result<()> {
 #[test]
 fn a_bad_manifest_leaves_the_rest_as_it_was() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let bad = "apiVersion: v1\nkind: Service\nmetadata:\n  name: cart\n  namespace: shop\nspec:\n  ports:\n  - port: lots\n";
         pair.west.apply("shop.bad", bad)?;
         let log = pair.west.agent.as_ref().map(|a| a.log().to_owned()).unwrap_or_default();
-        wait::until_true("the agent's log names the file and the field", PATIENCE, async || {
+        wait::until_true("the agent's log names the file and the field", WAIT_TIMEOUT, async || {
             let said = std::fs::read_to_string(&log)?;
             Ok(said.lines().any(|l| l.contains("shop.bad.yaml") && l.contains("port")))
         })
@@ -66,23 +66,23 @@ fn a_bad_manifest_leaves_the_rest_as_it_was() {
         let config = inspect::config(pair.east.pod("client")?.admin).await?;
         ensure!(config.clusters("shop/echo").contains("west"));
         let copy = pair.west.state().join("manifests/shop.echo.service.yaml");
-        wait::until_true("the good manifest is copied", PATIENCE, async || Ok(copy.exists())).await?;
+        wait::until_true("the good manifest is copied", WAIT_TIMEOUT, async || Ok(copy.exists())).await?;
         pair.west.kill_agent();
         pair.west.apply("shop.echo.service", &bad.replace("cart", "echo"))?;
         let before = session(&pair).await?;
         pair.west.start_agent().await?;
-        wait::until_true("the new agent's catalog is whole", PATIENCE, async || {
+        wait::until_true("the new agent's catalog is whole", WAIT_TIMEOUT, async || {
             let clusters = pair.federation.client()?.clusters().await?.clusters;
             let west = clusters.iter().find(|c| c.name == "west").context("no west")?;
             Ok(sealane_client::rest::is_synced(west) && session(&pair).await?.0 != before.0)
         })
         .await?;
         let since = Instant::now();
-        while since.elapsed() < TTL {
+        while since.elapsed() < LEASE_TTL {
             ensure!(call(&pair.east, "echo").await?.name == "west/echo-1");
         }
         pair.west.remove("shop.echo.service")?;
-        wait::until_true("what is gone is exported no more", PATIENCE, async || {
+        wait::until_true("what is gone is exported no more", WAIT_TIMEOUT, async || {
             Ok(call(&pair.east, "echo").await.is_err())
         })
         .await?;
@@ -96,11 +96,11 @@ fn a_bad_manifest_leaves_the_rest_as_it_was() {
 #[test]
 fn two_agents_on_a_copied_directory_settle_on_one() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let first = session(&pair).await?;
         let clone = copied(lab, &pair.west)?;
-        wait::until_true("the copy says who holds the session", PATIENCE, async || {
-            let said = clone.said();
+        wait::until_true("the copy says who holds the session", WAIT_TIMEOUT, async || {
+            let said = clone.log_text();
             Ok(said.lines().any(|l| {
                 l.contains("another agent of this cluster has the session with the federation")
                     && l.contains(&first.0)
@@ -108,30 +108,30 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
         })
         .await?;
         let since = Instant::now();
-        while since.elapsed() < 3 * TTL {
+        while since.elapsed() < 3 * LEASE_TTL {
             let now = session(&pair).await?;
             ensure!((&now.0, &now.1) == (&first.0, &first.1), "the session went from {first:?} to {now:?}");
             ensure!(now.2.is_some(), "the copy is not named");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        pair.answered("west/echo-1").await?;
+        pair.wait_for_answer("west/echo-1").await?;
         clone.kill();
         // A restarted agent is a new instance, but does not wait for its previous lease to expire.
         pair.west.kill_agent();
         let killed = Instant::now();
         pair.west.start_agent().await?;
-        wait::until_true("the restarted agent has the session", PATIENCE, async || {
+        wait::until_true("the restarted agent has the session", WAIT_TIMEOUT, async || {
             Ok(session(&pair).await?.0 != first.0)
         })
         .await?;
-        benchmark::check_duration("session of the restarted agent", killed.elapsed(), TTL)?;
-        pair.answered("west/echo-1").await?;
+        benchmark::check_duration("session of the restarted agent", killed.elapsed(), LEASE_TTL)?;
+        pair.wait_for_answer("west/echo-1").await?;
         Ok(())
     });
 }
 
 /// The instance that holds west's session, the session's id, and the instance that was refused.
-async fn session(pair: &Pair) -> Result<(String, String, Option<String>)> {
+async fn session(pair: &ClusterPair) -> Result<(String, String, Option<String>)> {
     let clusters = pair.federation.client()?.clusters().await?.clusters;
     let west = clusters.into_iter().find(|c| c.name == "west").context("no west")?;
     let session = west.session.context("west has no session")?;
@@ -139,7 +139,7 @@ async fn session(pair: &Pair) -> Result<(String, String, Option<String>)> {
 }
 
 /// Starts a second agent on a copy of a site's state.
-fn copied(lab: &Lab, site: &Site) -> Result<Process> {
+fn copied(lab: &LocalLab, site: &LabCluster) -> Result<ChildProcess> {
     let root = lab.directory("copied")?;
     copy(&site.state(), &root.join("state"))?;
     let path = |path: &Path| path.to_string_lossy().into_owned();
@@ -178,9 +178,9 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 /// A workload token can be requested while the agent starts. Two agents cannot share an output directory. Invalid arguments
 /// are reported before the join token is consumed.
 #[test]
-fn an_agents_start_says_what_is_wrong_and_is_waited_for() {
+fn agent_validates_arguments_first_and_token_requests_wait_for_it() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         pair.west.kill_agent();
         std::fs::remove_file(pair.west.state().join("serving.json"))?;
         let waiting = async {
@@ -204,7 +204,7 @@ fn an_agents_start_says_what_is_wrong_and_is_waited_for() {
     });
 }
 
-async fn shared_output(lab: &Lab, pair: &Pair) -> Result<()> {
+async fn shared_output(lab: &LocalLab, pair: &ClusterPair) -> Result<()> {
     let root = lab.directory("newcomer")?;
     let path = |path: &Path| path.to_string_lossy().into_owned();
     let (token, manifests) = (root.join("token"), lab.directory("newcomer/manifests")?);

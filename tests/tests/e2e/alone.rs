@@ -3,7 +3,7 @@
 //! Tests start in name order. Later in that order, each of these would wait for a test that takes minutes, and block all
 //! tests after it.
 
-#[path = "alone/crowds.rs"]
-mod crowds;
-#[path = "alone/slow.rs"]
-mod slow;
+#[path = "alone/connection_flood.rs"]
+mod connection_flood;
+#[path = "alone/slow_consumer.rs"]
+mod slow_consumer;

@@ -2,54 +2,54 @@
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
-use sealane_demo::harness::{Pod, PodSpec, inspect, wait};
-use sealane_tests::applications::{Listener, Programs, SERVICES, ask, end_database};
-use sealane_tests::debian::Program;
-use sealane_tests::{PATIENCE, Pair, in_lab, skip};
+use sealane_demo::harness::{LocalPod, LocalPodSpec, inspect, wait};
+use sealane_tests::applications::{InteractiveClient, ApplicationPrograms, SERVICES, run_client, end_database};
+use sealane_tests::debian::DebianProgram;
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab, skip};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 /// The size of the largest file, in bytes.
 const LARGE: usize = 50_000_000;
 /// A slow reader's bytes per second. The download then outlasts the period in which a gateway session accepts new streams.
-const SLOWLY: &str = "3000000";
+const SLOW_READ_RATE: &str = "3000000";
 /// The number of rows in the test table.
 const ITEMS: u32 = 200_000;
 /// The number of keys in the test cache.
 const KEYS: u32 = 100_000;
 /// The number of mails that are sent.
-const LETTERS: usize = 5;
+const MAIL_COUNT: usize = 5;
 
 /// Web, database, cache and mail: many short connections, long transfers in both directions, half-closed connections and
 /// idle ones. Only a few TLS handshakes carry them all.
 #[test]
-fn servers_and_clients_of_others_talk_through_sessions() {
-    let programs = match Programs::find() {
+fn third_party_applications_work_through_sessions() {
+    let programs = match ApplicationPrograms::find() {
         Ok(programs) => programs,
         Err(error) => {
-            return skip("servers_and_clients_of_others_talk_through_sessions", &format!("{error:#}"));
+            return skip("third_party_applications_work_through_sessions", &format!("{error:#}"));
         }
     };
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let folder = lab.directory("applications")?;
         write_files(&folder)?;
         programs.serve(lab, &mut pair.west, &folder).await?;
-        let mut caller = PodSpec::client("caller", "client", lab.address(8, 30), 15_008);
+        let mut caller = LocalPodSpec::client("caller", "client", lab.address(8, 30), 15_008);
         for (service, port) in SERVICES {
             caller = caller.calling(service, port, port);
         }
         pair.east.start_pod(caller).await?;
-        let clients = Clients::of(&programs, pair.east.pod("caller")?, folder)?;
+        let clients = ApplicationClients::of(&programs, pair.east.pod("caller")?, folder)?;
         clients.reach_all().await?;
 
-        let mut orders = Listener::start(&clients.psql, &["-X", &clients.database])?;
-        orders.tell("LISTEN orders;").await?;
-        orders.hears("LISTEN").await?;
-        let (address, port) = clients.place("cache")?;
+        let mut orders = InteractiveClient::start(&clients.psql, &["-X", &clients.database])?;
+        orders.send_line("LISTEN orders;").await?;
+        orders.expect_output("LISTEN").await?;
+        let (address, port) = clients.address_of("cache")?;
         let mut news =
-            Listener::start(&clients.redis_cli, &["-h", &address, "-p", &port, "SUBSCRIBE", "news"])?;
-        news.hears("news").await?;
+            InteractiveClient::start(&clients.redis_cli, &["-h", &address, "-p", &port, "SUBSCRIBE", "news"])?;
+        news.expect_output("news").await?;
         tokio::try_join!(
             clients.read_slowly(),
             clients.use_web(),
@@ -60,20 +60,20 @@ fn servers_and_clients_of_others_talk_through_sessions() {
         )?;
         // By now their original sessions accept no new streams.
         clients.sql("NOTIFY orders, 'forty-two'", None).await?;
-        orders.tell("SELECT 1;").await?;
-        orders.hears("\"orders\" with payload \"forty-two\"").await?;
+        orders.send_line("SELECT 1;").await?;
+        orders.expect_output("\"orders\" with payload \"forty-two\"").await?;
         clients.cache(&["PUBLISH", "news", "forty-two"], None).await?;
-        news.hears("forty-two").await?;
+        news.expect_output("forty-two").await?;
         drop((orders, news));
 
         few_handshakes(&pair).await?;
-        ensure!(pair.west.ended().is_empty() && pair.east.ended().is_empty());
+        ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
         end_database(&mut pair.west).await
     });
 }
 
 /// Checks that there were few TLS handshakes. A gateway counts each TLS connection, whatever it carries.
-async fn few_handshakes(pair: &Pair) -> Result<()> {
+async fn few_handshakes(pair: &ClusterPair) -> Result<()> {
     let (caller, gateway) = (pair.east.pod("caller")?.admin, pair.west.gateway_admin());
     let outbound = [("direction", "outbound")];
     let connections = inspect::metric(caller, "sealane_proxy_connections_total", &outbound).await?;
@@ -107,12 +107,12 @@ fn write_files(folder: &Path) -> Result<()> {
     }
     std::fs::write(folder.join("items"), items)?;
     std::fs::write(folder.join("keys"), keys)?;
-    std::fs::write(folder.join("letter"), letter("\r\n"))?;
+    std::fs::write(folder.join("letter"), long_mail("\r\n"))?;
     Ok(())
 }
 
 /// A long mail whose lines begin with a dot, SMTP's terminator.
-fn letter(end: &str) -> String {
+fn long_mail(end: &str) -> String {
     let lines = (0..20_000).map(|line| format!(".line {line} of a long letter{end}"));
     format!("Subject: hello{end}{end}{}", lines.collect::<String>())
 }
@@ -123,27 +123,27 @@ fn sum(bytes: &[u8]) -> String {
 }
 
 /// The third-party clients that run as one pod.
-struct Clients<'a> {
-    programs: &'a Programs,
-    psql: Program,
-    pgbench: Program,
-    redis_cli: Program,
-    redis_benchmark: Program,
-    pod: &'a Pod,
+struct ApplicationClients<'a> {
+    programs: &'a ApplicationPrograms,
+    psql: DebianProgram,
+    pgbench: DebianProgram,
+    redis_cli: DebianProgram,
+    redis_benchmark: DebianProgram,
+    pod: &'a LocalPod,
     folder: PathBuf,
     database: String,
     web: String,
 }
 
-impl<'a> Clients<'a> {
-    fn of(programs: &'a Programs, pod: &'a Pod, folder: PathBuf) -> Result<Self> {
+impl<'a> ApplicationClients<'a> {
+    fn of(programs: &'a ApplicationPrograms, pod: &'a LocalPod, folder: PathBuf) -> Result<Self> {
         let (postgres, redis) = (&programs.postgres, &programs.redis);
-        Ok(Clients {
+        Ok(ApplicationClients {
             programs,
-            psql: postgres.beside("psql")?,
-            pgbench: postgres.beside("pgbench")?,
-            redis_cli: redis.beside("redis-cli")?,
-            redis_benchmark: redis.beside("redis-benchmark")?,
+            psql: postgres.sibling("psql")?,
+            pgbench: postgres.sibling("pgbench")?,
+            redis_cli: redis.sibling("redis-cli")?,
+            redis_benchmark: redis.sibling("redis-benchmark")?,
             pod,
             folder,
             database: format!("postgresql://shop@{}/postgres", pod.calls("shop/database:5432")?),
@@ -152,7 +152,7 @@ impl<'a> Clients<'a> {
     }
 
     /// The address and port at which the clients call a service.
-    fn place(&self, service: &str) -> Result<(String, String)> {
+    fn address_of(&self, service: &str) -> Result<(String, String)> {
         let (_, port) = SERVICES.into_iter().find(|(name, _)| *name == service).context("no such service")?;
         let listen = self.pod.calls(&format!("shop/{service}:{port}"))?;
         Ok((listen.ip().to_string(), listen.port().to_string()))
@@ -164,7 +164,7 @@ impl<'a> Clients<'a> {
 
     async fn curl(&self, words: &[&str]) -> Result<Vec<u8>> {
         let own = ["-q", "--silent", "--show-error", "--fail", "--noproxy", "*"];
-        ask(&self.programs.curl, &[&own[..], words].concat(), None).await
+        run_client(&self.programs.curl, &[&own[..], words].concat(), None).await
     }
 
     /// Uploads a file to the web server, and returns the checksum in the response.
@@ -175,18 +175,18 @@ impl<'a> Clients<'a> {
     }
 
     async fn sql(&self, command: &str, input: Option<&Path>) -> Result<Vec<u8>> {
-        ask(&self.psql, &["-X", "-c", command, &self.database], input).await
+        run_client(&self.psql, &["-X", "-c", command, &self.database], input).await
     }
 
     async fn cache(&self, words: &[&str], input: Option<&Path>) -> Result<String> {
-        let (address, port) = self.place("cache")?;
+        let (address, port) = self.address_of("cache")?;
         let place = ["-h", &address, "-p", &port];
-        let said = ask(&self.redis_cli, &[&place[..], words].concat(), input).await?;
-        Ok(String::from_utf8(said)?)
+        let output = run_client(&self.redis_cli, &[&place[..], words].concat(), input).await?;
+        Ok(String::from_utf8(output)?)
     }
 
-    async fn letter(&self) -> Result<Vec<u8>> {
-        let ((address, port), letter) = (self.place("mail")?, self.file("letter").display().to_string());
+    async fn long_mail(&self) -> Result<Vec<u8>> {
+        let ((address, port), letter) = (self.address_of("mail")?, self.file("letter").display().to_string());
         let url = format!("smtp://{address}:{port}/caller");
         let whom = ["--mail-from", "east@example.org", "--mail-rcpt", "west@example.org"];
         self.curl(&[&whom[..], &["--write-out", "sent", "--upload-file", &letter, &url]].concat()).await
@@ -194,20 +194,20 @@ impl<'a> Clients<'a> {
 
     /// The server responds only after the client half-closes.
     async fn sum_of(&self, file: &str) -> Result<Vec<u8>> {
-        let (address, port) = self.place("sums")?;
+        let (address, port) = self.address_of("sums")?;
         let words = ["-t", "60", "-", &format!("TCP:{address}:{port}")];
-        ask(&self.programs.socat, &words, Some(&self.file(file))).await
+        run_client(&self.programs.socat, &words, Some(&self.file(file))).await
     }
 
     /// Waits until every service is imported and responds.
     async fn reach_all(&self) -> Result<()> {
         let small = format!("{}/small", self.web);
-        wait::until_true("the services of others answer", PATIENCE, async || {
+        wait::until_true("the services of others answer", WAIT_TIMEOUT, async || {
             let web = self.curl(&[&small]).await? == b"hello\n";
             let cache = self.cache(&["PING"], None).await? == "PONG\n";
             let sums = self.sum_of("small").await? == sum(b"hello\n").as_bytes();
             self.sql("SELECT 1", None).await?;
-            Ok(web && cache && sums && self.letter().await? == b"sent")
+            Ok(web && cache && sums && self.long_mail().await? == b"sent")
         })
         .await?;
         Ok(())
@@ -215,7 +215,7 @@ impl<'a> Clients<'a> {
 
     async fn read_slowly(&self) -> Result<()> {
         let url = format!("{}/large", self.web);
-        let read = self.curl(&["--limit-rate", SLOWLY, &url]).await?;
+        let read = self.curl(&["--limit-rate", SLOW_READ_RATE, &url]).await?;
         ensure!(sum(&read) == sum(&std::fs::read(self.file("large"))?), "{} bytes were read", read.len());
         Ok(())
     }
@@ -231,8 +231,8 @@ impl<'a> Clients<'a> {
         let read = self.curl(&["--http1.0", &stream]).await?;
         ensure!(read == items, "{} bytes of {} were read", read.len(), items.len());
         let by_http2 = ["--http2-prior-knowledge", "--write-out", "%{http_version}"];
-        let said = self.upload("items", &by_http2).await?;
-        ensure!(said == format!("{}2", sum(&items)), "by HTTP/2: {said}");
+        let output = self.upload("items", &by_http2).await?;
+        ensure!(output == format!("{}2", sum(&items)), "by HTTP/2: {output}");
         Ok(())
     }
 
@@ -242,41 +242,41 @@ impl<'a> Clients<'a> {
         self.sql("COPY items FROM STDIN", Some(&items)).await?;
         let read = self.sql("COPY (SELECT * FROM items ORDER BY number) TO STDOUT", None).await?;
         ensure!(read == std::fs::read(items)?, "{} bytes were read", read.len());
-        ask(&self.pgbench, &["-i", "-q", &self.database], None).await?;
+        run_client(&self.pgbench, &["-i", "-q", &self.database], None).await?;
         // Open a new connection for each transaction.
         let words = ["-C", "-c", "4", "-t", "100", &self.database];
-        let said = String::from_utf8(ask(&self.pgbench, &words, None).await?)?;
-        ensure!(said.contains("processed: 400/400"), "{said}");
+        let output = String::from_utf8(run_client(&self.pgbench, &words, None).await?)?;
+        ensure!(output.contains("processed: 400/400"), "{output}");
         Ok(())
     }
 
     async fn use_cache(&self) -> Result<()> {
-        let said = self.cache(&["--pipe"], Some(&self.file("keys"))).await?;
-        ensure!(said.contains(&format!("errors: 0, replies: {KEYS}")), "{said}");
-        let said = self.cache(&["DBSIZE"], None).await?;
-        ensure!(said.trim() == KEYS.to_string(), "{said}");
-        let (address, port) = self.place("cache")?;
+        let output = self.cache(&["--pipe"], Some(&self.file("keys"))).await?;
+        ensure!(output.contains(&format!("errors: 0, replies: {KEYS}")), "{output}");
+        let output = self.cache(&["DBSIZE"], None).await?;
+        ensure!(output.trim() == KEYS.to_string(), "{output}");
+        let (address, port) = self.address_of("cache")?;
         let twenty = ["-h", &address, "-p", &port, "-c", "20", "-q"];
         for words in [&["-t", "set,get", "-n", "5000"][..], &["-t", "ping_mbulk", "-n", "600", "-k", "0"]] {
             // Without `-k`, the connections are reused.
-            ask(&self.redis_benchmark, &[&twenty[..], words].concat(), None).await?;
+            run_client(&self.redis_benchmark, &[&twenty[..], words].concat(), None).await?;
         }
         Ok(())
     }
 
     async fn send_mail(&self) -> Result<()> {
-        for _ in 0..LETTERS {
-            ensure!(self.letter().await? == b"sent");
+        for _ in 0..MAIL_COUNT {
+            ensure!(self.long_mail().await? == b"sent");
         }
         let letters = std::fs::read_to_string(self.file("letters"))?.replace('\r', "");
-        let (arrived, sent) = (letters.matches("for west@example.org\n").count(), letter("\n"));
-        ensure!(arrived > LETTERS && letters.matches(&sent).count() == arrived, "{arrived} letters arrived");
+        let (arrived, sent) = (letters.matches("for west@example.org\n").count(), long_mail("\n"));
+        ensure!(arrived > MAIL_COUNT && letters.matches(&sent).count() == arrived, "{arrived} letters arrived");
         Ok(())
     }
 
     async fn sum(&self) -> Result<()> {
-        let said = self.sum_of("items").await?;
-        ensure!(said == sum(&std::fs::read(self.file("items"))?).as_bytes(), "the server got something else");
+        let output = self.sum_of("items").await?;
+        ensure!(output == sum(&std::fs::read(self.file("items"))?).as_bytes(), "the server got something else");
         Ok(())
     }
 }

@@ -2,15 +2,15 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_client::rest::is_synced;
-use sealane_demo::harness::federation::Server;
-use sealane_demo::harness::{Lab, Site, SiteSpec, Traffic, http, inspect, wait};
-use sealane_tests::{PATIENCE, Pair, in_lab};
+use sealane_demo::harness::federation::LocalServer;
+use sealane_demo::harness::{LocalLab, LabCluster, LabClusterSpec, TrafficGenerator, http, inspect, wait};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
 /// The first of these `shop` services for which a cluster's agent has not written an import.
-fn missing<'a>(site: &Site, services: &[&'a str]) -> Result<Option<&'a str>> {
+fn missing<'a>(site: &LabCluster, services: &[&'a str]) -> Result<Option<&'a str>> {
     for &service in services {
         if inspect::import_ready(&site.out(), "shop", service)?.is_none() {
             return Ok(Some(service));
@@ -20,7 +20,7 @@ fn missing<'a>(site: &Site, services: &[&'a str]) -> Result<Option<&'a str>> {
 }
 
 /// Runs until one of the imports disappears, and then fails.
-async fn keeps(site: &Site, services: &[&str]) -> Result<()> {
+async fn keeps(site: &LabCluster, services: &[&str]) -> Result<()> {
     loop {
         let gone = missing(site, services)?;
         ensure!(gone.is_none(), "{gone:?} was withdrawn from {}", site.name());
@@ -29,14 +29,14 @@ async fn keeps(site: &Site, services: &[&str]) -> Result<()> {
 }
 
 /// Restores one of the lost servers at its previous location.
-pub(crate) async fn restore(lab: &Lab, server: &Server, backup: &Path, root_key: &Path) -> Result<()> {
+pub(crate) async fn restore(lab: &LocalLab, server: &LocalServer, backup: &Path, root_key: &Path) -> Result<()> {
     restore_to(lab, server, backup, root_key, &lab.path().join("restored-admin")).await.map(drop)
 }
 
 /// Restores a server and writes the admin context to this directory. Returns the command's log.
 async fn restore_to(
-    lab: &Lab,
-    server: &Server,
+    lab: &LocalLab,
+    server: &LocalServer,
     backup: &Path,
     root_key: &Path,
     admin: &Path,
@@ -64,7 +64,7 @@ fn generation(revision: &str) -> Option<&str> {
 #[test]
 fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdrawn() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 3).await?;
+        let mut pair = ClusterPair::new(lab, 3).await?;
         let backup = lab.path().join("federation.backup");
         let said = pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
         ensure!(said.starts_with("wrote "), "{said}");
@@ -72,14 +72,14 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
         pair.west.serve("shop", "late", 80)?;
         pair.west.export("shop", "late")?;
         let both = ["echo", "late"];
-        wait::until_true("east imports both services", PATIENCE, async || {
+        wait::until_true("east imports both services", WAIT_TIMEOUT, async || {
             Ok(missing(&pair.east, &both)?.is_none())
         })
         .await?;
         let root_key = lab.path().join("root.key");
         std::fs::copy(pair.federation.servers[0].directory.join("pki/root.key"), &root_key)?;
 
-        let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
+        let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         pair.federation.kill_all();
         for server in &pair.federation.servers {
             std::fs::remove_dir_all(&server.directory)?;
@@ -95,9 +95,9 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
         restore(lab, first, &backup, &root_key).await?;
         pair.federation.start(0).await?;
 
-        let Pair { federation, east, .. } = &pair;
+        let ClusterPair { federation, east, .. } = &pair;
         let moved =
-            wait::until_true("every cluster has the views of the restored servers", PATIENCE, async || {
+            wait::until_true("every cluster has the views of the restored servers", WAIT_TIMEOUT, async || {
                 let client = federation.client()?;
                 let clusters = client.clusters().await?;
                 let now = generation(&clusters.freshness.revision).context("a revision has a generation")?;
@@ -118,12 +118,12 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
         ensure!(missing(east, &both)?.is_none(), "what was restored withdraws nothing");
 
         pair.federation.join().await?;
-        pair.federation.voting(2).await
+        pair.federation.wait_for_voters(2).await
     });
 }
 
 /// The sequence number of the bundle of `west` that the calling pod trusts.
-async fn trusted_bundle(east: &Site) -> Result<u64> {
+async fn trusted_bundle(east: &LabCluster) -> Result<u64> {
     let config: Value = http::get(east.pod("client")?.admin, "/config").await?.json()?;
     let peers = config["peers"].as_array().context("no peers")?;
     let west = peers.iter().find(|peer| peer["name"] == "west").context("it does not know west")?;
@@ -133,14 +133,14 @@ async fn trusted_bundle(east: &Site) -> Result<u64> {
 #[test]
 fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let mut north =
-            Site::enrol(&pair.federation, lab, SiteSpec::new("north", 5).without_gateway()).await?;
+            LabCluster::enrol(&pair.federation, lab, LabClusterSpec::new("north", 5).without_gateway()).await?;
         north.start_agent().await?;
-        let members = async |pair: &Pair| -> Result<Vec<String>> {
+        let members = async |pair: &ClusterPair| -> Result<Vec<String>> {
             Ok(pair.federation.client()?.clusters().await?.clusters.into_iter().map(|c| c.name).collect())
         };
-        wait::until_true("north has joined", PATIENCE, async || Ok(members(&pair).await?.len() == 3)).await?;
+        wait::until_true("north has joined", WAIT_TIMEOUT, async || Ok(members(&pair).await?.len() == 3)).await?;
         north.kill_agent();
         let (backup, root_key) = (lab.path().join("federation.backup"), lab.path().join("root.key"));
         pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
@@ -150,7 +150,7 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
         pair.federation.sealane(&["cluster", "remove", "north"]).await?;
         let state = pair.west.state().display().to_string();
         pair.west.launcher().run(&["agent", "rotate-root", "--now", "--dir", &state]).await?;
-        wait::until_true("east has the new root", PATIENCE, async || {
+        wait::until_true("east has the new root", WAIT_TIMEOUT, async || {
             Ok(trusted_bundle(&pair.east).await? > dropped)
         })
         .await?;
@@ -163,7 +163,7 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
         ensure!(log.contains("cannot know what was revoked"), "{log}");
         pair.federation.start(0).await?;
 
-        wait::until_true("north is removed again", PATIENCE, async || {
+        wait::until_true("north is removed again", WAIT_TIMEOUT, async || {
             Ok(members(&pair).await? == ["east", "west"])
         })
         .await?;

@@ -1,8 +1,8 @@
 //! Tests transparent capture with the real proxy and the kernel's redirect, in a user and network namespace.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
-use sealane_tests::{PATIENCE, beside_others, in_lab, namespace};
+use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, LabCluster, LabClusterSpec, http, inspect, wait};
+use sealane_tests::{WAIT_TIMEOUT, beside_others, in_lab, namespace};
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -14,7 +14,7 @@ const ELSEWHERE: [&str; 2] = ["10.77.0.2", "fd77::2"];
 
 /// Runs the next test as root in its own namespaces.
 #[test]
-fn what_is_captured_is_carried_passed_on_or_refused() {
+fn captured_connections_are_proxied_passed_through_or_refused() {
     let places = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
     let places = places.each_ref().map(String::as_str);
     beside_others(async || {
@@ -29,7 +29,7 @@ fn redirect(places: &[SocketAddr]) -> Result<()> {
         let family = if place.is_ipv4() { "ip" } else { "ip6" };
         format!("{family} daddr {} tcp dport {} redirect to :15001\n", place.ip(), place.port())
     };
-    namespace::filter(&format!(
+    namespace::apply_nft_rules(&format!(
         "table inet capture {{
            chain output {{
              type nat hook output priority -100;
@@ -42,23 +42,23 @@ fn redirect(places: &[SocketAddr]) -> Result<()> {
 }
 
 /// Starts `east`, whose client's traffic is captured, and `west`, which serves `shop/echo`. They are in separate networks.
-async fn sites(lab: &Lab) -> Result<(Federation, Site, Site)> {
-    let federation = Federation::found(lab, &[]).await?;
+async fn sites(lab: &LocalLab) -> Result<(LocalFederation, LabCluster, LabCluster)> {
+    let federation = LocalFederation::create(lab, &[]).await?;
     let (east, mut west) = tokio::try_join!(
-        Site::enrol(&federation, lab, SiteSpec::new("east", 1)),
-        Site::enrol(&federation, lab, SiteSpec::new("west", 3))
+        LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)),
+        LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3))
     )?;
     west.serve("shop", "echo", 80)?;
-    let echo = PodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo");
+    let echo = LocalPodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo");
     west.start_pod(echo).await?;
     west.export("shop", "echo")?;
     Ok((federation, east, west))
 }
 
 /// The address that `shop/echo` has in `east`.
-async fn import_of(east: &Site) -> Result<SocketAddr> {
+async fn import_of(east: &LabCluster) -> Result<SocketAddr> {
     let file = east.out().join("serviceimports/shop.echo.yaml");
-    let (ip, _) = wait::until("east imports shop/echo", PATIENCE, async || {
+    let (ip, _) = wait::until("east imports shop/echo", WAIT_TIMEOUT, async || {
         let text = std::fs::read_to_string(&file)?;
         let quotes = |c: char| c == '-' || c == '"' || c == '\'' || c.is_whitespace();
         Ok(text.lines().find_map(|l| l.trim_matches(quotes).parse::<IpAddr>().ok()))
@@ -70,7 +70,7 @@ async fn import_of(east: &Site) -> Result<SocketAddr> {
 /// Waits until a proxy has recorded `count` connections in this direction, and returns them.
 async fn recorded(admin: SocketAddr, direction: &str, count: usize) -> Result<Vec<serde_json::Value>> {
     let what = format!("{count} {direction} connections are in the record");
-    let (found, _) = wait::until(&what, PATIENCE, async || {
+    let (found, _) = wait::until(&what, WAIT_TIMEOUT, async || {
         let all: Vec<serde_json::Value> = http::get(admin, "/connections").await?.json()?;
         let found: Vec<_> = all.into_iter().filter(|c| c["direction"] == direction).collect();
         ensure!(found.len() >= count, "there are {found:?}");
@@ -112,14 +112,14 @@ fn inside_the_namespace() {
             gateway.kill();
         }
         redirect(&[&[import], &elsewhere[..], &own].concat())?;
-        let mut client = PodSpec::client("client", "client", lab.address(8, 10), 15_008);
+        let mut client = LocalPodSpec::client("client", "client", lab.address(8, 10), 15_008);
         client.options = ["--capture", LISTENER].map(str::to_owned).to_vec();
         // The proxy starts with the redirect active. Its connection to the agent must not loop back to itself.
         east.start_pod(client).await?;
         let admin = east.pod("client")?.admin;
-        wait::until_true("an import is carried", PATIENCE, async || {
+        wait::until_true("an import is carried", WAIT_TIMEOUT, async || {
             let answer =
-                http::ask(import, "captured", PATIENCE).await?.json::<sealane_demo::echo_app::Greeting>()?;
+                http::get_with_marker(import, "captured", WAIT_TIMEOUT).await?.json::<sealane_demo::echo_app::Greeting>()?;
             Ok(answer.name == "west/echo-1")
         })
         .await?;
@@ -150,9 +150,9 @@ fn inside_the_namespace() {
 }
 
 /// Restarts the sidecar while its agent is down.
-async fn restart_alone(east: &mut Site) -> Result<()> {
+async fn restart_alone(east: &mut LabCluster) -> Result<()> {
     let saved = east.pod("client")?.state.join("config.bin");
-    wait::until_true("the configuration is saved", PATIENCE, async || Ok(saved.exists())).await?;
+    wait::until_true("the configuration is saved", WAIT_TIMEOUT, async || Ok(saved.exists())).await?;
     east.kill_agent();
     let client = east.pod_mut("client")?;
     client.kill_all();
@@ -167,7 +167,7 @@ async fn passed_on(elsewhere: SocketAddr) -> Result<()> {
     stream.write_all(&sent).await?;
     stream.shutdown().await?;
     let mut back = Vec::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_end(&mut back)).await.context("no end")??;
+    tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_end(&mut back)).await.context("no end")??;
     ensure!(back == sent, "{} bytes came back of {}", back.len(), sent.len());
     Ok(())
 }
@@ -176,7 +176,7 @@ async fn passed_on(elsewhere: SocketAddr) -> Result<()> {
 async fn refused(admin: SocketAddr) -> Result<()> {
     // If the reset arrives quickly, the connect itself fails.
     let read = async { TcpStream::connect(LISTENER).await?.read(&mut [0; 1]).await };
-    let read = tokio::time::timeout(PATIENCE, read).await.context("it hangs")?;
+    let read = tokio::time::timeout(WAIT_TIMEOUT, read).await.context("it hangs")?;
     ensure!(read.is_err(), "it was not reset: {read:?}");
     let labels = [("reason", "made_to_the_capture_listener")];
     let counted = inspect::metric(admin, "sealane_proxy_turned_away_total", &labels).await?;

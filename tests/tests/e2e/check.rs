@@ -1,12 +1,12 @@
 //! Tests of `sealane check` and `sealane diagnose`.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Lab, SiteSpec};
-use sealane_tests::{Pair, in_lab};
+use sealane_demo::harness::{LocalLab, LabClusterSpec};
+use sealane_tests::{ClusterPair, in_lab};
 use serde_json::Value;
 
 /// Checks a call to `shop/echo` from east. Returns whether the command succeeded, and its output.
-async fn check(lab: &Lab, pair: &Pair, more: &[&str]) -> Result<(bool, Value)> {
+async fn check(lab: &LocalLab, pair: &ClusterPair, more: &[&str]) -> Result<(bool, Value)> {
     let context = pair.federation.context.to_string_lossy().into_owned();
     let words = ["--context", &context, "-o", "json", "check", "shop/echo", "--from", "east"];
     let output = lab.launcher().output(&[&words[..], more].concat()).await?;
@@ -22,9 +22,9 @@ fn last(said: &Value) -> Option<(&str, bool)> {
 }
 
 #[test]
-fn a_call_is_told_step_by_step_and_the_logs_of_all_are_collected() {
+fn check_reports_each_hop_and_diagnose_collects_all_logs() {
     in_lab(async |lab| {
-        let mut pair = Pair::with(lab, 1, SiteSpec::new("east", 1), SiteSpec::new("west", 3)).await?;
+        let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new("west", 3)).await?;
         let (ok, said) = check(lab, &pair, &[]).await?;
         ensure!(ok && last(&said) == Some(("application", false)), "{said:#}");
         let (ok, said) = check(lab, &pair, &["--to", "west", "--http", "/?token=s3cret"]).await?;

@@ -1,15 +1,15 @@
 //! `sealane completion`: real shells load the scripts, and offer commands and the names of clusters.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Site, SiteSpec, wait};
+use sealane_demo::harness::{LocalFederation, LabCluster, LabClusterSpec, wait};
 use sealane_runtime::egress;
-use sealane_tests::debian::{self, Program};
-use sealane_tests::{PATIENCE, binary, in_lab, skip};
+use sealane_tests::debian::{self, DebianProgram};
+use sealane_tests::{WAIT_TIMEOUT, binary, in_lab, skip};
 use std::path::Path;
 use tokio::process::Command;
 
 /// A shell, with a script that prints its completions for given words.
-struct Shell {
+struct CompletionShell {
     /// The name of the shell and of its package.
     name: &'static str,
     /// The binary's path in the package.
@@ -19,8 +19,8 @@ struct Shell {
     script: &'static str,
 }
 
-const SHELLS: [Shell; 3] = [
-    Shell {
+const SHELLS: [CompletionShell; 3] = [
+    CompletionShell {
         name: "bash",
         inside: "bin/bash",
         plain: &["--norc", "--noprofile"],
@@ -34,7 +34,7 @@ const SHELLS: [Shell; 3] = [
         "#,
     },
     // zsh's completion functions need a terminal, so stub two of them.
-    Shell {
+    CompletionShell {
         name: "zsh",
         inside: "bin/zsh",
         plain: &["-f"],
@@ -48,7 +48,7 @@ const SHELLS: [Shell; 3] = [
             _sealane
         "#,
     },
-    Shell {
+    CompletionShell {
         name: "fish",
         inside: "usr/bin/fish",
         plain: &["--no-config"],
@@ -59,11 +59,11 @@ const SHELLS: [Shell; 3] = [
     },
 ];
 
-impl Shell {
+impl CompletionShell {
     /// The completions for the last word, without descriptions. `home` contains the program.
     async fn offers(
         &self,
-        program: &Program,
+        program: &DebianProgram,
         home: &Path,
         context: &Path,
         words: &[&str],
@@ -72,7 +72,7 @@ impl Shell {
         let folders = std::iter::once(home.to_owned()).chain(std::env::split_paths(&folders));
         let root = program.binary.parent().and_then(Path::parent).context("it is in no folder")?;
         let mut command = Command::new(&program.binary);
-        for variable in egress::VARIABLES {
+        for variable in egress::PROXY_ENV_VARS {
             command.env_remove(variable);
         }
         command
@@ -100,8 +100,8 @@ impl Shell {
 #[test]
 fn shells_offer_commands_and_the_names_of_clusters() {
     in_lab(async |lab| {
-        let federation = Federation::of(lab, 1).await?;
-        let _west = Site::enrol(&federation, lab, SiteSpec::new("west", 3)).await?;
+        let federation = LocalFederation::of(lab, 1).await?;
+        let _west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3)).await?;
         let home = lab.directory("shells")?;
         std::os::unix::fs::symlink(binary::path()?, home.join("sealane"))?;
         for shell in &SHELLS {
@@ -115,7 +115,7 @@ fn shells_offer_commands_and_the_names_of_clusters() {
             for (words, expected) in [(&["stat"][..], "status"), (&["clusters", "we"], "west")] {
                 let what = format!("{} completes {words:?}", shell.name);
                 // Completion omits the names if the servers do not respond within a second.
-                wait::until_true(&what, PATIENCE, async || {
+                wait::until_true(&what, WAIT_TIMEOUT, async || {
                     let offered = shell.offers(&program, &home, &federation.context, words).await?;
                     ensure!(offered == [expected], "it offers {offered:?}");
                     Ok(true)

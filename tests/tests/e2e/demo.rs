@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane_demo::harness::{Launcher, Process, wait};
-use sealane_tests::{PATIENCE, beside_others, binary};
+use sealane_demo::harness::{ProcessLauncher, ChildProcess, wait};
+use sealane_tests::{WAIT_TIMEOUT, beside_others, binary};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -25,14 +25,14 @@ fn left_in(directory: &Path) -> Vec<String> {
     entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect()
 }
 
-fn start(logs: &Path, dir: &Path) -> Result<Process> {
-    let launcher = Launcher::new(binary::path()?, logs.to_owned(), "warn");
+fn start(logs: &Path, dir: &Path) -> Result<ChildProcess> {
+    let launcher = ProcessLauncher::new(binary::path()?, logs.to_owned(), "warn");
     launcher.start("demo", &["demo", "--dir", &dir.to_string_lossy()])
 }
 
-async fn enrolled(demo: &Process) -> Result<()> {
-    wait::until_true("the demo has enrolled its clusters", PATIENCE, async || {
-        Ok(demo.said().contains("each with an agent"))
+async fn enrolled(demo: &ChildProcess) -> Result<()> {
+    wait::until_true("the demo has enrolled its clusters", WAIT_TIMEOUT, async || {
+        Ok(demo.log_text().contains("each with an agent"))
     })
     .await?;
     Ok(())
@@ -45,13 +45,13 @@ fn the_demo_proves_what_it_claims_and_leaves_nothing() {
         let mut demo = start(logs.path(), dir.path())?;
         let start = Instant::now();
         let status = loop {
-            if let Some(status) = demo.ended() {
+            if let Some(status) = demo.exit_status() {
                 break status;
             }
-            assert!(start.elapsed() < Duration::from_secs(180), "the demo does not end:\n{}", demo.said());
-            tokio::time::sleep(wait::INTERVAL).await;
+            assert!(start.elapsed() < Duration::from_secs(180), "the demo does not end:\n{}", demo.log_text());
+            tokio::time::sleep(wait::POLL_INTERVAL).await;
         };
-        let said = demo.said();
+        let said = demo.log_text();
         assert!(status.success(), "{status}:\n{said}");
         assert!(said.contains("Everything above was checked on the running processes."), "{said}");
         assert_eq!(left_in(dir.path()), Vec::<String>::new());

@@ -4,31 +4,31 @@ use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rustix::process::Signal;
-use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
-use sealane_tests::{PATIENCE, Pair, in_lab};
+use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, LabCluster, LabClusterSpec, http, inspect, wait};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
 /// The timeout for one DNS response.
-const ANSWER: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of the DNS server in a site's agent.
-pub(super) fn server(lab: &Lab, block: u8) -> SocketAddr {
+pub(super) fn server(lab: &LocalLab, block: u8) -> SocketAddr {
     lab.socket(block, 1, 15_053)
 }
 
 /// The spec of a site whose agent serves DNS.
-pub(super) fn answering(lab: &Lab, name: &str, block: u8) -> SiteSpec {
-    let mut spec = SiteSpec::new(name, block);
+pub(super) fn site_with_dns(lab: &LocalLab, name: &str, block: u8) -> LabClusterSpec {
+    let mut spec = LabClusterSpec::new(name, block);
     spec.agent = vec!["--dns-listen".into(), server(lab, block).to_string()];
     spec
 }
 
 /// Queries a server over both UDP and TCP, which must agree. Returns the response code and the sorted records without owner
 /// names.
-pub(super) async fn ask(
+pub(super) async fn query(
     server: SocketAddr,
     name: &str,
     kind: RecordType,
@@ -38,7 +38,7 @@ pub(super) async fn ask(
     let packet = question.to_vec()?;
     let both =
         async { Ok::<_, anyhow::Error>((datagram(server, &packet).await?, stream(server, &packet).await?)) };
-    let (by_udp, by_tcp) = tokio::time::timeout(ANSWER, both).await.context("no answer in time")??;
+    let (by_udp, by_tcp) = tokio::time::timeout(QUERY_TIMEOUT, both).await.context("no answer in time")??;
     let said = |message: &Message| {
         let mut records: Vec<String> =
             message.answers.iter().map(|r| format!("{} {}", r.ttl, r.data)).collect();
@@ -71,10 +71,10 @@ async fn stream(server: SocketAddr, packet: &[u8]) -> Result<Message> {
 }
 
 /// Waits until a name has this answer. Returns how long that took.
-async fn answers(server: SocketAddr, name: &str, code: ResponseCode, records: &[&str]) -> Result<Duration> {
+async fn wait_for_answer(server: SocketAddr, name: &str, code: ResponseCode, records: &[&str]) -> Result<Duration> {
     let what = format!("{name} is answered {code} {records:?}");
-    wait::until_true(&what, PATIENCE, async || {
-        let said = ask(server, name, RecordType::A).await?;
+    wait::until_true(&what, WAIT_TIMEOUT, async || {
+        let said = query(server, name, RecordType::A).await?;
         if said.0 != code || said.1 != records {
             bail!("it is answered {said:?}");
         }
@@ -84,7 +84,7 @@ async fn answers(server: SocketAddr, name: &str, code: ResponseCode, records: &[
 }
 
 /// The clusterset address of a site's import.
-async fn own_address(site: &Site, service: &str) -> Result<IpAddr> {
+async fn own_address(site: &LabCluster, service: &str) -> Result<IpAddr> {
     let config = inspect::config(site.pod("client")?.admin).await?;
     let found = config.outbound.iter().find(|o| o.service == service).context("it is not imported")?;
     Ok(found.addresses.first().context("it has no address")?.parse()?)
@@ -94,39 +94,39 @@ async fn own_address(site: &Site, service: &str) -> Result<IpAddr> {
 #[test]
 fn a_name_comes_and_goes_with_its_export() {
     in_lab(async |lab| {
-        let east = answering(lab, "east", 1);
-        let mut pair = Pair::with(lab, 1, east, SiteSpec::new("west", 3)).await?;
+        let east = site_with_dns(lab, "east", 1);
+        let mut pair = ClusterPair::with(lab, 1, east, LabClusterSpec::new("west", 3)).await?;
         let dns = server(lab, 1);
         let address = own_address(&pair.east, "shop/echo").await?;
-        answers(dns, "echo.shop.svc", ResponseCode::NoError, &[&format!("5 {address}")]).await?;
-        let (code, srv) = ask(dns, "_http._tcp.echo.shop.svc", RecordType::SRV).await?;
+        wait_for_answer(dns, "echo.shop.svc", ResponseCode::NoError, &[&format!("5 {address}")]).await?;
+        let (code, srv) = query(dns, "_http._tcp.echo.shop.svc", RecordType::SRV).await?;
         ensure!(
             code == ResponseCode::NoError && srv == ["5 0 100 80 echo.shop.svc.clusterset.local."],
             "{srv:?}"
         );
-        let (_, version) = ask(dns, "dns-version", RecordType::TXT).await?;
+        let (_, version) = query(dns, "dns-version", RecordType::TXT).await?;
         ensure!(version == ["5 1.0.0"], "{version:?}");
 
         // A pod that listens at the imports' own addresses is reached by name.
-        let mut by_name = PodSpec::client("by-name", "client", lab.address(8, 30), 15_008);
+        let mut by_name = LocalPodSpec::client("by-name", "client", lab.address(8, 30), 15_008);
         by_name.options = vec!["--listen-imports".into()];
         pair.east.start_pod(by_name).await?;
-        wait::until_true("the name leads to the service", PATIENCE, async || {
+        wait::until_true("the name leads to the service", WAIT_TIMEOUT, async || {
             let answer: sealane_demo::echo_app::Greeting =
-                http::ask(SocketAddr::new(address, 80), "by name", ANSWER).await?.json()?;
+                http::get_with_marker(SocketAddr::new(address, 80), "by name", QUERY_TIMEOUT).await?.json()?;
             Ok(answer.name == "west/echo-1")
         })
         .await?;
 
-        answers(dns, "cart.shop.svc", ResponseCode::NXDomain, &[]).await?;
+        wait_for_answer(dns, "cart.shop.svc", ResponseCode::NXDomain, &[]).await?;
         pair.west.serve("shop", "cart", 80)?;
         pair.west.export("shop", "cart")?;
-        let came = wait::until_true("the name is there", PATIENCE, async || {
-            Ok(ask(dns, "cart.shop.svc", RecordType::A).await?.1.len() == 1)
+        let came = wait::until_true("the name is there", WAIT_TIMEOUT, async || {
+            Ok(query(dns, "cart.shop.svc", RecordType::A).await?.1.len() == 1)
         })
         .await?;
         pair.west.unexport("shop", "cart")?;
-        let went = answers(dns, "cart.shop.svc", ResponseCode::NXDomain, &[]).await?;
+        let went = wait_for_answer(dns, "cart.shop.svc", ResponseCode::NXDomain, &[]).await?;
         println!("a name is there {came:?} after the export and gone {went:?} after the un-export");
         let status = inspect::agent(pair.east.agent_admin()).await?;
         let listen = serde_json::json!([dns.to_string()]);
@@ -143,13 +143,13 @@ fn a_name_comes_and_goes_with_its_export() {
 #[test]
 fn names_survive_the_store_and_a_restart() {
     in_lab(async |lab| {
-        let east = answering(lab, "east", 1);
-        let mut pair = Pair::with(lab, 1, east, SiteSpec::new("west", 3)).await?;
+        let east = site_with_dns(lab, "east", 1);
+        let mut pair = ClusterPair::with(lab, 1, east, LabClusterSpec::new("west", 3)).await?;
         let dns = server(lab, 1);
         let address = format!("5 {}", own_address(&pair.east, "shop/echo").await?);
-        let there = async || answers(dns, "echo.shop.svc", ResponseCode::NoError, &[&address]).await;
+        let there = async || wait_for_answer(dns, "echo.shop.svc", ResponseCode::NoError, &[&address]).await;
         there().await?;
-        wait::until_true("the agent has its view on disk", PATIENCE, async || {
+        wait::until_true("the agent has its view on disk", WAIT_TIMEOUT, async || {
             let status = inspect::agent(pair.east.agent_admin()).await?;
             Ok(status["view"]["kept_revision"] == status["view"]["revision"])
         })
@@ -159,16 +159,16 @@ fn names_survive_the_store_and_a_restart() {
         pair.east.kill_agent();
         pair.east.start_agent().await?;
         there().await?;
-        answers(dns, "other.shop.svc", ResponseCode::NXDomain, &[]).await?;
+        wait_for_answer(dns, "other.shop.svc", ResponseCode::NXDomain, &[]).await?;
 
         pair.east.kill_agent();
         std::fs::remove_file(pair.east.state().join("view"))?;
-        let unknown = answers(dns, "echo.shop.svc", ResponseCode::ServFail, &[]);
+        let unknown = wait_for_answer(dns, "echo.shop.svc", ResponseCode::ServFail, &[]);
         tokio::select! {
             started = pair.east.start_agent() => bail!("it is ready without a view: {started:?}"),
             answered = unknown => answered?,
         };
-        let other = ask(dns, "other.shop.svc", RecordType::A).await?;
+        let other = query(dns, "other.shop.svc", RecordType::A).await?;
         ensure!(other == (ResponseCode::ServFail, vec![]), "{other:?}");
         pair.federation.start_all().await?;
         there().await?;
@@ -192,7 +192,7 @@ fn slice(endpoints: &[(&str, Option<&str>, bool)]) -> String {
     )
 }
 
-fn pets(site: &Site, endpoints: &[(&str, Option<&str>, bool)]) -> Result<()> {
+fn pets(site: &LabCluster, endpoints: &[(&str, Option<&str>, bool)]) -> Result<()> {
     site.apply("shop.pets.service", HEADLESS)?;
     site.apply("shop.pets.slice", &slice(endpoints))?;
     site.export("shop", "pets")
@@ -201,69 +201,69 @@ fn pets(site: &Site, endpoints: &[(&str, Option<&str>, bool)]) -> Result<()> {
 /// A headless name resolves only to ready endpoints that are directly reachable, because 10.2.0.1 in another network is a
 /// different host here.
 #[test]
-fn a_headless_name_answers_what_is_reached_by_its_address() {
+fn headless_name_resolves_only_directly_reachable_endpoints() {
     in_lab(async |lab| {
-        let federation = Federation::found(lab, &[]).await?;
+        let federation = LocalFederation::create(lab, &[]).await?;
         // These endpoints have no pods, so allow their range.
         let agent = ["--allow-endpoints", "10.2.0.0/16"].map(str::to_owned).to_vec();
         let (east, north, west) = tokio::try_join!(
-            Site::enrol(&federation, lab, answering(lab, "east", 1).in_network("flat")),
-            Site::enrol(&federation, lab, SiteSpec::new("north", 3).in_network("flat")),
-            Site::enrol(&federation, lab, SiteSpec { agent, ..SiteSpec::new("west", 5) }),
+            LabCluster::enrol(&federation, lab, site_with_dns(lab, "east", 1).in_network("flat")),
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("north", 3).in_network("flat")),
+            LabCluster::enrol(&federation, lab, LabClusterSpec { agent, ..LabClusterSpec::new("west", 5) }),
         )?;
         let dns = server(lab, 1);
-        answers(dns, "pets.shop.svc", ResponseCode::NXDomain, &[]).await?;
+        wait_for_answer(dns, "pets.shop.svc", ResponseCode::NXDomain, &[]).await?;
         pets(&west, &[("10.2.0.1", Some("pet-0"), true)])?;
-        wait::until_true("east imports the pets of west", PATIENCE, async || {
+        wait::until_true("east imports the pets of west", WAIT_TIMEOUT, async || {
             Ok(inspect::written_clusters(&east.out(), "shop", "pets")?.contains("west"))
         })
         .await?;
-        answers(dns, "pets.shop.svc", ResponseCode::NXDomain, &[]).await?;
+        wait_for_answer(dns, "pets.shop.svc", ResponseCode::NXDomain, &[]).await?;
         pets(
             &north,
             &[("10.3.0.1", Some("pet-0"), true), ("10.3.0.2", None, true), ("10.3.0.3", None, false)],
         )?;
         pets(&east, &[("10.1.0.1", Some("pet-0"), true)])?;
-        answers(dns, "pets.shop.svc", ResponseCode::NoError, &["5 10.1.0.1", "5 10.3.0.1", "5 10.3.0.2"])
+        wait_for_answer(dns, "pets.shop.svc", ResponseCode::NoError, &["5 10.1.0.1", "5 10.3.0.1", "5 10.3.0.2"])
             .await?;
         for (name, address) in
             [("pet-0.east", "10.1.0.1"), ("pet-0.north", "10.3.0.1"), ("10-3-0-2.north", "10.3.0.2")]
         {
             let address = format!("5 {address}");
-            answers(dns, &format!("{name}.pets.shop.svc"), ResponseCode::NoError, &[&address]).await?;
+            wait_for_answer(dns, &format!("{name}.pets.shop.svc"), ResponseCode::NoError, &[&address]).await?;
         }
-        let (_, srv) = ask(dns, "_http._tcp.pets.shop.svc", RecordType::SRV).await?;
+        let (_, srv) = query(dns, "_http._tcp.pets.shop.svc", RecordType::SRV).await?;
         let target = |name: &str| format!("5 0 100 8080 {name}.pets.shop.svc.clusterset.local.");
         ensure!(srv == ["10-3-0-2.north", "pet-0.east", "pet-0.north"].map(target), "{srv:?}");
         for name in ["pet-0.west", "10-2-0-1.west", "west", "10-3-0-3.north"] {
-            let said = ask(dns, &format!("{name}.pets.shop.svc"), RecordType::A).await?;
+            let said = query(dns, &format!("{name}.pets.shop.svc"), RecordType::A).await?;
             ensure!(said == (ResponseCode::NXDomain, vec![]), "{name}: {said:?}");
         }
         east.unexport("shop", "pets")?;
         north.apply("shop.pets.slice", &slice(&[("10.3.0.1", Some("pet-0"), false)]))?;
-        answers(dns, "pets.shop.svc", ResponseCode::NXDomain, &[]).await?;
+        wait_for_answer(dns, "pets.shop.svc", ResponseCode::NXDomain, &[]).await?;
         Ok(())
     });
 }
 
 /// A headless name resolves to hosts, regardless of another port name, a target port that the pod lacks, or no port at all.
 #[test]
-fn a_headless_name_hangs_on_no_port() {
+fn headless_name_does_not_depend_on_ports() {
     in_lab(async |lab| {
-        let federation = Federation::found(lab, &[]).await?;
+        let federation = LocalFederation::create(lab, &[]).await?;
         let (east, north, west) = tokio::try_join!(
-            Site::enrol(&federation, lab, answering(lab, "east", 1).in_network("flat")),
-            Site::enrol(&federation, lab, SiteSpec::new("north", 3).in_network("flat")),
-            Site::enrol(&federation, lab, SiteSpec::new("west", 5).in_network("flat")),
+            LabCluster::enrol(&federation, lab, site_with_dns(lab, "east", 1).in_network("flat")),
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("north", 3).in_network("flat")),
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 5).in_network("flat")),
         )?;
         let dns = server(lab, 1);
         pets(&east, &[("10.1.0.1", Some("pet-0"), true)])?;
-        answers(dns, "pet-0.east.pets.shop.svc", ResponseCode::NoError, &["5 10.1.0.1"]).await?;
+        wait_for_answer(dns, "pet-0.east.pets.shop.svc", ResponseCode::NoError, &["5 10.1.0.1"]).await?;
         let renamed = |text: &str| text.replace("- name: http", "- name: tcp-pets");
         north.apply("shop.pets.service", &renamed(HEADLESS))?;
         north.apply("shop.pets.slice", &renamed(&slice(&[("10.3.0.1", Some("pet-0"), true)])))?;
         north.export("shop", "pets")?;
-        answers(dns, "pet-0.north.pets.shop.svc", ResponseCode::NoError, &["5 10.3.0.1"]).await?;
+        wait_for_answer(dns, "pet-0.north.pets.shop.svc", ResponseCode::NoError, &["5 10.3.0.1"]).await?;
         // The slice that Kubernetes writes for pods without the Service's named port.
         let unresolved = slice(&[("10.5.0.1", Some("pet-0"), true)])
             .replace("ports:\n- name: http\n  protocol: TCP\n  port: 8080\n", "ports: []\n");
@@ -271,34 +271,34 @@ fn a_headless_name_hangs_on_no_port() {
         west.apply("shop.pets.service", HEADLESS)?;
         west.apply("shop.pets.slice", &unresolved)?;
         west.export("shop", "pets")?;
-        answers(dns, "pet-0.west.pets.shop.svc", ResponseCode::NoError, &["5 10.5.0.1"]).await?;
+        wait_for_answer(dns, "pet-0.west.pets.shop.svc", ResponseCode::NoError, &["5 10.5.0.1"]).await?;
         let (portless, _) = HEADLESS.split_once("  ports:").context("no ports")?;
         for site in [&east, &north, &west] {
             site.apply("shop.pets.service", portless)?;
         }
         let all = ["5 10.1.0.1", "5 10.3.0.1", "5 10.5.0.1"];
-        answers(dns, "pets.shop.svc", ResponseCode::NoError, &all).await?;
+        wait_for_answer(dns, "pets.shop.svc", ResponseCode::NoError, &all).await?;
         Ok(())
     });
 }
 
 /// A terminating agent reports not ready at once but keeps answering, because clients learn of it later.
 #[test]
-fn an_agent_that_goes_answers_on_and_is_not_ready() {
+fn terminating_agent_is_unready_but_keeps_answering() {
     in_lab(async |lab| {
-        let mut east = answering(lab, "east", 1);
+        let mut east = site_with_dns(lab, "east", 1);
         east.agent.extend(["--linger".to_owned(), "1h".to_owned()]);
-        let pair = Pair::with(lab, 1, east, SiteSpec::new("west", 3)).await?;
+        let pair = ClusterPair::with(lab, 1, east, LabClusterSpec::new("west", 3)).await?;
         let (admin, mut agent) = (pair.east.agent_admin(), pair.east.agent.context("no agent")?);
         agent.signal(Signal::TERM)?;
-        wait::until_true("it is not ready", PATIENCE, async || {
+        wait::until_true("it is not ready", WAIT_TIMEOUT, async || {
             let said = http::get(admin, "/readyz").await?;
             Ok(said.status == 503 && said.body == b"the agent was asked to stop\n")
         })
         .await?;
-        let (code, version) = ask(server(lab, 1), "dns-version", RecordType::TXT).await?;
+        let (code, version) = query(server(lab, 1), "dns-version", RecordType::TXT).await?;
         ensure!(code == ResponseCode::NoError && version == ["5 1.0.0"], "{code} {version:?}");
-        ensure!(agent.ended().is_none(), "it ended: {}", agent.said());
+        ensure!(agent.exit_status().is_none(), "it ended: {}", agent.log_text());
         // A second signal skips the wait.
         let ended = agent.terminate().await?;
         ensure!(ended.success(), "{ended}");

@@ -1,27 +1,27 @@
 //! Power cuts and lost files: acknowledged writes survive, or the server refuses to start.
 
-use crate::exports::{
-    Exported, Stream, again, both_again, further, lost, nothing_is_lost, silence, silence_both, sites,
+use crate::export_stream::{
+    AcknowledgedExports, ExportStream, resume, resume_both, wait_for_progress, lost, nothing_is_lost, stop_and_freeze, stop_and_freeze_both, sites,
 };
 use anyhow::{Context, Result, ensure};
 use sealane_api::LeaseState;
-use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
-use sealane_tests::power::{self, Lie, Loss, environment};
+use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, wait};
+use sealane_tests::power::{self, BrokenFsync, UnsyncedDataLoss, environment};
 use sealane_tests::shim::in_lab_with;
-use sealane_tests::{PATIENCE, in_lab};
+use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::path::{Path, PathBuf};
 
 /// Small limits, so that a short test sees snapshots, compaction and many segments.
-const SMALL: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
+const SMALL_FILE_OPTIONS: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
 
-fn cut_all(federation: &mut Federation) -> Result<()> {
+fn cut_all(federation: &mut LocalFederation) -> Result<()> {
     federation.kill_all();
     federation.servers.iter().try_for_each(|s| power::cut(&s.directory))
 }
 
 /// Creates three servers that lose power right after `init` and right after `join`, before their first run.
-async fn three(lab: &Lab, library: &Path) -> Result<Federation> {
-    let mut federation = Federation::init(lab, &SMALL, environment(library, Loss::All, None)).await?;
+async fn three(lab: &LocalLab, library: &Path) -> Result<LocalFederation> {
+    let mut federation = LocalFederation::init(lab, &SMALL_FILE_OPTIONS, environment(library, UnsyncedDataLoss::All, None)).await?;
     power::cut(&federation.servers[0].directory).context("after init")?;
     federation.start(0).await?;
     federation.leader().await?;
@@ -30,7 +30,7 @@ async fn three(lab: &Lab, library: &Path) -> Result<Federation> {
         power::cut(&federation.servers[at].directory).context("after join")?;
         federation.start(at).await?;
     }
-    federation.voting(3).await?;
+    federation.wait_for_voters(3).await?;
     Ok(federation)
 }
 
@@ -39,27 +39,27 @@ fn power_cuts_of_one_and_of_all_servers_lose_nothing_that_was_acknowledged() {
     in_lab_with("power", "power_cuts_of_one_and_of_all_servers", async |lab, library| {
         let mut federation = three(lab, library).await?;
         let (east, west) = sites(&federation, lab).await?;
-        let mut streams = [Stream::start(east, Vec::new()), Stream::start(west, Vec::new())];
-        for loss in [Loss::All, Loss::Some(1), Loss::Some(2)] {
-            further(&streams, 8).await?;
+        let mut streams = [ExportStream::start(east, Vec::new()), ExportStream::start(west, Vec::new())];
+        for loss in [UnsyncedDataLoss::All, UnsyncedDataLoss::Some(1), UnsyncedDataLoss::Some(2)] {
+            wait_for_progress(&streams, 8).await?;
             let leader = federation.leader().await?;
-            let exported = silence_both(streams).await?;
+            let exported = stop_and_freeze_both(streams).await?;
             federation.kill(leader);
             power::cut(&federation.servers[leader].directory)?;
             nothing_is_lost(&federation, &exported).await?;
-            streams = both_again(exported)?;
-            further(&streams, 2).await?;
+            streams = resume_both(exported)?;
+            wait_for_progress(&streams, 2).await?;
             federation.start(leader).await?;
-            federation.voting(3).await?;
-            further(&streams, 2).await?;
+            federation.wait_for_voters(3).await?;
+            wait_for_progress(&streams, 2).await?;
             cut_all(&mut federation)?;
-            let exported = silence_both(streams).await?;
+            let exported = stop_and_freeze_both(streams).await?;
             federation.environment = environment(library, loss, None);
             federation.start_all().await?;
             nothing_is_lost(&federation, &exported).await?;
-            streams = both_again(exported)?;
+            streams = resume_both(exported)?;
         }
-        further(&streams, 2).await?;
+        wait_for_progress(&streams, 2).await?;
         Ok(())
     });
 }
@@ -67,34 +67,34 @@ fn power_cuts_of_one_and_of_all_servers_lose_nothing_that_was_acknowledged() {
 /// Two of three servers are killed before their writes are synced, and read them back from the page cache on restart. The
 /// leader then counts those writes as replicated, so they must be on disk when the power fails and the leader is lost.
 #[test]
-fn what_killed_servers_had_not_synced_is_durable_once_they_run_again() {
+fn unsynced_writes_become_durable_when_a_killed_server_restarts() {
     in_lab_with("power", "what_killed_servers_had_not_synced", async |lab, library| {
-        let honest = environment(library, Loss::All, None);
-        let mut federation = Federation::init(lab, &[], honest.clone()).await?;
+        let honest = environment(library, UnsyncedDataLoss::All, None);
+        let mut federation = LocalFederation::init(lab, &[], honest.clone()).await?;
         federation.start(0).await?;
         federation.leader().await?;
         for _ in 1..3 {
             federation.join().await?;
         }
-        federation.voting(3).await?;
-        let site = Site::enrol(&federation, lab, SiteSpec::new("east", 1)).await?;
-        let streams = [Stream::start(site, Vec::new())];
-        further(&streams, 3).await?;
+        federation.wait_for_voters(3).await?;
+        let site = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
+        let streams = [ExportStream::start(site, Vec::new())];
+        wait_for_progress(&streams, 3).await?;
         let leader = federation.leader().await?;
         let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-        federation.environment = environment(library, Loss::All, Some(Lie::Sync));
-        start_again(&mut federation, &others).await?;
-        further(&streams, 8).await?;
+        federation.environment = environment(library, UnsyncedDataLoss::All, Some(BrokenFsync::Sync));
+        restart_each(&mut federation, &others).await?;
+        wait_for_progress(&streams, 8).await?;
         let [stream] = streams;
         let (exported, mut site) = stream.stop().await?;
         site.kill_agent();
-        wait::until_true("the agent's lease lapsed, and nothing is written any more", PATIENCE, async || {
+        wait::until_true("the agent's lease lapsed, and nothing is written any more", WAIT_TIMEOUT, async || {
             let clusters = federation.client()?.clusters().await?.clusters;
             Ok(clusters.iter().all(|c| c.lease.state == LeaseState::Lapsed))
         })
         .await?;
         federation.environment = honest;
-        start_again(&mut federation, &others).await?;
+        restart_each(&mut federation, &others).await?;
         federation.kill_all();
         for at in &others {
             power::cut(&federation.servers[*at].directory)?;
@@ -109,11 +109,11 @@ fn what_killed_servers_had_not_synced_is_durable_once_they_run_again() {
 }
 
 /// Kills and restarts these servers one at a time, while the others keep running.
-async fn start_again(federation: &mut Federation, which: &[usize]) -> Result<()> {
+async fn restart_each(federation: &mut LocalFederation, which: &[usize]) -> Result<()> {
     for at in which {
         federation.kill(*at);
         federation.start(*at).await?;
-        wait::until_true("the restarted server has caught up", PATIENCE, async || {
+        wait::until_true("the restarted server has caught up", WAIT_TIMEOUT, async || {
             let leader = federation.leader().await?;
             let servers = federation.client_of(leader)?.servers().await?.servers;
             let last = servers.iter().filter_map(|s| s.matched).max();
@@ -125,29 +125,29 @@ async fn start_again(federation: &mut Federation, which: &[usize]) -> Result<()>
 }
 
 /// A single server and an exporting cluster.
-struct Alone {
-    federation: Federation,
-    exported: Exported,
+struct SingleServerFixture {
+    federation: LocalFederation,
+    exported: AcknowledgedExports,
 }
 
-impl Alone {
+impl SingleServerFixture {
     /// Initializes the server with one set of environment variables and runs it with another.
-    async fn new(lab: &Lab, made: Vec<(String, String)>, run: Vec<(String, String)>) -> Result<Self> {
-        let mut federation = Federation::init(lab, &SMALL, made).await?;
+    async fn new(lab: &LocalLab, made: Vec<(String, String)>, run: Vec<(String, String)>) -> Result<Self> {
+        let mut federation = LocalFederation::init(lab, &SMALL_FILE_OPTIONS, made).await?;
         federation.environment = run;
         federation.start(0).await?;
         federation.leader().await?;
-        let site = Site::enrol(&federation, lab, SiteSpec::new("east", 1)).await?;
-        Ok(Alone { federation, exported: (Vec::new(), site) })
+        let site = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
+        Ok(SingleServerFixture { federation, exported: (Vec::new(), site) })
     }
 
     /// Exports `count` more services, then kills the server and freezes the agent.
     async fn export(mut self, count: usize) -> Result<Self> {
-        let streams = [again(self.exported)?];
-        further(&streams, count).await?;
+        let streams = [resume(self.exported)?];
+        wait_for_progress(&streams, count).await?;
         self.federation.kill(0);
         let [stream] = streams;
-        self.exported = silence(stream).await?;
+        self.exported = stop_and_freeze(stream).await?;
         Ok(self)
     }
 
@@ -180,20 +180,20 @@ impl Alone {
     async fn has_everything(&mut self) -> Result<String> {
         let found = self.restart().await?;
         ensure!(found == Ok(0), "of {} exports lost: {found:?}", self.acknowledged().len());
-        Ok(self.federation.servers[0].process.as_ref().context("no process")?.said())
+        Ok(self.federation.servers[0].process.as_ref().context("no process")?.log_text())
     }
 }
 
 /// The kernel may write unsynced data in any order, or not at all.
 #[test]
-fn whatever_was_written_early_a_power_cut_loses_nothing_that_was_acknowledged() {
+fn power_cut_with_reordered_writes_loses_nothing_acknowledged() {
     in_lab_with("power", "whatever_was_written_early", async |lab, library| {
-        let first = environment(library, Loss::Some(0), None);
-        let mut alone = Alone::new(lab, first.clone(), first).await?;
+        let first = environment(library, UnsyncedDataLoss::Some(0), None);
+        let mut alone = SingleServerFixture::new(lab, first.clone(), first).await?;
         for seed in 1..=6 {
             alone = alone.export(7).await?;
             power::cut(alone.directory())?;
-            alone.federation.environment = environment(library, Loss::Some(seed), None);
+            alone.federation.environment = environment(library, UnsyncedDataLoss::Some(seed), None);
             alone.has_everything().await?;
         }
         println!("{} exports, none lost in 6 cuts", alone.acknowledged().len());
@@ -203,12 +203,12 @@ fn whatever_was_written_early_a_power_cut_loses_nothing_that_was_acknowledged() 
 
 /// The same checks fail on a disk with a broken fsync, which proves that they can fail.
 #[test]
-fn a_disk_that_lies_about_its_syncs_is_seen_to_lose_acknowledged_exports() {
-    for lie in [Lie::Sync, Lie::Names] {
+fn broken_fsync_is_detected_as_data_loss() {
+    for lie in [BrokenFsync::Sync, BrokenFsync::Names] {
         in_lab_with("power", "a_disk_that_lies_about_its_syncs", async |lab, library| {
-            let honest = environment(library, Loss::All, None);
-            let liar = environment(library, Loss::All, Some(lie));
-            let mut alone = Alone::new(lab, honest.clone(), liar).await?;
+            let honest = environment(library, UnsyncedDataLoss::All, None);
+            let liar = environment(library, UnsyncedDataLoss::All, Some(lie));
+            let mut alone = SingleServerFixture::new(lab, honest.clone(), liar).await?;
             // Enough to create a segment whose directory entry is not synced.
             alone = alone.export(20).await?;
             power::cut(alone.directory())?;
@@ -217,7 +217,7 @@ fn a_disk_that_lies_about_its_syncs_is_seen_to_lose_acknowledged_exports() {
             println!("{lie:?}: of {} exports lost: {found:?}", alone.acknowledged().len());
             ensure!(found != Ok(0), "{lie:?}: the lie was not noticed");
             // Without file syncs, this run's data is all lost. Without directory syncs, part of the log is.
-            ensure!(lie == Lie::Names || found == Ok(alone.acknowledged().len()), "{found:?}");
+            ensure!(lie == BrokenFsync::Names || found == Ok(alone.acknowledged().len()), "{found:?}");
             Ok(())
         });
     }
@@ -228,7 +228,7 @@ fn a_disk_that_lies_about_its_syncs_is_seen_to_lose_acknowledged_exports() {
 #[test]
 fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapshot() {
     in_lab(async |lab| {
-        let mut alone = Alone::new(lab, Vec::new(), Vec::new()).await?.export(50).await?;
+        let mut alone = SingleServerFixture::new(lab, Vec::new(), Vec::new()).await?.export(50).await?;
         while alone.segments()?[0].ends_with("00000000000000000001.wal") {
             ensure!(alone.acknowledged().len() < 200, "nothing is cut off the log");
             alone.has_everything().await?;
@@ -246,7 +246,7 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
             // The only segment is the active one.
             if segments.len() < 2 {
                 alone.has_everything().await?;
-            } else if alone.goes_on_without(&segments[0]).await? {
+            } else if alone.starts_without(&segments[0]).await? {
                 started += 1;
             } else {
                 refused += 1;
@@ -256,15 +256,15 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
     });
 }
 
-impl Alone {
+impl SingleServerFixture {
     /// Whether the server starts without its oldest segment. It must if a snapshot covers that segment. If it refuses, the
     /// segment is put back. Either way, no data is lost.
-    async fn goes_on_without(&mut self, oldest: &Path) -> Result<bool> {
+    async fn starts_without(&mut self, oldest: &Path) -> Result<bool> {
         let aside = self.directory().join("aside");
         std::fs::rename(oldest, &aside)?;
         match self.restart().await? {
             Ok(lost) => {
-                let said = self.federation.servers[0].process.as_ref().context("no process")?.said();
+                let said = self.federation.servers[0].process.as_ref().context("no process")?.log_text();
                 ensure!(
                     lost == 0 && said.contains("the oldest log segments are missing"),
                     "{lost} lost: {said}"
@@ -297,9 +297,9 @@ fn full_while(library: &Path, flag: &Path) -> Vec<(String, String)> {
 }
 
 /// Waits until a server reports a full disk, or no longer does and has a leader.
-async fn says_full(federation: &Federation, at: usize, full: bool) -> Result<()> {
+async fn wait_for_disk_full(federation: &LocalFederation, at: usize, full: bool) -> Result<()> {
     let what = if full { "the server says that its disk is full" } else { "the server goes on" };
-    wait::until_true(what, PATIENCE, async || {
+    wait::until_true(what, WAIT_TIMEOUT, async || {
         let status = federation.client_of(at)?.status().await?;
         let says = status.warnings.iter().any(|warning| warning.contains("the disk is full"));
         Ok(says == full && (full || status.freshness.leader.is_some()))
@@ -314,19 +314,19 @@ fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     in_lab_with("full", "a_server_whose_disk_is_full_answers", async |lab, library| {
         let flag = lab.path().join("full");
         let environment = full_while(library, &flag);
-        let Alone { mut federation, exported } = Alone::new(lab, environment.clone(), environment).await?;
-        let streams = [again(exported)?];
-        further(&streams, 5).await?;
+        let SingleServerFixture { mut federation, exported } = SingleServerFixture::new(lab, environment.clone(), environment).await?;
+        let streams = [resume(exported)?];
+        wait_for_progress(&streams, 5).await?;
         std::fs::write(&flag, "")?;
-        says_full(&federation, 0, true).await?;
+        wait_for_disk_full(&federation, 0, true).await?;
         let image = federation.servers[0].directory.join("store/state");
-        wait::until_true("the restart image is given up", PATIENCE, async || Ok(!image.exists())).await?;
+        wait::until_true("the restart image is given up", WAIT_TIMEOUT, async || Ok(!image.exists())).await?;
         std::fs::remove_file(&flag)?;
-        says_full(&federation, 0, false).await?;
-        further(&streams, 5).await?;
+        wait_for_disk_full(&federation, 0, false).await?;
+        wait_for_progress(&streams, 5).await?;
         federation.kill(0);
         let [stream] = streams;
-        let mut alone = Alone { federation, exported: silence(stream).await? };
+        let mut alone = SingleServerFixture { federation, exported: stop_and_freeze(stream).await? };
         alone.has_everything().await.map(drop)
     });
 }
@@ -336,25 +336,25 @@ fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
 fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     in_lab_with("full", "a_leader_whose_disk_is_full_is_replaced", async |lab, library| {
         let flags = [1, 2, 3].map(|number| lab.path().join(format!("full-{number}")));
-        let mut federation = Federation::init(lab, &SMALL, full_while(library, &flags[0])).await?;
+        let mut federation = LocalFederation::init(lab, &SMALL_FILE_OPTIONS, full_while(library, &flags[0])).await?;
         federation.start(0).await?;
         federation.leader().await?;
         for flag in &flags[1..] {
             federation.environment = full_while(library, flag);
             federation.join().await?;
         }
-        federation.voting(3).await?;
+        federation.wait_for_voters(3).await?;
         let (east, west) = sites(&federation, lab).await?;
-        let streams = [Stream::start(east, Vec::new()), Stream::start(west, Vec::new())];
-        further(&streams, 5).await?;
+        let streams = [ExportStream::start(east, Vec::new()), ExportStream::start(west, Vec::new())];
+        wait_for_progress(&streams, 5).await?;
         let leader = federation.leader().await?;
         std::fs::write(&flags[leader], "")?;
-        says_full(&federation, leader, true).await?;
-        further(&streams, 5).await?;
+        wait_for_disk_full(&federation, leader, true).await?;
+        wait_for_progress(&streams, 5).await?;
         std::fs::remove_file(&flags[leader])?;
-        says_full(&federation, leader, false).await?;
-        further(&streams, 2).await?;
-        let exported = silence_both(streams).await?;
+        wait_for_disk_full(&federation, leader, false).await?;
+        wait_for_progress(&streams, 2).await?;
+        let exported = stop_and_freeze_both(streams).await?;
         nothing_is_lost(&federation, &exported).await.map(drop)
     });
 }
@@ -363,7 +363,7 @@ fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
 #[test]
 fn a_server_whose_log_lines_can_not_be_written_goes_on() {
     in_lab(async |lab| {
-        let mut federation = Federation::found(lab, &[]).await?;
+        let mut federation = LocalFederation::create(lab, &[]).await?;
         let server = &mut federation.servers[0];
         let former = server.process.take().context("no server")?;
         ensure!(former.terminate().await?.success(), "it ended badly");
@@ -372,7 +372,7 @@ fn a_server_whose_log_lines_can_not_be_written_goes_on() {
         deaf.args(["federation", "run", "--log", "debug", "--metrics-listen", &server.metrics.to_string()]);
         deaf.arg("--dir").arg(&server.directory).stdout(full.try_clone()?).stderr(full).kill_on_drop(true);
         let mut deaf = deaf.spawn()?;
-        wait::until_true("it takes a write", PATIENCE, async || {
+        wait::until_true("it takes a write", WAIT_TIMEOUT, async || {
             ensure!(deaf.try_wait()?.is_none(), "it ended");
             federation.sealane(&["server", "raise-version"]).await.map(|_| true)
         })

@@ -3,17 +3,17 @@
 use anyhow::{Context, Result, ensure};
 use sealane_api::{CandidatePath, DecisionOutcome, Explanation};
 use sealane_client::rest::StatusClient;
-use sealane_demo::console::Console;
-use sealane_demo::harness::{Pod, Site, inspect, wait};
+use sealane_demo::console::DemoConsole;
+use sealane_demo::harness::{LocalPod, LabCluster, inspect, wait};
 use sealane_demo::steps::enrollment;
-use sealane_demo::topology::World;
-use sealane_tests::{PATIENCE, in_lab};
+use sealane_demo::topology::DemoEnvironment;
+use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::collections::BTreeSet;
 
 /// A candidate, in a form that both sides share.
-type Place = (String, String, String, Option<String>, String);
+type CandidateKey = (String, String, String, Option<String>, String);
 
-fn explained(explanation: &Explanation) -> BTreeSet<Place> {
+fn explained(explanation: &Explanation) -> BTreeSet<CandidateKey> {
     let chosen = explanation.decisions.iter().filter(|d| d.outcome == DecisionOutcome::Chosen);
     let places = chosen.filter_map(|d| {
         let c = d.candidate.as_ref()?;
@@ -29,8 +29,8 @@ fn explained(explanation: &Explanation) -> BTreeSet<Place> {
     places.collect()
 }
 
-fn configured(config: &inspect::Config, service: &str) -> BTreeSet<Place> {
-    let place = |c: &inspect::Candidate| {
+fn configured(config: &inspect::InspectedConfig, service: &str) -> BTreeSet<CandidateKey> {
+    let place = |c: &inspect::InspectedCandidate| {
         let address = c.address.clone().unwrap_or_default();
         (c.cluster.clone(), c.tier.clone(), c.path.clone(), c.endpoint.clone(), address)
     };
@@ -39,7 +39,7 @@ fn configured(config: &inspect::Config, service: &str) -> BTreeSet<Place> {
 
 /// Checks for every cluster, service and proxy that the candidates chosen by `explain` match the proxy's, at the same
 /// revision. Returns the number of pairs that have candidates.
-async fn agree(world: &World) -> Result<usize> {
+async fn agree(world: &DemoEnvironment) -> Result<usize> {
     let mut compared = 0;
     let client = world.federation.client()?;
     for site in [&world.east, &world.west, &world.edge] {
@@ -52,9 +52,9 @@ async fn agree(world: &World) -> Result<usize> {
     Ok(compared)
 }
 
-async fn same(client: &StatusClient, site: &Site, pod: &Pod, service: &str) -> Result<usize> {
+async fn same(client: &StatusClient, site: &LabCluster, pod: &LocalPod, service: &str) -> Result<usize> {
     let what = format!("explain and the proxy of {}'s {} agree on {service}", site.name(), pod.spec.name);
-    let (places, _) = wait::until(&what, PATIENCE, async || {
+    let (places, _) = wait::until(&what, WAIT_TIMEOUT, async || {
         let explanation = client.explain(service, site.name()).await?;
         let config = inspect::config(pod.admin).await?;
         let (ours, theirs) = (&config.revision, &explanation.freshness.revision);
@@ -70,17 +70,17 @@ async fn same(client: &StatusClient, site: &Site, pod: &Pod, service: &str) -> R
 #[test]
 fn explain_says_what_every_proxy_does() {
     in_lab(async |lab| {
-        let console = &mut Console::silent();
+        let console = &mut DemoConsole::silent();
         let world = &mut enrollment::enrol(lab, console).await?;
         ensure!(agree(world).await? == 0, "something is chosen though nothing is exported");
         world.west.export("shop", "echo")?;
         world.west.export("shop", "cart")?;
         world.east.export("shop", "cart")?;
         world.edge.export("shop", "stock")?;
-        wait::until_true("all of it is called", PATIENCE, async || {
+        wait::until_true("all of it is called", WAIT_TIMEOUT, async || {
             for service in ["echo", "cart", "stock"] {
-                World::call(&world.east, service).await?;
-                World::call(&world.edge, service).await?;
+                DemoEnvironment::call(&world.east, service).await?;
+                DemoEnvironment::call(&world.edge, service).await?;
             }
             Ok(true)
         })
@@ -89,7 +89,7 @@ fn explain_says_what_every_proxy_does() {
         let compared = agree(world).await?;
         ensure!(compared == 3 * pods, "{compared} of three services in {pods} proxies have candidates");
         world.east.unexport("shop", "cart")?;
-        wait::until_true("the un-export arrives", PATIENCE, async || {
+        wait::until_true("the un-export arrives", WAIT_TIMEOUT, async || {
             let config = inspect::config(world.edge.pod("client")?.admin).await?;
             Ok(!config.clusters("shop/cart").contains("east"))
         })
@@ -99,7 +99,7 @@ fn explain_says_what_every_proxy_does() {
     });
 }
 
-async fn every_rejection_has_its_reason(world: &World) -> Result<()> {
+async fn every_rejection_has_its_reason(world: &DemoEnvironment) -> Result<()> {
     let explanation = world.federation.client()?.explain("shop/echo", "east").await?;
     let behind = explanation.decisions.iter().find(|d| d.outcome == DecisionOutcome::BehindGateway);
     let behind = behind.context("west's endpoint is not in the explanation")?;

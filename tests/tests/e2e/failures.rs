@@ -3,29 +3,29 @@
 //! All happen in one federation. Failures of one application, manifest, certificate or clock come first, concurrently. Those
 //! that cut off a gateway, cluster or server follow one at a time.
 
-#[path = "failures/shown.rs"]
-mod shown;
-#[path = "failures/world.rs"]
-mod world;
+#[path = "failures/problem_checks.rs"]
+mod problem_checks;
+#[path = "failures/fixture.rs"]
+mod fixture;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_core::diagnostics::problem::Code;
 use sealane_core::identity::{ServerId, SpiffeId};
 use sealane_core::name::ServiceAccount;
-use sealane_federation::identity::pki::Pki;
+use sealane_federation::identity::pki::ServerPki;
 use sealane_runtime::key_file;
 use sealane_tests::{in_lab, shim, skip};
 use sealane_trust::clock;
-use sealane_trust::issue::{Leaf, Validity};
+use sealane_trust::issue::{LeafParams, Validity};
 use std::path::Path;
 use std::time::Duration;
-use world::World;
+use fixture::FailureFixture;
 
 #[test]
 fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
     in_lab(async |lab| {
-        let Some(mut world) = World::new(lab).await? else {
+        let Some(mut world) = FailureFixture::new(lab).await? else {
             skip("status_names_the_part_and_the_cause_of_every_ordinary_failure", shim::NO_COMPILER);
             return Ok(());
         };
@@ -35,7 +35,7 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
         world.west.pod("old-1")?.sidecar.as_ref().context("no sidecar")?.signal(Signal::STOP)?;
         administrators_context_ends_soon(&world).await?;
         administrators_context_ended(&world).await?;
-        world.answers().await?;
+        world.wait_until_healthy().await?;
         let _callers = world.callers()?;
         single_parts(&mut world).await?;
         gateways(&mut world).await?;
@@ -47,13 +47,13 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
 }
 
 /// Temporarily gives the admin context a certificate with ten days left.
-async fn administrators_context_ends_soon(world: &World) -> Result<()> {
+async fn administrators_context_ends_soon(world: &FailureFixture) -> Result<()> {
     let federation = &world.federation;
-    let issuer = Pki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
+    let issuer = ServerPki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
     let spiffe_id = SpiffeId::admin(issuer.trust_domain(), &ServiceAccount::parse("ada")?);
     let validity = Validity::starting(clock::now(), Duration::from_secs(10 * 24 * 3600));
     let key = key_file::read(&federation.context.join("identity.key"))?;
-    let leaf = Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() };
+    let leaf = LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() };
     let file = federation.context.join("identity.pem");
     let former = std::fs::read(&file)?;
     std::fs::write(&file, issuer.issue(key.public(), &leaf)?.chain_pem())?;
@@ -62,8 +62,8 @@ async fn administrators_context_ends_soon(world: &World) -> Result<()> {
 }
 
 /// The CLI reports this itself, because no server would accept the certificate.
-async fn administrators_context_ended(world: &World) -> Result<()> {
-    let later = world::clock(&world.clock, "SEALANE_CLOCK_SHIFT", 91 * 24 * 3600);
+async fn administrators_context_ended(world: &FailureFixture) -> Result<()> {
+    let later = fixture::clock(&world.clock, "SEALANE_CLOCK_SHIFT", 91 * 24 * 3600);
     let context = world.federation.context.to_string_lossy().into_owned();
     let output = world.lab.launcher().with(&later).output(&["--context", &context, "status"]).await?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -74,7 +74,7 @@ async fn administrators_context_ended(world: &World) -> Result<()> {
     Ok(())
 }
 
-async fn single_parts(world: &mut World) -> Result<()> {
+async fn single_parts(world: &mut FailureFixture) -> Result<()> {
     world.break_applications()?;
     world.break_manifests()?;
     let late = world.lab.path().join("south.token").to_string_lossy().into_owned();
@@ -82,9 +82,9 @@ async fn single_parts(world: &mut World) -> Result<()> {
         .federation
         .sealane(&["token", "create", "--cluster", "south", "--ttl", "1s", "--out", &late])
         .await?;
-    let (full, ahead) = (world.server(World::FULL).await?, world.server(World::AHEAD).await?);
+    let (full, ahead) = (world.server(FailureFixture::FULL_DISK_SERVER).await?, world.server(FailureFixture::SKEWED_CLOCK_SERVER).await?);
     world.fill_the_disk().await?;
-    world.federation.servers[World::AHEAD].process.as_ref().context("no server")?.signal(Signal::USR1)?;
+    world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER].process.as_ref().context("no server")?.signal(Signal::USR1)?;
     world.north.agent.as_ref().context("no agent")?.signal(Signal::USR1)?;
 
     let expected: [(Code, &str, &str); 14] = [
@@ -112,22 +112,22 @@ async fn single_parts(world: &mut World) -> Result<()> {
         "{explained}"
     );
     std::fs::remove_file(&world.full)?;
-    world.is_over(Code::ServerDiskFull, &full).await
+    world.wait_until_resolved(Code::ServerDiskFull, &full).await
 }
 
-async fn gateways(world: &mut World) -> Result<()> {
+async fn gateways(world: &mut FailureFixture) -> Result<()> {
     let (unreachable, west) = (Code::GatewayUnreachable, "cluster west");
-    world.road.block(true);
+    world.relay.block(true);
     world.shown_everywhere(unreachable, west, "east does not reach").await?;
-    world.road.block(false);
-    world.is_over(unreachable, west).await?;
+    world.relay.block(false);
+    world.wait_until_resolved(unreachable, west).await?;
     world.west.gateway.take().context("no gateway")?.kill();
     world.shown_everywhere(unreachable, west, "no gateway of west works").await?;
     world.west.start_gateway().await?;
-    world.is_over(unreachable, west).await
+    world.wait_until_resolved(unreachable, west).await
 }
 
-async fn clusters(world: &mut World) -> Result<()> {
+async fn clusters(world: &mut FailureFixture) -> Result<()> {
     let north = "cluster north";
     world.north.kill_agent();
     world.shown_everywhere(Code::AgentSilent, north, "no heartbeats from the agent").await?;
@@ -135,20 +135,20 @@ async fn clusters(world: &mut World) -> Result<()> {
     world.shown_everywhere(Code::ClusterGone, north, "is gone").await?;
     world.north.start_agent().await?;
     world.north.start_gateway().await?;
-    world.is_over(Code::ClusterGone, north).await?;
-    world.is_over(Code::AgentSilent, north).await?;
+    world.wait_until_resolved(Code::ClusterGone, north).await?;
+    world.wait_until_resolved(Code::AgentSilent, north).await?;
     // Two of the three clusters fail at once.
     world.north.kill_all();
     world.west.kill_all();
     world.shown_everywhere(Code::MostClustersSilent, "federation", "2 of 3 clusters").await
 }
 
-async fn servers(world: &mut World) -> Result<()> {
-    let frozen = world.server(World::AHEAD).await?;
+async fn servers(world: &mut FailureFixture) -> Result<()> {
+    let frozen = world.server(FailureFixture::SKEWED_CLOCK_SERVER).await?;
     // The other servers continue, and the command does not wait for the frozen one.
-    world.federation.servers[World::AHEAD].process.as_ref().context("no server")?.signal(Signal::STOP)?;
+    world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER].process.as_ref().context("no server")?.signal(Signal::STOP)?;
     world.shown_everywhere(Code::ServerUnreachable, &frozen, "does not answer").await?;
-    world.federation.kill(World::FULL);
+    world.federation.kill(FailureFixture::FULL_DISK_SERVER);
     world.shown_everywhere(Code::NoMajority, "federation", "there is no leader").await
 }
 

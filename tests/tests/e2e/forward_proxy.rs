@@ -1,10 +1,10 @@
 //! Tests in a network whose only egress is an HTTP proxy.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Lab, SiteSpec, inspect, wait};
-use sealane_tests::kubernetes::pki::{Pki, Subject};
-use sealane_tests::tunnels::Tunnels;
-use sealane_tests::{PATIENCE, Pair, in_lab};
+use sealane_demo::harness::{LocalLab, LabClusterSpec, inspect, wait};
+use sealane_tests::kubernetes::pki::{ClusterPki, CertificateSubject};
+use sealane_tests::forward_proxy::TestForwardProxy;
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
 use std::path::PathBuf;
 
 /// An agent joins, exports and imports through the proxy, and admin commands use it too. Data path traffic and `NO_PROXY`
@@ -12,12 +12,12 @@ use std::path::PathBuf;
 #[test]
 fn the_federation_is_reached_through_an_http_proxy() {
     in_lab(async |lab| {
-        let tunnels = Tunnels::start(lab.socket(13, 1, 3128)).await?;
+        let tunnels = TestForwardProxy::start(lab.socket(13, 1, 3128)).await?;
         let address = tunnels.address();
         let variable = |name: &str, value: String| (name.to_owned(), value);
         let through = vec![variable("HTTPS_PROXY", format!("http://me:s%40fe@{address}"))];
-        let east = SiteSpec { environment: through.clone(), ..SiteSpec::new("east", 1) };
-        let mut pair = Pair::with(lab, 1, east, SiteSpec::new("west", 3)).await?;
+        let east = LabClusterSpec { environment: through.clone(), ..LabClusterSpec::new("east", 1) };
+        let mut pair = ClusterPair::with(lab, 1, east, LabClusterSpec::new("west", 3)).await?;
         let server = &pair.federation.servers[0];
         let (grpc, status) = (server.grpc.to_string(), server.status.to_string());
         ensure!(tunnels.targets().keys().eq([&grpc]), "{:?}", tunnels.targets());
@@ -73,17 +73,17 @@ fn the_federation_is_reached_through_an_http_proxy() {
 }
 
 /// Starts an HTTPS forward proxy, and returns it with its CA file.
-async fn secured(lab: &Lab) -> Result<(Tunnels, PathBuf)> {
+async fn secured(lab: &LocalLab) -> Result<(TestForwardProxy, PathBuf)> {
     let address = lab.socket(13, 2, 3129);
-    let pki = Pki::create(&lab.path().join("proxy-pki"))?;
-    pki.issue("proxy", Subject { name: "proxy", group: "", reached: &[address.ip().to_string()] })?;
-    Ok((Tunnels::start_secured(address, &pki, "proxy").await?, pki.folder().join("ca.pem")))
+    let pki = ClusterPki::create(&lab.path().join("proxy-pki"))?;
+    pki.issue("proxy", CertificateSubject { name: "proxy", group: "", sans: &[address.ip().to_string()] })?;
+    Ok((TestForwardProxy::start_tls(address, &pki, "proxy").await?, pki.folder().join("ca.pem")))
 }
 
-async fn agent_names_the_proxy(pair: &mut Pair, refused: &str) -> Result<()> {
+async fn agent_names_the_proxy(pair: &mut ClusterPair, refused: &str) -> Result<()> {
     pair.east.kill_agent();
     pair.east.start_agent().await?;
-    wait::until_true("the agent says that the proxy refuses", PATIENCE, async || {
+    wait::until_true("the agent says that the proxy refuses", WAIT_TIMEOUT, async || {
         let status = inspect::agent(pair.east.agent_admin()).await?;
         let said = status["session"]["error"].as_str().context("no error yet")?;
         ensure!(said.contains(refused), "{said}");

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use sealane::args::Args;
 use sealane_tests::charts::root;
-use sealane_tests::shell::{Entry, commands, entries};
+use sealane_tests::shell::{ConsoleEntry, commands, entries};
 use sealane_tests::{beside_others, binary, skip, tools};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,14 +14,14 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// The timeout for running all documentation pages.
-const LIMIT: Duration = Duration::from_secs(420);
+const GUIDES_TIMEOUT: Duration = Duration::from_secs(420);
 /// Words that mark a command as needing more than this machine: other programs, a cluster, a browser, or system DNS
 /// configuration.
-const ELSEWHERE: [&str; 11] =
+const NON_LOCAL_WORDS: [&str; 11] =
     ["cargo", "kubectl", "helm", "context", "sudo", "subctl", "ui", "dig", "getent", "clusterset", "example"];
 /// The pages that continue with the federation of by-hand.md, in order. Each has its setup commands and its verification
 /// commands.
-const FURTHER: [(&str, &[&str], &[&str]); 9] = [
+const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 9] = [
     ("check.md", &[], &[]),
     ("what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
     ("history.md", &[], &[]),
@@ -38,11 +38,11 @@ const FURTHER: [(&str, &[&str], &[&str]); 9] = [
 ];
 const LOSE_SERVERS: &str = "kill $servers; wait $servers; servers=";
 /// The values that a reader substitutes for the pages' placeholders.
-const NAMES: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example.org", "127.20.0.1")];
+const PLACEHOLDERS: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example.org", "127.20.0.1")];
 /// The page whose commands must all go through an HTTP proxy.
-const BY_PROXY: &str = "http-proxy.md";
+const HTTP_PROXY_PAGE: &str = "http-proxy.md";
 /// The exit code if a network namespace is unavailable.
-const NOT_HERE: i32 = 77;
+const UNSUPPORTED_EXIT_CODE: i32 = 77;
 
 /// Every page of the documentation.
 fn pages() -> Result<Vec<PathBuf>> {
@@ -66,7 +66,7 @@ fn page(path: &Path) -> Result<String> {
 }
 
 /// Extracts the arguments of `sealane` from a command, also if it runs under sudo or in a pod through kubectl.
-fn own(words: &[String]) -> Option<&[String]> {
+fn sealane_arguments(words: &[String]) -> Option<&[String]> {
     let is_own = |word: &String| word.rsplit('/').next() == Some("sealane");
     let at = (0..words.len()).rev().find(|at| {
         is_own(&words[*at])
@@ -81,7 +81,7 @@ fn the_program_understands_every_command_of_the_documentation() -> Result<()> {
     for path in pages()? {
         for entry in entries(&page(&path)?) {
             for words in commands(&entry.text).with_context(|| entry.text.clone())? {
-                let Some(words) = own(&words) else { continue };
+                let Some(words) = sealane_arguments(&words) else { continue };
                 seen += 1;
                 if let Err(error) = Args::try_parse_from([&["sealane".to_owned()], words].concat()) {
                     refused.push(format!("{}: {}: {error}", path.display(), words.join(" ")));
@@ -104,11 +104,11 @@ fn guide(name: &str) -> Result<String> {
 }
 
 /// The commands in a text that need only this machine.
-fn here(text: &str) -> Vec<Entry> {
-    let mut all = entries(&NAMES.iter().fold(text.to_owned(), |text, (name, own)| text.replace(name, own)));
+fn local_commands(text: &str) -> Vec<ConsoleEntry> {
+    let mut all = entries(&PLACEHOLDERS.iter().fold(text.to_owned(), |text, (name, own)| text.replace(name, own)));
     all.retain(|entry| {
         let mut words = entry.text.split(|c: char| !c.is_ascii_alphanumeric());
-        !words.any(|word| ELSEWHERE.contains(&word)) && !entry.text.contains("s3://")
+        !words.any(|word| NON_LOCAL_WORDS.contains(&word)) && !entry.text.contains("s3://")
     });
     all
 }
@@ -118,34 +118,34 @@ fn is_server(command: &str) -> bool {
 }
 
 /// The commands of by-hand.md, where another cluster joins and leaves, followed by those of the later pages.
-fn by_hand() -> Result<Vec<Entry>> {
+fn by_hand() -> Result<Vec<ConsoleEntry>> {
     let text = guide("by-hand.md")?;
     let (begin, end) = text.split_once("\n## 6.").context("by-hand.md has no last step")?;
-    let mut all = here(begin);
+    let mut all = local_commands(begin);
     ensure!(all.iter().filter(|entry| is_server(&entry.text)).count() == 3, "not all servers are started");
-    all.extend(here(&guide("membership.md")?));
-    for (name, before, after) in FURTHER {
-        let own = here(&guide(name)?);
+    all.extend(local_commands(&guide("membership.md")?));
+    for (name, before, after) in FOLLOW_UP_PAGES {
+        let own = local_commands(&guide(name)?);
         ensure!(!own.is_empty(), "nothing of {name} can run here");
         // These pages show output from other federations.
         let own = own.iter().map(|entry| entry.text.as_str());
         let texts = before.iter().copied().chain(own).chain(after.iter().copied());
-        all.extend(texts.map(|text| Entry { text: text.to_owned(), prints: Vec::new() }));
+        all.extend(texts.map(|text| ConsoleEntry { text: text.to_owned(), prints: Vec::new() }));
     }
-    all.extend(here(end));
+    all.extend(local_commands(end));
     Ok(all)
 }
 
 #[test]
 fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
     let run = by_hand()?;
-    let is_left_out = |entry: &Entry| {
+    let is_left_out = |entry: &ConsoleEntry| {
         entry.text.starts_with("sealane ") && run.iter().all(|other| other.text != entry.text)
     };
     // The pages in `docs/kubernetes` run in the kind lab: see tests/kind/pages.sh.
-    let is_guide = |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(BY_PROXY);
+    let is_guide = |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(HTTP_PROXY_PAGE);
     for path in pages()?.into_iter().filter(is_guide) {
-        let left: Vec<Entry> = here(&page(&path)?).into_iter().filter(is_left_out).collect();
+        let left: Vec<ConsoleEntry> = local_commands(&page(&path)?).into_iter().filter(is_left_out).collect();
         ensure!(left.is_empty(), "add {} to FURTHER: {left:?}", path.display());
     }
     Ok(())
@@ -163,9 +163,9 @@ fn the_signature_of_a_release_is_checked_for_this_repository() -> Result<()> {
 }
 
 /// Builds a script that retries commands that ran too early, as a user would.
-fn script(all: &[Entry]) -> String {
+fn script(all: &[ConsoleEntry]) -> String {
     let mut script = format!(
-        r#"ip link set lo up || exit {NOT_HERE}
+        r#"ip link set lo up || exit {UNSUPPORTED_EXIT_CODE}
 try() {{
   for _ in $(seq 150); do eval "$1" && return; sleep 0.2; done
   echo "this does not succeed: $1" >&2
@@ -173,7 +173,7 @@ try() {{
 }}
 "#
     );
-    for Entry { text, .. } in all {
+    for ConsoleEntry { text, .. } in all {
         // `wait` returns a failure code for a killed process.
         let how = if text.contains("wait") { "eval" } else { "try" };
         // Run servers in the background, where a user would open another shell.
@@ -211,10 +211,10 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
             .stdin(Stdio::null())
             .kill_on_drop(true);
         let output =
-            timeout(LIMIT, command.output()).await.context("the guides do not come to their end")??;
+            timeout(GUIDES_TIMEOUT, command.output()).await.context("the guides do not come to their end")??;
         let said = String::from_utf8_lossy(&output.stderr);
         // unshare exits with 1 if the kernel refuses the namespace.
-        if matches!(output.status.code(), Some(1 | NOT_HERE)) {
+        if matches!(output.status.code(), Some(1 | UNSUPPORTED_EXIT_CODE)) {
             let reason = format!("needs unshare and ip, and the right to use them: {said}");
             skip("the_guides_for_one_machine_work_from_the_first_command_to_the_last", &reason);
             return Ok(());

@@ -3,24 +3,24 @@
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use sealane_demo::harness::{Lab, Process, Traffic};
-use sealane_tests::flood::{self, Ending};
-use sealane_tests::{Pair, in_lab};
+use sealane_demo::harness::{LocalLab, ChildProcess, TrafficGenerator};
+use sealane_tests::flood::{self, ConnectionOutcome};
+use sealane_tests::{ClusterPair, in_lab};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The time within which a misbehaving client must be dropped: slightly more than any handshake timeout.
-const BORNE: Duration = Duration::from_secs(12);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A port that unauthenticated clients can reach, and its process.
-pub(crate) struct Port<'a> {
+pub(crate) struct ExposedPort<'a> {
     pub(crate) name: &'static str,
     pub(crate) address: SocketAddr,
-    pub(crate) process: &'a Process,
+    pub(crate) process: &'a ChildProcess,
 }
 
-pub(crate) fn ports(pair: &Pair) -> Result<Vec<Port<'_>>> {
+pub(crate) fn ports(pair: &ClusterPair) -> Result<Vec<ExposedPort<'_>>> {
     let server = &pair.federation.servers[0];
     let running = server.process.as_ref().context("no server")?;
     let agent = pair.west.agent.as_ref().context("no agent")?;
@@ -28,31 +28,31 @@ pub(crate) fn ports(pair: &Pair) -> Result<Vec<Port<'_>>> {
     let pod = pair.west.pod("echo-1")?;
     let sidecar = pod.sidecar.as_ref().context("no sidecar")?;
     Ok(vec![
-        Port { name: "the servers' gRPC", address: server.grpc, process: running },
-        Port { name: "the status API", address: server.status, process: running },
-        Port { name: "the agent", address: pair.west.agent_listen(), process: agent },
-        Port { name: "the gateway", address: pair.west.gateway_listen(), process: gateway },
-        Port { name: "the pod's proxy", address: pod.inbound(), process: sidecar },
+        ExposedPort { name: "the servers' gRPC", address: server.grpc, process: running },
+        ExposedPort { name: "the status API", address: server.status, process: running },
+        ExposedPort { name: "the agent", address: pair.west.agent_listen(), process: agent },
+        ExposedPort { name: "the gateway", address: pair.west.gateway_listen(), process: gateway },
+        ExposedPort { name: "the pod's proxy", address: pod.inbound(), process: sidecar },
     ])
 }
 
 /// The plaintext metrics and probe ports, which operators keep on loopback. Excludes a sidecar's outbound port, where every
 /// byte is application data.
-pub(crate) fn plain_ports(pair: &Pair) -> Result<Vec<Port<'_>>> {
+pub(crate) fn plain_ports(pair: &ClusterPair) -> Result<Vec<ExposedPort<'_>>> {
     let server = &pair.federation.servers[0];
     let running = server.process.as_ref().context("no server")?;
     let agent = pair.west.agent.as_ref().context("no agent")?;
     let gateway = pair.west.gateway.as_ref().context("no gateway")?;
     Ok(vec![
-        Port { name: "the server's metrics", address: server.metrics, process: running },
-        Port { name: "the agent's admin port", address: pair.west.agent_admin(), process: agent },
-        Port { name: "the gateway's admin port", address: pair.west.gateway_admin(), process: gateway },
+        ExposedPort { name: "the server's metrics", address: server.metrics, process: running },
+        ExposedPort { name: "the agent's admin port", address: pair.west.agent_admin(), process: agent },
+        ExposedPort { name: "the gateway's admin port", address: pair.west.gateway_admin(), process: gateway },
     ])
 }
 
 /// The source address of a misbehaving client. Each flood gets its own, because the ports of closed connections are not free
 /// at once.
-pub(crate) fn stranger(lab: &Lab, one: u8) -> IpAddr {
+pub(crate) fn source_address(lab: &LocalLab, one: u8) -> IpAddr {
     lab.address(12, 66 + one).into()
 }
 
@@ -75,28 +75,28 @@ fn garbage() -> Result<Vec<Vec<u8>>> {
 /// slowly.
 async fn is_rejected(
     source: IpAddr,
-    port: Port<'_>,
+    port: ExposedPort<'_>,
     garbage: Result<Vec<Vec<u8>>>,
-    most: usize,
+    max_bytes: usize,
 ) -> Result<()> {
     for bytes in garbage? {
-        let ending = flood::say(source, port.address, &bytes, BORNE).await?;
+        let ending = flood::send_and_wait(source, port.address, &bytes, REJECTION_TIMEOUT).await?;
         let shown = &bytes[..bytes.len().min(12)];
-        let is_good = matches!(ending, Ending::Ended(said) if said <= most);
+        let is_good = matches!(ending, ConnectionOutcome::Closed(said) if said <= max_bytes);
         ensure!(is_good, "{}: {shown:?}: {ending:?}", port.name);
     }
     // The start of a ClientHello, sent at one byte per second.
     let hello = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];
-    let borne = flood::drip(source, port.address, &hello, BORNE).await;
+    let borne = flood::send_slowly(source, port.address, &hello, REJECTION_TIMEOUT).await;
     borne.map(drop).with_context(|| format!("{} bears a stranger who speaks slowly", port.name))
 }
 
 #[test]
-fn garbage_and_slow_talk_is_rejected_at_every_port() {
+fn garbage_and_slow_clients_are_rejected_at_every_port() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
-        let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
-        let source = stranger(lab, 0);
+        let mut pair = ClusterPair::new(lab, 1).await?;
+        let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
+        let source = source_address(lab, 0);
         // Test all ports concurrently, because most of the time is spent waiting for timeouts.
         let encrypted = ports(&pair)?.into_iter().map(|port| is_rejected(source, port, garbage(), 64));
         // The first two samples are valid for a plain HTTP port.
@@ -105,33 +105,33 @@ fn garbage_and_slow_talk_is_rejected_at_every_port() {
         try_join_all(encrypted.chain(plain)).await?;
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0 && tally.answered() > 50, "{tally:?}");
-        ensure!(pair.west.ended().is_empty() && pair.east.ended().is_empty());
+        ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
         Ok(())
     });
 }
 
 /// A client that stalls in the middle of a TLS record is dropped, also behind a gateway.
 #[test]
-fn half_a_record_and_then_nothing_is_not_borne_by_any_proxy() {
+fn every_proxy_drops_a_client_that_stalls_mid_record() {
     in_lab(async |lab| {
-        let pair = Pair::new(lab, 1).await?;
+        let pair = ClusterPair::new(lab, 1).await?;
         let hello = flood::client_hello("p80.echo.shop.svc.clusterset.local")?;
         let half = [&hello[..], &[23, 3, 3, 0x10, 0], &[7; 200]].concat();
         let proxies = [pair.west.gateway_listen(), pair.west.pod("echo-1")?.inbound()];
         for address in proxies {
-            let ending = flood::say(stranger(lab, 0), address, &half, BORNE).await?;
-            ensure!(matches!(ending, Ending::Ended(1..)), "{address}: {ending:?}");
+            let ending = flood::send_and_wait(source_address(lab, 0), address, &half, REJECTION_TIMEOUT).await?;
+            ensure!(matches!(ending, ConnectionOutcome::Closed(1..)), "{address}: {ending:?}");
         }
-        pair.answered("west/echo-1").await?;
+        pair.wait_for_answer("west/echo-1").await?;
         Ok(())
     });
 }
 
 /// The proxy connects to its application before the caller has authenticated, but only for a few callers.
 #[test]
-fn strangers_reach_an_application_a_few_times_and_no_more() {
+fn preauth_connections_to_the_application_are_limited() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let pod = pair.west.pod_mut("echo-1")?;
         pod.kill_app()?;
         let port = pod.spec.app.context("it has an application")?;
@@ -140,7 +140,7 @@ fn strangers_reach_an_application_a_few_times_and_no_more() {
         let hello = flood::client_hello("p80.echo.shop.svc.clusterset.local")?;
         let mut silent = Vec::new();
         for _ in 0..50 {
-            let mut stream = flood::connect_from(stranger(lab, 0), sidecar).await?;
+            let mut stream = flood::connect_from(source_address(lab, 0), sidecar).await?;
             stream.write_all(&hello).await?;
             stream.read_exact(&mut [0u8; 5]).await.context("the proxy does not answer")?;
             silent.push(stream);
@@ -152,7 +152,7 @@ fn strangers_reach_an_application_a_few_times_and_no_more() {
         ensure!((1..=3).contains(&reached.len()), "{} strangers reached the application", reached.len());
         drop((listener, reached));
         pair.west.pod_mut("echo-1")?.start_app().await?;
-        pair.answered("west/echo-1").await?;
+        pair.wait_for_answer("west/echo-1").await?;
         Ok(())
     });
 }

@@ -4,10 +4,10 @@
 mod catalog;
 #[path = "identity/expiry.rs"]
 mod expiry;
-#[path = "identity/names.rs"]
-mod names;
-#[path = "identity/places.rs"]
-mod places;
+#[path = "identity/sni.rs"]
+mod sni;
+#[path = "identity/impersonation.rs"]
+mod impersonation;
 #[path = "identity/renewal.rs"]
 mod renewal;
 #[path = "identity/tokens.rs"]

@@ -4,54 +4,54 @@
 mod database;
 #[path = "liveness/gateway.rs"]
 mod gateway;
-#[path = "liveness/liar.rs"]
-mod liar;
-#[path = "liveness/loss.rs"]
-mod loss;
-#[path = "liveness/silence.rs"]
-mod silence;
-#[path = "liveness/trio.rs"]
-mod trio;
+#[path = "liveness/false_witness.rs"]
+mod false_witness;
+#[path = "liveness/packet_loss.rs"]
+mod packet_loss;
+#[path = "liveness/frozen_server.rs"]
+mod frozen_server;
+#[path = "liveness/fixture.rs"]
+mod fixture;
 
 use anyhow::{Context, Result, ensure};
-use loss::Loss;
+use packet_loss::PacketDropper;
 use rustix::process::Signal;
 use sealane_api::{Standing, WitnessSays};
 use sealane_client::rest::{is_live, is_synced};
 use sealane_core::state::LaneVerdict;
-use sealane_demo::console::Console;
-use sealane_demo::harness::{Lab, Process, Site, wait};
+use sealane_demo::console::DemoConsole;
+use sealane_demo::harness::{LocalLab, ChildProcess, LabCluster, wait};
 use sealane_demo::steps::{enrollment, liveness};
-use sealane_demo::topology::World;
+use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::shim::in_lab_with;
-use sealane_tests::{PATIENCE, Pair, TTL, beside_others, call, in_lab, namespace};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, LEASE_TTL, beside_others, call, in_lab, namespace};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use trio::Trio;
+use fixture::LivenessFixture;
 
 #[test]
 fn a_dead_agent_withdraws_nothing_and_a_dead_cluster_is_withdrawn() {
     in_lab(async |lab| {
-        let console = &mut Console::silent();
+        let console = &mut DemoConsole::silent();
         let world = &mut enrollment::enrol(lab, console).await?;
         export_both(world).await?;
-        liveness::agent_killed(world, console, 3 * TTL).await?;
+        liveness::agent_killed(world, console, 3 * LEASE_TTL).await?;
         let killed = Instant::now();
         liveness::cluster_killed(world, console).await?;
-        ensure!(killed.elapsed() < trio::WITHDRAWN, "withdrawn after {:?}", killed.elapsed());
+        ensure!(killed.elapsed() < fixture::WITHDRAWAL_TIMEOUT, "withdrawn after {:?}", killed.elapsed());
         evidence(world).await?;
         comes_back(world).await
     });
 }
 
-async fn export_both(world: &World) -> Result<()> {
+async fn export_both(world: &DemoEnvironment) -> Result<()> {
     world.west.export("shop", "echo")?;
     world.west.export("shop", "cart")?;
     world.east.export("shop", "cart")?;
     for site in [&world.east, &world.edge] {
-        wait::until_true("west's echo answers", PATIENCE, async || {
-            Ok(World::call(site, "echo").await?.cluster == "west"
-                && World::call(site, "cart").await?.cluster == "east")
+        wait::until_true("west's echo answers", WAIT_TIMEOUT, async || {
+            Ok(DemoEnvironment::call(site, "echo").await?.cluster == "west"
+                && DemoEnvironment::call(site, "cart").await?.cluster == "east")
         })
         .await?;
     }
@@ -59,7 +59,7 @@ async fn export_both(world: &World) -> Result<()> {
 }
 
 /// Checks what `explain` reports about the dead cluster: its standing and the witnesses.
-async fn evidence(world: &World) -> Result<()> {
+async fn evidence(world: &DemoEnvironment) -> Result<()> {
     let explained = world.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.iter().find(|e| e.cluster == "west");
     ensure!(
@@ -69,7 +69,7 @@ async fn evidence(world: &World) -> Result<()> {
     Ok(())
 }
 
-async fn comes_back(world: &mut World) -> Result<()> {
+async fn comes_back(world: &mut DemoEnvironment) -> Result<()> {
     world.west.start_agent().await?;
     world.west.start_gateway().await?;
     let mut echo = world.west.pods.remove("echo-1").ok_or_else(|| anyhow::anyhow!("no pod"))?;
@@ -78,8 +78,8 @@ async fn comes_back(world: &mut World) -> Result<()> {
     echo.start_tap().await?;
     world.west.pods.insert("echo-1".into(), echo);
     for site in [&world.east, &world.edge] {
-        wait::until_true("west answers again", PATIENCE, async || {
-            Ok(World::call(site, "echo").await?.name == "west/echo-1")
+        wait::until_true("west answers again", WAIT_TIMEOUT, async || {
+            Ok(DemoEnvironment::call(site, "echo").await?.name == "west/echo-1")
         })
         .await?;
     }
@@ -102,11 +102,11 @@ fn packets_that_are_dropped_withdraw_a_cluster_only_when_its_witnesses_say_so() 
 #[ignore = "only inside the namespace that the test above makes"]
 fn inside_the_namespace() {
     in_lab_with("route", "packets_that_are_dropped", async |lab, library| {
-        let trio = &mut Trio::new(lab, library).await?;
-        let loss = Loss::none()?;
-        loss.on(trio.to_servers.iter().chain([&trio.east_to_west]))?;
+        let trio = &mut LivenessFixture::new(lab, library).await?;
+        let loss = PacketDropper::none()?;
+        loss.drop_on(trio.to_servers.iter().chain([&trio.east_to_west]))?;
         let client = trio.federation.client()?;
-        wait::until_true("west's lease lapses, and east avoids it", PATIENCE, async || {
+        wait::until_true("west's lease lapses, and east avoids it", WAIT_TIMEOUT, async || {
             let west = client.cluster("west").await?.cluster;
             Ok(!is_live(&west) && trio.tier(&trio.east).await?.as_deref() == Some("avoided"))
         })
@@ -117,8 +117,8 @@ fn inside_the_namespace() {
         let tiers = [trio.tier(&trio.east).await?, trio.tier(&trio.edge).await?];
         ensure!(tiers == [Some("avoided".into()), Some("remote".into())], "{tiers:?}");
 
-        let liar = liar::joins(lab, &trio.federation, "west", LaneVerdict::Up).await?;
-        loss.on([&trio.edge_to_west])?;
+        let liar = false_witness::joins(lab, &trio.federation, "west", LaneVerdict::Up).await?;
+        loss.drop_on([&trio.edge_to_west])?;
         let took = trio.is_withdrawn(0, Instant::now()).await?;
         println!("withdrawn {took:?} after the last honest witness lost it");
         ensure!(!liar.is_finished(), "the liar was silenced: {:?}", liar.await);
@@ -128,22 +128,22 @@ fn inside_the_namespace() {
         )
         .await?;
         liar.abort();
-        loss.over()?;
-        trio.answered().await?;
+        loss.clear()?;
+        trio.wait_until_healthy().await?;
 
         // Cut everything at once.
         let cut = Instant::now();
-        loss.on(trio.to_servers.iter().chain([&trio.east_to_west, &trio.edge_to_west]))?;
+        loss.drop_on(trio.to_servers.iter().chain([&trio.east_to_west, &trio.edge_to_west]))?;
         let took = trio.is_withdrawn(0, cut).await?;
         println!("withdrawn {took:?} after every road was cut");
-        loss.over()?;
-        trio.answered().await?;
+        loss.clear()?;
+        trio.wait_until_healthy().await?;
         stopped_and_continued(trio).await
     });
 }
 
 /// Checks the witnesses of west and their reports.
-async fn witnesses(trio: &Trio, expected: [(&str, WitnessSays); 3]) -> Result<()> {
+async fn witnesses(trio: &LivenessFixture, expected: [(&str, WitnessSays); 3]) -> Result<()> {
     let explained = trio.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.into_iter().find(|e| e.cluster == "west").context("no export")?;
     let said: Vec<_> = export.witnesses.iter().map(|w| (w.cluster.as_str(), w.says)).collect();
@@ -152,7 +152,7 @@ async fn witnesses(trio: &Trio, expected: [(&str, WitnessSays); 3]) -> Result<()
 }
 
 /// Freezes all of west and changes its exports meanwhile. After SIGCONT it must publish the current ones.
-async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
+async fn stopped_and_continued(trio: &mut LivenessFixture) -> Result<()> {
     trio.west.signal(Signal::STOP)?;
     let stopped = Instant::now();
     trio.west.unexport("shop", "cart")?;
@@ -161,11 +161,11 @@ async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
     let took = trio.is_withdrawn(0, stopped).await?;
     println!("withdrawn {took:?} after SIGSTOP");
     trio.west.signal(Signal::CONT)?;
-    trio.answered().await?;
+    trio.wait_until_healthy().await?;
     let client = trio.federation.client()?;
     // Whatever was in flight at the freeze, the exports must not revert once they are current.
     let (continued, mut settled) = (Instant::now(), None);
-    while settled.is_none_or(|at: Instant| at.elapsed() < TTL) {
+    while settled.is_none_or(|at: Instant| at.elapsed() < LEASE_TTL) {
         let services = client.services().await?.services;
         let names: Vec<&str> = services.iter().map(|s| s.name.as_str()).collect();
         if names == ["echo", "late"] {
@@ -173,9 +173,9 @@ async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
         } else {
             ensure!(settled.is_none(), "a stale write: {names:?}");
             ensure!(names == ["cart", "echo"] || names == ["cart", "echo", "late"], "{names:?}");
-            ensure!(continued.elapsed() < PATIENCE, "still {names:?}");
+            ensure!(continued.elapsed() < WAIT_TIMEOUT, "still {names:?}");
         }
-        tokio::time::sleep(wait::INTERVAL).await;
+        tokio::time::sleep(wait::POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -185,14 +185,14 @@ async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
 #[test]
 fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
     in_lab_with("route", "a_stopped_leader", async |lab, library| {
-        let trio = &mut Trio::new(lab, library).await?;
+        let trio = &mut LivenessFixture::new(lab, library).await?;
         let leader = trio.federation.leader().await?;
         let stopped = trio.federation.servers[leader].process.as_ref().context("no process")?;
         let other = (leader + 1) % 3;
         stopped.signal(Signal::STOP)?;
         trio.nothing_is_withdrawn(other, &[&trio.east, &trio.edge]).await?;
         stopped.signal(Signal::CONT)?;
-        trio.answered().await?;
+        trio.wait_until_healthy().await?;
         all_fall_silent(trio, other).await?;
         trio.west.kill_all();
         let took = trio.is_withdrawn(other, Instant::now()).await?;
@@ -201,14 +201,14 @@ fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
     });
 }
 
-async fn all_fall_silent(trio: &Trio, server: usize) -> Result<()> {
+async fn all_fall_silent(trio: &LivenessFixture, server: usize) -> Result<()> {
     let client = trio.federation.client_of(server)?;
     let signal = |signal| {
         let agents = [&trio.east, &trio.edge, &trio.west].map(|site| site.agent.as_ref());
-        agents.into_iter().try_for_each(|agent: Option<&Process>| agent.context("no agent")?.signal(signal))
+        agents.into_iter().try_for_each(|agent: Option<&ChildProcess>| agent.context("no agent")?.signal(signal))
     };
     signal(Signal::STOP)?;
-    wait::until_true("the servers suspect themselves", PATIENCE, async || {
+    wait::until_true("the servers suspect themselves", WAIT_TIMEOUT, async || {
         Ok(client.status().await?.suspected_self)
     })
     .await?;
@@ -217,13 +217,13 @@ async fn all_fall_silent(trio: &Trio, server: usize) -> Result<()> {
     ensure!(clusters.iter().all(is_live), "a lease lapsed: {clusters:?}");
     ensure!(client.status().await?.suspected_self, "the servers no longer suspect themselves");
     signal(Signal::CONT)?;
-    wait::until_true("the servers trust themselves again", PATIENCE, async || {
+    wait::until_true("the servers trust themselves again", WAIT_TIMEOUT, async || {
         let clusters = client.clusters().await?.clusters;
         Ok(!client.status().await?.suspected_self && clusters.iter().all(is_synced))
     })
     .await?;
     // Wait until the witnesses report again, or none could confirm west's death.
-    trio.answered().await
+    trio.wait_until_healthy().await
 }
 
 /// An agent is frozen, and another with the same identity takes over and changes the exports. The first then resumes with a
@@ -231,7 +231,7 @@ async fn all_fall_silent(trio: &Trio, server: usize) -> Result<()> {
 #[test]
 fn an_agent_that_was_fenced_while_it_stood_still_writes_nothing() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         for service in ["old", "stale", "newer"] {
             pair.west.serve("shop", service, 80)?;
         }
@@ -243,15 +243,15 @@ fn an_agent_that_was_fenced_while_it_stood_still_writes_nothing() {
         exported(&pair, &["echo", "newer"]).await?;
         pair.west.export("shop", "stale")?;
         first.signal(Signal::CONT)?;
-        wait::until_true("the first agent is told that it is shut out", PATIENCE, async || {
-            Ok(first.said().contains("another agent of this cluster"))
+        wait::until_true("the first agent is told that it is shut out", WAIT_TIMEOUT, async || {
+            Ok(first.log_text().contains("another agent of this cluster"))
         })
         .await?;
         let told = Instant::now();
-        while told.elapsed() < TTL + Duration::from_secs(1) {
+        while told.elapsed() < LEASE_TTL + Duration::from_secs(1) {
             let names = exports(&pair).await?;
             ensure!(names == ["echo", "newer"], "a stale write: {names:?}");
-            tokio::time::sleep(wait::INTERVAL).await;
+            tokio::time::sleep(wait::POLL_INTERVAL).await;
         }
         first.kill();
         ensure!(call(&pair.east, "echo").await?.name == "west/echo-1");
@@ -260,13 +260,13 @@ fn an_agent_that_was_fenced_while_it_stood_still_writes_nothing() {
     });
 }
 
-async fn exports(pair: &Pair) -> Result<Vec<String>> {
+async fn exports(pair: &ClusterPair) -> Result<Vec<String>> {
     let services = pair.federation.client()?.services().await?.services;
     Ok(services.into_iter().map(|s| s.name).collect())
 }
 
-async fn exported(pair: &Pair, names: &[&str]) -> Result<()> {
-    wait::until_true(&format!("west exports {names:?}"), PATIENCE, async || {
+async fn exported(pair: &ClusterPair, names: &[&str]) -> Result<()> {
+    wait::until_true(&format!("west exports {names:?}"), WAIT_TIMEOUT, async || {
         let found = exports(pair).await?;
         ensure!(found == names, "{found:?}");
         Ok(true)
@@ -276,7 +276,7 @@ async fn exported(pair: &Pair, names: &[&str]) -> Result<()> {
 }
 
 /// Starts a second agent of the same cluster from a copy of its state. It exports `newer` instead of `old`.
-async fn take_over(lab: &Lab, site: &Site) -> Result<Process> {
+async fn take_over(lab: &LocalLab, site: &LabCluster) -> Result<ChildProcess> {
     let root = lab.directory("second")?;
     for (from, to) in [(site.state(), "state"), (site.root().join("manifests"), "manifests")] {
         copy(&from, &root.join(to))?;

@@ -4,11 +4,11 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use sealane_client::admin;
 use sealane_client::credentials::Context;
-use sealane_demo::harness::mtls_client::{Caller, Refused};
-use sealane_demo::harness::{Federation, Lab, Relay, Site, SiteSpec, Traffic, http, inspect, wait};
+use sealane_demo::harness::mtls_client::{DirectCaller, DialRefusal};
+use sealane_demo::harness::{LocalFederation, LocalLab, RecordingRelay, LabCluster, LabClusterSpec, TrafficGenerator, http, inspect, wait};
 use sealane_proto::federation::v1::RemoveClusterRequest;
 use sealane_tests::shim::in_lab_with;
-use sealane_tests::{PATIENCE, Pair, TTL, call, in_lab};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, LEASE_TTL, call, in_lab};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use tonic::Code;
@@ -17,32 +17,32 @@ use tonic::Code;
 #[test]
 fn a_cluster_is_removed_under_traffic() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
-        let caller = Caller::enrol(&pair.west, "shop", "echo").await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
+        let caller = DirectCaller::enrol(&pair.west, "shop", "echo").await?;
         pair.east.serve("shop", "cart", 80)?;
-        let cart = sealane_demo::harness::PodSpec::server("cart-1", "cart", lab.address(8, 30), 8080, 15_008)
+        let cart = sealane_demo::harness::LocalPodSpec::server("cart-1", "cart", lab.address(8, 30), 8080, 15_008)
             .of("cart");
         pair.east.start_pod(cart).await?;
         pair.east.export("shop", "cart")?;
-        wait::until_true("cart answers", PATIENCE, async || {
+        wait::until_true("cart answers", WAIT_TIMEOUT, async || {
             Ok(call(&pair.east, "cart").await?.name == "east/cart-1")
         })
         .await?;
-        let own = Traffic::start(pair.east.pod("client")?.calls("shop/cart:80")?);
-        let theirs = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
-        wait::until_true("traffic flows", PATIENCE, async || Ok(theirs.so_far().answered() > 10)).await?;
+        let own = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/cart:80")?);
+        let theirs = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
+        wait::until_true("traffic flows", WAIT_TIMEOUT, async || Ok(theirs.so_far().answered() > 10)).await?;
         pair.federation.sealane(&["cluster", "remove", "west"]).await?;
-        wait::until_true("east's proxy has nothing of west", PATIENCE, async || {
+        wait::until_true("east's proxy has nothing of west", WAIT_TIMEOUT, async || {
             let config = inspect::config(pair.east.pod("client")?.admin).await?;
             Ok(config.clusters("shop/echo").is_empty())
         })
         .await?;
-        wait::until_true("calls to west fail", PATIENCE, async || {
+        wait::until_true("calls to west fail", WAIT_TIMEOUT, async || {
             Ok(call(&pair.east, "echo").await.is_err())
         })
         .await?;
         let before = own.so_far().answered();
-        wait::until_true("own traffic goes on", PATIENCE, async || Ok(own.so_far().answered() > before + 50))
+        wait::until_true("own traffic goes on", WAIT_TIMEOUT, async || Ok(own.so_far().answered() > before + 50))
             .await?;
         let tally = own.stop().await;
         ensure!(tally.failed == 0, "{tally:?}");
@@ -51,13 +51,13 @@ fn a_cluster_is_removed_under_traffic() {
 }
 
 /// Checks that neither the removed cluster's workloads nor its agent are accepted again.
-async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
-    let east = Caller::enrol(&pair.east, "shop", "client").await?.bundle;
+async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> {
+    let east = DirectCaller::enrol(&pair.east, "shop", "client").await?.bundle;
     let inbound = pair.east.pod("cart-1")?.inbound();
     let answer = caller.dial(inbound, "p80.cart.shop.svc.clusterset.local", &east).await?;
-    ensure!(matches!(answer, Err(Refused::Alert(_))), "a removed cluster's workload is served: {answer:?}");
-    wait::until_true("west's agent says why it was sent away", PATIENCE, async || {
-        let said = pair.west.agent.as_ref().context("no agent")?.said();
+    ensure!(matches!(answer, Err(DialRefusal::Alert(_))), "a removed cluster's workload is served: {answer:?}");
+    wait::until_true("west's agent says why it was sent away", WAIT_TIMEOUT, async || {
+        let said = pair.west.agent.as_ref().context("no agent")?.log_text();
         let lines: Vec<&str> = said.lines().filter(|l| l.contains("uplink")).collect();
         let told =
             |l: &&str| l.contains("ERROR") && l.contains("start with an empty --dir and a new join token");
@@ -65,7 +65,7 @@ async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
         Ok(true)
     })
     .await?;
-    wait::until_true("west's agent is not ready, and says why", PATIENCE, async || {
+    wait::until_true("west's agent is not ready, and says why", WAIT_TIMEOUT, async || {
         let answer = http::get(pair.west.agent_admin(), "/readyz").await?;
         let status = inspect::agent(pair.west.agent_admin()).await?;
         Ok(answer.status == 503 && status["removed"].as_str().is_some_and(|s| s.contains("west was removed")))
@@ -73,9 +73,9 @@ async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
     .await?;
     // It restarts from its last view, and is still rejected.
     pair.west.kill_agent();
-    let again = tokio::time::timeout(TTL, pair.west.start_agent()).await;
+    let again = tokio::time::timeout(LEASE_TTL, pair.west.start_agent()).await;
     ensure!(!matches!(again, Ok(Ok(()))), "the agent of a removed cluster says that it is ready");
-    wait::until_true("it still says so", PATIENCE, async || {
+    wait::until_true("it still says so", WAIT_TIMEOUT, async || {
         let status = inspect::agent(pair.west.agent_admin()).await?;
         Ok(status["removed"].as_str().is_some_and(|s| s.contains("west was removed")))
     })
@@ -90,28 +90,28 @@ async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
 #[test]
 fn a_server_that_runs_is_taken_out_and_ends() {
     in_lab(async |lab| {
-        let mut federation = Federation::of(lab, 3).await?;
+        let mut federation = LocalFederation::of(lab, 3).await?;
         let leader = federation.leader().await?;
         let at = (0..3).find(|at| *at != leader).context("no follower")?;
         let id = federation.id_of(at).await?;
         let said = federation.sealane(&["server", "remove", &id.to_string()]).await?;
         ensure!(said.starts_with(&format!("removed server {id}, which was running: it stops now")), "{said}");
         let reason = format!("server {id} was removed from the federation");
-        wait::until_true("it ended, and says why", PATIENCE, async || {
+        wait::until_true("it ended, and says why", WAIT_TIMEOUT, async || {
             let process = federation.servers[at].process.as_mut().context("it was not started")?;
-            let ended = process.ended().is_some();
-            ensure!(!ended || process.said().contains(&reason), "{}", process.said());
+            let ended = process.exit_status().is_some();
+            ensure!(!ended || process.log_text().contains(&reason), "{}", process.log_text());
             Ok(ended)
         })
         .await?;
         // Whether it reports ready first is a race.
         let _ready_or_not = federation.start(at).await;
-        wait::until_true("it ends again", PATIENCE, async || {
+        wait::until_true("it ends again", WAIT_TIMEOUT, async || {
             let process = federation.servers[at].process.as_mut().context("it was not started")?;
-            Ok(process.ended().is_some() && process.said().contains(&reason))
+            Ok(process.exit_status().is_some() && process.log_text().contains(&reason))
         })
         .await?;
-        federation.voting(2).await
+        federation.wait_for_voters(2).await
     });
 }
 
@@ -119,15 +119,15 @@ fn a_server_that_runs_is_taken_out_and_ends() {
 #[test]
 fn agents_and_contexts_learn_of_added_servers() {
     in_lab(async |lab| {
-        let mut federation = Federation::found(lab, &[]).await?;
-        let mut west = Site::enrol(&federation, lab, SiteSpec::new("west", 3).without_gateway()).await?;
+        let mut federation = LocalFederation::create(lab, &[]).await?;
+        let mut west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
         let file = federation.context.join("context.json");
         let founding = std::fs::read_to_string(&file)?;
         federation.join().await?;
         federation.join().await?;
-        federation.voting(3).await?;
+        federation.wait_for_voters(3).await?;
         let third = federation.servers[2].grpc.to_string();
-        wait::until_true("the agent has saved the third server", PATIENCE, async || {
+        wait::until_true("the agent has saved the third server", WAIT_TIMEOUT, async || {
             let saved = sealane_agent_identity::state_dir::StateDir::at(&west.state()).membership()?;
             Ok(saved.is_some_and(|membership| membership.servers.contains(&third)))
         })
@@ -135,7 +135,7 @@ fn agents_and_contexts_learn_of_added_servers() {
 
         // A context that reaches the first server only through a port-forward.
         let (forward, first) = (lab.socket(0, 99, 7444), federation.servers[0].status);
-        let _relay = Relay::start(forward, first).await?;
+        let _relay = RecordingRelay::start(forward, first).await?;
         let forwarded = founding.replace(&first.to_string(), &forward.to_string());
         std::fs::write(&file, &forwarded)?;
         std::fs::set_permissions(&file, Permissions::from_mode(0o444))?;
@@ -162,7 +162,7 @@ fn agents_and_contexts_learn_of_added_servers() {
         west.start_agent().await?;
         west.serve("shop", "echo", 80)?;
         west.export("shop", "echo")?;
-        wait::until_true("a new export reaches the other servers", PATIENCE, async || {
+        wait::until_true("a new export reaches the other servers", WAIT_TIMEOUT, async || {
             Ok(federation.sealane(&["services"]).await?.contains("shop/echo"))
         })
         .await
@@ -171,17 +171,17 @@ fn agents_and_contexts_learn_of_added_servers() {
 }
 
 /// Makes a server write to the log. Every command advances the federation's time, even a refused one.
-async fn moves_the_time(federation: &Federation, at: usize) -> Result<()> {
+async fn moves_the_time(federation: &LocalFederation, at: usize) -> Result<()> {
     let mut context = Context::load(&federation.context)?;
     context.keep_only(&federation.servers[at].grpc.to_string())?;
-    let request = RemoveClusterRequest { key: admin::key()?, name: "nobody".to_owned() };
+    let request = RemoveClusterRequest { key: admin::idempotency_key()?, name: "nobody".to_owned() };
     let refused = admin::connect(&context)?.remove_cluster(request).await.err().context("not refused")?;
     ensure!(refused.code() == Code::NotFound, "{refused}");
     Ok(())
 }
 
 /// Joins a server with a token that was created some time ago.
-async fn joins(lab: &Lab, token: &str) -> Result<()> {
+async fn joins(lab: &LocalLab, token: &str) -> Result<()> {
     let directory = lab.path().join("late").to_string_lossy().into_owned();
     let join = ["federation", "join", "--dir", &directory, "--token-file", token];
     let addresses = ["--address", "127.0.0.1:1", "--status-address", "127.0.0.1:2"];
@@ -192,7 +192,7 @@ async fn joins(lab: &Lab, token: &str) -> Result<()> {
 #[test]
 fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
     in_lab_with("clock", "a_clock_that_is_ahead_from_the_start", async |lab, library| {
-        let mut federation = Federation::of(lab, 3).await?;
+        let mut federation = LocalFederation::of(lab, 3).await?;
         let open = lab.path().join("open.token").to_string_lossy().into_owned();
         federation.sealane(&["token", "create", "--server", "--out", &open]).await?;
         federation.kill_all();
@@ -202,7 +202,7 @@ fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
         federation.start(0).await?;
         federation.environment = Vec::new();
         federation.start_all().await?;
-        federation.voting(3).await?;
+        federation.wait_for_voters(3).await?;
         moves_the_time(&federation, 0).await?;
         joins(lab, &open).await
     });
@@ -213,7 +213,7 @@ fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
 #[test]
 fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
     in_lab_with("clock", "a_clock_that_is_a_day_ahead", async |lab, library| {
-        let mut federation = Federation::of(lab, 3).await?;
+        let mut federation = LocalFederation::of(lab, 3).await?;
         let open = lab.path().join("open.token").to_string_lossy().into_owned();
         federation.sealane(&["token", "create", "--server", "--out", &open]).await?;
         let wrong = federation.leader().await?;
@@ -222,13 +222,13 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
         federation.environment = ahead.to_vec();
         federation.start(wrong).await?;
-        federation.voting(3).await?;
+        federation.wait_for_voters(3).await?;
         federation.servers[wrong].process.as_ref().context("no process")?.signal(Signal::USR1)?;
         moves_the_time(&federation, wrong).await?;
-        Site::enrol(&federation, lab, SiteSpec::new("east", 1)).await?;
+        LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
         joins(lab, &open).await?;
         // The servers compare their clocks periodically.
-        wait::until_true("the server says how wrong its clock is", PATIENCE, async || {
+        wait::until_true("the server says how wrong its clock is", WAIT_TIMEOUT, async || {
             let warnings = federation.client_of(wrong)?.status().await?.warnings;
             Ok(warnings.iter().any(|w| w.contains("s ahead of the clocks of most servers")))
         })
@@ -241,7 +241,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
 #[test]
 fn a_token_is_used_once() {
     in_lab(async |lab| {
-        let pair = Pair::new(lab, 1).await?;
+        let pair = ClusterPair::new(lab, 1).await?;
         pair.west.use_token_again().await?;
         let clusters = pair.federation.client()?.clusters().await?.clusters;
         ensure!(clusters.len() == 2, "{clusters:?}");
@@ -251,7 +251,7 @@ fn a_token_is_used_once() {
 }
 
 /// A new token is not consumed with the old directory: the agent exits and says what to do.
-async fn new_token_does_not_help(pair: &mut Pair) -> Result<()> {
+async fn new_token_does_not_help(pair: &mut ClusterPair) -> Result<()> {
     pair.west.kill_agent();
     let token = pair.west.state().with_file_name("new.token");
     let out = token.to_string_lossy().into_owned();

@@ -1,12 +1,12 @@
 //! Error messages name the address or file and the cause, without library jargon.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Lab};
+use sealane_demo::harness::{LocalFederation, LocalLab};
 use sealane_tests::in_lab;
 use std::path::Path;
 
 /// Library and OS phrases that must not reach users.
-const OF_LIBRARIES: [&str; 8] = [
+const LIBRARY_JARGON: [&str; 8] = [
     "os error",
     "client error",
     "transport error",
@@ -18,20 +18,20 @@ const OF_LIBRARIES: [&str; 8] = [
 ];
 
 /// Checks that a command fails with these texts and without library jargon.
-async fn told(lab: &Lab, arguments: &[&str], expected: &[&str]) -> Result<()> {
+async fn assert_error_message(lab: &LocalLab, arguments: &[&str], expected: &[&str]) -> Result<()> {
     let output = lab.launcher().output(arguments).await?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(!output.status.success(), "{arguments:?} did not fail");
     for part in expected {
         ensure!(said.contains(part), "{arguments:?} does not say {part:?}:\n{said}");
     }
-    let foreign = OF_LIBRARIES.iter().find(|words| said.contains(**words));
+    let foreign = LIBRARY_JARGON.iter().find(|words| said.contains(**words));
     ensure!(foreign.is_none(), "{arguments:?} speaks of {foreign:?}:\n{said}");
     Ok(())
 }
 
 /// A copy of the admin context with some text replaced.
-fn changed(lab: &Lab, federation: &Federation, name: &str, changes: &[(String, String)]) -> Result<String> {
+fn changed(lab: &LocalLab, federation: &LocalFederation, name: &str, changes: &[(String, String)]) -> Result<String> {
     let copy = lab.directory(name)?;
     for entry in std::fs::read_dir(&federation.context)? {
         let from = entry?.path();
@@ -48,31 +48,31 @@ fn path(path: &Path) -> String {
 }
 
 #[test]
-fn whoever_is_told_of_a_failure_reads_where_and_why() {
+fn errors_name_the_address_and_the_cause() {
     in_lab(async |lab| {
-        let mut federation = Federation::found(lab, &[]).await?;
+        let mut federation = LocalFederation::create(lab, &[]).await?;
         let (grpc, status) =
             (federation.servers[0].grpc.to_string(), federation.servers[0].status.to_string());
         let directory = path(&federation.servers[0].directory);
         let taken = "another process listens there";
         let again = ["federation", "run", "--dir", &directory, "--listen", &grpc];
-        told(lab, &again, &["--listen: cannot listen on", &grpc, taken]).await?;
+        assert_error_message(lab, &again, &["--listen: cannot listen on", &grpc, taken]).await?;
         let again = ["federation", "run", "--dir", &directory, "--listen", ":7443"];
-        told(lab, &again, &["write an IP address and a port"]).await?;
+        assert_error_message(lab, &again, &["write an IP address and a port"]).await?;
 
         // Swap the ports of the status API and gRPC.
         let between = || "BETWEEN".to_owned();
         let swap = [(status.clone(), between()), (grpc.clone(), status.clone()), (between(), grpc.clone())];
         let swapped = changed(lab, &federation, "swapped", &swap)?;
         let token = ["token", "create", "--cluster", "west"];
-        told(lab, &["--context", &swapped, "status"], &[&grpc, "check the address and the port"]).await?;
+        assert_error_message(lab, &["--context", &swapped, "status"], &[&grpc, "check the address and the port"]).await?;
         let asked = [&["--context", &swapped][..], &token].concat();
-        told(lab, &asked, &[&status, "check the address and the port"]).await?;
+        assert_error_message(lab, &asked, &[&status, "check the address and the port"]).await?;
 
         federation.kill_all();
         let context = path(&federation.context);
         let why = "connection refused, because nothing listens there";
-        told(lab, &["--context", &context, "status"], &[&status, why]).await?;
-        told(lab, &[&["--context", &context][..], &token].concat(), &[&grpc, why]).await
+        assert_error_message(lab, &["--context", &context, "status"], &[&status, why]).await?;
+        assert_error_message(lab, &[&["--context", &context][..], &token].concat(), &[&grpc, why]).await
     });
 }

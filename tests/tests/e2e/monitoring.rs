@@ -1,20 +1,20 @@
 //! Tests alerts and dashboards with a real Prometheus that scrapes the demo.
 
 use anyhow::{Result, bail, ensure};
-use sealane_demo::console::Console;
+use sealane_demo::console::DemoConsole;
 use sealane_demo::harness::wait;
 use sealane_demo::steps::enrollment;
-use sealane_demo::topology::World;
+use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::charts::root;
-use sealane_tests::prometheus::{CHARTS, Prometheus, alerts, dashboards, promtool, rules};
-use sealane_tests::{PATIENCE, in_lab, skip};
+use sealane_tests::prometheus::{CHARTS, PrometheusServer, alerts, dashboards, promtool, rules};
+use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Series that a healthy federation lacks, and when each appears.
-const LATER: [(&str, &str); 11] = [
+const CONDITIONAL_SERIES: [(&str, &str); 11] = [
     ("sealane_agent_conditions", "on Kubernetes"),
     ("sealane_agent_unreadable_kinds", "while a kind of objects cannot be read"),
     ("sealane_agent_dns_queries_total", "after the first query"),
@@ -31,7 +31,7 @@ const LATER: [(&str, &str); 11] = [
 
 /// Splits an expression at its outermost comparisons and set operators. A comparison is empty while all is healthy, so its
 /// operands are queried.
-fn sides(expression: &str) -> Vec<String> {
+fn comparison_operands(expression: &str) -> Vec<String> {
     let operators = [" == ", " < ", " > ", " or ", " and ", " unless "];
     let (mut sides, mut depth, mut quoted, mut rest) = (vec![String::new()], 0, false, expression);
     while let Some(next) = rest.chars().next() {
@@ -56,14 +56,14 @@ fn sides(expression: &str) -> Vec<String> {
 }
 
 /// Every expression that alerts and dashboards query, without dashboard variables.
-fn asked() -> Result<BTreeSet<String>> {
+fn queried_expressions() -> Result<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     let mut add = |expression: &Value| {
         let mut expression = expression.as_str().unwrap_or_default().replace("$__rate_interval", "1m");
         for variable in ["$cluster\"", "$service\"", "$instance\""] {
             expression = expression.replace(variable, ".*\"");
         }
-        all.extend(sides(&expression));
+        all.extend(comparison_operands(&expression));
     };
     for chart in CHARTS {
         alerts(chart)?.iter().for_each(|alert| add(&alert["expr"]));
@@ -77,8 +77,8 @@ fn asked() -> Result<BTreeSet<String>> {
 }
 
 /// Waits until each expression returns a result.
-async fn found(prometheus: &Prometheus, mut missing: BTreeSet<String>) -> Result<()> {
-    missing.retain(|expression| !LATER.iter().any(|(later, _)| expression.contains(later)));
+async fn found(prometheus: &PrometheusServer, mut missing: BTreeSet<String>) -> Result<()> {
+    missing.retain(|expression| !CONDITIONAL_SERIES.iter().any(|(later, _)| expression.contains(later)));
     let start = Instant::now();
     loop {
         let mut still = BTreeSet::new();
@@ -90,7 +90,7 @@ async fn found(prometheus: &Prometheus, mut missing: BTreeSet<String>) -> Result
         if still.is_empty() {
             return Ok(());
         }
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > WAIT_TIMEOUT {
             bail!("Prometheus finds nothing for:\n{}", still.into_iter().collect::<Vec<_>>().join("\n"));
         }
         missing = still;
@@ -104,19 +104,19 @@ fn alerts_and_dashboards_find_their_metrics() {
         return skip("alerts_and_dashboards_find_their_metrics", &format!("{error:#}"));
     }
     in_lab(async |lab| {
-        let world = enrollment::enrol(lab, &mut Console::silent()).await?;
+        let world = enrollment::enrol(lab, &mut DemoConsole::silent()).await?;
         world.west.export("shop", "echo")?;
-        wait::until_true("shop/echo is called", PATIENCE, async || {
-            World::call(&world.east, "echo").await?;
+        wait::until_true("shop/echo is called", WAIT_TIMEOUT, async || {
+            DemoEnvironment::call(&world.east, "echo").await?;
             Ok(true)
         })
         .await?;
         let sites = [&world.east, &world.west, &world.edge];
-        let prometheus = Prometheus::of(&world.lab, &world.federation, &sites).await?;
-        found(&prometheus, asked()?).await?;
+        let prometheus = PrometheusServer::of(&world.lab, &world.federation, &sites).await?;
+        found(&prometheus, queried_expressions()?).await?;
         // The disk of this machine may be nearly full.
         let disk = BTreeSet::from(["server-disk-low".to_owned()]);
-        wait::until_true("a healthy federation alerts nobody", PATIENCE, async || {
+        wait::until_true("a healthy federation alerts nobody", WAIT_TIMEOUT, async || {
             let alerting = prometheus.alerting().await?;
             ensure!(alerting.is_subset(&disk), "these do: {alerting:?}");
             Ok(true)
@@ -124,7 +124,7 @@ fn alerts_and_dashboards_find_their_metrics() {
         .await?;
         world.west.serve("shop", "idle", 80)?;
         world.west.export("shop", "idle")?;
-        wait::until_true("a service without endpoints alerts", PATIENCE, async || {
+        wait::until_true("a service without endpoints alerts", WAIT_TIMEOUT, async || {
             Ok(prometheus.alerting().await?.contains("no-endpoints"))
         })
         .await?;
@@ -158,9 +158,9 @@ fn alerts_fire_for_what_they_are_about() -> Result<()> {
 
 #[test]
 fn an_expression_is_taken_apart_at_its_outermost_comparisons() {
-    assert_eq!(sides("sum(sealane_a > 0) - time() < 21 * 86400"), ["sum(sealane_a > 0) - time()"]);
+    assert_eq!(comparison_operands("sum(sealane_a > 0) - time() < 21 * 86400"), ["sum(sealane_a > 0) - time()"]);
     assert_eq!(
-        sides("min by (c) (sealane_a{b=\"(\"}) == 0 or sealane_b"),
+        comparison_operands("min by (c) (sealane_a{b=\"(\"}) == 0 or sealane_b"),
         ["min by (c) (sealane_a{b=\"(\"})", "sealane_b"]
     );
 }

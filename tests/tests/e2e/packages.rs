@@ -83,7 +83,7 @@ fn a_process_that_holds_keys_is_not_dumpable() {
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let mut proxy = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
         let status = format!("/proc/{}/status", proxy.id().context("the proxy has ended")?);
-        until_true("the proxy is not dumpable", sealane_tests::PATIENCE, async || {
+        until_true("the proxy is not dumpable", sealane_tests::WAIT_TIMEOUT, async || {
             let runs = std::fs::read_to_string(&status)?.contains("VmRSS:");
             Ok(runs && std::fs::metadata(&status)?.gid() == 0 && proxy.try_wait()?.is_none())
         })

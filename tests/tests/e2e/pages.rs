@@ -2,12 +2,12 @@
 //! all pages.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::console::Console;
-use sealane_demo::harness::{Process, manifests, wait};
+use sealane_demo::console::DemoConsole;
+use sealane_demo::harness::{ChildProcess, manifests, wait};
 use sealane_demo::steps::enrollment;
-use sealane_demo::topology::World;
-use sealane_tests::browser::{Browser, chromium};
-use sealane_tests::{PATIENCE, in_lab, skip};
+use sealane_demo::topology::DemoEnvironment;
+use sealane_tests::browser::{HeadlessBrowser, chromium};
+use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,22 +24,22 @@ const PAGES: [(&str, &str); 9] = [
     ("what-if", "/ui/what-if?cluster_down=west"),
 ];
 /// The pages that show the problem with west's manifest.
-const SPOILT: [&str; 3] = ["clusters", "problems", "cluster"];
+const PAGES_WITH_PROBLEM: [&str; 3] = ["clusters", "problems", "cluster"];
 /// The window size for screenshots.
-const WINDOW: (u32, u32) = (1280, 900);
+const SCREENSHOT_SIZE: (u32, u32) = (1280, 900);
 /// The timeout for an open page to show a change.
-const SHOWN: Duration = Duration::from_secs(40);
+const LIVE_UPDATE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A manifest name with markup, quotes and a terminal escape sequence.
-const EVIL: &str = "\"'><img src=x onerror=alert(1)>&amp;\u{1b}[2J";
+const MARKUP_FILE_NAME: &str = "\"'><img src=x onerror=alert(1)>&amp;\u{1b}[2J";
 /// How that name must be displayed.
-const SEEN: &str = r#""'><img src=x onerror=alert(1)>&amp;\u001b[2J.yaml"#;
+const ESCAPED_FILE_NAME: &str = r#""'><img src=x onerror=alert(1)>&amp;\u001b[2J.yaml"#;
 /// Markup that a user might type into a field or receive in a link.
-const TYPED: &str = "\"'><svg/onload=alert(1)>";
-const TYPED_URL: &str = "%22%27%3E%3Csvg%2Fonload%3Dalert(1)%3E";
+const MARKUP_INPUT: &str = "\"'><svg/onload=alert(1)>";
+const MARKUP_INPUT_URL: &str = "%22%27%3E%3Csvg%2Fonload%3Dalert(1)%3E";
 
 /// A script that lists a page's accessibility faults and any injected elements.
-const FLAWS: &str = r#"(() => {
+const ACCESSIBILITY_CHECK: &str = r#"(() => {
   const flaws = [];
   const all = (selector) => [...document.querySelectorAll(selector)];
   for (const one of ["header", "nav[aria-label='Pages']", "main", "h1", "a.skip[href='#main']"])
@@ -56,43 +56,43 @@ const FLAWS: &str = r#"(() => {
 })()"#;
 
 #[test]
-fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
+fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
     let program = match chromium() {
         Ok(program) => program,
         Err(error) => {
-            let test = "every_page_works_in_a_browser_and_what_others_wrote_stays_text";
+            let test = "every_page_works_in_a_browser_and_escapes_untrusted_text";
             return skip(test, &format!("{error:#}"));
         }
     };
     in_lab(async |lab| {
-        let world = enrollment::enrol(lab, &mut Console::silent()).await?;
+        let world = enrollment::enrol(lab, &mut DemoConsole::silent()).await?;
         world.west.export("shop", "echo")?;
         let pictures = std::env::var_os("SEALANE_PICTURES");
         if pictures.is_none() {
-            spoil(&world)?;
+            apply_bad_manifest(&world)?;
         }
         let (_ui, link) = pages(&world).await?;
-        let mut browser = Browser::start(&program, lab).await?;
+        let mut browser = HeadlessBrowser::start(&program, lab).await?;
         browser.open(&link).await?;
-        browser.until("location.pathname === '/ui/' && document.readyState === 'complete'", PATIENCE).await?;
+        browser.until("location.pathname === '/ui/' && document.readyState === 'complete'", WAIT_TIMEOUT).await?;
         // The link's own URL is not a page and has no icon, so discard that error.
-        drop(browser.complaints());
+        drop(browser.errors());
         let root = link.split("/open").next().context("it has no address")?;
         browser.open(&format!("{root}/ui/problems")).await?;
         // The page updates without a reload.
         world.west.serve("shop", "idle", 80)?;
         world.west.export("shop", "idle")?;
-        browser.until(&shows("shop/idle has no endpoint"), SHOWN).await?;
+        browser.until(&shows("shop/idle has no endpoint"), LIVE_UPDATE_TIMEOUT).await?;
         if let Some(folder) = pictures {
-            draw(&world, &mut browser, root, Path::new(&folder)).await?;
-            spoil(&world)?;
+            take_screenshots(&world, &mut browser, root, Path::new(&folder)).await?;
+            apply_bad_manifest(&world)?;
             browser.open(&format!("{root}/ui/problems")).await?;
         }
-        browser.until(&shows(SEEN), SHOWN).await?;
+        browser.until(&shows(ESCAPED_FILE_NAME), LIVE_UPDATE_TIMEOUT).await?;
         for (name, path) in PAGES {
             browser.open(&format!("{root}{path}")).await?;
-            if SPOILT.contains(&name) {
-                browser.until(&shows(SEEN), PATIENCE).await.with_context(|| path.to_owned())?;
+            if PAGES_WITH_PROBLEM.contains(&name) {
+                browser.until(&shows(ESCAPED_FILE_NAME), WAIT_TIMEOUT).await.with_context(|| path.to_owned())?;
             }
             is_sound(&mut browser, path).await?;
         }
@@ -101,15 +101,15 @@ fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
             ("/ui/problems?q=", "q"),
             ("/ui/what-if?cluster_down=", "cluster_down"),
         ] {
-            browser.open(&format!("{root}{path}{TYPED_URL}")).await?;
+            browser.open(&format!("{root}{path}{MARKUP_INPUT_URL}")).await?;
             let value =
                 browser.evaluate(&format!("document.querySelector('input[name={field}]').value")).await?;
-            ensure!(value == TYPED, "{path}: the field holds {value}");
+            ensure!(value == MARKUP_INPUT, "{path}: the field holds {value}");
             is_sound(&mut browser, path).await?;
         }
         let mut colours = Vec::new();
         for scheme in ["light", "dark"] {
-            browser.look(WINDOW, scheme).await?;
+            browser.set_viewport(SCREENSHOT_SIZE, scheme).await?;
             colours.push(browser.evaluate("getComputedStyle(document.body).backgroundColor").await?);
         }
         ensure!(colours[0] != colours[1], "the pages look the same in the dark: {colours:?}");
@@ -118,20 +118,20 @@ fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
 }
 
 /// Runs `sealane ui`, and returns its process and link.
-async fn pages(world: &World) -> Result<(Process, String)> {
+async fn pages(world: &DemoEnvironment) -> Result<(ChildProcess, String)> {
     let context = world.federation.context.to_string_lossy().into_owned();
     let ui = world.lab.launcher().start("ui", &["--context", &context, "ui", "--no-open"])?;
-    let (link, _) = wait::until("`sealane ui` prints its link", PATIENCE, async || {
-        Ok(ui.said().lines().find(|line| line.starts_with("http://127.0.0.1:")).map(str::to_owned))
+    let (link, _) = wait::until("`sealane ui` prints its link", WAIT_TIMEOUT, async || {
+        Ok(ui.log_text().lines().find(|line| line.starts_with("http://127.0.0.1:")).map(str::to_owned))
     })
     .await?;
     Ok((ui, link))
 }
 
 /// Gives west an invalid manifest, whose file name appears in the problem.
-fn spoil(world: &World) -> Result<()> {
+fn apply_bad_manifest(world: &DemoEnvironment) -> Result<()> {
     let bad = manifests::service("shop", "bad", 80).replace("port: 80", "port: 99999");
-    world.west.apply(EVIL, &bad)
+    world.west.apply(MARKUP_FILE_NAME, &bad)
 }
 
 /// A JavaScript expression that is true if the page contains this text.
@@ -139,26 +139,26 @@ fn shows(text: &str) -> String {
     format!("document.getElementById('main').textContent.includes({})", serde_json::json!(text))
 }
 
-async fn is_sound(browser: &mut Browser, path: &str) -> Result<()> {
-    let flaws = browser.evaluate(FLAWS).await?;
+async fn is_sound(browser: &mut HeadlessBrowser, path: &str) -> Result<()> {
+    let flaws = browser.evaluate(ACCESSIBILITY_CHECK).await?;
     ensure!(flaws == serde_json::json!([]), "{path} has flaws: {flaws}");
-    let complaints = browser.complaints();
+    let complaints = browser.errors();
     ensure!(complaints.is_empty(), "{path}: the browser complains: {complaints:?}");
     Ok(())
 }
 
 /// Takes a screenshot of each page, in light and dark mode, while east calls west.
-async fn draw(world: &World, browser: &mut Browser, root: &str, folder: &Path) -> Result<()> {
+async fn take_screenshots(world: &DemoEnvironment, browser: &mut HeadlessBrowser, root: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    wait::until_true("shop/echo is called", PATIENCE, async || {
-        World::call(&world.east, "echo").await?;
+    wait::until_true("shop/echo is called", WAIT_TIMEOUT, async || {
+        DemoEnvironment::call(&world.east, "echo").await?;
         Ok(true)
     })
     .await?;
     // Keep calling, because the pages show only recent traffic.
     let calls = async {
         loop {
-            World::call(&world.east, "echo").await?;
+            DemoEnvironment::call(&world.east, "echo").await?;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
@@ -167,13 +167,13 @@ async fn draw(world: &World, browser: &mut Browser, root: &str, folder: &Path) -
     tokio::select! {
         failed = calls => return failed,
         // The row must appear without a reload or any other change.
-        shown = browser.until(row, SHOWN) => shown?,
+        shown = browser.until(row, LIVE_UPDATE_TIMEOUT) => shown?,
     };
     for (name, path) in PAGES {
         for scheme in ["light", "dark"] {
-            browser.look(WINDOW, scheme).await?;
+            browser.set_viewport(SCREENSHOT_SIZE, scheme).await?;
             browser.open(&format!("{root}{path}")).await?;
-            browser.picture(&folder.join(format!("{name}-{scheme}.png"))).await?;
+            browser.screenshot(&folder.join(format!("{name}-{scheme}.png"))).await?;
         }
     }
     Ok(())

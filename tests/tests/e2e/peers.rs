@@ -1,7 +1,7 @@
 //! Dead peer detection: peers that die with data in flight, and live peers that do not read.
 
 use anyhow::{Context, Result, ensure};
-use sealane_tests::{PATIENCE, Pair, beside_others, in_lab, namespace};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, beside_others, in_lab, namespace};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -9,9 +9,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 /// How long an application does not read: longer than the dead peer timeout.
-const RESTS: Duration = Duration::from_secs(25);
+const READ_STALL_PERIOD: Duration = Duration::from_secs(25);
 /// The time within which a dead peer must be detected.
-const BORNE: Duration = Duration::from_secs(20);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the next test as root in its own network namespace, where it can drop packets.
 #[test]
@@ -26,7 +26,7 @@ fn a_peer_that_died_is_given_up_soon_and_one_that_reads_nothing_is_kept() {
 #[ignore = "only inside the namespace that the test above makes"]
 fn inside_the_namespace() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let pod = pair.west.pod_mut("echo-1")?;
         pod.kill_app()?;
         let port = pod.spec.app.context("it has an application")?;
@@ -40,7 +40,7 @@ fn inside_the_namespace() {
 
 async fn connected(entry: SocketAddr, application: &TcpListener) -> Result<(TcpStream, TcpStream)> {
     let client = TcpStream::connect(entry).await?;
-    let (server, _) = timeout(PATIENCE, application.accept()).await.context("nobody came")??;
+    let (server, _) = timeout(WAIT_TIMEOUT, application.accept()).await.context("nobody came")??;
     Ok((client, server))
 }
 
@@ -58,7 +58,7 @@ async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<(
         server.shutdown().await?;
         drop(server);
         let mut heard = Vec::new();
-        let ended = timeout(PATIENCE, client.read_to_end(&mut heard)).await?;
+        let ended = timeout(WAIT_TIMEOUT, client.read_to_end(&mut heard)).await?;
         ensure!(heard == ANSWER && ended.is_ok(), "{} bytes of the answer, then {ended:?}", heard.len());
     }
     Ok(())
@@ -70,7 +70,7 @@ async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<(
     let writing = async {
         let piece = vec![7u8; 64 * 1024];
         let (start, mut sent) = (Instant::now(), 0);
-        while start.elapsed() < RESTS {
+        while start.elapsed() < READ_STALL_PERIOD {
             // A write that times out has written nothing.
             if let Ok(written) = timeout(Duration::from_secs(1), client.write(&piece)).await {
                 sent += written.context("the connection was cut off")?;
@@ -80,7 +80,7 @@ async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<(
         anyhow::Ok(sent)
     };
     let reading = async {
-        sleep(RESTS).await;
+        sleep(READ_STALL_PERIOD).await;
         let (mut piece, mut heard) = (vec![0u8; 64 * 1024], 0);
         loop {
             match server.read(&mut piece).await? {
@@ -100,7 +100,7 @@ async fn dies(entry: SocketAddr, application: &TcpListener, gateway: SocketAddr)
     client.write_all(b"x").await?;
     server.read_exact(&mut [0u8; 1]).await?;
     let (address, port) = (gateway.ip(), gateway.port());
-    namespace::filter(&format!(
+    namespace::apply_nft_rules(&format!(
         "table inet power {{
            chain input {{
              type filter hook input priority 0
@@ -111,8 +111,8 @@ async fn dies(entry: SocketAddr, application: &TcpListener, gateway: SocketAddr)
     ))?;
     let start = Instant::now();
     client.write_all(b"lost").await?;
-    let read = timeout(PATIENCE, client.read(&mut [0u8; 1])).await.context("it is still borne")?;
+    let read = timeout(WAIT_TIMEOUT, client.read(&mut [0u8; 1])).await.context("it is still borne")?;
     ensure!(read.is_err(), "the client takes it for an ordinary end: {read:?}");
-    ensure!(start.elapsed() < BORNE, "it was borne for {:?}", start.elapsed());
+    ensure!(start.elapsed() < DEAD_PEER_TIMEOUT, "it was borne for {:?}", start.elapsed());
     Ok(())
 }

@@ -2,16 +2,16 @@
 //! still exist.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
+use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, wait};
 use sealane_tests::interfaces::{self, Interfaces};
-use sealane_tests::released::{self, Released};
-use sealane_tests::{PATIENCE, binary, call, charts, in_lab, shim::in_lab_with};
+use sealane_tests::released::{self, ReleaseFixture};
+use sealane_tests::{WAIT_TIMEOUT, binary, call, charts, in_lab, shim::in_lab_with};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// JSON keys whose values change over time.
-const PASSING: [&str; 11] = [
+const VOLATILE_KEYS: [&str; 11] = [
     "age_ms",
     "certificate_not_after",
     "changed",
@@ -29,15 +29,15 @@ const PASSING: [&str; 11] = [
 const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
 
 /// The JSON output of each query.
-type Said = BTreeMap<String, Value>;
+type AnswersByQuery = BTreeMap<String, Value>;
 
 #[test]
-fn what_released_versions_stored_is_whole_and_means_the_same() {
+fn data_of_released_versions_opens_with_the_same_meaning() {
     in_lab_with("clock", "what_released_versions_stored", async |_, library| {
-        let all = Released::all()?;
+        let all = ReleaseFixture::all()?;
         ensure!(!all.is_empty(), "there is nothing in {}", released::folder().display());
         for released in all {
-            opens(&released, library).await.with_context(|| released.folder.display().to_string())?;
+            check_release(&released, library).await.with_context(|| released.folder.display().to_string())?;
         }
         Ok(())
     });
@@ -47,7 +47,7 @@ fn what_released_versions_stored_is_whole_and_means_the_same() {
 fn no_released_interface_is_gone() {
     in_lab(async |lab| {
         let mut released = Interfaces::new();
-        for version in Released::all()? {
+        for version in ReleaseFixture::all()? {
             released.extend(interfaces::read(&version.folder)?);
         }
         let missing = Vec::from_iter(interfaces::missing(&released, lab, &charts::root()).await?);
@@ -57,13 +57,13 @@ fn no_released_interface_is_gone() {
 }
 
 /// Opens one version's directories, with the clock set to when they were written.
-async fn opens(released: &Released, library: &Path) -> Result<()> {
+async fn check_release(released: &ReleaseFixture, library: &Path) -> Result<()> {
     let library = library.to_string_lossy().into_owned();
-    let clock = [("LD_PRELOAD", library), ("SEALANE_CLOCK_SHIFT", released.shift()?.to_string())];
+    let clock = [("LD_PRELOAD", library), ("SEALANE_CLOCK_SHIFT", released.clock_offset()?.to_string())];
     let clock = clock.map(|(name, value)| (name.to_owned(), value));
     let block = released::block().await?;
-    let lab = Lab::at(block, binary::path()?, &std::env::temp_dir(), "info", &clock)?;
-    released.lay_out(&lab)?;
+    let lab = LocalLab::at(block, binary::path()?, &std::env::temp_dir(), "info", &clock)?;
+    released.copy_into(&lab)?;
     let opened = every_part(released, &lab).await;
     if opened.is_err() {
         sealane_demo::show_logs(&lab);
@@ -71,8 +71,8 @@ async fn opens(released: &Released, library: &Path) -> Result<()> {
     opened
 }
 
-async fn every_part(released: &Released, lab: &Lab) -> Result<()> {
-    let (mut east, mut west) = (Site::at_rest(lab, released::east()), Site::at_rest(lab, released::west()));
+async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
+    let (mut east, mut west) = (LabCluster::stopped(lab, released::east()), LabCluster::stopped(lab, released::west()));
     // Proxies start from their saved state alone.
     east.resume_gateway().await?;
     west.resume_gateway().await?;
@@ -85,19 +85,19 @@ async fn every_part(released: &Released, lab: &Lab) -> Result<()> {
         lab.directory(&format!("{}/out", site.name()))?;
         site.start_agent().await?;
     }
-    let all_written = || anyhow::Ok(released::written(&east)?.into_iter().chain(released::written(&west)?));
-    let imports: Said = then.clone().into_iter().filter(|(what, _)| is_of_imports(what)).collect();
+    let all_written = || anyhow::Ok(released::agent_output(&east)?.into_iter().chain(released::agent_output(&west)?));
+    let imports: AnswersByQuery = then.clone().into_iter().filter(|(what, _)| is_of_imports(what)).collect();
     ensure!(imports.len() > 6, "{imports:?}");
-    wait::until_true("agents write what they wrote", PATIENCE, async || {
-        same(&imports, &all_written()?.collect(), &corrected, &[])
+    wait::until_true("agents write what they wrote", WAIT_TIMEOUT, async || {
+        contains_recorded_answers(&imports, &all_written()?.collect(), &corrected, &[])
     })
     .await?;
-    let mut federation = Federation::at_rest(lab, 1);
+    let mut federation = LocalFederation::stopped(lab, 1);
     federation.start(0).await?;
-    let as_then = async |federation: &Federation, ignored: &[&str]| {
-        wait::until_true("all is said that was said", PATIENCE, async || {
-            let now = released::ask(federation).await?.into_iter().chain(all_written()?).collect();
-            same(&then, &now, &corrected, ignored)
+    let as_then = async |federation: &LocalFederation, ignored: &[&str]| {
+        wait::until_true("all is said that was said", WAIT_TIMEOUT, async || {
+            let now = released::run_queries(federation).await?.into_iter().chain(all_written()?).collect();
+            contains_recorded_answers(&then, &now, &corrected, ignored)
         })
         .await
     };
@@ -118,7 +118,7 @@ async fn every_part(released: &Released, lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-async fn history_is_whole(released: &Released, federation: &Federation) -> Result<()> {
+async fn history_is_whole(released: &ReleaseFixture, federation: &LocalFederation) -> Result<()> {
     let now = released::history(federation).await?;
     for entry in released.history()? {
         let is_same =
@@ -129,7 +129,7 @@ async fn history_is_whole(released: &Released, federation: &Federation) -> Resul
 }
 
 /// Replaces the server with one that has only the backup and the root key.
-async fn restore(lab: &Lab, federation: &mut Federation, backup: &Path) -> Result<()> {
+async fn restore(lab: &LocalLab, federation: &mut LocalFederation, backup: &Path) -> Result<()> {
     federation.kill_all();
     let (server, root_key) = (&federation.servers[0], lab.path().join("root.key"));
     std::fs::rename(server.directory.join("pki/root.key"), &root_key)?;
@@ -138,19 +138,19 @@ async fn restore(lab: &Lab, federation: &mut Federation, backup: &Path) -> Resul
     federation.start(0).await
 }
 
-async fn answered(east: &Site) -> Result<()> {
+async fn answered(east: &LabCluster) -> Result<()> {
     let what = "east's call is answered";
-    wait::until_true(what, PATIENCE, async || Ok(call(east, "echo").await?.name == "west/echo-1")).await?;
+    wait::until_true(what, WAIT_TIMEOUT, async || Ok(call(east, "echo").await?.name == "west/echo-1")).await?;
     Ok(())
 }
 
 /// Checks that an unused join token of that version still works.
-async fn a_token_still_admits(lab: &Lab) -> Result<()> {
+async fn a_token_still_admits(lab: &LocalLab) -> Result<()> {
     for folder in ["manifests", "out"] {
         lab.directory(&format!("late/{folder}"))?;
     }
     std::fs::rename(lab.path().join("late.token"), lab.path().join("late/join.token"))?;
-    Site::at_rest(lab, SiteSpec::new("late", 5)).start_agent().await
+    LabCluster::stopped(lab, LabClusterSpec::new("late", 5)).start_agent().await
 }
 
 fn is_of_imports(what: &str) -> bool {
@@ -158,7 +158,7 @@ fn is_of_imports(what: &str) -> bool {
 }
 
 /// Whether the current answers contain all recorded ones, except the corrected ones. Additional fields are allowed.
-fn same(then: &Said, now: &Said, corrected: &BTreeMap<String, String>, ignored: &[&str]) -> Result<bool> {
+fn contains_recorded_answers(then: &AnswersByQuery, now: &AnswersByQuery, corrected: &BTreeMap<String, String>, ignored: &[&str]) -> Result<bool> {
     let mut lost = Vec::new();
     for (what, then) in then {
         compare(what, then, now.get(what).unwrap_or(&Value::Null), &mut lost);
@@ -173,7 +173,7 @@ fn same(then: &Said, now: &Said, corrected: &BTreeMap<String, String>, ignored: 
 fn compare(at: &str, then: &Value, now: &Value, lost: &mut Vec<(String, String)>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
-            for (key, then) in then.iter().filter(|(key, _)| !PASSING.contains(&key.as_str())) {
+            for (key, then) in then.iter().filter(|(key, _)| !VOLATILE_KEYS.contains(&key.as_str())) {
                 compare(&format!("{at}.{key}"), then, now.get(key).unwrap_or(&Value::Null), lost);
             }
         }

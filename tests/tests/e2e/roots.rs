@@ -1,27 +1,27 @@
 //! Rotation of a cluster's root certificate under inbound and outbound traffic.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{PodSpec, Site, SiteSpec, Traffic, http, inspect, wait};
-use sealane_tests::{PATIENCE, Pair, call, in_lab};
+use sealane_demo::harness::{LocalPodSpec, LabCluster, LabClusterSpec, TrafficGenerator, http, inspect, wait};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, in_lab};
 use serde_json::Value;
 
 /// The TTL of the proxies' certificates. An agent restart takes less than half of it.
-const LIFE: &str = "16s";
+const CERTIFICATE_TTL: &str = "16s";
 
-fn short(name: &str, block: u8) -> SiteSpec {
-    SiteSpec { agent: ["--svid-ttl", LIFE].map(str::to_owned).to_vec(), ..SiteSpec::new(name, block) }
+fn short(name: &str, block: u8) -> LabClusterSpec {
+    LabClusterSpec { agent: ["--svid-ttl", CERTIFICATE_TTL].map(str::to_owned).to_vec(), ..LabClusterSpec::new(name, block) }
 }
 
-async fn rotate(site: &Site, more: &[&str]) -> Result<String> {
+async fn rotate(site: &LabCluster, more: &[&str]) -> Result<String> {
     let state = site.state();
     let state = state.to_str().context("the path is no text")?;
     site.launcher().run(&[&["agent", "rotate-root", "--dir", state][..], more].concat()).await
 }
 
 /// Waits until a cluster's previous root is trusted, or no longer is.
-async fn former_trusted(site: &Site, expected: bool) -> Result<()> {
+async fn wait_for_previous_root_trust(site: &LabCluster, expected: bool) -> Result<()> {
     let what = format!("the former root of {} is trusted: {expected}", site.name());
-    wait::until_true(&what, PATIENCE, async || {
+    wait::until_true(&what, WAIT_TIMEOUT, async || {
         let status = inspect::agent(site.agent_admin()).await?;
         ensure!(status["root"]["former_trusted"] == expected, "{}", status["root"]);
         Ok(true)
@@ -31,7 +31,7 @@ async fn former_trusted(site: &Site, expected: bool) -> Result<()> {
 }
 
 /// The number of west's roots that the client's proxy trusts, and the bundle's sequence number.
-async fn known(pair: &Pair) -> Result<(u64, u64)> {
+async fn trusted_roots(pair: &ClusterPair) -> Result<(u64, u64)> {
     let config: Value = http::get(pair.east.pod("client")?.admin, "/config").await?.json()?;
     let peers = config["peers"].as_array().context("no peers")?;
     let west = peers.iter().find(|peer| peer["name"] == "west").context("it does not know west")?;
@@ -40,26 +40,26 @@ async fn known(pair: &Pair) -> Result<(u64, u64)> {
 }
 
 #[test]
-fn roots_are_exchanged_under_traffic_and_an_agent_that_is_killed_meanwhile_goes_on() {
+fn root_rotates_under_traffic_and_survives_an_agent_restart() {
     in_lab(async |lab| {
-        let mut pair = Pair::with(lab, 1, short("east", 1), short("west", 3)).await?;
-        let before = known(&pair).await?;
-        let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
+        let mut pair = ClusterPair::with(lab, 1, short("east", 1), short("west", 3)).await?;
+        let before = trusted_roots(&pair).await?;
+        let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         let (east, west) = tokio::try_join!(rotate(&pair.east, &[]), rotate(&pair.west, &[]))?;
         for said in [&east, &west] {
             ensure!(said.starts_with("this cluster has a new root certificate. The previous one"), "{said}");
         }
         pair.west.kill_agent();
         pair.west.start_agent().await?;
-        former_trusted(&pair.west, true).await?;
+        wait_for_previous_root_trust(&pair.west, true).await?;
         let again = rotate(&pair.west, &[]).await?;
         ensure!(again.starts_with("the root certificate is being rotated already"), "{again}");
-        wait::until_true("east has both roots of west", PATIENCE, async || Ok(known(&pair).await?.0 == 2))
+        wait::until_true("east has both roots of west", WAIT_TIMEOUT, async || Ok(trusted_roots(&pair).await?.0 == 2))
             .await?;
-        former_trusted(&pair.west, false).await?;
-        former_trusted(&pair.east, false).await?;
-        wait::until_true("east has the new root of west alone", PATIENCE, async || {
-            let now = known(&pair).await?;
+        wait_for_previous_root_trust(&pair.west, false).await?;
+        wait_for_previous_root_trust(&pair.east, false).await?;
+        wait::until_true("east has the new root of west alone", WAIT_TIMEOUT, async || {
+            let now = trusted_roots(&pair).await?;
             Ok(now.0 == 1 && now.1 > before.1)
         })
         .await?;
@@ -71,9 +71,9 @@ fn roots_are_exchanged_under_traffic_and_an_agent_that_is_killed_meanwhile_goes_
 }
 
 #[test]
-fn a_stolen_root_is_worth_nothing_at_once_and_proxies_come_back_by_new_tokens() {
+fn compromised_root_is_dropped_at_once_and_proxies_reenroll() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let said = rotate(&pair.west, &["--now"]).await?;
         for cut_off in [
             "Every proxy of this cluster is cut off",
@@ -83,15 +83,15 @@ fn a_stolen_root_is_worth_nothing_at_once_and_proxies_come_back_by_new_tokens() 
         ] {
             ensure!(said.contains(cut_off), "{cut_off} is missing in {said}");
         }
-        wait::until_true("what the stolen root signed is refused", PATIENCE, async || {
+        wait::until_true("what the stolen root signed is refused", WAIT_TIMEOUT, async || {
             Ok(call(&pair.east, "echo").await.is_err())
         })
         .await?;
         pair.west.gateway.take().context("west has no gateway")?.kill();
         pair.west.start_gateway().await?;
-        let next = PodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
+        let next = LocalPodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
         pair.west.start_pod(next).await?;
-        pair.answered("west/echo-2").await?;
+        pair.wait_for_answer("west/echo-2").await?;
         Ok(())
     });
 }

@@ -5,32 +5,32 @@
 
 #[path = "sessions/load.rs"]
 mod load;
-#[path = "sessions/off.rs"]
-mod off;
-#[path = "sessions/upheaval.rs"]
-mod upheaval;
+#[path = "sessions/toggle.rs"]
+mod toggle;
+#[path = "sessions/churn.rs"]
+mod churn;
 #[path = "sessions/versions.rs"]
 mod versions;
-#[path = "sessions/world.rs"]
-mod world;
+#[path = "sessions/fixture.rs"]
+mod fixture;
 
 use anyhow::Context;
-use sealane_tests::former::{self, Release};
+use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{in_lab_alone, skip};
-use world::World;
+use fixture::SessionFixture;
 
 #[test]
 fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_while_all_changes() {
     let name = "sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_while_all_changes";
-    if let Some(reason) = former::missing(Release::First) {
+    if let Some(reason) = previous_release::missing(ReleaseChoice::First) {
         return skip(name, &reason);
     }
     // This test's two dozen busy processes would starve other tests.
     in_lab_alone(async |lab| {
-        let released = tokio::task::spawn_blocking(|| former::find(Release::First)).await??.binary;
-        let (world, mut gateways) = World::start(lab, released).await?;
+        let released = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??.binary;
+        let (world, mut gateways) = SessionFixture::start(lab, released).await?;
         versions::work_together(&world, &gateways).await.context("proxies of both versions")?;
-        off::and_on_again(&world).await.context("the annotation sealane.dev/sessions")?;
-        upheaval::fails_no_request(&world, &mut gateways).await.context("while all changes")
+        toggle::and_on_again(&world).await.context("the annotation sealane.dev/sessions")?;
+        churn::fails_no_request(&world, &mut gateways).await.context("while all changes")
     });
 }

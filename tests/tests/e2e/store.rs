@@ -1,12 +1,12 @@
 //! The store's guarantee: an acknowledged write survives the crash of any server.
 
-use crate::exports::{Stream, both_again, further, nothing_is_lost, silence_both, sites};
+use crate::export_stream::{ExportStream, resume_both, wait_for_progress, nothing_is_lost, stop_and_freeze_both, sites};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_api::LeaseState;
-use sealane_demo::harness::{Federation, Site, SiteSpec, inspect, wait};
-use sealane_federation::lease::HEARTBEAT;
-use sealane_tests::{PATIENCE, in_lab};
+use sealane_demo::harness::{LocalFederation, LabCluster, LabClusterSpec, inspect, wait};
+use sealane_federation::lease::HEARTBEAT_INTERVAL;
+use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::time::{Duration, Instant};
 
 /// The leader is killed six times: under two export streams, and with both agents frozen just before, so that no resync
@@ -14,28 +14,28 @@ use std::time::{Duration, Instant};
 #[test]
 fn a_dead_leader_loses_nothing_that_was_acknowledged() {
     in_lab(async |lab| {
-        let mut federation = Federation::of(lab, 3).await?;
+        let mut federation = LocalFederation::of(lab, 3).await?;
         let (east, west) = sites(&federation, lab).await?;
-        let mut streams = [Stream::start(east, Vec::new()), Stream::start(west, Vec::new())];
-        further(&streams, 5).await?;
+        let mut streams = [ExportStream::start(east, Vec::new()), ExportStream::start(west, Vec::new())];
+        wait_for_progress(&streams, 5).await?;
         for round in 1..=3 {
             let leader = federation.leader().await?;
             federation.kill(leader);
-            let took = further(&streams, 1).await?;
+            let took = wait_for_progress(&streams, 1).await?;
             println!("round {round}: exports of both clusters went on {took:?} after the leader's death");
-            further(&streams, 5).await?;
+            wait_for_progress(&streams, 5).await?;
             federation.start(leader).await?;
-            federation.voting(3).await?;
+            federation.wait_for_voters(3).await?;
             let leader = federation.leader().await?;
-            let exported = silence_both(streams).await?;
+            let exported = stop_and_freeze_both(streams).await?;
             federation.kill(leader);
             nothing_is_lost(&federation, &exported).await?;
-            streams = both_again(exported)?;
-            further(&streams, 1).await?;
+            streams = resume_both(exported)?;
+            wait_for_progress(&streams, 1).await?;
             federation.start(leader).await?;
-            federation.voting(3).await?;
+            federation.wait_for_voters(3).await?;
         }
-        let exported = silence_both(streams).await?;
+        let exported = stop_and_freeze_both(streams).await?;
         nothing_is_lost(&federation, &exported).await?;
         Ok(())
     });
@@ -45,18 +45,18 @@ fn a_dead_leader_loses_nothing_that_was_acknowledged() {
 #[test]
 fn three_dead_servers_come_back_with_everything_acknowledged() {
     in_lab(async |lab| {
-        let mut federation = Federation::of(lab, 3).await?;
+        let mut federation = LocalFederation::of(lab, 3).await?;
         let (east, west) = sites(&federation, lab).await?;
-        let streams = [Stream::start(east, Vec::new()), Stream::start(west, Vec::new())];
-        further(&streams, 10).await?;
+        let streams = [ExportStream::start(east, Vec::new()), ExportStream::start(west, Vec::new())];
+        wait_for_progress(&streams, 10).await?;
         let before = federation.client()?.status().await?.freshness.revision;
         federation.kill_all();
         // Stop the agents so that none republishes its catalog: the servers must answer from their disks alone.
-        let exported = silence_both(streams).await?;
+        let exported = stop_and_freeze_both(streams).await?;
         federation.start_all().await?;
         nothing_is_lost(&federation, &exported).await?;
-        let streams = both_again(exported)?;
-        further(&streams, 5).await?;
+        let streams = resume_both(exported)?;
+        wait_for_progress(&streams, 5).await?;
         let after = federation.client()?.status().await?.freshness.revision;
         ensure!(inspect::revision(&after)? > inspect::revision(&before)?, "revision {after} after {before}");
         Ok(())
@@ -66,11 +66,11 @@ fn three_dead_servers_come_back_with_everything_acknowledged() {
 /// A cluster loses power while its server is frozen. The server reads its old heartbeats on resuming, and they must not
 /// revive the cluster.
 #[test]
-fn a_server_that_stood_still_takes_no_old_word_for_a_sign_of_life() {
+fn resumed_server_ignores_stale_heartbeats() {
     in_lab(async |lab| {
-        let federation = Federation::of(lab, 3).await?;
-        let east = Site::enrol(&federation, lab, SiteSpec::new("east", 1)).await?;
-        let (id, _) = wait::until("a server hears east", PATIENCE, async || {
+        let federation = LocalFederation::of(lab, 3).await?;
+        let east = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
+        let (id, _) = wait::until("a server hears east", WAIT_TIMEOUT, async || {
             let clusters = federation.client()?.clusters().await?.clusters;
             Ok(clusters.first().and_then(|east| Some(east.view.as_ref()?.server)))
         })
@@ -83,31 +83,31 @@ fn a_server_that_stood_still_takes_no_old_word_for_a_sign_of_life() {
         let process = process.as_ref().context("no process")?;
         process.signal(Signal::STOP)?;
         // Meanwhile a heartbeat queues in the server's socket. Any longer and the agent would fail over.
-        stays(&federation, other, LeaseState::Live, HEARTBEAT * 5 / 4).await?;
+        assert_lease_stays(&federation, other, LeaseState::Live, HEARTBEAT_INTERVAL * 5 / 4).await?;
         // Freeze the agent, so that its connection stays open.
         east.agent.as_ref().context("no agent")?.signal(Signal::STOP)?;
-        wait::until_true("the lease lapsed", PATIENCE, async || {
+        wait::until_true("the lease lapsed", WAIT_TIMEOUT, async || {
             Ok(lease(&federation, other).await? == LeaseState::Lapsed)
         })
         .await?;
         process.signal(Signal::CONT)?;
-        stays(&federation, other, LeaseState::Lapsed, 3 * HEARTBEAT).await
+        assert_lease_stays(&federation, other, LeaseState::Lapsed, 3 * HEARTBEAT_INTERVAL).await
     });
 }
 
 /// The lease of the only cluster, according to one server.
-async fn lease(federation: &Federation, at: usize) -> Result<LeaseState> {
+async fn lease(federation: &LocalFederation, at: usize) -> Result<LeaseState> {
     let clusters = federation.client_of(at)?.clusters().await?.clusters;
     Ok(clusters.first().context("no cluster")?.lease.state)
 }
 
 /// Checks that the lease keeps this state for a period.
-async fn stays(federation: &Federation, at: usize, state: LeaseState, span: Duration) -> Result<()> {
+async fn assert_lease_stays(federation: &LocalFederation, at: usize, state: LeaseState, span: Duration) -> Result<()> {
     let start = Instant::now();
     while start.elapsed() < span {
         let now = lease(federation, at).await?;
         ensure!(now == state, "{now:?} after {:?}", start.elapsed());
-        tokio::time::sleep(wait::INTERVAL).await;
+        tokio::time::sleep(wait::POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -117,10 +117,10 @@ async fn stays(federation: &Federation, at: usize, state: LeaseState, span: Dura
 #[test]
 fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
     in_lab(async |lab| {
-        let mut federation = Federation::with_options(lab, 3, &["--snapshot-entries", "40"]).await?;
+        let mut federation = LocalFederation::with_options(lab, 3, &["--snapshot-entries", "40"]).await?;
         let (east, west) = sites(&federation, lab).await?;
-        let streams = [Stream::start(east, Vec::new()), Stream::start(west, Vec::new())];
-        further(&streams, 60).await?;
+        let streams = [ExportStream::start(east, Vec::new()), ExportStream::start(west, Vec::new())];
+        wait_for_progress(&streams, 60).await?;
         let leader = federation.leader().await?;
         let victim = (0..3).find(|at| *at != leader).context("no follower")?;
         federation.kill(victim);
@@ -130,12 +130,12 @@ fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
         let new = federation.join().await?;
         federation.servers.remove(victim);
         let new = new - 1;
-        federation.voting(3).await?;
+        federation.wait_for_voters(3).await?;
         let new_id = federation.id_of(new).await?;
         ensure!(new_id > id.max(3), "the new server has the id {new_id}");
-        further(&streams, 5).await?;
+        wait_for_progress(&streams, 5).await?;
         // From here on no agent resyncs its catalog.
-        let exported = silence_both(streams).await?;
+        let exported = stop_and_freeze_both(streams).await?;
         nothing_is_lost(&federation, &exported).await?;
         let metrics = federation.servers[new].metrics;
         let covered = inspect::metric(metrics, "sealane_federation_raft_snapshot_index", &[]).await?;

@@ -2,18 +2,18 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane_demo::console::Console;
+use sealane_demo::console::DemoConsole;
 use sealane_demo::echo_app::Greeting;
-use sealane_demo::harness::{Lab, PodSpec, SiteSpec, http, inspect, wait};
+use sealane_demo::harness::{LocalLab, LocalPodSpec, LabClusterSpec, http, inspect, wait};
 use sealane_demo::steps::{cross_cluster, enrollment, failover, networks, unexport};
-use sealane_tests::{Pair, call, in_lab};
+use sealane_tests::{ClusterPair, call, in_lab};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[test]
 fn the_steps_of_traffic() {
     in_lab(async |lab| {
-        let console = &mut Console::silent();
+        let console = &mut DemoConsole::silent();
         let world = &mut enrollment::enrol(lab, console).await?;
         cross_cluster::export_becomes_callable(world, console).await?;
         cross_cluster::both_identities(world, console).await?;
@@ -30,14 +30,14 @@ fn the_steps_of_traffic() {
 fn a_pod_that_drains_is_called_while_no_other_is_ready() {
     in_lab(async |lab| {
         let west = format!("{}-west", "x".repeat(58));
-        let mut pair = Pair::with(lab, 1, SiteSpec::new("east", 1), SiteSpec::new(&west, 3)).await?;
+        let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new(&west, 3)).await?;
         let slice = std::fs::read_to_string(pair.west.root().join("manifests/shop.echo.echo-1.slice.yaml"))?;
         let ending = slice.replace("ready: true", "{ready: false, serving: true, terminating: true}");
         let ending = ending.replace("conditions:\n    {", "conditions: {");
         pair.west.apply("shop.echo.echo-1.slice", &ending)?;
         let client = pair.federation.client()?;
         let told = async |reason: &str| {
-            wait::until_true(reason, sealane_tests::PATIENCE, async || {
+            wait::until_true(reason, sealane_tests::WAIT_TIMEOUT, async || {
                 let decisions = client.explain("shop/echo", "east").await?.decisions;
                 Ok(decisions.iter().any(|decision| decision.reason.contains(reason)))
             })
@@ -47,9 +47,9 @@ fn a_pod_that_drains_is_called_while_no_other_is_ready() {
         for _ in 0..20 {
             ensure!(call(&pair.east, "echo").await?.name == format!("{west}/echo-1"));
         }
-        let next = PodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
+        let next = LocalPodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
         pair.west.start_pod(next).await?;
-        pair.answered(&format!("{west}/echo-2")).await?;
+        pair.wait_for_answer(&format!("{west}/echo-2")).await?;
         told("its pod is terminating, and ready endpoints are left").await?;
         for _ in 0..20 {
             ensure!(call(&pair.east, "echo").await?.name == format!("{west}/echo-2"));
@@ -61,9 +61,9 @@ fn a_pod_that_drains_is_called_while_no_other_is_ready() {
 #[test]
 fn east_imports_from_west_that_imports_nothing() {
     in_lab(async |lab| {
-        let mut west = SiteSpec::new("west", 3);
+        let mut west = LabClusterSpec::new("west", 3);
         west.grants = ["--imports", "nothing-at-all"].map(str::to_owned).to_vec();
-        let mut pair = Pair::with(lab, 1, SiteSpec::new("east", 1), west).await?;
+        let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), west).await?;
         pair.east.serve("shop", "cart", 80)?;
         pair.east.export("shop", "cart")?;
         exported(&pair, "cart").await?;
@@ -74,7 +74,7 @@ fn east_imports_from_west_that_imports_nothing() {
         for _ in 0..20 {
             ensure!(call(&pair.east, "echo").await?.name == "west/echo-1");
         }
-        ensure!(pair.west.ended().is_empty());
+        ensure!(pair.west.exited_processes().is_empty());
         Ok(())
     });
 }
@@ -83,13 +83,13 @@ fn east_imports_from_west_that_imports_nothing() {
 #[test]
 fn a_refused_export_is_explained() {
     in_lab(async |lab| {
-        let mut west = SiteSpec::new("west", 3);
+        let mut west = LabClusterSpec::new("west", 3);
         west.grants = ["--exports", "shop"].map(str::to_owned).to_vec();
-        let pair = Pair::with(lab, 1, SiteSpec::new("east", 1), west).await?;
+        let pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), west).await?;
         pair.west.serve("bank", "vault", 80)?;
         pair.west.export("bank", "vault")?;
         let client = pair.federation.client()?;
-        wait::until_true("the refusal is explained", sealane_tests::PATIENCE, async || {
+        wait::until_true("the refusal is explained", sealane_tests::WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
             let why =
                 "the federation refuses the export: the export grant \"shop\" of cluster west does not cover";
@@ -97,13 +97,13 @@ fn a_refused_export_is_explained() {
         })
         .await?;
         pair.west.unexport("bank", "vault")?;
-        wait::until_true("it is over", sealane_tests::PATIENCE, async || {
+        wait::until_true("it is over", sealane_tests::WAIT_TIMEOUT, async || {
             Ok(client.explain("bank/vault", "east").await?.troubles.is_empty())
         })
         .await?;
         let service = "apiVersion: v1\nkind: Service\nmetadata: {name: vault, namespace: bank}\nspec: {ports: [{port: 70000}]}\n";
         std::fs::write(pair.west.root().join("manifests/slip.yaml"), service)?;
-        wait::until_true("the manifest's mistake is explained", sealane_tests::PATIENCE, async || {
+        wait::until_true("the manifest's mistake is explained", sealane_tests::WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
             let told = |message: &str| {
                 message.starts_with("Service bank/vault: spec.ports[0].port: 70000 is not a port")
@@ -116,7 +116,7 @@ fn a_refused_export_is_explained() {
             pair.west.root().join("manifests/slip.yaml"),
             "metadata: {name: vault namespace: bank}\n",
         )?;
-        wait::until_true("a manifest that can not be read is told", sealane_tests::PATIENCE, async || {
+        wait::until_true("a manifest that can not be read is told", sealane_tests::WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
             Ok(troubles.iter().any(|t| t.message.starts_with("slip.yaml: ")))
         })
@@ -125,8 +125,8 @@ fn a_refused_export_is_explained() {
     });
 }
 
-async fn exported(pair: &Pair, service: &str) -> Result<()> {
-    wait::until_true("the export is acknowledged", sealane_tests::PATIENCE, async || {
+async fn exported(pair: &ClusterPair, service: &str) -> Result<()> {
+    wait::until_true("the export is acknowledged", sealane_tests::WAIT_TIMEOUT, async || {
         inspect::is_exported(&pair.east.out(), "shop", service)
     })
     .await?;
@@ -136,57 +136,57 @@ async fn exported(pair: &Pair, service: &str) -> Result<()> {
 /// Killing an application kills only its process, and no other pod answers in its place.
 #[test]
 fn an_application_dies_alone() {
-    in_lab(async |lab: &Lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+    in_lab(async |lab: &LocalLab| {
+        let mut pair = ClusterPair::new(lab, 1).await?;
         pair.west.pod_mut("echo-1")?.kill_app()?;
         wait::until_true("east's call fails", Duration::from_secs(10), async || {
             Ok(call(&pair.east, "echo").await.is_err())
         })
         .await?;
-        ensure!(pair.west.ended().is_empty(), "{:?}", pair.west.ended());
-        ensure!(pair.east.ended().is_empty(), "{:?}", pair.east.ended());
+        ensure!(pair.west.exited_processes().is_empty(), "{:?}", pair.west.exited_processes());
+        ensure!(pair.east.exited_processes().is_empty(), "{:?}", pair.east.exited_processes());
         pair.west.pod_mut("echo-1")?.start_app().await?;
-        pair.answered("west/echo-1").await?;
+        pair.wait_for_answer("west/echo-1").await?;
         Ok(())
     });
 }
 
 /// A proxy whose application died still accepts connections, and must not look like the least loaded endpoint.
 #[test]
-fn a_dead_application_behind_its_living_proxy_costs_no_call() {
-    in_lab(async |lab: &Lab| {
-        let mut pair = Pair::new(lab, 1).await?;
-        let next = PodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
+fn dead_application_behind_a_live_proxy_fails_no_call() {
+    in_lab(async |lab: &LocalLab| {
+        let mut pair = ClusterPair::new(lab, 1).await?;
+        let next = LocalPodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
         pair.west.start_pod(next).await?;
-        pair.answered("west/echo-2").await?;
+        pair.wait_for_answer("west/echo-2").await?;
         pair.west.pod_mut("echo-1")?.kill_app()?;
         for _ in 0..60 {
             ensure!(call(&pair.east, "echo").await?.name == "west/echo-2");
         }
-        ensure!(pair.west.ended().is_empty(), "{:?}", pair.west.ended());
+        ensure!(pair.west.exited_processes().is_empty(), "{:?}", pair.west.exited_processes());
         Ok(())
     });
 }
 
 /// Opens long-lived connections to shop/echo, and counts them by responding pod.
-async fn lasting_connections_by_pod(pair: &Pair, count: usize) -> Result<BTreeMap<String, usize>> {
+async fn lasting_connections_by_pod(pair: &ClusterPair, count: usize) -> Result<BTreeMap<String, usize>> {
     let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
     let (mut open, mut by_pod) = (Vec::new(), BTreeMap::new());
     for _ in 0..count {
-        let mut connection = http::Lasting::open(entry).await?;
-        *by_pod.entry(connection.ask("lasting").await?.json::<Greeting>()?.name).or_default() += 1;
+        let mut connection = http::KeepAliveConnection::open(entry).await?;
+        *by_pod.entry(connection.get_with_marker("lasting").await?.json::<Greeting>()?.name).or_default() += 1;
         open.push(connection);
     }
     Ok(by_pod)
 }
 
 #[test]
-fn lasting_connections_reach_all_pods_and_pass_by_a_frozen_sidecar() {
-    in_lab(async |lab: &Lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+fn long_lived_connections_reach_all_pods_and_skip_a_frozen_sidecar() {
+    in_lab(async |lab: &LocalLab| {
+        let mut pair = ClusterPair::new(lab, 1).await?;
         for number in 2..=6 {
             let pod =
-                PodSpec::server(&format!("echo-{number}"), "echo", lab.address(9, 9 + number), 8080, 15_008);
+                LocalPodSpec::server(&format!("echo-{number}"), "echo", lab.address(9, 9 + number), 8080, 15_008);
             pair.west.start_pod(pod.of("echo")).await?;
         }
         let spread = "60 connections are spread evenly over six pods";
@@ -213,21 +213,21 @@ fn lasting_connections_reach_all_pods_and_pass_by_a_frozen_sidecar() {
 /// A terminating application can make outbound calls until it is done.
 #[test]
 fn a_proxy_that_is_asked_to_stop_lets_its_application_call_until_it_is_done() {
-    in_lab(async |lab: &Lab| {
-        let mut pair = Pair::new(lab, 1).await?;
-        let mut work = http::Lasting::open(pair.east.pod("client")?.calls("shop/echo:80")?).await?;
-        work.ask("first").await?;
+    in_lab(async |lab: &LocalLab| {
+        let mut pair = ClusterPair::new(lab, 1).await?;
+        let mut work = http::KeepAliveConnection::open(pair.east.pod("client")?.calls("shop/echo:80")?).await?;
+        work.get_with_marker("first").await?;
         let sidecar = pair.east.pod("client")?.sidecar.as_ref().context("no sidecar")?;
         sidecar.signal(Signal::TERM)?;
         for _ in 0..20 {
             ensure!(call(&pair.east, "echo").await?.name == "west/echo-1");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        work.ask("last").await?;
+        work.get_with_marker("last").await?;
         drop(work);
         wait::until_true("the proxy ends", Duration::from_secs(10), async || {
             let sidecar = pair.east.pod_mut("client")?.sidecar.as_mut().context("no sidecar")?;
-            Ok(sidecar.ended().is_some())
+            Ok(sidecar.exit_status().is_some())
         })
         .await?;
         Ok(())

@@ -2,10 +2,10 @@
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait;
-use sealane_tests::{PATIENCE, Pair, in_lab};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
 use serde_json::{Value, json};
 
-async fn asked(pair: &Pair) -> Result<Value> {
+async fn asked(pair: &ClusterPair) -> Result<Value> {
     let said = pair.federation.sealane(&["upgrade", "--check", "--output", "json"]).await?;
     Ok(serde_json::from_str(&said)?)
 }
@@ -15,9 +15,9 @@ fn runs(name: &str) -> Value {
 }
 
 #[test]
-fn what_runs_is_told_and_a_silent_server_is_warned_of() {
+fn upgrade_check_lists_versions_and_warns_of_an_unresponsive_server() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 3).await?;
+        let mut pair = ClusterPair::new(lab, 3).await?;
         let mut ids = Vec::new();
         for at in 0..3 {
             ids.push(pair.federation.id_of(at).await?);
@@ -32,14 +32,14 @@ fn what_runs_is_told_and_a_silent_server_is_warned_of() {
             "steps": [],
             "warnings": [],
         });
-        wait::until_true("everybody has said which version runs", PATIENCE, async || {
+        wait::until_true("everybody has said which version runs", WAIT_TIMEOUT, async || {
             let told = asked(&pair).await?;
             ensure!(told == expected, "{told}");
             Ok(true)
         })
         .await?;
         pair.federation.kill(2);
-        wait::until_true("the lost server is named, and nothing else", PATIENCE, async || {
+        wait::until_true("the lost server is named, and nothing else", WAIT_TIMEOUT, async || {
             let told = asked(&pair).await?;
             let warnings = told["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
             let named: Vec<&str> = warnings.collect();

@@ -2,8 +2,8 @@
 //! working.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, manifests, wait};
-use sealane_tests::{PATIENCE, in_lab};
+use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, manifests, wait};
+use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -27,16 +27,16 @@ async fn get(host: &str, path: &str, cookie: &str) -> Result<String> {
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nCookie: {cookie}\r\n\r\n").as_bytes())
         .await?;
     let mut response = String::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_string(&mut response)).await??;
+    tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_string(&mut response)).await??;
     Ok(response)
 }
 
 /// Joins a cluster with a token file that has a byte-order mark.
-async fn join_west(lab: &Lab, federation: &Federation) -> Result<Site> {
+async fn join_west(lab: &LocalLab, federation: &LocalFederation) -> Result<LabCluster> {
     for directory in ["west/manifests", "west/out", "west/tokens"] {
         lab.directory(directory)?;
     }
-    let mut west = Site::at_rest(lab, SiteSpec::new("west", 3));
+    let mut west = LabCluster::stopped(lab, LabClusterSpec::new("west", 3));
     let token = west.root().join("join.token");
     federation.sealane(&["token", "create", "--cluster", "west", "--out", &token.to_string_lossy()]).await?;
     add_bom(&token)?;
@@ -48,7 +48,7 @@ async fn join_west(lab: &Lab, federation: &Federation) -> Result<Site> {
 #[test]
 fn files_saved_on_windows_are_read() {
     in_lab(async |lab| {
-        let federation = Federation::of(lab, 1).await?;
+        let federation = LocalFederation::of(lab, 1).await?;
         let west = join_west(lab, &federation).await?;
 
         for name in ["context.json", "identity.key", "identity.pem", "roots.pem"] {
@@ -85,14 +85,14 @@ fn files_saved_on_windows_are_read() {
 #[test]
 fn a_file_name_is_shown_as_text_and_never_as_a_command() {
     in_lab(async |lab| {
-        let federation = Federation::of(lab, 1).await?;
-        let west = Site::enrol(&federation, lab, SiteSpec::new("west", 3).without_gateway()).await?;
+        let federation = LocalFederation::of(lab, 1).await?;
+        let west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
         west.apply(FILE_NAME, "kind: [")?;
 
         let context = federation.context.to_str().unwrap();
         let ui = lab.launcher().start("ui", &["--context", context, "ui", "--no-open"])?;
-        let (link, _) = wait::until("`sealane ui` prints its link", PATIENCE, async || {
-            Ok(ui.said().lines().find_map(|line| line.strip_prefix("http://")).map(str::to_owned))
+        let (link, _) = wait::until("`sealane ui` prints its link", WAIT_TIMEOUT, async || {
+            Ok(ui.log_text().lines().find_map(|line| line.strip_prefix("http://")).map(str::to_owned))
         })
         .await?;
         let (host, path) = link.split_at(link.find('/').context("the link has no path")?);
@@ -100,7 +100,7 @@ fn a_file_name_is_shown_as_text_and_never_as_a_command() {
         let cookie = opened.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
         let cookie = cookie.with_context(|| format!("no cookie in {opened}"))?;
         for path in ["/ui/", "/ui/problems", "/ui/clusters/west"] {
-            let (page, _) = wait::until("the page names the file", PATIENCE, async || {
+            let (page, _) = wait::until("the page names the file", WAIT_TIMEOUT, async || {
                 Ok(Some(get(host, path, cookie).await?).filter(|page| page.contains("now.yaml")))
             })
             .await?;

@@ -1,7 +1,7 @@
 //! AccessPolicies through a real API server: an invalid one is rejected there, or the agent reports it and it denies all
 //! callers.
 
-use crate::east::East;
+use crate::agent_fixture::AgentFixture;
 use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::path;
 use sealane_tests::control_plane::with_plane;
@@ -27,7 +27,7 @@ fn with_field(name: &str, parent: &str, field: &str, value: Value) -> Result<Val
 #[test]
 fn a_mistake_in_a_policy_is_refused_or_named() {
     with_plane("a_mistake_in_a_policy_is_refused_or_named", async |lab| {
-        let mut east = East::with_crds(lab).await?;
+        let mut east = AgentFixture::with_crds(lab).await?;
         east.plane
             .apply(&std::fs::read_to_string(path("sealane-crds").join("files/accesspolicies.yaml"))?)
             .await?;

@@ -2,10 +2,10 @@
 
 use crate::enter::hub;
 use anyhow::{Result, ensure};
-use sealane_demo::harness::Federation;
+use sealane_demo::harness::LocalFederation;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{NAMESPACE, WITHOUT_JOB, render};
-use sealane_tests::{PATIENCE, in_lab, skip, tools};
+use sealane_tests::{WAIT_TIMEOUT, in_lab, skip, tools};
 use serde_json::{Value, json};
 
 fn admission(spec: &Value) -> String {
@@ -15,8 +15,8 @@ fn admission(spec: &Value) -> String {
 }
 
 /// Waits until exactly this many clusters are admitted by Admission objects.
-async fn admitted(federation: &Federation, count: usize) -> Result<()> {
-    until_true(&format!("{count} clusters may join"), PATIENCE, async || {
+async fn admitted(federation: &LocalFederation, count: usize) -> Result<()> {
+    until_true(&format!("{count} clusters may join"), WAIT_TIMEOUT, async || {
         let added = federation.client()?.clusters().await?.added;
         Ok(added.len() == count && added.iter().all(|added| added.declared))
     })
@@ -33,7 +33,7 @@ fn a_cluster_may_join_for_as_long_as_its_admission_says_so() {
     in_lab(async |lab| {
         let (plane, kubeconfig) = hub(lab).await?;
         plane.apply(&render("sealane-crds", None, &[WITHOUT_JOB])?).await?;
-        let federation = Federation::found(lab, &[]).await?;
+        let federation = LocalFederation::create(lab, &[]).await?;
         let server = &federation.servers[0];
         let words = [
             "kubernetes".to_owned(),
@@ -48,7 +48,7 @@ fn a_cluster_may_join_for_as_long_as_its_admission_says_so() {
         let _attending = lab.launcher().start("attend", &words)?;
 
         let jwks = plane.kubectl(&["get", "--raw", "/openid/v1/jwks"]).await?;
-        until_true("the kind is served", PATIENCE, async || {
+        until_true("the kind is served", WAIT_TIMEOUT, async || {
             plane.apply(&admission(&json!({"jwks": jwks}))).await.map(|()| true)
         })
         .await?;

@@ -6,24 +6,24 @@
 
 #[path = "any_pod/load.rs"]
 mod load;
+#[path = "any_pod/maintenance.rs"]
+mod maintenance;
+#[path = "any_pod/no_proxy.rs"]
+mod no_proxy;
 #[path = "any_pod/overlap.rs"]
 mod overlap;
-#[path = "any_pod/plain.rs"]
-mod plain;
 #[path = "any_pod/policies.rs"]
 mod policies;
 #[path = "any_pod/probes.rs"]
 mod probes;
 #[path = "any_pod/sidecars.rs"]
 mod sidecars;
-#[path = "any_pod/upkeep.rs"]
-mod upkeep;
 
-use crate::clusters::POD;
-use crate::first_call::User;
-use crate::upgrade::{IMAGE, applications};
+use crate::clusters::POD_START_TIMEOUT;
+use crate::first_call::CliUser;
+use crate::upgrade::{IMAGE, load_application_image};
 use anyhow::{Context, Result};
-use load::{Load, spell};
+use load::{BackgroundTraffic, failure_window};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::benchmark;
 use sealane_tests::clusters::layout::{Topology, plan};
@@ -38,9 +38,9 @@ const NAME: &str = "echo.shop.svc.clusterset.local.";
 const GATEWAYS: &str = "deployment/sealane-gateway";
 const AGENTS: &str = "statefulset/sealane-agent";
 /// The maximum time for which requests may fail after a gateway is killed.
-const PROMISED: Duration = Duration::from_secs(2);
+const MAX_FAILURE_WINDOW: Duration = Duration::from_secs(2);
 /// The lifetime of proxy certificates. Each is renewed every ten seconds.
-const LIFE: &str = "--svid-ttl=20s";
+const SVID_TTL_FLAG: &str = "--svid-ttl=20s";
 
 #[test]
 fn any_pod_calls_services_of_another_network() {
@@ -49,35 +49,40 @@ fn any_pod_calls_services_of_another_network() {
         let plans = plan(2, Topology::Networks, &[]).map_err(anyhow::Error::msg)?;
         let product = product(folder.path()).await?;
         let environment = &Environment::up_with(place, &plans, &product).await?;
-        let pods = furnish(environment).await?;
-        let mut load = Load::begin(environment).await?;
+        let pods = deploy_workloads(environment).await?;
+        let mut load = BackgroundTraffic::begin(environment).await?;
         tokio::try_join!(
-            plain::pods_without_a_proxy_call(environment, &pods),
+            no_proxy::pods_without_a_proxy_call(environment, &pods),
             async {
                 sidecars::the_called_side_knows_who_calls(environment).await?;
                 sidecars::a_port_of_the_pod_leads_to_an_import(environment).await?;
                 policies::a_policy_is_tried_and_then_holds(environment).await?;
-                upkeep::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await
+                maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await
             },
             probes::probes_tell_the_living_from_the_dead(environment),
-            upkeep::a_root_is_exchanged(environment, "east"),
-            upkeep::a_root_is_exchanged(environment, "west"),
+            maintenance::a_root_is_exchanged(environment, "east"),
+            maintenance::a_root_is_exchanged(environment, "west"),
         )?;
-        load.lost_nothing("certificates were renewed, roots were exchanged and the webhook was away").await?;
+        load.assert_no_failures("certificates were renewed, roots were exchanged and the webhook was away")
+            .await?;
 
-        upkeep::without_the_store(environment, &mut load).await?;
-        tokio::try_join!(upkeep::upgrade(environment, "east"), upkeep::upgrade(environment, "west"))?;
-        load.lost_nothing("gateways and agents were upgraded, and gateways came and went").await?;
+        maintenance::without_the_store(environment, &mut load).await?;
+        tokio::try_join!(
+            maintenance::upgrade(environment, "east"),
+            maintenance::upgrade(environment, "west")
+        )?;
+        load.assert_no_failures("gateways and agents were upgraded, and gateways came and went").await?;
         for cluster in ["east", "west"] {
             environment.kill_one(cluster, "--role=gateway")?;
-            let lost = load.lost().await?;
-            let lasted = spell(&lost)?;
+            let lost = load.new_failures().await?;
+            let lasted = failure_window(&lost)?;
             eprintln!("a gateway of {cluster} was killed: {} failures in {lasted:?}", lost.len());
-            benchmark::check_duration("period of failed requests", lasted, PROMISED)
+            benchmark::check_duration("period of failed requests", lasted, MAX_FAILURE_WINDOW)
                 .with_context(|| format!("{lost:#?}"))?;
             environment.rolled_out(cluster, GATEWAYS).await?;
         }
-        overlap::one_network_is_refused_before_calls_fail(&User::new(environment, &product), &mut load).await
+        overlap::one_network_is_refused_before_calls_fail(&CliUser::new(environment, &product), &mut load)
+            .await
     });
 }
 
@@ -86,7 +91,7 @@ async fn product(folder: &Path) -> Result<Product> {
     let file = folder.join("cluster.json");
     // The single node sees terminating pods at once.
     let values = json!({
-        "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [LIFE]},
+        "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [SVID_TTL_FLAG]},
         "gateway": {"lingerSeconds": 5},
         "injection": {"enabled": true},
     });
@@ -96,19 +101,25 @@ async fn product(folder: &Path) -> Result<Product> {
 
 /// Deploys the workloads. `west` gets two pods without a proxy, which respond with their names, and one with a sidecar.
 /// `east` gets an unexported pod of the same Service, and the clients. Returns the first two names.
-async fn furnish(environment: &Environment) -> Result<BTreeSet<String>> {
-    applications(environment).await?;
+async fn deploy_workloads(environment: &Environment) -> Result<BTreeSet<String>> {
+    load_application_image(environment).await?;
     environment.apply("east", &shop("another").to_string()).await?;
     environment.apply("west", &application().to_string()).await?;
     tokio::try_join!(
-        sidecars::come(environment, "east", "injected"),
-        sidecars::come(environment, "west", "injected")
+        sidecars::wait_for_injection_status(environment, "east", "injected"),
+        sidecars::wait_for_injection_status(environment, "west", "injected")
     )?;
     environment.apply("west", &sidecars::guarded().to_string()).await?;
     environment.apply("east", &sidecars::guest().to_string()).await?;
     let words = ["rollout", "status", "--namespace=shop", "deployment/echo", "--timeout=50s"];
-    until_true("the pods run", POD, async || environment.kubectl("west", &words).await.map(|_| true)).await?;
-    tokio::try_join!(run(environment, "west", "guarded"), run(environment, "east", "guest"))?;
+    until_true("the pods run", POD_START_TIMEOUT, async || {
+        environment.kubectl("west", &words).await.map(|_| true)
+    })
+    .await?;
+    tokio::try_join!(
+        wait_for_pod(environment, "west", "guarded"),
+        wait_for_pod(environment, "east", "guest")
+    )?;
     let names = "--output=jsonpath={.items[*].metadata.name}";
     let names = ["get", "pods", "--namespace=shop", "--selector=app=echo", names];
     let pods = environment.kubectl("west", &names).await?;
@@ -116,11 +127,13 @@ async fn furnish(environment: &Environment) -> Result<BTreeSet<String>> {
 }
 
 /// Waits until a pod of `shop` is ready.
-async fn run(environment: &Environment, cluster: &str, pod: &str) -> Result<()> {
+async fn wait_for_pod(environment: &Environment, cluster: &str, pod: &str) -> Result<()> {
     let object = format!("pod/{pod}");
     let wait = ["wait", "--namespace=shop", "--for=condition=Ready", &object, "--timeout=50s"];
     let what = format!("{object} of {cluster} runs");
-    until_true(&what, POD, async || environment.kubectl(cluster, &wait).await.map(|_| true)).await.map(drop)
+    until_true(&what, POD_START_TIMEOUT, async || environment.kubectl(cluster, &wait).await.map(|_| true))
+        .await
+        .map(drop)
 }
 
 fn application() -> Value {

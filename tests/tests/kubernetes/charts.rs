@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::{until, until_true};
-use sealane_tests::PATIENCE;
-use sealane_tests::charts::golden::Golden;
+use sealane_tests::WAIT_TIMEOUT;
+use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{CHARTS, NAMESPACE, WITHOUT_JOB, helm, objects, path, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
@@ -23,7 +23,7 @@ fn ready(test: &str) -> bool {
 }
 
 /// Applies a manifest as a server-side dry run.
-async fn try_out(
+async fn server_dry_run(
     plane: &ControlPlane,
     directory: &std::path::Path,
     name: &str,
@@ -37,7 +37,7 @@ async fn try_out(
 }
 
 /// Creates a `restricted` namespace with the ServiceAccounts and PriorityClasses that the pods use.
-async fn furnish(plane: &ControlPlane) -> Result<()> {
+async fn prepare_namespace(plane: &ControlPlane) -> Result<()> {
     let namespace = json!({
         "apiVersion": "v1",
         "kind": "Namespace",
@@ -79,27 +79,27 @@ fn pods(render: &str) -> Result<Vec<(String, Value)>> {
 }
 
 #[test]
-fn an_api_server_takes_every_rendered_manifest_and_its_pods_in_a_restricted_namespace() {
-    if !ready("an_api_server_takes_every_rendered_manifest_and_its_pods_in_a_restricted_namespace") {
+fn api_server_accepts_every_manifest_and_pod_in_a_restricted_namespace() {
+    if !ready("api_server_accepts_every_manifest_and_pod_in_a_restricted_namespace") {
         return;
     }
     in_lab(async |lab| {
         let plane = ControlPlane::start(lab, Shape::new("charts", 2)).await?;
-        furnish(&plane).await?;
+        prepare_namespace(&plane).await?;
         let directory = lab.directory("manifests")?;
         let mut tried = 0;
-        for golden in Golden::all()? {
+        for golden in GoldenRender::all()? {
             let name = format!("{} {}", golden.chart, golden.variant.as_deref().unwrap_or("values"));
             let render = golden.render()?;
-            let taken = try_out(&plane, &directory, &name, &render).await?;
+            let taken = server_dry_run(&plane, &directory, &name, &render).await?;
             ensure!(taken.lines().count() == objects(&render)?.len(), "{name}: {taken}");
             for (pod, manifest) in pods(&render)? {
-                try_out(&plane, &directory, &format!("{name}: {pod}"), &manifest.to_string()).await?;
+                server_dry_run(&plane, &directory, &format!("{name}: {pod}"), &manifest.to_string()).await?;
                 tried += 1;
                 // Control: the namespace does enforce the standard.
                 let mut bare = manifest;
                 bare["spec"]["containers"][0]["securityContext"] = json!({});
-                let refused = try_out(&plane, &directory, &pod, &bare.to_string()).await;
+                let refused = server_dry_run(&plane, &directory, &pod, &bare.to_string()).await;
                 let refused = refused.err().context("a pod without bounds was taken")?;
                 ensure!(format!("{refused:#}").contains("violates PodSecurity"), "{refused:#}");
             }
@@ -299,7 +299,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             plane.kubectl(&["get", &kinds.join(","), "--all-namespaces", names]).await
         };
         // A ready API server may still be creating its own objects.
-        let (unchanged, _) = until("the API server is at rest", PATIENCE, async || {
+        let (unchanged, _) = until("the API server is at rest", WAIT_TIMEOUT, async || {
             let earlier = all().await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
             let now = all().await?;
@@ -341,7 +341,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
         ensure!(left.lines().count() == 5, "{left}");
         let delete: Vec<&str> = std::iter::once("delete").chain(left.lines()).collect();
         plane.kubectl(&delete).await?;
-        until_true("nothing else was left", PATIENCE, async || {
+        until_true("nothing else was left", WAIT_TIMEOUT, async || {
             let now = all().await?;
             let more: Vec<&str> = now.lines().filter(|line| !unchanged.contains(line)).collect();
             let less: Vec<&str> = unchanged.lines().filter(|line| !now.contains(line)).collect();

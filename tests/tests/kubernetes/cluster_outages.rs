@@ -7,7 +7,7 @@ use crate::{power, silent_nodes};
 use anyhow::Result;
 use rustix::process::Signal;
 use sealane_tests::benchmark;
-use sealane_tests::clusters::{Losing, Product, in_clusters};
+use sealane_tests::clusters::{ClusterLossFixture, Product, in_clusters};
 use std::sync::OnceLock;
 
 /// The result of each scenario.
@@ -32,10 +32,10 @@ pub(crate) fn assert_passed(name: &str, select: impl FnOnce(&Results) -> &Result
 fn run(name: &str) -> Option<Results> {
     let mut results = None;
     in_clusters(name, async |place| {
-        let losing = Losing::begin(place, &Product::of_this_build().await?).await?;
+        let losing = ClusterLossFixture::begin(place, &Product::of_this_build().await?).await?;
         let log_failure = async |result: Result<()>| {
             if result.is_err() {
-                eprintln!("{}", losing.environment().last_words().await);
+                eprintln!("{}", losing.environment().diagnose_all().await);
             }
             result
         };
@@ -50,7 +50,7 @@ fn run(name: &str) -> Option<Results> {
 }
 
 /// Kills `west`. This also proves that the scenarios would have seen a withdrawal.
-async fn final_loss(losing: &Losing) -> Result<()> {
-    let lost = losing.withdrawn(Signal::KILL).await?;
-    benchmark::check_duration("withdrawal of a cluster that lost its power", lost, power::PROMISED)
+async fn final_loss(losing: &ClusterLossFixture) -> Result<()> {
+    let lost = losing.measure_withdrawal(Signal::KILL).await?;
+    benchmark::check_duration("withdrawal of a cluster that lost its power", lost, power::WITHDRAWAL_TIMEOUT)
 }

@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::clusters::layout::{Topology, plan, with_workers};
 use sealane_tests::clusters::{self, Environment, Place, beside_no_clusters, shop};
-use sealane_tests::{PATIENCE, skip, tools};
+use sealane_tests::{WAIT_TIMEOUT, skip, tools};
 use serde_json::json;
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The timeout for a pod to start on a busy machine.
-pub(crate) const POD: Duration = Duration::from_secs(90);
+pub(crate) const POD_START_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
 fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
@@ -28,13 +28,13 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
     beside_no_clusters(async || {
         let folder = tempfile::tempdir()?;
         let place = Place::at(&folder.path().join("clusters"))?;
-        let before = Machine::look()?;
+        let before = HostState::capture()?;
         let east = ["east".to_owned()];
         let plans = plan(2, Topology::Flat, &east).and_then(|plans| with_workers(plans, &east));
         let plans = plans.map_err(anyhow::Error::msg)?;
         let environment = Environment::up(place.clone(), &plans).await?;
         let result = exercise(&environment).await;
-        let held = Machine::look()?;
+        let held = HostState::capture()?;
         let result = match result {
             Ok(()) => lose(&environment, &place).await,
             failed => failed,
@@ -46,7 +46,7 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
             held.groups.len() > before.groups.len() && held.mounts.len() > before.mounts.len(),
             "{held:?}"
         );
-        assert_eq!(Machine::look()?, before);
+        assert_eq!(HostState::capture()?, before);
         ensure!(!place.path().exists(), "the folder is still there");
         Ok(())
     });
@@ -65,7 +65,7 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
     beside_no_clusters(async || {
         let folder = tempfile::tempdir()?;
         let place = folder.path().join("clusters");
-        let before = Machine::look()?;
+        let before = HostState::capture()?;
         let clusters = |words: &[&str]| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_clusters"));
             command.args(words).env("SEALANE_CLUSTERS", &place).kill_on_drop(true);
@@ -79,9 +79,9 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
         };
         let used = async {
             let mut up = clusters(&["up", "1", "--bare"]).stderr(Stdio::null()).spawn()?;
-            until_true("programs of a node run", PATIENCE, async || Ok(processes().len() > 1)).await?;
+            until_true("programs of a node run", WAIT_TIMEOUT, async || Ok(processes().len() > 1)).await?;
             up.kill().await?;
-            ensure!(Machine::look()? != before, "nothing was begun");
+            ensure!(HostState::capture()? != before, "nothing was begun");
             said(&["up", "2", "--bare", "--networks"]).await?;
             let kubeconfig = said(&["kubeconfig"]).await?;
             ensure!(
@@ -100,28 +100,30 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
         let used: Result<()> = used.await;
         said(&["down"]).await?;
         used?;
-        assert_eq!(Machine::look()?, before);
+        assert_eq!(HostState::capture()?, before);
         ensure!(!place.exists(), "the folder is still there");
         Ok(())
     });
 }
 
 /// Starts an application in each cluster that responds with the given name.
-pub(crate) async fn settle(environment: &Environment, called: [&str; 2]) -> Result<()> {
+pub(crate) async fn deploy_apps(environment: &Environment, called: [&str; 2]) -> Result<()> {
     for (cluster, called) in ["east", "west"].into_iter().zip(called) {
         environment.apply(cluster, &shop(called).to_string()).await?;
     }
     for cluster in ["east", "west"] {
         let wait =
             ["wait", "--namespace=shop", "--for=condition=Ready", "pod/echo", "pod/client", "--timeout=55s"];
-        until_true("the pods run", POD, async || environment.kubectl(cluster, &wait).await.map(|_| true))
-            .await?;
+        until_true("the pods run", POD_START_TIMEOUT, async || {
+            environment.kubectl(cluster, &wait).await.map(|_| true)
+        })
+        .await?;
     }
     Ok(())
 }
 
 async fn exercise(environment: &Environment) -> Result<()> {
-    settle(environment, ["east", "west"]).await?;
+    deploy_apps(environment, ["east", "west"]).await?;
     // Call a Service by name and by address, and a dual-stack Service at each of its addresses.
     answers(environment, "west", "echo.shop.svc.cluster.local", "west").await?;
     let addresses = field(environment, "east", "service/both", "{.spec.clusterIPs[*]}").await?;
@@ -139,7 +141,7 @@ async fn exercise(environment: &Environment) -> Result<()> {
     ensure!(logs.contains("listening on"), "no logs of the application: {logs}");
     let name = ["nslookup", "kubernetes.default.svc.cluster.local"];
     let (said, _) =
-        until("DNS answers", PATIENCE, async || exec(environment, "east", &name).await.map(Some)).await?;
+        until("DNS answers", WAIT_TIMEOUT, async || exec(environment, "east", &name).await.map(Some)).await?;
     ensure!(said.contains("10.121.0.1"), "{said}");
     outage(environment).await
 }
@@ -167,11 +169,11 @@ async fn worker(environment: &Environment) -> Result<()> {
 
 /// A dead node is reported by name, and the other cluster stays usable.
 async fn lose(environment: &Environment, place: &Place) -> Result<()> {
-    ensure!(Environment::left(place.clone())?.lost().count() == 0, "a cluster is lost");
+    ensure!(Environment::existing(place.clone())?.dead_nodes().count() == 0, "a cluster is lost");
     environment.signal_program("west", "containerd", Signal::KILL)?;
-    let (left, _) = until("west is lost", PATIENCE, async || {
-        let left = Environment::left(place.clone())?;
-        let found: Vec<String> = left.lost().map(|node| node.name()).collect();
+    let (left, _) = until("west is lost", WAIT_TIMEOUT, async || {
+        let left = Environment::existing(place.clone())?;
+        let found: Vec<String> = left.dead_nodes().map(|node| node.name()).collect();
         Ok((found == ["west"]).then(|| left.clone()))
     })
     .await?;
@@ -186,11 +188,11 @@ async fn lose(environment: &Environment, place: &Place) -> Result<()> {
 async fn outage(environment: &Environment) -> Result<()> {
     environment.signal_program("west", "kube-apiserver", Signal::KILL)?;
     let get = ["get", "--namespace=shop", "pod/echo", "--output=name"];
-    until_true("nobody answers", PATIENCE, async || Ok(environment.kubectl("west", &get).await.is_err()))
+    until_true("nobody answers", WAIT_TIMEOUT, async || Ok(environment.kubectl("west", &get).await.is_err()))
         .await?;
     let address = field(environment, "east", "pod/echo", "{.status.podIP}").await?;
     environment.restart("west", "kube-apiserver").await?;
-    until_true("it is back", PATIENCE, async || environment.kubectl("west", &get).await.map(|_| true))
+    until_true("it is back", WAIT_TIMEOUT, async || environment.kubectl("west", &get).await.map(|_| true))
         .await?;
     answers(environment, "west", &address, "east").await
 }
@@ -198,7 +200,7 @@ async fn outage(environment: &Environment) -> Result<()> {
 pub(crate) async fn answers(environment: &Environment, from: &str, address: &str, who: &str) -> Result<()> {
     let what = format!("{address} answers a pod of {from}");
     let ask = ["nc", "-w", "3", address, "42"];
-    until_true(&what, PATIENCE, async || {
+    until_true(&what, WAIT_TIMEOUT, async || {
         let said = exec(environment, from, &ask).await?;
         ensure!(said.trim() == format!("here is {who}"), "{said:?}");
         Ok(true)
@@ -220,7 +222,7 @@ async fn field(environment: &Environment, cluster: &str, object: &str, path: &st
 
 /// A snapshot of the machine's resources that an environment could leak.
 #[derive(Debug, PartialEq, Eq)]
-struct Machine {
+struct HostState {
     mounts: BTreeSet<String>,
     links: BTreeSet<String>,
     groups: BTreeSet<String>,
@@ -228,8 +230,8 @@ struct Machine {
     settings: Vec<String>,
 }
 
-impl Machine {
-    fn look() -> Result<Self> {
+impl HostState {
+    fn capture() -> Result<Self> {
         let names = |folder: &str| -> Result<BTreeSet<String>> {
             let entries = std::fs::read_dir(folder).with_context(|| folder.to_owned())?;
             Ok(entries.flatten().map(|e| e.path().display().to_string()).collect())
@@ -245,7 +247,7 @@ impl Machine {
             ["vm/overcommit_memory", "kernel/panic", "kernel/panic_on_oops", "net/ipv4/ip_forward"];
         let settings =
             settings.map(|name| std::fs::read_to_string(format!("/proc/sys/{name}")).unwrap_or_default());
-        Ok(Machine {
+        Ok(HostState {
             mounts: mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(str::to_owned).collect(),
             links: names("/sys/class/net")?,
             groups,

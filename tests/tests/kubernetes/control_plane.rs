@@ -2,13 +2,13 @@
 
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::control_plane::{ControlPlane, Shape};
-use sealane_tests::{PATIENCE, in_lab, skip, tools};
+use sealane_tests::{WAIT_TIMEOUT, in_lab, skip, tools};
 
 #[test]
-fn an_api_server_keeps_what_it_holds_and_refuses_who_may_not() {
+fn api_server_keeps_its_data_and_enforces_rbac() {
     let needed = [&tools::ETCD, &tools::API_SERVER, &tools::CONTROLLERS, &tools::KUBECTL];
     if let Some(reason) = tools::missing(&needed) {
-        return skip("an_api_server_keeps_what_it_holds_and_refuses_who_may_not", &reason);
+        return skip("api_server_keeps_its_data_and_enforces_rbac", &reason);
     }
     in_lab(async |lab| {
         let mut east = ControlPlane::start(lab, Shape::new("east", 1).with_controllers()).await?;
@@ -45,7 +45,7 @@ fn an_api_server_keeps_what_it_holds_and_refuses_who_may_not() {
 
         // Only the controller manager finishes deleting a namespace.
         east.kubectl(&["delete", "namespace", "shop", "--wait=false"]).await?;
-        until_true("the namespace is gone", PATIENCE, async || {
+        until_true("the namespace is gone", WAIT_TIMEOUT, async || {
             Ok(!east.kubectl(&["get", "namespaces", "--output=name"]).await?.contains("namespace/shop"))
         })
         .await?;

@@ -1,7 +1,7 @@
 //! The Job that installs a rendered chart's CRDs, against a real API server with the chart's RBAC.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::Lab;
+use sealane_demo::harness::LocalLab;
 use sealane_tests::charts::{NAMESPACE, objects, path, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
@@ -12,12 +12,12 @@ const EXPORTS: &str = "crd/serviceexports.multicluster.x-k8s.io";
 const IMPORTS: &str = "crd/serviceimports.multicluster.x-k8s.io";
 
 /// Emulates the CRD Job, with its container's arguments, its files and its permissions.
-struct Job {
+struct CrdInstallJob {
     words: Vec<String>,
 }
 
-impl Job {
-    fn new(lab: &Lab, plane: &ControlPlane, install: &str) -> Result<Self> {
+impl CrdInstallJob {
+    fn new(lab: &LocalLab, plane: &ControlPlane, install: &str) -> Result<Self> {
         let rendered = objects(&render("sealane-crds", None, &[&format!("mcs.install={install}")])?)?;
         let of =
             |kind: &str| rendered.iter().find(|o| o["kind"] == kind).with_context(|| format!("no {kind}"));
@@ -31,17 +31,17 @@ impl Job {
         let mut words: Vec<String> = words.map(|word| word.replace("/etc/sealane/crds", &here)).collect();
         let account = format!("system:serviceaccount:{NAMESPACE}:sealane-crds");
         words.push(format!("--kubeconfig={}", plane.kubeconfig_of(&account, "")?.display()));
-        Ok(Job { words })
+        Ok(CrdInstallJob { words })
     }
 
-    async fn run(&self, lab: &Lab) -> Result<()> {
+    async fn run(&self, lab: &LocalLab) -> Result<()> {
         lab.launcher().run(&self.words).await.map(drop)
     }
 }
 
 #[test]
-fn the_job_of_a_render_installs_crds_and_never_lowers_one() {
-    let name = "the_job_of_a_render_installs_crds_and_never_lowers_one";
+fn crd_job_installs_crds_and_never_downgrades_one() {
+    let name = "crd_job_installs_crds_and_never_downgrades_one";
     if let Some(reason) = tools::missing(&[&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM]) {
         return skip(name, &reason);
     }
@@ -49,7 +49,8 @@ fn the_job_of_a_render_installs_crds_and_never_lowers_one() {
         let plane = ControlPlane::start(lab, Shape::new("rendered", 9)).await?;
         plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
         plane.apply(&render("sealane-crds", None, &[])?).await?;
-        let (auto, always) = (Job::new(lab, &plane, "auto")?, Job::new(lab, &plane, "always")?);
+        let (auto, always) =
+            (CrdInstallJob::new(lab, &plane, "auto")?, CrdInstallJob::new(lab, &plane, "always")?);
         let get = async |crd: &str| -> Result<Value> {
             Ok(serde_json::from_str(&plane.kubectl(&["get", crd, "--output=json"]).await?)?)
         };

@@ -3,11 +3,11 @@
 use crate::clusters::{answers, exec};
 use crate::rendered::{restart_dns, run};
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::Lab;
+use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::Environment;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
-use sealane_tests::{PATIENCE, nslookup};
+use sealane_tests::{WAIT_TIMEOUT, nslookup};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ async fn get(plane: &ControlPlane, name: &str) -> Result<Value> {
 }
 
 /// Runs `sealane dns`, and checks the kinds of change that it made or would make.
-async fn dns(lab: &Lab, plane: &ControlPlane, words: &[&str], expected: &[&str]) -> Result<()> {
+async fn dns(lab: &LocalLab, plane: &ControlPlane, words: &[&str], expected: &[&str]) -> Result<()> {
     let kubeconfig = plane.kubeconfig().display().to_string();
     let all = [&["dns"], words, &["--output=json", "--kubeconfig", &kubeconfig]].concat();
     let plan: Value = serde_json::from_str(&lab.launcher().run(&all).await?)?;
@@ -58,8 +58,8 @@ async fn dns(lab: &Lab, plane: &ControlPlane, words: &[&str], expected: &[&str])
 }
 
 #[test]
-fn the_zone_comes_into_the_configuration_of_coredns_and_goes_again() {
-    with_plane("the_zone_comes_into_the_configuration_of_coredns_and_goes_again", async |lab| {
+fn zone_is_added_to_and_removed_from_the_coredns_config() {
+    with_plane("zone_is_added_to_and_removed_from_the_coredns_config", async |lab| {
         let plane = ControlPlane::start(lab, Shape::new("names", 12)).await?;
         let namespace =
             |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
@@ -76,7 +76,7 @@ fn the_zone_comes_into_the_configuration_of_coredns_and_goes_again() {
     });
 }
 
-async fn in_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
+async fn in_the_corefile(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let corefile = async || -> Result<String> {
         Ok(get(plane, "coredns").await?["data"]["Corefile"].as_str().context("no Corefile")?.to_owned())
     };
@@ -118,7 +118,7 @@ async fn in_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
 }
 
 /// Where the provider owns the Corefile, the block goes in a separate ConfigMap, which may not exist before and after.
-async fn beside_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
+async fn beside_the_corefile(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let before = get(plane, "coredns").await?;
     dns(lab, plane, &["apply"], &["grant", "config_map"]).await?;
     let custom = get(plane, "coredns-custom").await?;
@@ -155,7 +155,7 @@ pub(crate) async fn names_resolve(environment: &Environment) -> Result<()> {
     ensure!(said.contains("rollout restart deployment/coredns"), "{said}");
     restart_dns(environment).await?;
     let name = "cart.shop.svc.clusterset.local.";
-    until_true("CoreDNS answers for an import", PATIENCE, async || {
+    until_true("CoreDNS answers for an import", WAIT_TIMEOUT, async || {
         let said = exec(environment, "east", &["nslookup", name]).await?;
         ensure!(nslookup::addresses(&said) == BTreeSet::from(["10.9.8.7".to_owned()]), "{said}");
         Ok(true)

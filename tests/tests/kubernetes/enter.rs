@@ -5,10 +5,10 @@ use anyhow::{Context, Result, ensure};
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
 use sealane_demo::harness::wait::until_true;
-use sealane_demo::harness::{Lab, Process};
+use sealane_demo::harness::{ChildProcess, LocalLab};
 use sealane_tests::charts::{NAMESPACE, helm, path, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
-use sealane_tests::{PATIENCE, in_lab, skip, tools};
+use sealane_tests::{WAIT_TIMEOUT, in_lab, skip, tools};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -17,12 +17,12 @@ const COUNT: usize = 3;
 const NETWORK: u8 = 14;
 
 /// Simulates three server pods.
-struct Pods<'a> {
-    lab: &'a Lab,
+struct ServerPods<'a> {
+    lab: &'a LocalLab,
     kubeconfig: String,
 }
 
-impl Pods<'_> {
+impl ServerPods<'_> {
     fn dir(&self, at: usize) -> PathBuf {
         self.lab.path().join(format!("pod-{at}/server"))
     }
@@ -32,11 +32,11 @@ impl Pods<'_> {
     }
 
     async fn enter(&self, at: usize) -> Result<()> {
-        self.lab.launcher().run(&self.entering(at)).await.map(drop)
+        self.lab.launcher().run(&self.enter_command(at)).await.map(drop)
     }
 
     /// The `sealane kubernetes enter` command line of a pod.
-    fn entering(&self, at: usize) -> Vec<String> {
+    fn enter_command(&self, at: usize) -> Vec<String> {
         let server = |i: usize| {
             let host = u8::try_from(i + 1).unwrap_or(u8::MAX);
             let socket = |port| self.lab.socket(NETWORK, host, port);
@@ -55,7 +55,7 @@ impl Pods<'_> {
         words
     }
 
-    fn run(&self, at: usize) -> Result<Process> {
+    fn run(&self, at: usize) -> Result<ChildProcess> {
         let dir = self.dir(at).display().to_string();
         self.lab.launcher().start(&format!("pod-{at}"), &["federation", "run", "--dir", &dir])
     }
@@ -67,16 +67,17 @@ impl Pods<'_> {
         Ok(servers.iter().filter(|s| s.voter).map(|s| s.id).collect())
     }
 
-    async fn voting(&self, at: usize, expected: &[u64]) -> Result<()> {
+    async fn wait_for_voters(&self, at: usize, expected: &[u64]) -> Result<()> {
         let expected = expected.iter().copied().collect();
         let what = format!("the voters are {expected:?}");
-        until_true(&what, PATIENCE, async || Ok(self.voters(at).await.is_ok_and(|v| v == expected))).await?;
+        until_true(&what, WAIT_TIMEOUT, async || Ok(self.voters(at).await.is_ok_and(|v| v == expected)))
+            .await?;
         Ok(())
     }
 }
 
 /// A cluster with the chart's objects, and a kubeconfig with the server pods' RBAC.
-pub(crate) async fn hub(lab: &Lab) -> Result<(ControlPlane, String)> {
+pub(crate) async fn hub(lab: &LocalLab) -> Result<(ControlPlane, String)> {
     let plane = ControlPlane::start(lab, Shape::new("home", 5)).await?;
     plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
     plane.apply(&render("sealane-federation", None, &[])?).await?;
@@ -86,9 +87,9 @@ pub(crate) async fn hub(lab: &Lab) -> Result<(ControlPlane, String)> {
 }
 
 /// That cluster with its simulated server pods.
-async fn home(lab: &Lab) -> Result<(ControlPlane, Pods<'_>)> {
+async fn home(lab: &LocalLab) -> Result<(ControlPlane, ServerPods<'_>)> {
     let (plane, kubeconfig) = hub(lab).await?;
-    Ok((plane, Pods { lab, kubeconfig }))
+    Ok((plane, ServerPods { lab, kubeconfig }))
 }
 
 #[test]
@@ -113,7 +114,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         let _second = pods.run(1)?;
         pods.enter(2).await?;
         let _third = pods.run(2)?;
-        pods.voting(1, &[1, 2, 3]).await?;
+        pods.wait_for_voters(1, &[1, 2, 3]).await?;
         let federation = recorded().await?;
         ensure!(!federation.is_empty());
 
@@ -137,7 +138,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         std::fs::remove_dir_all(pods.dir(0))?;
         pods.enter(0).await?;
         let _first = pods.run(0)?;
-        pods.voting(1, &[2, 3, 4]).await?;
+        pods.wait_for_voters(1, &[2, 3, 4]).await?;
         ensure!(recorded().await? == federation, "another federation is recorded");
 
         // Another server loses its volume. The rejoined one can admit it, because it has the root key.
@@ -145,7 +146,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         std::fs::remove_dir_all(pods.dir(1))?;
         pods.enter(1).await?;
         let _second = pods.run(1)?;
-        pods.voting(0, &[3, 4, 5]).await?;
+        pods.wait_for_voters(0, &[3, 4, 5]).await?;
 
         // With an emptied Secret and the first server's disk lost, no federation is founded. A server with its disk writes
         // the record again.
@@ -160,7 +161,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         ensure!(recorded().await? == federation, "it was not recorded again");
         pods.enter(0).await?;
         let _first = pods.run(0)?;
-        pods.voting(1, &[3, 5, 6]).await.context("the one that came back")?;
+        pods.wait_for_voters(1, &[3, 5, 6]).await.context("the one that came back")?;
 
         // The Secret has another federation's record.
         let other = r#"--patch={"stringData":{"federation":"00000000000000000000000000000000"}}"#;
@@ -187,24 +188,24 @@ fn a_first_server_restores_the_backup_where_no_server_is_left() {
         let (plane, pods) = home(lab).await?;
         pods.enter(0).await?;
         let server = pods.run(0)?;
-        pods.voting(0, &[1]).await?;
+        pods.wait_for_voters(0, &[1]).await?;
         let backup = lab.path().join("federation.backup").display().to_string();
         let context = format!("--context={}", pods.admin(0).display());
         lab.launcher().run(&[context, "backup".to_owned(), backup.clone()]).await?;
         drop(server);
         std::fs::remove_dir_all(pods.dir(0))?;
 
-        let mut words = pods.entering(0);
+        let mut words = pods.enter_command(0);
         words.push(format!("--restore={backup}"));
         let mut entering = lab.launcher().start("restoring", &words)?;
-        until_true("the backup is restored", PATIENCE, async || {
-            let ended = entering.ended();
-            ensure!(ended.is_none_or(|status| status.success()), "{}", entering.said());
+        until_true("the backup is restored", WAIT_TIMEOUT, async || {
+            let ended = entering.exit_status();
+            ensure!(ended.is_none_or(|status| status.success()), "{}", entering.log_text());
             Ok(ended.is_some())
         })
         .await?;
         let _server = pods.run(0)?;
-        until_true("a server with a new id votes alone", PATIENCE, async || {
+        until_true("a server with a new id votes alone", WAIT_TIMEOUT, async || {
             Ok(pods.voters(0).await.is_ok_and(|voters| voters.len() == 1 && !voters.contains(&1)))
         })
         .await?;
@@ -218,8 +219,8 @@ fn a_first_server_restores_the_backup_where_no_server_is_left() {
 
 /// A federation may be founded only on the Secret that an install creates, whatever happens to the release.
 #[test]
-fn the_chart_says_of_no_secret_but_that_of_an_install_that_it_is_new() {
-    let name = "the_chart_says_of_no_secret_but_that_of_an_install_that_it_is_new";
+fn chart_marks_only_an_installs_secret_as_new() {
+    let name = "chart_marks_only_an_installs_secret_as_new";
     if let Some(reason) = tools::missing(&[&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM]) {
         return skip(name, &reason);
     }

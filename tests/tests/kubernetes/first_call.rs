@@ -1,9 +1,9 @@
 //! Runs the documentation's first commands, from two clusters without Sealane to the first call between them.
 
-use crate::clusters::{POD, answers, exec};
+use crate::clusters::{POD_START_TIMEOUT, answers, exec};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::PATIENCE;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::command::run;
 use sealane_tests::clusters::{Environment, Product, export};
@@ -13,13 +13,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 /// The timeout for an install command on a busy machine.
-pub(crate) const INSTALL: Duration = Duration::from_secs(600);
+pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The Admission CRD, with which the servers admit clusters.
 const ADMISSIONS: &str = "customresourcedefinition/admissions.sealane.dev";
 
 /// Starts from two clusters that have pods in the namespace `shop`, and only Sealane's CRDs and image.
 pub(crate) async fn four_commands(environment: &Environment, product: &Product) -> Result<()> {
-    let user = User::new(environment, product);
+    let user = CliUser::new(environment, product);
 
     // A hub that never was a member lacks this CRD. The other CRDs stay, because CoreDNS watches their kinds.
     environment.kubectl("east", &["delete", ADMISSIONS]).await?;
@@ -31,10 +31,12 @@ pub(crate) async fn four_commands(environment: &Environment, product: &Product) 
     let first = user.json(&add("east", &[])).await?;
     ensure!(first["reached"] == json!([]) && first["federation"] == founded["federation"], "{first}");
     let folder = tempfile::tempdir()?;
-    let values = what_is_wrong_is_said(&user, folder.path()).await?;
+    let values = preflight_errors_are_reported(&user, folder.path()).await?;
     let balanced = add("west", &["--expose", "load-balancer", "--values", &values]);
-    let (second, ()) =
-        tokio::try_join!(user.json(&balanced), balance(environment, "west", "sealane-gateway"))?;
+    let (second, ()) = tokio::try_join!(
+        user.json(&balanced),
+        assign_load_balancer_address(environment, "west", "sealane-gateway")
+    )?;
     ensure!(second["reached"] == json!(["east"]), "{second}");
     environment.apply("west", &export("echo").to_string()).await?;
     called(environment).await?;
@@ -54,20 +56,20 @@ pub(crate) fn add<'a>(cluster: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// A user with `sealane`, helm, kubectl and a kubeconfig.
-pub(crate) struct User<'a> {
+pub(crate) struct CliUser<'a> {
     environment: &'a Environment,
     program: String,
 }
 
-impl<'a> User<'a> {
+impl<'a> CliUser<'a> {
     pub(crate) fn new(environment: &'a Environment, product: &Product) -> Self {
-        User { environment, program: product.binary.display().to_string() }
+        CliUser { environment, program: product.binary.display().to_string() }
     }
 
     async fn sealane(&self, words: &[&str]) -> Result<String> {
         let mut command = self.environment.command(&self.program)?;
         command.args(words).stdin(Stdio::null());
-        run(&mut command.into(), INSTALL).await
+        run(&mut command.into(), INSTALL_TIMEOUT).await
     }
 
     pub(crate) async fn json(&self, words: &[&str]) -> Result<Value> {
@@ -84,7 +86,7 @@ impl<'a> User<'a> {
 
 /// Problems in `west` are reported before the servers are contacted, and a missing image soon after. Returns the values that
 /// restore the right image.
-async fn what_is_wrong_is_said(user: &User<'_>, folder: &Path) -> Result<String> {
+async fn preflight_errors_are_reported(user: &CliUser<'_>, folder: &Path) -> Result<String> {
     let environment = user.environment;
     let says = async |more: &[&str], expected: &[&str]| -> Result<()> {
         let said = user.refused(&add("west", more)).await?;
@@ -127,13 +129,17 @@ async fn what_is_wrong_is_said(user: &User<'_>, folder: &Path) -> Result<String>
 }
 
 /// Acts as a cloud controller: gives a Service the node as its load balancer.
-pub(crate) async fn balance(environment: &Environment, cluster: &str, service: &str) -> Result<()> {
+pub(crate) async fn assign_load_balancer_address(
+    environment: &Environment,
+    cluster: &str,
+    service: &str,
+) -> Result<()> {
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": node(environment, cluster)?}]}}});
     let (service, patch) = (format!("service/{service}"), format!("--patch={status}"));
     let words = ["patch", &service, "--subresource=status", "--type=merge", &patch];
     let words = [&words[..], &["--namespace", NAMESPACE]].concat();
     let patched = async || environment.kubectl(cluster, &words).await.map(|_| true);
-    until_true("the Service waits for its address", POD, patched).await.map(drop)
+    until_true("the Service waits for its address", POD_START_TIMEOUT, patched).await.map(drop)
 }
 
 /// The address of a cluster's first node.
@@ -145,7 +151,7 @@ pub(crate) fn node(environment: &Environment, cluster: &str) -> Result<String> {
 /// A pod of east calls a pod of west.
 pub(crate) async fn called(environment: &Environment) -> Result<()> {
     let name = "echo.shop.svc.clusterset.local";
-    until_true("its name is known", POD, async || {
+    until_true("its name is known", POD_START_TIMEOUT, async || {
         let said = exec(environment, "east", &["nslookup", name]).await?;
         ensure!(said.contains("Name:"), "{said}");
         Ok(true)
@@ -161,7 +167,7 @@ async fn admitted(environment: &Environment) -> Result<()> {
 }
 
 /// A plan for the servers includes the CRDs, and their Job uses the same image as the rest.
-async fn planned(user: &User<'_>, folder: &Path) -> Result<()> {
+async fn planned(user: &CliUser<'_>, folder: &Path) -> Result<()> {
     let file = folder.join("registry.json");
     std::fs::write(&file, json!({"global": {"imageRegistry": "registry.example.org"}}).to_string())?;
     let values = file.display().to_string();
@@ -176,7 +182,7 @@ async fn planned(user: &User<'_>, folder: &Path) -> Result<()> {
 }
 
 /// A plan and a second run change nothing, and the gateway connectivity check leaves nothing behind.
-async fn unchanged(user: &User<'_>) -> Result<()> {
+async fn unchanged(user: &CliUser<'_>) -> Result<()> {
     let environment = user.environment;
     let objects = async || {
         let path = "jsonpath={.items[*].metadata.uid} {.items[*].metadata.generation}";
@@ -190,7 +196,7 @@ async fn unchanged(user: &User<'_>) -> Result<()> {
     let again = user.json(&add("west", &[])).await?;
     ensure!(again["reached"] == json!(["east"]), "{again}");
     ensure!(objects().await? == before, "the second run changed something");
-    until_true("the first greeting is gone", PATIENCE, async || {
+    until_true("the first greeting is gone", WAIT_TIMEOUT, async || {
         let left = ["get", "services,serviceexports", "--namespace=default", "--output=name"];
         let left = environment.kubectl("west", &left).await?;
         ensure!(!left.contains("sealane-joining"), "{left}");

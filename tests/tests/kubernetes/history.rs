@@ -1,7 +1,7 @@
 //! A cluster's history: every change that etcd still holds, and every request in the API server's audit log.
 
 use anyhow::{Context, Result};
-use sealane_tests::control_plane::{Archive, ControlPlane, Shape};
+use sealane_tests::control_plane::{ControlPlane, Shape, UncachedApiServer};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ pub(crate) const KINDS: [&str; 3] = [
 ];
 
 /// The cluster's current resource version.
-pub(crate) async fn now(plane: &ControlPlane) -> Result<String> {
+pub(crate) async fn resource_version(plane: &ControlPlane) -> Result<String> {
     let list: Value =
         serde_json::from_str(&plane.kubectl(&["get", "--raw", &format!("/{}", KINDS[1])]).await?)?;
     Ok(list["metadata"]["resourceVersion"].as_str().context("a list has a version")?.to_owned())
@@ -21,23 +21,23 @@ pub(crate) async fn now(plane: &ControlPlane) -> Result<String> {
 
 /// One watch event for an object.
 #[derive(Debug, Clone)]
-pub(crate) struct Change {
+pub(crate) struct WatchChange {
     /// The event type: `ADDED`, `MODIFIED` or `DELETED`.
     pub(crate) kind: String,
     pub(crate) object: Value,
 }
 
-impl Change {
+impl WatchChange {
     /// Parses a line of a watch.
     pub(crate) fn read(line: &str) -> Result<Self> {
         let event: Value = serde_json::from_str(line)?;
         let kind = event["type"].as_str().context("an event has a type")?.to_owned();
         anyhow::ensure!(kind != "ERROR", "the history does not reach back: {line}");
-        Ok(Change { kind, object: event["object"].clone() })
+        Ok(WatchChange { kind, object: event["object"].clone() })
     }
 
     /// Whether the change deletes an object or all endpoints of a slice.
-    pub(crate) fn takes_away(&self) -> bool {
+    pub(crate) fn is_removal(&self) -> bool {
         let endpoints = self.object.get("endpoints");
         let emptied = endpoints.is_some_and(|e| e.as_array().is_none_or(Vec::is_empty));
         self.kind == "DELETED" || (self.kind == "MODIFIED" && emptied)
@@ -45,34 +45,34 @@ impl Change {
 }
 
 /// Every change to the agent's objects since a resource version, even across API server restarts.
-pub(crate) async fn changes(archive: &Archive<'_>, since: &str) -> Result<Vec<Change>> {
+pub(crate) async fn changes(archive: &UncachedApiServer<'_>, since: &str) -> Result<Vec<WatchChange>> {
     // A watch does not signal that it has caught up, so allow enough time for a busy machine.
     let watches = KINDS.map(async |kind| {
         let watch = format!("/{kind}?watch=1&resourceVersion={since}&timeoutSeconds=6");
         archive.kubectl(&["get", "--raw", &watch]).await
     });
     let told = futures::future::try_join_all(watches).await?;
-    told.iter().flat_map(|lines| lines.lines()).map(Change::read).collect()
+    told.iter().flat_map(|lines| lines.lines()).map(WatchChange::read).collect()
 }
 
 /// The audit log of an API server.
-pub(crate) struct Audit {
+pub(crate) struct AuditLog {
     log: PathBuf,
     policy: PathBuf,
 }
 
-impl Audit {
+impl AuditLog {
     /// An audit log in a directory, which records every request without its body.
     pub(crate) fn new(directory: &Path) -> Result<Self> {
         let policy = directory.join("audit-policy.json");
         let rules = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"],
             "rules": [{"level": "Metadata"}]});
         std::fs::write(&policy, rules.to_string())?;
-        Ok(Audit { log: directory.join("audit.log"), policy })
+        Ok(AuditLog { log: directory.join("audit.log"), policy })
     }
 
     /// Configures an API server to write this log.
-    pub(crate) fn kept_by(&self, shape: Shape) -> Shape {
+    pub(crate) fn enable_on(&self, shape: Shape) -> Shape {
         shape
             .with(&format!("--audit-policy-file={}", self.policy.display()))
             .with(&format!("--audit-log-path={}", self.log.display()))

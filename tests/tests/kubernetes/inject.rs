@@ -3,16 +3,16 @@
 #[path = "inject/admission.rs"]
 mod admission;
 
-use super::member::Member;
-use super::rights::{AGENT, grant};
+use super::member::MemberCluster;
+use super::rbac::{AGENT, grant};
 use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
 use futures::poll;
-use sealane_demo::harness::Federation;
+use sealane_demo::harness::LocalFederation;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{RELEASE, objects, render};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
-use sealane_tests::{PATIENCE, beside_others, in_lab, namespace, skip, tools};
+use sealane_tests::{WAIT_TIMEOUT, beside_others, in_lab, namespace, skip, tools};
 use sealane_trust::{pem, tls};
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -70,10 +70,10 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         return skip(name, &reason);
     }
     with_plane(name, async |lab| {
-        let federation = Federation::of(lab, 1).await?;
+        let federation = LocalFederation::of(lab, 1).await?;
         // With aggregator routing, a webhook's Service cannot be an ExternalName.
         let shape = Shape::new("east", 1).with("--enable-aggregator-routing=false");
-        let mut east = Member::enrol(&federation, lab, shape, 1).await?;
+        let mut east = MemberCluster::enrol(&federation, lab, shape, 1).await?;
         admission::prepare(&east.plane).await?;
         grant(&east.plane).await?;
         let rendered = objects(&render("sealane-cluster", None, &[RELEASE, "injection.enabled=true"])?)?;
@@ -87,7 +87,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         east.start_with("a", Some(&kubeconfig), &words).await?;
         admission::valid_pods_stay_valid(lab, &east.plane).await?;
 
-        until_true("a pod is to have its connections captured", PATIENCE, async || {
+        until_true("a pod is to have its connections captured", WAIT_TIMEOUT, async || {
             let changes = ask(&east.plane, webhook).await?;
             let (containers, status) = added(&changes);
             ensure!(containers == ["sealane-capture", "sealane-proxy"], "{changes}");
@@ -98,7 +98,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 
         east.plane.kubectl(&["label", "namespace/shop", "sealane.dev/inject=enabled"]).await?;
         let roots = ["get", "configmaps", "--namespace=shop", "--field-selector=metadata.name=sealane-roots"];
-        until_true("the namespace has what sidecars know their agent by", PATIENCE, async || {
+        until_true("the namespace has what sidecars know their agent by", WAIT_TIMEOUT, async || {
             Ok(!east.plane.kubectl(&[&roots[..], &["--output=name"]].concat()).await?.is_empty())
         })
         .await?;
@@ -106,7 +106,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         let policy = json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
             "metadata": {"name": "all", "namespace": "shop"}, "spec": {"mtls": "Strict"}});
         east.plane.apply(&policy.to_string()).await?;
-        until_true("its sidecar is to stand before its own ports, too", PATIENCE, async || {
+        until_true("its sidecar is to stand before its own ports, too", WAIT_TIMEOUT, async || {
             let changes = ask(&east.plane, webhook).await?.to_string();
             let expected =
                 ["--inbound-to-port=15006", "--capture-inbound=[::]:15006", "\"/app-health/app/liveness\""];
@@ -116,7 +116,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 
         let label = "pod-security.kubernetes.io/enforce=baseline";
         east.plane.kubectl(&["label", "namespace/shop", label]).await?;
-        until_true("where that is forbidden, it has a sidecar without it", PATIENCE, async || {
+        until_true("where that is forbidden, it has a sidecar without it", WAIT_TIMEOUT, async || {
             let changes = ask(&east.plane, webhook).await?;
             let (containers, status) = added(&changes);
             Ok(containers == ["sealane-proxy"]
@@ -127,13 +127,15 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 
         let agent = format!("--as={AGENT}");
         let make = ["run", "stray", "--image=stray", "--namespace=shop", &agent];
-        until_true("the agent may make no pod", PATIENCE, async || match east.plane.kubectl(&make).await {
-            Ok(_) => {
-                // The API server has not read the policy yet.
-                let words = ["delete", "pod/stray", "--namespace=shop", "--force", "--grace-period=0"];
-                east.plane.kubectl(&words).await.map(|_| false)
+        until_true("the agent may make no pod", WAIT_TIMEOUT, async || {
+            match east.plane.kubectl(&make).await {
+                Ok(_) => {
+                    // The API server has not read the policy yet.
+                    let words = ["delete", "pod/stray", "--namespace=shop", "--force", "--grace-period=0"];
+                    east.plane.kubectl(&words).await.map(|_| false)
+                }
+                Err(error) => Ok(format!("{error:#}").contains("only as a trial")),
             }
-            Err(error) => Ok(format!("{error:#}").contains("only as a trial")),
         })
         .await?;
         admission::status_names_unprotected_pods(&federation).await
@@ -142,7 +144,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 
 /// Runs the next test as root in its own namespaces.
 #[test]
-fn the_kernel_leads_connections_to_the_sidecar_and_waits_for_it() {
+fn kernel_redirects_outbound_connections_and_waits_for_the_sidecar() {
     beside_others(async || {
         let places = ["address add 10.96.0.1 dev lo", "address add fd96::1 dev lo"];
         namespace::run("the_kernel_leads_connections", "inject::inside_the_namespace", &places);
@@ -204,7 +206,7 @@ fn inside_the_namespace() {
 
 /// Runs the next test as root in its own namespaces.
 #[test]
-fn the_kernel_leads_callers_of_a_pod_to_its_sidecar() {
+fn kernel_redirects_inbound_connections_to_the_sidecar() {
     beside_others(async || {
         let places =
             ["link add pod type veth peer name other", "address add 10.9.0.1/24 dev pod", "link set pod up"];

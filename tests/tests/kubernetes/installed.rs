@@ -1,24 +1,24 @@
 //! Sealane in two clusters, installed by its charts as its documentation says: it comes up, a Service of one cluster is
 //! reached from pods of the other, and an uninstall leaves the clusters as they were. Then the program installs it there.
 
-use crate::clusters::{POD, answers, exec, settle};
+use crate::clusters::{POD_START_TIMEOUT, answers, deploy_apps, exec};
 use crate::first_call::four_commands;
-use crate::forward::from_within;
-use crate::history::Change;
+use crate::history::WatchChange;
 use crate::lost_volume::lost_volume;
-use crate::recording::Recording;
-use crate::snapshot::Snapshot;
-use crate::values::{Site, every_file};
+use crate::port_forward::get_via_port_forward;
+use crate::recording::ChangeRecorder;
+use crate::snapshot::ClusterSnapshot;
+use crate::values::{HelmCluster, install_every_values_file};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::PATIENCE;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::charts::NAMESPACE;
-use sealane_tests::clusters::{Environment, Product, export, in_clusters, two};
+use sealane_tests::clusters::{Environment, Product, export, in_clusters, two_flat_clusters};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// CoreDNS discovers new resource kinds only periodically.
-const NAMES: Duration = Duration::from_secs(60);
+const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What remains after `helm uninstall`, as docs/kubernetes/uninstall.md says: user-created objects and the federation's
 /// state.
@@ -34,47 +34,53 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
         "an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing",
         async |place| {
             let product = Product { servers: 3, ..Product::of_this_build().await? };
-            let environment = Environment::prepared(place, &two(), &product).await?;
-            furnish(&environment).await?;
+            let environment = Environment::prepared(place, &two_flat_clusters(), &product).await?;
+            deploy_workloads(&environment).await?;
             let (east, west) = tokio::try_join!(
-                Snapshot::at_rest(&environment, "east"),
-                Snapshot::at_rest(&environment, "west")
+                ClusterSnapshot::when_stable(&environment, "east"),
+                ClusterSnapshot::when_stable(&environment, "west")
             )?;
             environment.install(&product).await?;
             alive(&environment).await?;
             reached(&environment).await?;
-            told(&environment).await?;
+            status_is_local_only(&environment).await?;
             lost_volume(&environment).await?;
-            let mut recording = Recording::begin(&environment, "west").await?;
+            let mut recording = ChangeRecorder::begin(&environment, "west").await?;
             // One cluster leaves as documented, and the other in the worst possible way.
             environment.sealane("east", &["cluster", "remove", "west"]).await?;
-            recording.shows("what is taken away", Change::takes_away).await?;
+            recording.wait_for_change("what is taken away", WatchChange::is_removal).await?;
             drop(recording);
             crash(&environment, "east").await?;
-            let site = |cluster| Site { environment: &environment, cluster };
+            let site = |cluster| HelmCluster { environment: &environment, cluster };
             let (both, one) = (["sealane-cluster", "sealane-federation"], ["sealane-cluster"]);
-            tokio::try_join!(site("east").end(&both), site("west").end(&one))?;
+            tokio::try_join!(site("east").helm_uninstall(&both), site("west").helm_uninstall(&one))?;
             tokio::try_join!(
-                east.returned_but(&environment, "east", &KEPT),
-                west.returned_but(&environment, "west", &KEPT[..1]),
+                east.wait_until_restored_except(&environment, "east", &KEPT),
+                west.wait_until_restored_except(&environment, "west", &KEPT[..1]),
             )?;
-            tokio::try_join!(site("east").forget(&both), site("west").forget(&one))?;
-            tokio::try_join!(east.returned(&environment, "east"), west.returned(&environment, "west"))?;
-            every_file(&environment).await?;
-            tokio::try_join!(east.returned(&environment, "east"), west.returned(&environment, "west"))?;
+            tokio::try_join!(site("east").delete_leftovers(&both), site("west").delete_leftovers(&one))?;
+            tokio::try_join!(
+                east.wait_until_restored(&environment, "east"),
+                west.wait_until_restored(&environment, "west")
+            )?;
+            install_every_values_file(&environment).await?;
+            tokio::try_join!(
+                east.wait_until_restored(&environment, "east"),
+                west.wait_until_restored(&environment, "west")
+            )?;
             // The clusters are now like new ones, except for an export whose pods would answer first.
             environment.kubectl("east", &["delete", "serviceexport/echo", "--namespace=shop"]).await?;
             four_commands(&environment, &product).await?;
-            tokio::try_join!(site("east").end(&both), site("west").end(&one))?;
-            tokio::try_join!(site("east").forget(&both), site("west").forget(&one))?;
+            tokio::try_join!(site("east").helm_uninstall(&both), site("west").helm_uninstall(&one))?;
+            tokio::try_join!(site("east").delete_leftovers(&both), site("west").delete_leftovers(&one))?;
             Ok(())
         },
     );
 }
 
 /// Deploys a user's workload: an application, its export and a client.
-async fn furnish(environment: &Environment) -> Result<()> {
-    settle(environment, ["east", "west"]).await?;
+async fn deploy_workloads(environment: &Environment) -> Result<()> {
+    deploy_apps(environment, ["east", "west"]).await?;
     environment.apply("east", &export("echo").to_string()).await?;
     for cluster in ["east", "west"] {
         // A foreign pod labelled like an agent must not block the uninstall.
@@ -87,7 +93,7 @@ async fn furnish(environment: &Environment) -> Result<()> {
 
 /// Checks that the federation reports both clusters, and that one of them exports.
 async fn alive(environment: &Environment) -> Result<()> {
-    until_true("both clusters are alive", PATIENCE, async || {
+    until_true("both clusters are alive", WAIT_TIMEOUT, async || {
         let status = environment.sealane("east", &["clusters", "--output=json"]).await?;
         let status: Value = serde_json::from_str(&status)?;
         let rows = status["clusters"].as_array().context("no clusters")?;
@@ -103,12 +109,14 @@ async fn alive(environment: &Environment) -> Result<()> {
 /// A real pod of west calls a real pod of east by its clusterset name, without a proxy.
 async fn reached(environment: &Environment) -> Result<()> {
     let ready = ["wait", "--namespace=shop", "--for=condition=Ready", "serviceimport/echo", "--timeout=10s"];
-    until_true("west imports", PATIENCE, async || environment.kubectl("west", &ready).await.map(|_| true))
-        .await?;
+    until_true("west imports", WAIT_TIMEOUT, async || {
+        environment.kubectl("west", &ready).await.map(|_| true)
+    })
+    .await?;
     let ready = ["wait", "--namespace=shop", "--for=condition=Ready", "serviceexport/echo", "--timeout=55s"];
     environment.kubectl("east", &ready).await?;
     let name = "echo.shop.svc.clusterset.local";
-    until_true("its name is known", NAMES, async || {
+    until_true("its name is known", DNS_TIMEOUT, async || {
         let said = exec(environment, "west", &["nslookup", name]).await?;
         ensure!(said.contains("Name:"), "{said}");
         Ok(true)
@@ -118,13 +126,13 @@ async fn reached(environment: &Environment) -> Result<()> {
     answers(environment, "west", "echo.shop.svc.cluster.local", "west").await?;
     answers(environment, "west", name, "east").await?;
     for cluster in ["east", "west"] {
-        named(environment, cluster, name).await?;
+        check_dns(environment, cluster, name).await?;
     }
     Ok(())
 }
 
 /// Sealane's DNS server returns the import's addresses, at each address of its Service.
-async fn named(environment: &Environment, cluster: &str, name: &str) -> Result<()> {
+async fn check_dns(environment: &Environment, cluster: &str, name: &str) -> Result<()> {
     let get = |namespace: &'static str, object: &'static str, path: &'static str| async move {
         let words = ["get", "--namespace", namespace, object, "--output", path];
         environment.kubectl(cluster, &words).await
@@ -144,8 +152,9 @@ async fn named(environment: &Environment, cluster: &str, name: &str) -> Result<(
 }
 
 /// An agent's status can be read as documented, and not from outside its pod.
-async fn told(environment: &Environment) -> Result<()> {
-    let status = from_within(environment, ("west", NAMESPACE, "sealane-agent-0", 7451), "/status").await?;
+async fn status_is_local_only(environment: &Environment) -> Result<()> {
+    let status =
+        get_via_port_forward(environment, ("west", NAMESPACE, "sealane-agent-0", 7451), "/status").await?;
     ensure!(status["cluster"] == "west" && status["session"]["synced"] == true, "{status}");
     let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/sealane-agent-0:7451/proxy/status");
     let refused = environment.kubectl("west", &["get", "--raw", &path]).await;
@@ -166,7 +175,7 @@ async fn crash(environment: &Environment, cluster: &str) -> Result<()> {
     ];
     environment.helm(cluster, &words).await?;
     let restarts = "--output=jsonpath={.status.containerStatuses[0].restartCount}";
-    until_true("the agent crashes", POD, async || {
+    until_true("the agent crashes", POD_START_TIMEOUT, async || {
         let get = ["get", "pod", "sealane-agent-0", "--namespace", NAMESPACE, restarts];
         Ok(environment.kubectl(cluster, &get).await?.parse::<u32>().context("no number")? > 0)
     })

@@ -1,34 +1,34 @@
 //! Tests joining without a secret: an agent authenticates with tokens that its own, real API server issues.
 
-use crate::east::{East, Issuer};
+use crate::agent_fixture::{AgentFixture, IssuerKeySource};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::PATIENCE;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use serde_json::Value;
 
 /// The federation's list of clusters.
-async fn clusters(east: &East) -> Result<Value> {
+async fn clusters(east: &AgentFixture) -> Result<Value> {
     Ok(serde_json::from_str(&east.federation.sealane(&["-o", "json", "clusters"]).await?)?)
 }
 
 /// Waits until an agent's log contains a text.
-async fn says(east: &East, replica: &str, text: &str) -> Result<()> {
+async fn wait_for_log(east: &AgentFixture, replica: &str, text: &str) -> Result<()> {
     let what = format!("{replica} says {text:?}");
-    let said = until_true(&what, PATIENCE, async || {
-        let said = east.replica(replica)?.said();
+    let said = until_true(&what, WAIT_TIMEOUT, async || {
+        let said = east.replica(replica)?.log_text();
         ensure!(said.contains(text), "it says:\n{said}");
         Ok(true)
     });
     said.await.map(drop)
 }
 
-async fn synced(east: &East, replica: &str) -> Result<Value> {
+async fn synced(east: &AgentFixture, replica: &str) -> Result<Value> {
     east.until("the session is synced", replica, |s| s["session"]["synced"] == true).await
 }
 
 /// Kills a replica and deletes the Secret with its identity.
-async fn lose_identity(east: &mut East, replica: &str) -> Result<()> {
+async fn lose_identity(east: &mut AgentFixture, replica: &str) -> Result<()> {
     let lost = east.replicas.remove(replica).with_context(|| format!("no replica {replica} runs"))?;
     lost.kill();
     east.plane.kubectl(&["delete", "--namespace=sealane-system", "secret/sealane-agent-identity"]).await?;
@@ -40,11 +40,11 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
     with_plane(
         "a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identity",
         async |lab| {
-            let mut east = East::added(lab, Issuer::Stated).await?;
+            let mut east = AgentFixture::added(lab, IssuerKeySource::File).await?;
             east.export("v1beta1").await?;
             // The kubelet has not written the token yet.
             east.start("a", None)?;
-            says(&east, "a", "cannot join yet").await?;
+            wait_for_log(&east, "a", "cannot join yet").await?;
             east.project("sealane-agent", &east.audience()).await?;
             synced(&east, "a").await?;
             let before = clusters(&east).await?;
@@ -56,7 +56,7 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
             // A used token is refused for another key, and the next token works.
             lose_identity(&mut east, "a").await?;
             east.start("b", None)?;
-            says(&east, "b", "the token was already used with another key").await?;
+            wait_for_log(&east, "b", "the token was already used with another key").await?;
             east.project("sealane-agent", &east.audience()).await?;
             synced(&east, "b").await?;
             let after = clusters(&east).await?;
@@ -65,11 +65,11 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
 
             // A removed cluster stays out until it is added again. Then it rejoins by itself as a new member.
             east.federation.sealane(&["cluster", "remove", "east"]).await?;
-            says(&east, "b", "removed from the federation").await?;
+            wait_for_log(&east, "b", "removed from the federation").await?;
             east.project("sealane-agent", &east.audience()).await?;
-            says(&east, "b", "may not join with a token of its issuer").await?;
+            wait_for_log(&east, "b", "may not join with a token of its issuer").await?;
             east.add().await?;
-            says(&east, "b", "this cluster joined again as a new member").await?;
+            wait_for_log(&east, "b", "this cluster joined again as a new member").await?;
             east.replicas.remove("b");
             east.start("c", None)?;
             synced(&east, "c").await?;
@@ -83,13 +83,13 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
 #[test]
 fn a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token() {
     with_plane("a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token", async |lab| {
-        let mut east = East::new(lab).await?;
+        let mut east = AgentFixture::new(lab).await?;
         crate::sink::crds(&east.plane).await?;
         let property = serde_json::json!({"apiVersion": "about.k8s.io/v1beta1", "kind": "ClusterProperty",
             "metadata": {"name": "clusterset.k8s.io"}, "spec": {"value": "another"}});
         east.plane.apply(&property.to_string()).await?;
         east.start("a", None)?;
-        says(&east, "a", "ClusterProperty clusterset.k8s.io says \"another\"").await?;
+        wait_for_log(&east, "a", "ClusterProperty clusterset.k8s.io says \"another\"").await?;
         let none = clusters(&east).await?;
         ensure!(none["clusters"] == serde_json::json!([]), "{none}");
 
@@ -99,7 +99,7 @@ fn a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token() {
         let away = east.token.with_extension("away");
         std::fs::rename(&east.token, &away)?;
         east.start("a", None)?;
-        says(&east, "a", "waiting for the join token").await?;
+        wait_for_log(&east, "a", "waiting for the join token").await?;
         std::fs::rename(&away, &east.token)?;
         synced(&east, "a").await?;
         Ok(())
@@ -109,18 +109,19 @@ fn a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token() {
 #[test]
 fn tokens_of_a_real_api_server_are_refused_by_what_is_wrong_with_them() {
     with_plane("tokens_of_a_real_api_server_are_refused_by_what_is_wrong_with_them", async |lab| {
-        let mut east = East::added(lab, Issuer::Stated).await?;
+        let mut east = AgentFixture::added(lab, IssuerKeySource::File).await?;
         let west = ControlPlane::start(lab, Shape::new("west", 2)).await?;
         west.kubectl(&["create", "namespace", "sealane-system"]).await?;
         west.kubectl(&["create", "serviceaccount", "sealane-agent", "--namespace=sealane-system"]).await?;
         east.plane.kubectl(&["create", "serviceaccount", "other", "--namespace=sealane-system"]).await?;
         east.start("a", None)?;
         east.project("sealane-agent", "https://kubernetes.default.svc").await?;
-        says(&east, "a", "the token's audience is").await?;
+        wait_for_log(&east, "a", "the token's audience is").await?;
         east.project("other", &east.audience()).await?;
-        says(&east, "a", "the token belongs to \"system:serviceaccount:sealane-system:other\"").await?;
+        wait_for_log(&east, "a", "the token belongs to \"system:serviceaccount:sealane-system:other\"")
+            .await?;
         east.project_of(&west, "sealane-agent", &east.audience()).await?;
-        says(&east, "a", "which the cluster's issuer does not have").await?;
+        wait_for_log(&east, "a", "which the cluster's issuer does not have").await?;
         let none = clusters(&east).await?;
         ensure!(none["clusters"] == serde_json::json!([]), "{none}");
         east.project("sealane-agent", &east.audience()).await?;
@@ -132,11 +133,11 @@ fn tokens_of_a_real_api_server_are_refused_by_what_is_wrong_with_them() {
 #[test]
 fn the_keys_of_a_real_api_server_are_fetched() {
     with_plane("the_keys_of_a_real_api_server_are_fetched", async |lab| {
-        let mut east = East::added(lab, Issuer::Fetched).await?;
+        let mut east = AgentFixture::added(lab, IssuerKeySource::Discovery).await?;
         east.project("sealane-agent", &east.audience()).await?;
         east.start("a", None)?;
         // Anonymous access to the issuer's keys is not allowed yet.
-        says(&east, "a", "cannot fetch the keys of the cluster's issuer").await?;
+        wait_for_log(&east, "a", "cannot fetch the keys of the cluster's issuer").await?;
         let role = "--clusterrole=system:service-account-issuer-discovery";
         let group = "--group=system:unauthenticated";
         east.plane.kubectl(&["create", "clusterrolebinding", "issuer", role, group]).await?;
@@ -150,7 +151,7 @@ fn the_keys_of_a_real_api_server_are_fetched() {
 #[test]
 fn another_cluster_under_the_same_name_is_refused() {
     with_plane("another_cluster_under_the_same_name_is_refused", async |lab| {
-        let mut east = East::with_crds(lab).await?;
+        let mut east = AgentFixture::with_crds(lab).await?;
         east.started("a").await?;
         synced(&east, "a").await?;
         // A backup of east's namespace is restored in another cluster.
@@ -165,10 +166,10 @@ fn another_cluster_under_the_same_name_is_refused() {
         let second = east.plane.kubectl(&uid).await?;
         east.plane.kubectl(&["create", "namespace", "sealane-system"]).await?;
         east.plane.apply(&bare(&copied)?).await?;
-        east.define(&["v1beta1"]).await?;
+        east.install_export_crd(&["v1beta1"]).await?;
         east.start("b", None)?;
         let said = format!("its kube-system namespace has the UID {first}, and the one here has {second}");
-        says(&east, "b", &said).await?;
+        wait_for_log(&east, "b", &said).await?;
         let status = east.until("its status says so", "b", |s| s.to_string().contains(&said)).await?;
         ensure!(status["session"]["synced"] != true, "{status}");
         for way_out in ["sealane cluster remove east", "join under another name"] {

@@ -18,7 +18,7 @@ const CLUSTERS: [&str; 3] = ["east", "west", "north"];
 /// kind's error after the config has passed validation: the stub for docker has no networks.
 const ACCEPTED: &str = "failed to ensure docker network";
 /// The timeout for a lab command on a busy machine.
-const COMMAND: Duration = Duration::from_secs(1200);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(1200);
 
 #[test]
 fn kind_accepts_the_configs_of_the_lab() -> Result<()> {
@@ -185,7 +185,7 @@ fn the_lab_shows_what_it_claims_and_leaves_nothing() {
     in_clusters("the_lab_shows_what_it_claims_and_leaves_nothing", async |place| {
         tools::HELM.ready().await?;
         let folder = tempfile::tempdir()?;
-        let lab = Lab {
+        let lab = KindLabRunner {
             state: folder.path().join("lab"),
             clusters: place.path().to_owned(),
             program: binary::stripped(&Product::of_this_build().await?.binary, folder.path()),
@@ -208,13 +208,13 @@ fn the_lab_shows_what_it_claims_and_leaves_nothing() {
 }
 
 /// Runs the lab script on the test clusters.
-struct Lab {
+struct KindLabRunner {
     state: PathBuf,
     clusters: PathBuf,
     program: PathBuf,
 }
 
-impl Lab {
+impl KindLabRunner {
     /// Runs a lab command, and returns its output.
     async fn run(&self, word: &str) -> Result<String> {
         self.output(Command::new(script()).arg(word), &format!("lab {word}")).await
@@ -251,7 +251,7 @@ impl Lab {
             .env("IMAGE", env!("CARGO_BIN_EXE_image"))
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = timeout(COMMAND, command.output()).await;
+        let output = timeout(COMMAND_TIMEOUT, command.output()).await;
         let output = output.with_context(|| format!("{what} does not end"))??;
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         let why = String::from_utf8_lossy(&output.stderr);

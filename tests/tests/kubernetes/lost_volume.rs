@@ -3,12 +3,12 @@
 //! then or for three leases after, but a cluster that hangs later is.
 
 use crate::clusters::exec;
-use crate::history::Change;
-use crate::recording::Recording;
+use crate::history::WatchChange;
+use crate::recording::ChangeRecorder;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::TTL;
+use sealane_tests::LEASE_TTL;
 use sealane_tests::charts::{self, NAMESPACE};
 use sealane_tests::clusters::{Environment, export};
 use serde_json::{Value, json};
@@ -16,28 +16,31 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 /// The timeout for a server to rejoin after losing its volume.
-const LOST: Duration = Duration::from_secs(90);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Deletes volumes of the three servers in `east`, while `west` calls an export of `east`. Both clusters are members.
 pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
-    let mut recordings =
-        [Recording::begin(environment, "east").await?, Recording::begin(environment, "west").await?];
+    let mut recordings = [
+        ChangeRecorder::begin(environment, "east").await?,
+        ChangeRecorder::begin(environment, "west").await?,
+    ];
     tokio::select! {
         lost = lose(environment) => lost?,
         Err(refused) = called(environment) => return Err(refused),
     }
     for recording in &mut recordings {
-        let taken: Vec<Change> = recording.changes()?.into_iter().filter(Change::takes_away).collect();
+        let taken: Vec<WatchChange> =
+            recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
         ensure!(taken.is_empty(), "{taken:#?}");
     }
     // Control: the same recordings do show a real removal.
     environment.apply("east", &export("both").to_string()).await?;
     for recording in &mut recordings {
-        recording.shows("the import", |change| change.object["metadata"]["name"] == "both").await?;
+        recording.wait_for_change("the import", |change| change.object["metadata"]["name"] == "both").await?;
     }
     environment.kubectl("east", &["delete", "--namespace=shop", "serviceexport/both"]).await?;
     for recording in &mut recordings {
-        recording.shows("the import's end", Change::takes_away).await?;
+        recording.wait_for_change("the import's end", WatchChange::is_removal).await?;
     }
     drop(recordings);
     withdrawn(environment).await
@@ -45,25 +48,25 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
 
 /// The recovered federation withdraws a hanging cluster, and restores it afterwards.
 async fn withdrawn(environment: &Environment) -> Result<()> {
-    let mut recording = Recording::begin(environment, "east").await?;
+    let mut recording = ChangeRecorder::begin(environment, "east").await?;
     environment.apply("west", &export("echo").to_string()).await?;
-    let of_west = |change: &Change| {
+    let of_west = |change: &WatchChange| {
         let source = &change.object["metadata"]["labels"]["multicluster.kubernetes.io/source-cluster"];
-        source == "west" && !change.takes_away()
+        source == "west" && !change.is_removal()
     };
-    recording.shows("the endpoints of west", of_west).await?;
-    until_true("east bears witness of west", LOST, async || {
+    recording.wait_for_change("the endpoints of west", of_west).await?;
+    until_true("east bears witness of west", REJOIN_TIMEOUT, async || {
         let witnesses = &environment.member("east", "west").await?["witnesses"];
         ensure!(witnesses[0]["says"] == "up", "they say {witnesses}");
         Ok(true)
     })
     .await?;
-    ensure!(!recording.changes()?.iter().any(Change::takes_away), "something is gone before west hangs");
+    ensure!(!recording.changes()?.iter().any(WatchChange::is_removal), "something is gone before west hangs");
     environment.signal("west", Signal::STOP)?;
-    let shown = recording.shows("that they are withdrawn", Change::takes_away).await;
+    let shown = recording.wait_for_change("that they are withdrawn", WatchChange::is_removal).await;
     environment.signal("west", Signal::CONT)?;
     shown?;
-    until_true("west is back", LOST, async || {
+    until_true("west is back", REJOIN_TIMEOUT, async || {
         Ok(status(environment).await?["status"]["clusters"]["live"] == 2)
     })
     .await?;
@@ -76,7 +79,7 @@ async fn called(environment: &Environment) -> Result<Infallible> {
     loop {
         let said = exec(environment, "west", &ask).await?;
         ensure!(said.trim() == "here is east", "west is answered {said:?}");
-        tokio::time::sleep(TTL / 10).await;
+        tokio::time::sleep(LEASE_TTL / 10).await;
     }
 }
 
@@ -88,15 +91,15 @@ async fn lose(environment: &Environment) -> Result<()> {
         environment.kubectl("east", &[&delete, objects].concat()).await
     };
     without(&["pvc/state-sealane-federation-0", "pod/sealane-federation-0"]).await?;
-    back(environment, &federation, |ids| ids == [2, 3, 4]).await?;
+    wait_until_recovered(environment, &federation, |ids| ids == [2, 3, 4]).await?;
     without(&["pvc/state-sealane-federation-0", "pvc/state-sealane-federation-2"]).await?;
     without(&["pod/sealane-federation-0", "pod/sealane-federation-2"]).await?;
     // Servers without a volume cannot join without a majority, and keep failing.
-    tokio::time::sleep(2 * TTL).await;
+    tokio::time::sleep(2 * LEASE_TTL).await;
     recover(environment).await?;
     // The server IDs of a new generation start far above any that the lost servers may have assigned.
     let anew = |ids: &[u64]| ids.len() == 3 && ids[0] < 4 && ids[1] > 1_000_000 && ids[2] == ids[1] + 1;
-    back(environment, &federation, anew).await
+    wait_until_recovered(environment, &federation, anew).await
 }
 
 /// Recovers the federation from the second server's volume, the only one left.
@@ -122,8 +125,12 @@ async fn recover(environment: &Environment) -> Result<()> {
 }
 
 /// Waits until the same federation has the expected servers, all ready, and both clusters.
-async fn back(environment: &Environment, federation: &Value, expected: fn(&[u64]) -> bool) -> Result<()> {
-    until_true("the servers are back", LOST, async || {
+async fn wait_until_recovered(
+    environment: &Environment,
+    federation: &Value,
+    expected: fn(&[u64]) -> bool,
+) -> Result<()> {
+    until_true("the servers are back", REJOIN_TIMEOUT, async || {
         let status = status(environment).await?;
         let servers = status["servers"].as_array().context("no servers")?;
         let ids: Vec<u64> = servers.iter().filter_map(|server| server["id"].as_u64()).collect();
@@ -133,7 +140,7 @@ async fn back(environment: &Environment, federation: &Value, expected: fn(&[u64]
     })
     .await?;
     environment.rolled_out("east", "statefulset/sealane-federation").await?;
-    until_true("both clusters are there", LOST, async || {
+    until_true("both clusters are there", REJOIN_TIMEOUT, async || {
         let status = status(environment).await?;
         ensure!(status["status"]["federation"] == *federation, "another federation was founded: {status}");
         let live = json!({"live": 2, "suspect": 0, "withdrawn": 0});
@@ -141,7 +148,7 @@ async fn back(environment: &Environment, federation: &Value, expected: fn(&[u64]
         Ok(true)
     })
     .await?;
-    tokio::time::sleep(3 * TTL).await;
+    tokio::time::sleep(3 * LEASE_TTL).await;
     Ok(())
 }
 

@@ -3,8 +3,8 @@
 use super::sink::{crds, object};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_demo::harness::{Federation, Lab, Process, inspect};
-use sealane_tests::PATIENCE;
+use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab, inspect};
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::export;
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use serde_json::{Value, json};
@@ -13,18 +13,23 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// A cluster: its API server and the replicas of its agent, by name.
-pub(crate) struct Member {
+pub(crate) struct MemberCluster {
     // Drop order matters: the agents stop before the API server.
-    pub(crate) agents: BTreeMap<&'static str, Process>,
+    pub(crate) agents: BTreeMap<&'static str, ChildProcess>,
     pub(crate) plane: ControlPlane,
-    lab: Lab,
+    lab: LocalLab,
     place: u8,
     token: PathBuf,
 }
 
-impl Member {
+impl MemberCluster {
     /// Creates a cluster with a join token, but no agent yet. The `place` values of members must be two apart.
-    pub(crate) async fn enrol(federation: &Federation, lab: &Lab, shape: Shape, place: u8) -> Result<Self> {
+    pub(crate) async fn enrol(
+        federation: &LocalFederation,
+        lab: &LocalLab,
+        shape: Shape,
+        place: u8,
+    ) -> Result<Self> {
         let plane = ControlPlane::start(lab, shape).await?;
         crds(&plane).await?;
         for namespace in ["sealane-system", "shop"] {
@@ -33,7 +38,7 @@ impl Member {
         let token = lab.directory(plane.name())?.join("join.token");
         let out = token.to_string_lossy().into_owned();
         federation.sealane(&["token", "create", "--cluster", plane.name(), "--out", &out]).await?;
-        Ok(Member { agents: BTreeMap::new(), plane, lab: lab.clone(), place, token })
+        Ok(MemberCluster { agents: BTreeMap::new(), plane, lab: lab.clone(), place, token })
     }
 
     /// Starts a stopped replica, as cluster admin or as the user of `kubeconfig`.
@@ -46,36 +51,36 @@ impl Member {
         &mut self,
         replica: &'static str,
         kubeconfig: Option<&Path>,
-        more: &[&str],
+        extra_args: &[&str],
     ) -> Result<()> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let name = self.plane.name();
-        let state = text(&self.state(replica)?);
+        let state = text(&self.state_directory(replica)?);
         let kubeconfig = text(kubeconfig.unwrap_or_else(|| self.plane.kubeconfig()));
-        let (listen, admin) = (self.listens(replica), self.admin(replica).to_string());
+        let (listen, admin) = (self.proxy_api_address(replica), self.admin(replica).to_string());
         let mut words = vec!["agent", "run", "--source", "kubernetes", "--namespace", "sealane-system"];
         words.extend(["--network", "flat", "--replica", replica, "--dir", &state]);
         words.extend(["--kubeconfig", &kubeconfig, "--listen", &listen, "--admin-listen", &admin]);
         let token = text(&self.token);
         words.extend(["--join-token-file", &token]);
-        words.extend(more);
+        words.extend(extra_args);
         let process = self.lab.launcher().start(&format!("{name}-{replica}"), &words)?;
         self.agents.insert(replica, process);
         self.agents.get_mut(replica).context("it was just started")?.ready().await
     }
 
     /// The process of a running replica.
-    pub(crate) fn agent(&self, replica: &str) -> Result<&Process> {
+    pub(crate) fn agent(&self, replica: &str) -> Result<&ChildProcess> {
         self.agents.get(replica).with_context(|| format!("no replica {replica} runs"))
     }
 
     /// The state directory of a replica.
-    pub(crate) fn state(&self, replica: &str) -> Result<PathBuf> {
+    pub(crate) fn state_directory(&self, replica: &str) -> Result<PathBuf> {
         Ok(self.lab.directory(self.plane.name())?.join(replica))
     }
 
     /// The address on which a replica serves proxies.
-    pub(crate) fn listens(&self, replica: &str) -> String {
+    pub(crate) fn proxy_api_address(&self, replica: &str) -> String {
         self.address(replica, 15_000).to_string()
     }
 
@@ -94,12 +99,17 @@ impl Member {
     }
 
     /// Waits until a replica's status satisfies the predicate.
-    pub(crate) async fn says(&self, what: &str, replica: &str, so: impl Fn(&Value) -> bool) -> Result<()> {
-        until_true(what, PATIENCE, async || {
+    pub(crate) async fn wait_for_status(
+        &self,
+        what: &str,
+        replica: &str,
+        predicate: impl Fn(&Value) -> bool,
+    ) -> Result<()> {
+        until_true(what, WAIT_TIMEOUT, async || {
             let status = self.status(replica).await?;
             let brief = json!({"source": status["source"], "lease": status["lease"], "output": status["output"],
                 "session": status["session"]});
-            ensure!(so(&status), "it says {brief}");
+            ensure!(predicate(&status), "it says {brief}");
             Ok(true)
         })
         .await?;
@@ -107,10 +117,15 @@ impl Member {
     }
 
     /// Waits until a metric of replica `a`, summed over these labels, has the expected value.
-    pub(crate) async fn counts(&self, metric: &str, labels: &[(&str, &str)], expected: u64) -> Result<()> {
+    pub(crate) async fn wait_for_metric(
+        &self,
+        metric: &str,
+        labels: &[(&str, &str)],
+        expected: u64,
+    ) -> Result<()> {
         let name = format!("sealane_agent_{metric}");
         let what = format!("{name}{labels:?} of {} is {expected}", self.plane.name());
-        until_true(&what, PATIENCE, async || {
+        until_true(&what, WAIT_TIMEOUT, async || {
             let found = inspect::metric(self.admin("a"), &name, labels).await?;
             ensure!(found == expected, "it is {found}");
             Ok(true)
@@ -134,7 +149,7 @@ impl Member {
         let service = json!({"apiVersion": "v1", "kind": "Service",
             "metadata": {"name": name, "namespace": "shop"},
             "spec": {"ports": [{"name": "http", "port": port}]}});
-        let items = [service, Member::slice(name, &[address])];
+        let items = [service, MemberCluster::slice(name, &[address])];
         self.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()).await
     }
 
@@ -144,13 +159,13 @@ impl Member {
     }
 
     /// Waits until the import is ready and its EndpointSlices for kube-proxy have exactly these addresses.
-    pub(crate) async fn imports(&self, name: &str, addresses: &[&str]) -> Result<()> {
+    pub(crate) async fn wait_for_import(&self, name: &str, addresses: &[&str]) -> Result<()> {
         let what = format!("{} imports shop/{name} at {addresses:?}", self.plane.name());
-        until_true(&what, PATIENCE, async || {
+        until_true(&what, WAIT_TIMEOUT, async || {
             let import = object(&self.plane, &format!("serviceimport/{name}")).await?;
             let ready = &import["status"]["conditions"][0];
             ensure!(ready["status"] == "True", "{ready}");
-            let found = self.served(name).await?;
+            let found = self.imported_addresses(name).await?;
             ensure!(found == addresses, "found {found:?}");
             Ok(true)
         })
@@ -159,7 +174,7 @@ impl Member {
     }
 
     /// The addresses in the import's EndpointSlices for kube-proxy.
-    pub(crate) async fn served(&self, name: &str) -> Result<Vec<String>> {
+    pub(crate) async fn imported_addresses(&self, name: &str) -> Result<Vec<String>> {
         let import = object(&self.plane, &format!("serviceimport/{name}")).await?;
         let derived = &import["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"];
         let selector =
@@ -175,9 +190,9 @@ impl Member {
     }
 
     /// Waits until a condition of a ServiceExport has this reason.
-    pub(crate) async fn condition(&self, name: &str, condition: &str, reason: &str) -> Result<()> {
+    pub(crate) async fn wait_for_condition(&self, name: &str, condition: &str, reason: &str) -> Result<()> {
         let what = format!("{condition} of the export shop/{name} in {} is {reason}", self.plane.name());
-        until_true(&what, PATIENCE, async || {
+        until_true(&what, WAIT_TIMEOUT, async || {
             let export = object(&self.plane, &format!("serviceexport/{name}")).await?;
             let conditions = export["status"]["conditions"].as_array().context("no conditions")?;
             let found = conditions.iter().find(|c| c["type"] == condition).context("no such condition")?;
@@ -189,7 +204,7 @@ impl Member {
     }
 
     /// The objects that Sealane manages in the namespace.
-    pub(crate) async fn ours(&self) -> Result<Vec<String>> {
+    pub(crate) async fn managed_objects(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for (kind, label) in [
             ("serviceimports", "app.kubernetes.io/managed-by=sealane-agent"),
@@ -204,17 +219,20 @@ impl Member {
 }
 
 /// Starts two member clusters, each with one agent replica.
-pub(crate) async fn pair(lab: &Lab) -> Result<(Federation, Member, Member)> {
+pub(crate) async fn pair(lab: &LocalLab) -> Result<(LocalFederation, MemberCluster, MemberCluster)> {
     pair_of(lab, &[]).await
 }
 
 /// Like `pair`, with extra API server arguments.
-pub(crate) async fn pair_of(lab: &Lab, arguments: &[&str]) -> Result<(Federation, Member, Member)> {
-    let federation = Federation::of(lab, 1).await?;
+pub(crate) async fn pair_of(
+    lab: &LocalLab,
+    arguments: &[&str],
+) -> Result<(LocalFederation, MemberCluster, MemberCluster)> {
+    let federation = LocalFederation::of(lab, 1).await?;
     let shape = |name, place| arguments.iter().fold(Shape::new(name, place), |shape, word| shape.with(word));
     let (mut east, mut west) = tokio::try_join!(
-        Member::enrol(&federation, lab, shape("east", 1), 1),
-        Member::enrol(&federation, lab, shape("west", 3), 3),
+        MemberCluster::enrol(&federation, lab, shape("east", 1), 1),
+        MemberCluster::enrol(&federation, lab, shape("west", 3), 3),
     )?;
     tokio::try_join!(east.start("a", None), west.start("a", None))?;
     Ok((federation, east, west))

@@ -1,16 +1,16 @@
 //! API server outages and etcd compaction: nothing is deleted meanwhile, and changes are detected afterwards.
 
 use super::history;
-use super::member::{Member, pair, pair_of};
+use super::member::{MemberCluster, pair, pair_of};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::PATIENCE;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::control_plane::with_plane;
 use std::time::Duration;
 
 /// The length of the API server outage: twelve store leases.
-const AWAY: Duration = Duration::from_secs(60);
+const OUTAGE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Kills the exporter's API server, and later also the importer's, for a minute. Checks the whole etcd history of that time
 /// in both clusters.
@@ -21,43 +21,46 @@ fn a_minute_without_api_servers_deletes_and_empties_nothing() {
         for (name, address) in [("web", "10.1.0.1"), ("cart", "10.1.0.2")] {
             east.serve(name, 80, address).await?;
             east.export(name).await?;
-            west.imports(name, &[address]).await?;
-            east.imports(name, &[address]).await?;
+            west.wait_for_import(name, &[address]).await?;
+            east.wait_for_import(name, &[address]).await?;
         }
         for (kind, member) in [("ServiceExport", &east), ("ServiceImport", &west)] {
             let ready = [("kind", kind), ("type", "Ready"), ("status", "True")];
-            member.counts("conditions", &ready, 2).await?;
-            member.counts("lease_held", &[], 1).await?;
-            member.counts("unreadable_kinds", &[], 0).await?;
+            member.wait_for_metric("conditions", &ready, 2).await?;
+            member.wait_for_metric("lease_held", &[], 1).await?;
+            member.wait_for_metric("unreadable_kinds", &[], 0).await?;
         }
-        let since = [history::now(&east.plane).await?, history::now(&west.plane).await?];
+        let since =
+            [history::resource_version(&east.plane).await?, history::resource_version(&west.plane).await?];
         east.plane.kill_server();
-        tokio::time::sleep(AWAY / 2).await;
-        west.imports("web", &["10.1.0.1"]).await?;
+        tokio::time::sleep(OUTAGE_PERIOD / 2).await;
+        west.wait_for_import("web", &["10.1.0.1"]).await?;
         west.plane.kill_server();
         for kind in ["services", "pods"] {
-            east.counts("unreadable_kinds", &[("by", "source"), ("kind", kind)], 1).await?;
+            east.wait_for_metric("unreadable_kinds", &[("by", "source"), ("kind", kind)], 1).await?;
         }
-        tokio::time::sleep(AWAY / 2).await;
+        tokio::time::sleep(OUTAGE_PERIOD / 2).await;
         east.plane.restart_server().await?;
         west.plane.restart_server().await?;
         for member in [&east, &west] {
-            member.says("the outage is over", "a", |s| s["source"]["unavailable"].is_null()).await?;
+            member
+                .wait_for_status("the outage is over", "a", |s| s["source"]["unavailable"].is_null())
+                .await?;
         }
         // Propagate a change, to be sure that the agents have reconciled.
         east.serve("web", 80, "10.1.0.3").await?;
         for (member, since) in [(&east, &since[0]), (&west, &since[1])] {
-            member.imports("web", &["10.1.0.3"]).await?;
+            member.wait_for_import("web", &["10.1.0.3"]).await?;
             let changes = history::changes(&member.plane.archive(lab).await?, since).await?;
-            let taken: Vec<_> = changes.iter().filter(|c| c.takes_away()).collect();
+            let taken: Vec<_> = changes.iter().filter(|c| c.is_removal()).collect();
             ensure!(taken.is_empty(), "{}: {taken:#?}", member.plane.name());
             ensure!(!changes.is_empty(), "the change is in the history");
         }
         // Control: the history does record deletions.
         east.plane.kubectl(&["delete", "serviceexport/web", "--namespace=shop"]).await?;
         let archive = west.plane.archive(lab).await?;
-        until_true("the import's end is in the history", PATIENCE, async || {
-            Ok(history::changes(&archive, &since[1]).await?.iter().any(history::Change::takes_away))
+        until_true("the import's end is in the history", WAIT_TIMEOUT, async || {
+            Ok(history::changes(&archive, &since[1]).await?.iter().any(history::WatchChange::is_removal))
         })
         .await?;
         Ok(())
@@ -67,15 +70,15 @@ fn a_minute_without_api_servers_deletes_and_empties_nothing() {
 /// etcd is compacted while the agents are disconnected, so their watches cannot resume. The agents still detect changes to
 /// exports and to the objects they wrote.
 #[test]
-fn watches_that_were_compacted_away_find_what_differs() {
-    with_plane("watches_that_were_compacted_away_find_what_differs", async |lab| {
+fn changes_are_detected_after_watch_compaction() {
+    with_plane("changes_are_detected_after_watch_compaction", async |lab| {
         let (_federation, mut east, mut west) = pair_of(lab, &["--etcd-compaction-interval=1s"]).await?;
         for (name, address) in [("web", "10.1.0.1"), ("cart", "10.1.0.2")] {
             east.serve(name, 80, address).await?;
             east.export(name).await?;
-            west.imports(name, &[address]).await?;
+            west.wait_for_import(name, &[address]).await?;
         }
-        let before = history::now(&west.plane).await?;
+        let before = history::resource_version(&west.plane).await?;
         for member in [&mut east, &mut west] {
             member.agent("a")?.signal(Signal::STOP)?;
             member.plane.kill_server();
@@ -83,11 +86,11 @@ fn watches_that_were_compacted_away_find_what_differs() {
         }
         east.serve("web", 80, "10.1.0.4").await?;
         east.plane.kubectl(&["delete", "serviceexport/cart", "--namespace=shop"]).await?;
-        let derived = derived(&west, "web").await?;
+        let derived = derived_service_name(&west, "web").await?;
         west.plane.kubectl(&["delete", "--namespace=shop", &format!("service/{derived}")]).await?;
         // The API server's own watch cache starts empty.
         let archive = west.plane.archive(lab).await?;
-        until_true("the history was compacted", PATIENCE, async || {
+        until_true("the history was compacted", WAIT_TIMEOUT, async || {
             Ok(history::changes(&archive, &before).await.is_err())
         })
         .await?;
@@ -96,20 +99,20 @@ fn watches_that_were_compacted_away_find_what_differs() {
             member.agent("a")?.signal(Signal::CONT)?;
         }
         for member in [&east, &west] {
-            member.imports("web", &["10.1.0.4"]).await?;
+            member.wait_for_import("web", &["10.1.0.4"]).await?;
             let what = format!("cart is gone from {}", member.plane.name());
-            until_true(&what, PATIENCE, async || {
-                Ok(member.ours().await?.iter().all(|name| !name.ends_with("/cart")))
+            until_true(&what, WAIT_TIMEOUT, async || {
+                Ok(member.managed_objects().await?.iter().all(|name| !name.ends_with("/cart")))
             })
             .await?;
-            let said = member.agent("a")?.said();
+            let said = member.agent("a")?.log_text();
             ensure!(said.contains("anew"), "nothing was listed anew:\n{said}");
         }
         Ok(())
     });
 }
 
-async fn derived(member: &Member, name: &str) -> Result<String> {
+async fn derived_service_name(member: &MemberCluster, name: &str) -> Result<String> {
     let annotation =
         "--output=jsonpath={.metadata.annotations.multicluster\\.kubernetes\\.io/derived-service}";
     let import = format!("serviceimport/{name}");

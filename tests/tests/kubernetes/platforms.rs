@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_demo::harness::{Federation, Lab, Launcher, Process};
+use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab, ProcessLauncher};
 use sealane_tests::charts::{NAMESPACE, helm};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{skip, tools};
@@ -36,11 +36,11 @@ fn the_install_commands_adapt_to_the_platform() {
 /// A cluster with the AWS Load Balancer Controller and without nodes.
 struct EksCluster {
     plane: ControlPlane,
-    launcher: Launcher,
+    launcher: ProcessLauncher,
 }
 
 impl EksCluster {
-    async fn start(lab: &Lab) -> Result<Self> {
+    async fn start(lab: &LocalLab) -> Result<Self> {
         let plane = ControlPlane::start(lab, Shape::new("eks", 1).with_issuer(ISSUER)).await?;
         // The webhook has no rules, so the API server never calls it.
         let webhook = json!({
@@ -133,8 +133,8 @@ impl EksCluster {
         Ok(())
     }
 
-    async fn adds_and_upgrades_the_cluster(&self, lab: &Lab) -> Result<()> {
-        let federation = Federation::found(lab, &[]).await?;
+    async fn adds_and_upgrades_the_cluster(&self, lab: &LocalLab) -> Result<()> {
+        let federation = LocalFederation::create(lab, &[]).await?;
         let values = lab.path().join("values.yaml");
         std::fs::write(&values, "injection: {enabled: true}")?;
         let (context, values) = (federation.context.display().to_string(), values.display().to_string());
@@ -166,11 +166,12 @@ impl EksCluster {
 }
 
 /// Waits until a command starts a step. Fails if the command exits first.
-async fn wait_for_step(command: &mut Process, step: &str) -> Result<()> {
-    let begun = |command: &Process| command.said().lines().any(|line| line == step);
+async fn wait_for_step(command: &mut ChildProcess, step: &str) -> Result<()> {
+    let begun = |command: &ChildProcess| command.log_text().lines().any(|line| line == step);
     let waited =
-        until_true(step, COMMAND_TIMEOUT, async || Ok(begun(command) || command.ended().is_some())).await;
-    waited.with_context(|| command.said())?;
-    ensure!(begun(command), "the command ended before the step {step:?}: {}", command.said());
+        until_true(step, COMMAND_TIMEOUT, async || Ok(begun(command) || command.exit_status().is_some()))
+            .await;
+    waited.with_context(|| command.log_text())?;
+    ensure!(begun(command), "the command ended before the step {step:?}: {}", command.log_text());
     Ok(())
 }

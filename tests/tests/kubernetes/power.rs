@@ -6,32 +6,32 @@ use anyhow::Result;
 use rustix::process::Signal;
 use sealane_tests::benchmark;
 use sealane_tests::charts::NAMESPACE;
-use sealane_tests::clusters::Losing;
+use sealane_tests::clusters::ClusterLossFixture;
 use std::time::Duration;
 
 /// The documented time within which the other clusters withdraw a lost one (docs/failure-modes.md).
-pub(crate) const PROMISED: Duration = Duration::from_secs(10);
+pub(crate) const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
-fn a_flat_cluster_that_hangs_or_loses_its_power_is_withdrawn_and_one_without_an_agent_is_not() {
-    let name = "a_flat_cluster_that_hangs_or_loses_its_power_is_withdrawn_and_one_without_an_agent_is_not";
+fn flat_cluster_is_withdrawn_on_hang_or_power_loss_but_not_on_agent_loss() {
+    let name = "flat_cluster_is_withdrawn_on_hang_or_power_loss_but_not_on_agent_loss";
     cluster_outages::assert_passed(name, |results| &results.power);
 }
 
 /// Stops the agent of `west`, then freezes all of `west`. Both run again at the end.
-pub(crate) async fn scenario(losing: &Losing) -> Result<()> {
+pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
     let agents = async |replicas: &str| {
         let scale = ["scale", "statefulset/sealane-agent", replicas, "--namespace", NAMESPACE];
         losing.environment().kubectl("west", &scale).await
     };
     agents("--replicas=0").await?;
-    losing.standing("suspect").await?;
+    losing.wait_for_standing("suspect").await?;
     losing.stays_unchanged().await?;
     agents("--replicas=1").await?;
-    losing.standing("live").await?;
+    losing.wait_for_standing("live").await?;
 
-    let hung = losing.withdrawn(Signal::STOP).await?;
-    let back = losing.back().await?;
+    let hung = losing.measure_withdrawal(Signal::STOP).await?;
+    let back = losing.resume().await?;
     println!("back after {back:?}");
-    benchmark::check_duration("withdrawal of a frozen cluster", hung, PROMISED)
+    benchmark::check_duration("withdrawal of a frozen cluster", hung, WITHDRAWAL_TIMEOUT)
 }

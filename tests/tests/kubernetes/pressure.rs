@@ -1,18 +1,18 @@
 //! Load tests: an API server that throttles the agent to one seat (API Priority and Fairness), and a lease holder that is
 //! frozen during endpoint churn.
 
-use super::east::holder;
-use super::history::Audit;
-use super::member::Member;
-use super::rights;
+use super::agent_fixture::lease_holder;
+use super::history::AuditLog;
+use super::member::MemberCluster;
+use super::rbac;
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use rustix::process::Signal;
-use sealane_demo::harness::Federation;
+use sealane_demo::harness::LocalFederation;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::PATIENCE;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::export;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane_alone};
 use serde_json::{Value, json};
@@ -23,15 +23,15 @@ use tokio::task::JoinSet;
 /// The number of Services exported at once.
 const SERVICES: usize = 40;
 /// The maximum number of writes in flight to an API server.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_WRITES: usize = 8;
 /// The time allowed for all exports to propagate with one seat.
-const LONG: Duration = Duration::from_secs(90);
+const THROTTLED_TIMEOUT: Duration = Duration::from_secs(90);
 /// Services that change exactly once, at a moment when a change is easily lost, and their new addresses. No later change can
 /// hide a lost one.
-const ONCE: [(&str, &str); 2] = [("frozen", "10.2.0.1"), ("replaced", "10.2.0.2")];
+const CHANGED_ONCE: [(&str, &str); 2] = [("frozen", "10.2.0.1"), ("replaced", "10.2.0.2")];
 
 /// Flow control objects that allow the agent one request in flight and two queued.
-fn one_seat(user: &str) -> Value {
+fn one_seat_flow_control(user: &str) -> Value {
     let flow = "flowcontrol.apiserver.k8s.io";
     let level = json!({"apiVersion": format!("{flow}/v1"), "kind": "PriorityLevelConfiguration",
         "metadata": {"name": "one-seat"},
@@ -46,7 +46,7 @@ fn one_seat(user: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [level, schema]})
 }
 
-async fn rejected(plane: &ControlPlane) -> Result<f64> {
+async fn rejected_requests(plane: &ControlPlane) -> Result<f64> {
     let metrics = plane.kubectl(&["get", "--raw", "/metrics"]).await?;
     let counts = metrics.lines().filter(|line| {
         line.starts_with("apiserver_flowcontrol_rejected_requests_total") && line.contains(r#""one-seat""#)
@@ -55,19 +55,19 @@ async fn rejected(plane: &ControlPlane) -> Result<f64> {
 }
 
 #[test]
-fn with_one_seat_everything_arrives_a_little_later() {
-    with_plane_alone("with_one_seat_everything_arrives_a_little_later", async |lab| {
-        let federation = Federation::of(lab, 1).await?;
+fn all_exports_propagate_when_api_server_throttles_agent() {
+    with_plane_alone("all_exports_propagate_when_api_server_throttles_agent", async |lab| {
+        let federation = LocalFederation::of(lab, 1).await?;
         // Limit the total seats so that one share equals one seat.
         let few = ["--max-requests-inflight=60", "--max-mutating-requests-inflight=40"];
         let shape = few.iter().fold(Shape::new("west", 3), |shape, word| shape.with(word));
         let (mut east, mut west) = tokio::try_join!(
-            Member::enrol(&federation, lab, Shape::new("east", 1), 1),
-            Member::enrol(&federation, lab, shape, 3),
+            MemberCluster::enrol(&federation, lab, Shape::new("east", 1), 1),
+            MemberCluster::enrol(&federation, lab, shape, 3),
         )?;
-        west.plane.apply(&one_seat(rights::AGENT).to_string()).await?;
-        rights::grant(&west.plane).await?;
-        let kubeconfig = west.plane.kubeconfig_of(rights::AGENT, "")?;
+        west.plane.apply(&one_seat_flow_control(rbac::AGENT).to_string()).await?;
+        rbac::grant(&west.plane).await?;
+        let kubeconfig = west.plane.kubeconfig_of(rbac::AGENT, "")?;
         east.start("a", None).await?;
         west.start("a", Some(&kubeconfig)).await?;
         let names: Vec<String> = (0..SERVICES).map(|n| format!("web-{n}")).collect();
@@ -76,7 +76,7 @@ fn with_one_seat_everything_arrives_a_little_later() {
         }
         let exports: Vec<Value> = names.iter().map(|name| export(name)).collect();
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": exports}).to_string()).await?;
-        until_true("all are imported", LONG, async || {
+        until_true("all are imported", THROTTLED_TIMEOUT, async || {
             let ready = r#"--output=jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}"#;
             let said = west.plane.kubectl(&["get", "serviceimports", "--namespace=shop", ready]).await?;
             let count = said.split_whitespace().filter(|status| *status == "True").count();
@@ -84,8 +84,9 @@ fn with_one_seat_everything_arrives_a_little_later() {
             Ok(true)
         })
         .await?;
-        west.says("nothing is refused at the end", "a", |s| s["output"]["error"].is_null()).await?;
-        let rejected = rejected(&west.plane).await?;
+        west.wait_for_status("nothing is refused at the end", "a", |s| s["output"]["error"].is_null())
+            .await?;
+        let rejected = rejected_requests(&west.plane).await?;
         ensure!(rejected > 0.0, "the API server never refused a request: there was no pressure");
         Ok(())
     });
@@ -111,7 +112,7 @@ async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) 
     let (since, mut count, mut writing) = (Instant::now(), 0u32, JoinSet::new());
     while stop.try_recv().is_err() {
         pace.tick().await;
-        if writing.len() == AT_ONCE
+        if writing.len() == MAX_CONCURRENT_WRITES
             && let Some(written) = writing.join_next().await
         {
             written??;
@@ -133,14 +134,15 @@ async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) 
 /// after a takeover. No change is lost, and the replaced holders write nothing more. Two other Services change exactly once:
 /// one before the takeover, and one before the previous holder resumes.
 #[test]
-fn holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards() {
-    let name = "holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards";
+fn frozen_lease_holders_lose_no_changes_and_stop_writing_after_takeover() {
+    let name = "frozen_lease_holders_lose_no_changes_and_stop_writing_after_takeover";
     with_plane_alone(name, async |lab| {
-        let audits = [Audit::new(&lab.directory("east-audit")?)?, Audit::new(&lab.directory("west-audit")?)?];
-        let federation = Federation::of(lab, 1).await?;
+        let audits =
+            [AuditLog::new(&lab.directory("east-audit")?)?, AuditLog::new(&lab.directory("west-audit")?)?];
+        let federation = LocalFederation::of(lab, 1).await?;
         let (mut east, mut west) = tokio::try_join!(
-            Member::enrol(&federation, lab, audits[0].kept_by(Shape::new("east", 1)), 1),
-            Member::enrol(&federation, lab, audits[1].kept_by(Shape::new("west", 3)), 3),
+            MemberCluster::enrol(&federation, lab, audits[0].enable_on(Shape::new("east", 1)), 1),
+            MemberCluster::enrol(&federation, lab, audits[1].enable_on(Shape::new("west", 3)), 3),
         )?;
         for replica in ["a", "b"] {
             for member in [&mut east, &mut west] {
@@ -149,13 +151,13 @@ fn holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards(
                 member.start(replica, Some(&kubeconfig)).await?;
             }
         }
-        let [frozen, replaced] = ONCE;
+        let [frozen, replaced] = CHANGED_ONCE;
         for name in ["web", frozen.0, replaced.0] {
             east.serve(name, 80, "10.1.0.1").await?;
             east.export(name).await?;
-            west.imports(name, &["10.1.0.1"]).await?;
+            west.wait_for_import(name, &["10.1.0.1"]).await?;
         }
-        ensure!(holder(&west.plane).await?.starts_with("a_"), "the first replica holds the Lease");
+        ensure!(lease_holder(&west.plane).await?.starts_with("a_"), "the first replica holds the Lease");
 
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let kubeconfig = east.plane.kubeconfig().to_owned();
@@ -166,12 +168,12 @@ fn holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards(
         }
         east.serve(frozen.0, 80, frozen.1).await?;
         for member in [&east, &west] {
-            let holder = holder(&member.plane).await?;
+            let holder = lease_holder(&member.plane).await?;
             ensure!(holder.starts_with("a_"), "{holder} took over before the change");
         }
         for member in [&east, &west] {
-            until_true("the other one holds the Lease", PATIENCE, async || {
-                Ok(holder(&member.plane).await?.starts_with("b_"))
+            until_true("the other one holds the Lease", WAIT_TIMEOUT, async || {
+                Ok(lease_holder(&member.plane).await?.starts_with("b_"))
             })
             .await?;
         }
@@ -180,26 +182,29 @@ fn holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards(
         for member in [&east, &west] {
             member.agent("a")?.signal(Signal::CONT)?;
         }
-        west.says("the former holder finds itself replaced", "a", |s| s["lease"]["term"].is_null()).await?;
+        west.wait_for_status("the former holder finds itself replaced", "a", |s| {
+            s["lease"]["term"].is_null()
+        })
+        .await?;
         tokio::time::sleep(Duration::from_secs(3)).await;
-        for (name, address) in ONCE {
-            west.imports(name, &[address]).await?;
-            east.imports(name, &[address]).await?;
+        for (name, address) in CHANGED_ONCE {
+            west.wait_for_import(name, &[address]).await?;
+            east.wait_for_import(name, &[address]).await?;
         }
         ensure!(!churning.is_finished(), "the changes ended early");
         let _ = stop.send(());
         let (last, rate) = churning.await??;
         println!("{rate:.1} changes/s");
         ensure!(rate > 5.0, "only {rate:.1} changes were made a second: that is no load");
-        west.imports("web", &[&last]).await?;
-        east.imports("web", &[&last]).await?;
-        replaced_writes_nothing(&audits[0], "east")?;
-        replaced_writes_nothing(&audits[1], "west")
+        west.wait_for_import("web", &[&last]).await?;
+        east.wait_for_import("web", &[&last]).await?;
+        check_no_writes_after_takeover(&audits[0], "east")?;
+        check_no_writes_after_takeover(&audits[1], "west")
     });
 }
 
 /// Checks that replica `a` wrote nothing once `b` held the Lease.
-fn replaced_writes_nothing(audit: &Audit, cluster: &str) -> Result<()> {
+fn check_no_writes_after_takeover(audit: &AuditLog, cluster: &str) -> Result<()> {
     let writes = |user: &str| -> Result<Vec<Value>> {
         let mut events = audit.of(user)?;
         let writing = ["create", "update", "patch", "delete"];

@@ -1,52 +1,52 @@
 //! Charts that are rendered and applied, as by Argo CD, Flux and `kubectl apply`. The installation works with CoreDNS's
 //! standard role. After its objects are deleted, one command removes the leftovers.
 
-use crate::clusters::{POD, answers, exec};
+use crate::clusters::{POD_START_TIMEOUT, answers, exec};
 use crate::dns::names_resolve;
-use crate::first_call::INSTALL;
-use crate::snapshot::Snapshot;
+use crate::first_call::INSTALL_TIMEOUT;
+use crate::snapshot::ClusterSnapshot;
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{NAMESPACE, render};
 use sealane_tests::clusters::command;
 use sealane_tests::clusters::layout::{Topology, plan};
 use sealane_tests::clusters::{Environment, Product, export, in_clusters, shop};
-use sealane_tests::{PATIENCE, binary};
+use sealane_tests::{WAIT_TIMEOUT, binary};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The time allowed for names to resolve. CoreDNS discovers new kinds only periodically.
-const NAMES: Duration = Duration::from_secs(90);
+const DNS_TIMEOUT: Duration = Duration::from_secs(90);
 /// The ClusterRole of CoreDNS.
-const ROLE: &str = "clusterrole/system:coredns";
+const COREDNS_ROLE: &str = "clusterrole/system:coredns";
 /// Objects that the command keeps, because users created them.
 const KEPT: [&str; 1] = ["Secret sealane-system sealane-join-token"];
 
 #[test]
-fn a_rendered_installation_works_and_one_command_removes_what_it_leaves() {
-    in_clusters("a_rendered_installation_works_and_one_command_removes_what_it_leaves", async |place| {
+fn rendered_installation_works_and_one_command_removes_leftovers() {
+    in_clusters("rendered_installation_works_and_one_command_removes_leftovers", async |place| {
         let product = Product::of_this_build().await?;
         let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
         let environment = Environment::prepared(place, &plans, &product).await?;
         environment.apply("east", &shop("east alone").to_string()).await?;
-        environment.found("east", &product).await?;
+        environment.install_federation("east", &product).await?;
         crds(&environment).await?;
         environment.apply("east", &export("echo").to_string()).await?;
         standard_dns(&environment).await?;
-        let before = Snapshot::at_rest(&environment, "east").await?;
+        let before = ClusterSnapshot::when_stable(&environment, "east").await?;
 
-        environment.invite("east", "east").await?;
+        environment.provision_join_token("east", "east").await?;
         let values = ["cluster.network=flat", "rbac.coreDNS.create=true"];
         let rendered = render("sealane-cluster", None, &values)?;
         environment.apply("east", &rendered).await?;
         environment.rolled_out("east", "statefulset/sealane-agent").await?;
         let ready =
             ["wait", "--namespace=shop", "--for=condition=Ready", "serviceimport/echo", "--timeout=10s"];
-        until_true("east imports", PATIENCE, async || {
+        until_true("east imports", WAIT_TIMEOUT, async || {
             environment.kubectl("east", &ready).await.map(|_| true)
         })
         .await?;
-        until_true("CoreDNS answers for the clusterset", NAMES, async || {
+        until_true("CoreDNS answers for the clusterset", DNS_TIMEOUT, async || {
             let said = exec(&environment, "east", &["nslookup", "echo.shop.svc.clusterset.local"]).await?;
             Ok(said.contains("Name:"))
         })
@@ -60,7 +60,7 @@ fn a_rendered_installation_works_and_one_command_removes_what_it_leaves() {
         let left = environment.kubectl("east", &["get", "serviceimports", "--all-namespaces"]).await?;
         ensure!(left.contains("echo"), "nothing is left to be removed: {left}");
         run(&environment, &["uninstall", "--yes"]).await?;
-        before.returned_but(&environment, "east", &KEPT).await?;
+        before.wait_until_restored_except(&environment, "east", &KEPT).await?;
         names_resolve(&environment).await
     });
 }
@@ -69,13 +69,13 @@ fn a_rendered_installation_works_and_one_command_removes_what_it_leaves() {
 /// own names.
 async fn standard_dns(environment: &Environment) -> Result<()> {
     let role: Value =
-        serde_json::from_str(&environment.kubectl("east", &["get", ROLE, "--output=json"]).await?)?;
+        serde_json::from_str(&environment.kubectl("east", &["get", COREDNS_ROLE, "--output=json"]).await?)?;
     let rules = role["rules"].as_array().context("no rules")?;
     let standard: Vec<&Value> =
         rules.iter().filter(|r| r["apiGroups"] != json!(["multicluster.x-k8s.io"])).collect();
     ensure!(standard.len() + 1 == rules.len(), "{rules:?}");
     let patch = format!("--patch={}", json!({"rules": standard}));
-    environment.kubectl("east", &["patch", ROLE, "--type=merge", &patch]).await?;
+    environment.kubectl("east", &["patch", COREDNS_ROLE, "--type=merge", &patch]).await?;
     restart_dns(environment).await?;
     answers(environment, "east", "echo.shop.svc.cluster.local", "east alone").await
 }
@@ -87,7 +87,7 @@ pub(crate) async fn restart_dns(environment: &Environment) -> Result<()> {
     environment.kubectl("east", &[&["rollout", "status", "--timeout=55s"], &at[..]].concat()).await?;
     // A rollout is complete while the old pod is still terminating, and that pod may still answer.
     let ending = ["get", "pods", at[0], "--output=jsonpath={.items[*].metadata.deletionTimestamp}"];
-    until_true("the old CoreDNS is gone", POD, async || {
+    until_true("the old CoreDNS is gone", POD_START_TIMEOUT, async || {
         Ok(environment.kubectl("east", &ending).await?.trim().is_empty())
     })
     .await
@@ -100,8 +100,10 @@ async fn crds(environment: &Environment) -> Result<()> {
     environment.apply("east", &rendered).await?;
     let label = "--selector=app.kubernetes.io/name=sealane-crds";
     let done = ["wait", "job", "--namespace", NAMESPACE, label, "--for=condition=Complete", "--timeout=10s"];
-    until_true("the Job is done", POD, async || environment.kubectl("east", &done).await.map(|_| true))
-        .await?;
+    until_true("the Job is done", POD_START_TIMEOUT, async || {
+        environment.kubectl("east", &done).await.map(|_| true)
+    })
+    .await?;
     delete(environment, &rendered).await?;
     let there = environment.kubectl("east", &["get", "crd", "--output=name"]).await?;
     ensure!(there.lines().count() == 5, "{there}");
@@ -121,5 +123,5 @@ pub(crate) async fn run(environment: &Environment, arguments: &[&str]) -> Result
     let program = tokio::task::spawn_blocking(binary::path).await??;
     let mut command = environment.command(&program.display().to_string())?;
     command.args(arguments).args(["--kube-context=east", "--kubeconfig"]).arg(environment.kubeconfig());
-    command::run(&mut command.into(), INSTALL).await
+    command::run(&mut command.into(), INSTALL_TIMEOUT).await
 }

@@ -1,37 +1,37 @@
 //! The Kubernetes sink and its server-side applies, against a real API server.
 
-#[path = "sink/altered.rs"]
-mod altered;
-#[path = "sink/claims.rs"]
-mod claims;
-#[path = "sink/doors.rs"]
-mod doors;
-#[path = "sink/frozen.rs"]
-mod frozen;
+#[path = "sink/drift.rs"]
+mod drift;
+#[path = "sink/gateway_ports.rs"]
+mod gateway_ports;
+#[path = "sink/hung_requests.rs"]
+mod hung_requests;
+#[path = "sink/status_ownership.rs"]
+mod status_ownership;
 
 use anyhow::{Context, Result, ensure};
 use kube::Client;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_model::catalog::Catalog;
-use sealane_agent_model::desired::Confirmed;
-use sealane_agent_model::gateway_ports::{Doors, Listening};
-use sealane_agent_model::proxy_config::{Common, Given, Outbound};
-use sealane_agent_model::view::Held;
-use sealane_agent_sink::Outcome;
-use sealane_agent_sink::kubernetes::objects::derived::Marks;
-use sealane_agent_sink::kubernetes::{self, Inputs, SinkMetrics};
+use sealane_agent_model::catalog::LocalCatalog;
+use sealane_agent_model::desired::ConfirmedExports;
+use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
+use sealane_agent_model::proxy_config::{AssignedAddresses, OutboundService, SharedProxyConfig};
+use sealane_agent_model::view::CachedView;
+use sealane_agent_sink::SinkStatus;
+use sealane_agent_sink::kubernetes::objects::derived::ExtraServiceMetadata;
+use sealane_agent_sink::kubernetes::{self, KubernetesSinkInputs, SinkMetrics};
 use sealane_core::identity::FederationId;
 use sealane_core::model::endpoint::Locality;
 use sealane_core::model::service::{
-    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity, Tier, Traffic,
+    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity, Tier, TrafficPolicy,
 };
 use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::time::Revision;
-use sealane_core::view::{Candidate, Import, Path};
-use sealane_demo::harness::Lab;
+use sealane_core::view::{Candidate, CandidateRoute, Import};
+use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
-use sealane_tests::{PATIENCE, benchmark};
+use sealane_tests::{WAIT_TIMEOUT, benchmark};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,48 +43,48 @@ use tokio_util::sync::CancellationToken;
 /// The kinds that the sink writes.
 const KINDS: &str = "serviceimports,services,endpointslices";
 /// How long another writer keeps changing an object. The sink repairs it at 0, 1, 3, 7 and 15 seconds.
-const FIGHT: Duration = Duration::from_secs(16);
+const CONFLICT_PERIOD: Duration = Duration::from_secs(16);
 
 /// How many times a derived Service is deleted. Repeated deletions are repaired with increasing backoff.
 const REMOVALS: usize = 4;
 
 /// A sink that runs against a cluster, with inputs set by the test.
-struct Bench {
+struct SinkFixture {
     plane: ControlPlane,
-    common: watch::Sender<Option<Arc<Common>>>,
-    outcome: watch::Sender<Outcome>,
-    troubles: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    doors: watch::Sender<Arc<Doors>>,
-    listening: watch::Sender<Arc<Listening>>,
+    common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
+    outcome: watch::Sender<SinkStatus>,
+    import_errors: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
+    gateway_ports: watch::Sender<Arc<GatewayPortMap>>,
+    listening: watch::Sender<Arc<OpenGatewayPorts>>,
     metrics: Arc<SinkMetrics>,
     assigned: watch::Receiver<kubernetes::ImportAddresses>,
-    marks: Marks,
+    marks: ExtraServiceMetadata,
     revision: u64,
-    running: Option<Running>,
+    running: Option<SinkTask>,
 }
 
-struct Running {
+struct SinkTask {
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Bench {
-    async fn new(lab: &Lab, place: u8) -> Result<Self> {
+impl SinkFixture {
+    async fn new(lab: &LocalLab, place: u8) -> Result<Self> {
         let plane = ControlPlane::start(lab, Shape::new("east", place)).await?;
         crds(&plane).await?;
         plane.kubectl(&["create", "namespace", "shop"]).await?;
-        let (common, outcome, troubles) =
+        let (common, outcome, import_errors) =
             (watch::Sender::new(None), watch::Sender::default(), watch::Sender::default());
-        let (doors, listening) = (watch::Sender::default(), watch::Sender::default());
+        let (gateway_ports, listening) = (watch::Sender::default(), watch::Sender::default());
         let metrics = Arc::default();
         let assigned = watch::Sender::new(kubernetes::ImportAddresses::new()).subscribe();
-        let (marks, revision, running) = (Marks::default(), 0, None);
-        let mut bench = Bench {
+        let (marks, revision, running) = (ExtraServiceMetadata::default(), 0, None);
+        let mut fixture = SinkFixture {
             plane,
             common,
             outcome,
-            troubles,
-            doors,
+            import_errors,
+            gateway_ports,
             listening,
             metrics,
             assigned,
@@ -92,8 +92,8 @@ impl Bench {
             revision,
             running,
         };
-        bench.start().await?;
-        Ok(bench)
+        fixture.start().await?;
+        Ok(fixture)
     }
 
     /// A Kubernetes client configured like the agent's.
@@ -116,30 +116,30 @@ impl Bench {
     fn start_with(&mut self, client: Client) -> Result<()> {
         let assigned = watch::Sender::new(kubernetes::ImportAddresses::new());
         self.assigned = assigned.subscribe();
-        let inputs = Inputs {
+        let inputs = KubernetesSinkInputs {
             cluster: "east".parse()?,
             federation: FederationId([7; 16]),
             namespace: "default".to_owned(),
             replica: "agent-0".to_owned(),
             marks: self.marks.clone(),
-            held: watch::Sender::new(Arc::new(Held::nothing())).subscribe(),
+            cached_view: watch::Sender::new(Arc::new(CachedView::empty())).subscribe(),
             common: self.common.subscribe(),
             refused: watch::Sender::default().subscribe(),
             acknowledged: watch::Sender::default().subscribe(),
-            confirmed: Confirmed::default(),
+            confirmed: ConfirmedExports::default(),
             assigned,
             outcome: self.outcome.clone(),
-            troubles: self.troubles.clone(),
-            doors: self.doors.clone(),
+            service_errors: self.import_errors.clone(),
+            gateway_ports: self.gateway_ports.clone(),
             listening: self.listening.subscribe(),
             ranges: watch::Sender::default().subscribe(),
             metrics: self.metrics.clone(),
             restored: watch::Sender::new(0).subscribe(),
-            over: false,
+            removed: false,
         };
         let stop = CancellationToken::new();
-        let task = tokio::spawn(kubernetes::run(client, inputs, Leadership::alone(), stop.clone()));
-        self.running = Some(Running { stop, task });
+        let task = tokio::spawn(kubernetes::run(client, inputs, Leadership::single_replica(), stop.clone()));
+        self.running = Some(SinkTask { stop, task });
         Ok(())
     }
 
@@ -149,7 +149,7 @@ impl Bench {
     }
 
     async fn stop(&mut self) -> Result<()> {
-        if let Some(Running { stop, task }) = self.running.take() {
+        if let Some(SinkTask { stop, task }) = self.running.take() {
             stop.cancel();
             task.await?;
         }
@@ -157,14 +157,18 @@ impl Bench {
     }
 
     /// Replaces the set of imports.
-    fn imports(&mut self, imports: &[Import]) {
+    fn set_imports(&mut self, imports: &[Import]) {
         self.revision += 1;
-        let mut common = Common::default();
+        let mut common = SharedProxyConfig::default();
         common.revision = Revision { generation: 1, index: self.revision };
         let interest = BTreeSet::from(["shop".parse().unwrap(), "absent".parse().unwrap()]);
-        common.catalog = Arc::new(Catalog { interest: Arc::new(interest), ..Catalog::default() });
+        common.catalog = Arc::new(LocalCatalog { interest: Arc::new(interest), ..LocalCatalog::default() });
         for import in imports {
-            let outbound = Outbound::of(Arc::new(import.clone()), Given::default(), Traffic::Local);
+            let outbound = OutboundService::of(
+                Arc::new(import.clone()),
+                AssignedAddresses::default(),
+                TrafficPolicy::Local,
+            );
             common.outbound.insert(import.service.clone(), Arc::new(outbound));
         }
         self.common.send_replace(Some(Arc::new(common)));
@@ -176,7 +180,7 @@ impl Bench {
 
     async fn ready(&self, import: &str) -> Result<Value> {
         let what = format!("ServiceImport {import} is ready");
-        let found = until(&what, PATIENCE, async || {
+        let found = until(&what, WAIT_TIMEOUT, async || {
             let found = self.get(&format!("serviceimport/{import}")).await?;
             let ready = &found["status"]["conditions"][0];
             ensure!(ready["status"] == "True", "{ready}");
@@ -220,7 +224,7 @@ fn import(name: &str, addresses: &[&str]) -> Import {
         draining: false,
         cluster: "west".parse().unwrap(),
         tier: Tier::Remote,
-        path: Path::Direct {
+        path: CandidateRoute::Direct {
             id: EndpointId::parse(&format!("e-{}", "a".repeat(13))).unwrap(),
             address: address.parse().unwrap(),
             ports: BTreeMap::from([("http".parse().unwrap(), 8080)]),
@@ -256,14 +260,14 @@ fn import(name: &str, addresses: &[&str]) -> Import {
 #[test]
 fn imports_become_objects_that_are_written_once() {
     with_plane("imports_become_objects_that_are_written_once", async |lab| {
-        let mut bench = Bench::new(lab, 11).await?;
+        let mut fixture = SinkFixture::new(lab, 11).await?;
         let (web, cart) = (import("web", &["10.2.0.1", "10.2.0.2"]), import("cart", &["10.2.0.3"]));
-        bench.imports(std::slice::from_ref(&web));
-        let found = bench.ready("web").await?;
+        fixture.set_imports(std::slice::from_ref(&web));
+        let found = fixture.ready("web").await?;
         let address = found["spec"]["ips"][0].clone();
         let derived = found["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"].clone();
         let derived = derived.as_str().context("a derived Service")?.to_owned();
-        let service = bench.get(&format!("service/{derived}")).await?;
+        let service = fixture.get(&format!("service/{derived}")).await?;
         assert_eq!(service["spec"]["clusterIPs"], Value::Array(vec![address.clone()]));
         assert_eq!(service["spec"]["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"], 10);
         assert_eq!(found["metadata"]["labels"]["team"], "a");
@@ -271,87 +275,88 @@ fn imports_become_objects_that_are_written_once() {
         assert_eq!(found["status"]["endpointSliceObjects"], "Present");
         let chosen = format!("kubernetes.io/service-name={derived}");
         let question = ["get", "endpointslices", "--namespace=shop", "-l", &chosen, "-ojson"];
-        let slices: Value = serde_json::from_str(&bench.plane.kubectl(&question).await?)?;
+        let slices: Value = serde_json::from_str(&fixture.plane.kubectl(&question).await?)?;
         assert_eq!(slices["items"][0]["endpoints"].as_array().map(Vec::len), Some(2), "{slices}");
-        let told = bench.assigned.borrow().clone();
+        let told = fixture.assigned.borrow().clone();
         assert_eq!(
             told.get(&web.service).map(|given| given.addresses[0].to_string()).as_deref(),
             address.as_str()
         );
 
         // Up-to-date objects are not rewritten when something else changes.
-        let before = bench.versions().await?;
-        bench.imports(&[web.clone(), cart]);
-        bench.ready("cart").await?;
-        let mut after = bench.versions().await?;
+        let before = fixture.versions().await?;
+        fixture.set_imports(&[web.clone(), cart]);
+        fixture.ready("cart").await?;
+        let mut after = fixture.versions().await?;
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after);
 
         // A restarted sink does not rewrite them either.
-        bench.stop().await?;
-        bench.start().await?;
+        fixture.stop().await?;
+        fixture.start().await?;
         let third = import("third", &["10.2.0.4"]);
-        bench.imports(&[web.clone(), import("cart", &["10.2.0.3"]), third]);
-        bench.ready("third").await?;
-        let mut after = bench.versions().await?;
+        fixture.set_imports(&[web.clone(), import("cart", &["10.2.0.3"]), third]);
+        fixture.ready("third").await?;
+        let mut after = fixture.versions().await?;
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after);
 
         // Another writer's change to a managed field is reverted. The fields that it adds stay.
-        bench
+        fixture
             .plane
             .kubectl(&["label", "serviceimport/web", "--namespace=shop", "team=z", "mine=1", "--overwrite"])
             .await?;
-        until_true("the label is ours again", PATIENCE, async || {
-            let labels = bench.get("serviceimport/web").await?["metadata"]["labels"].clone();
+        until_true("the label is ours again", WAIT_TIMEOUT, async || {
+            let labels = fixture.get("serviceimport/web").await?["metadata"]["labels"].clone();
             Ok(labels["team"] == "a" && labels["mine"] == "1")
         })
         .await?;
 
-        bench.imports(&[]);
-        until_true("nothing is left", PATIENCE, async || Ok(bench.versions().await?.is_empty())).await?;
+        fixture.set_imports(&[]);
+        until_true("nothing is left", WAIT_TIMEOUT, async || Ok(fixture.versions().await?.is_empty()))
+            .await?;
         let properties =
-            bench.plane.kubectl(&["get", "clusterproperties", "-ojsonpath={.items[*].spec.value}"]).await?;
+            fixture.plane.kubectl(&["get", "clusterproperties", "-ojsonpath={.items[*].spec.value}"]).await?;
         assert_eq!(properties, format!("east {}", FederationId([7; 16])));
         Ok(())
     });
 }
 
 #[test]
-fn a_service_keeps_its_address_until_somebody_else_has_it() {
-    with_plane("a_service_keeps_its_address_until_somebody_else_has_it", async |lab| {
-        let mut bench = Bench::new(lab, 12).await?;
-        bench.imports(&[import("web", &["10.2.0.1"])]);
-        let found = bench.ready("web").await?;
+fn derived_service_keeps_its_address_unless_another_service_takes_it() {
+    with_plane("derived_service_keeps_its_address_unless_another_service_takes_it", async |lab| {
+        let mut fixture = SinkFixture::new(lab, 12).await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"])]);
+        let found = fixture.ready("web").await?;
         let address = found["spec"]["ips"][0].as_str().context("an address")?.to_owned();
         let derived = found["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"].clone();
         let derived = derived.as_str().context("a derived Service")?.to_owned();
         // The API server reports the deletion before it frees the address.
         for _ in 0..REMOVALS {
-            let uid = bench.get(&format!("service/{derived}")).await?["metadata"]["uid"].clone();
-            bench.plane.kubectl(&["delete", "service", &derived, "--namespace=shop"]).await?;
-            until_true("the Service is there again", PATIENCE, async || {
-                let service = bench.get(&format!("service/{derived}")).await?;
+            let uid = fixture.get(&format!("service/{derived}")).await?["metadata"]["uid"].clone();
+            fixture.plane.kubectl(&["delete", "service", &derived, "--namespace=shop"]).await?;
+            until_true("the Service is there again", WAIT_TIMEOUT, async || {
+                let service = fixture.get(&format!("service/{derived}")).await?;
                 Ok(service["metadata"]["uid"] != uid && service["spec"]["clusterIP"] == address.as_str())
             })
             .await?;
         }
 
-        bench.stop().await?;
-        bench.plane.kubectl(&["delete", "service", &derived, "--namespace=shop"]).await?;
+        fixture.stop().await?;
+        fixture.plane.kubectl(&["delete", "service", &derived, "--namespace=shop"]).await?;
         let thief = format!("--clusterip={address}");
-        bench
+        fixture
             .plane
             .kubectl(&["create", "service", "clusterip", "thief", "--tcp=1", &thief, "--namespace=shop"])
             .await?;
-        bench.start().await?;
-        until_true("the import has another address", PATIENCE, async || {
-            let import = bench.get("serviceimport/web").await?;
+        fixture.start().await?;
+        until_true("the import has another address", WAIT_TIMEOUT, async || {
+            let import = fixture.get("serviceimport/web").await?;
             let ip = import["spec"]["ips"][0].as_str().unwrap_or_default();
             Ok(ip != address && !ip.is_empty() && import["status"]["conditions"][0]["status"] == "True")
         })
         .await?;
-        let notes = bench
+        let notes = fixture
             .plane
             .kubectl(&["get", "events", "--namespace=shop", "-ojsonpath={.items[*].message}"])
             .await?;
@@ -361,69 +366,69 @@ fn a_service_keeps_its_address_until_somebody_else_has_it() {
 }
 
 #[test]
-fn what_others_made_is_not_touched() {
-    with_plane("what_others_made_is_not_touched", async |lab| {
-        let mut bench = Bench::new(lab, 13).await?;
-        bench.imports(&[]);
+fn foreign_objects_are_not_modified() {
+    with_plane("foreign_objects_are_not_modified", async |lab| {
+        let mut fixture = SinkFixture::new(lab, 13).await?;
+        fixture.set_imports(&[]);
         let theirs = r#"{"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceImport",
             "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"type": "Headless", "ports": [{"port": 1, "protocol": "TCP"}]}}"#;
-        bench.plane.apply(theirs).await?;
-        bench.imports(&[import("web", &["10.2.0.1"]), import("cart", &["10.2.0.3"])]);
-        bench.ready("cart").await?;
+        fixture.plane.apply(theirs).await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"]), import("cart", &["10.2.0.3"])]);
+        fixture.ready("cart").await?;
         let told = async || -> Result<Vec<String>> {
             let notes =
                 ["get", "events", "--namespace=shop", "-ojsonpath={range .items[*]}{.message}{'\\n'}{end}"];
-            let notes = bench.plane.kubectl(&notes).await?;
+            let notes = fixture.plane.kubectl(&notes).await?;
             Ok(notes.lines().filter(|n| n.contains("it is not taken over")).map(str::to_owned).collect())
         };
-        until_true("it is told", PATIENCE, async || Ok(told().await?.len() == 1)).await?;
+        until_true("it is told", WAIT_TIMEOUT, async || Ok(told().await?.len() == 1)).await?;
         // A different message with the same reason gets its own Event.
         let mark = ["label", "serviceimport/web", "team=b", "--field-manager=another", "--namespace=shop"];
-        bench.plane.kubectl(&mark).await?;
-        until_true("the other writer is told", PATIENCE, async || {
+        fixture.plane.kubectl(&mark).await?;
+        until_true("the other writer is told", WAIT_TIMEOUT, async || {
             let told = told().await?;
             Ok(told.len() == 2 && told.iter().filter(|note| note.contains("another")).count() == 1)
         })
         .await?;
-        let before = bench.get("serviceimport/web").await?;
-        bench.imports(&[]);
-        until_true("ours is gone", PATIENCE, async || Ok(bench.versions().await?.len() == 1)).await?;
-        assert_eq!(bench.get("serviceimport/web").await?, before);
+        let before = fixture.get("serviceimport/web").await?;
+        fixture.set_imports(&[]);
+        until_true("ours is gone", WAIT_TIMEOUT, async || Ok(fixture.versions().await?.len() == 1)).await?;
+        assert_eq!(fixture.get("serviceimport/web").await?, before);
 
         // A foreign Service already has the derived Service's name.
         let name =
             sealane_agent_sink::kubernetes::objects::derived::name(&ServiceKey::parse("shop/late").unwrap());
-        bench
+        fixture
             .plane
             .kubectl(&["create", "service", "clusterip", &name, "--tcp=1", "--namespace=shop"])
             .await?;
-        let before = bench.get(&format!("service/{name}")).await?;
-        bench.imports(&[import("late", &["10.2.0.1"])]);
-        until_true("the import says why it is not ready", PATIENCE, async || {
-            let ready = bench.get("serviceimport/late").await?["status"]["conditions"][0].clone();
+        let before = fixture.get(&format!("service/{name}")).await?;
+        fixture.set_imports(&[import("late", &["10.2.0.1"])]);
+        until_true("the import says why it is not ready", WAIT_TIMEOUT, async || {
+            let ready = fixture.get("serviceimport/late").await?["status"]["conditions"][0].clone();
             Ok(ready["status"] == "False" && ready["message"].to_string().contains("was made by kubectl"))
         })
         .await?;
-        assert_eq!(bench.get(&format!("service/{name}")).await?, before);
+        assert_eq!(fixture.get(&format!("service/{name}")).await?, before);
         Ok(())
     });
 }
 
 #[test]
-fn an_import_that_the_api_server_refuses_to_make_is_told_until_it_is_made() {
-    let name = "an_import_that_the_api_server_refuses_to_make_is_told_until_it_is_made";
+fn rejected_import_is_reported_until_it_is_created() {
+    let name = "rejected_import_is_reported_until_it_is_created";
     with_plane(name, async |lab| {
-        let mut bench = Bench::new(lab, 22).await?;
+        let mut fixture = SinkFixture::new(lab, 22).await?;
         // An invalid label, as exported by an agent that does not validate it.
         let labels = BTreeMap::from([("team".to_owned(), "a b".to_owned())]);
-        bench.imports(&[Import { labels, ..import("web", &["10.2.0.1"]) }]);
+        fixture.set_imports(&[Import { labels, ..import("web", &["10.2.0.1"]) }]);
         let web = ServiceKey::parse("shop/web")?;
-        let mut troubles = bench.troubles.subscribe();
+        let mut troubles = fixture.import_errors.subscribe();
         let told = troubles.wait_for(|told| told.contains_key(&web)).await?[&web].clone();
         ensure!(told.contains("the API server refuses ServiceImport shop/web: "), "{told}");
-        bench.imports(&[import("web", &["10.2.0.1"])]);
-        bench.ready("web").await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"])]);
+        fixture.ready("web").await?;
         troubles.wait_for(|told| !told.contains_key(&web)).await?;
         Ok(())
     });
@@ -432,12 +437,12 @@ fn an_import_that_the_api_server_refuses_to_make_is_told_until_it_is_made() {
 #[test]
 fn a_slice_that_loses_a_label_gets_it_back() {
     with_plane("a_slice_that_loses_a_label_gets_it_back", async |lab| {
-        let mut bench = Bench::new(lab, 18).await?;
+        let mut fixture = SinkFixture::new(lab, 18).await?;
         let others = [import("web-shop", &["10.2.0.1"]), import("web", &["10.2.0.9"])];
-        bench.imports(&others);
-        bench.ready("web").await?;
-        bench.ready("web-shop").await?;
-        let slices = bench.get("endpointslices").await?;
+        fixture.set_imports(&others);
+        fixture.ready("web").await?;
+        fixture.ready("web-shop").await?;
+        let slices = fixture.get("endpointslices").await?;
         let served = |slice: &&Value| slice["endpoints"][0]["addresses"][0] == "10.2.0.1";
         let slice = slices["items"].as_array().context("items")?.iter().find(served).context("a slice")?;
         let named = format!("endpointslice/{}", slice["metadata"]["name"].as_str().context("a name")?);
@@ -450,9 +455,9 @@ fn a_slice_that_loses_a_label_gets_it_back() {
         ];
         for damage in damages {
             let words = ["label", &named, "--namespace=shop", "--overwrite"];
-            bench.plane.kubectl(&[&words, damage].concat()).await?;
-            until_true(&format!("{damage:?} is mended"), PATIENCE, async || {
-                let now = bench.get(&named).await?;
+            fixture.plane.kubectl(&[&words, damage].concat()).await?;
+            until_true(&format!("{damage:?} is mended"), WAIT_TIMEOUT, async || {
+                let now = fixture.get(&named).await?;
                 ensure!(now["metadata"]["uid"] == slice["metadata"]["uid"], "it is another slice");
                 Ok(now["metadata"]["labels"] == *labels)
             })
@@ -463,30 +468,33 @@ fn a_slice_that_loses_a_label_gets_it_back() {
 }
 
 #[test]
-fn who_keeps_changing_what_is_ours_is_answered_ever_more_seldom_and_told() {
-    let name = "who_keeps_changing_what_is_ours_is_answered_ever_more_seldom_and_told";
+fn repeated_conflicting_writes_are_reported_and_repaired_with_backoff() {
+    let name = "repeated_conflicting_writes_are_reported_and_repaired_with_backoff";
     with_plane(name, async |lab| {
-        let mut bench = Bench::new(lab, 17).await?;
-        bench.imports(&[import("web", &["10.2.0.1"])]);
+        let mut fixture = SinkFixture::new(lab, 17).await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"])]);
         let generation = |import: &Value| import["metadata"]["generation"].as_u64().unwrap_or_default();
-        let before = generation(&bench.ready("web").await?);
+        let before = generation(&fixture.ready("web").await?);
         let (began, mut theirs) = (Instant::now(), 0);
-        while began.elapsed() < FIGHT {
+        while began.elapsed() < CONFLICT_PERIOD {
             theirs += 1;
             // Always differs from the current value.
             let seconds = 100 + theirs;
             let patch = json!({"spec": {"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}}})
                 .to_string();
             let words = ["patch", "serviceimport/web", "--namespace=shop", "--type=merge", "--patch", &patch];
-            bench.plane.kubectl(&words).await?;
+            fixture.plane.kubectl(&words).await?;
         }
         // Every spec change increments the generation, regardless of the writer.
-        let ours = generation(&bench.get("serviceimport/web").await?).saturating_sub(before + theirs);
-        ensure!((1..=7).contains(&ours), "{ours} of our writes beside {theirs} of theirs in {FIGHT:?}");
+        let ours = generation(&fixture.get("serviceimport/web").await?).saturating_sub(before + theirs);
+        ensure!(
+            (1..=7).contains(&ours),
+            "{ours} of our writes beside {theirs} of theirs in {CONFLICT_PERIOD:?}"
+        );
 
         let told = "-ojsonpath={.items[?(@.reason=='Contended')].message}";
-        until_true("it is told who does it", PATIENCE, async || {
-            let told = bench.plane.kubectl(&["get", "events", "--namespace=shop", told]).await?;
+        until_true("it is told who does it", WAIT_TIMEOUT, async || {
+            let told = fixture.plane.kubectl(&["get", "events", "--namespace=shop", told]).await?;
             Ok(told.contains("kubectl-patch keeps changing or removing ServiceImport shop/web"))
         })
         .await?;
@@ -494,77 +502,79 @@ fn who_keeps_changing_what_is_ours_is_answered_ever_more_seldom_and_told() {
         // A change of the desired state skips the backoff, and repairs the other fields too.
         let mut web = import("web", &["10.2.0.1"]);
         web.labels = BTreeMap::from([("team".to_owned(), "b".to_owned())]);
-        bench.imports(&[web]);
+        fixture.set_imports(&[web]);
         let at = Instant::now();
-        until_true("the label is there", PATIENCE, async || {
-            Ok(bench.get("serviceimport/web").await?["metadata"]["labels"]["team"] == "b")
+        until_true("the label is there", WAIT_TIMEOUT, async || {
+            Ok(fixture.get("serviceimport/web").await?["metadata"]["labels"]["team"] == "b")
         })
         .await?;
-        benchmark::check_duration("update of the contended ServiceImport", at.elapsed(), FIGHT / 2)
+        benchmark::check_duration("update of the contended ServiceImport", at.elapsed(), CONFLICT_PERIOD / 2)
     });
 }
 
 #[test]
-fn an_api_server_that_is_away_loses_nothing() {
-    with_plane("an_api_server_that_is_away_loses_nothing", async |lab| {
-        let mut bench = Bench::new(lab, 14).await?;
-        bench.imports(&[import("web", &["10.2.0.1"]), import("cart", &["10.2.0.3"])]);
-        bench.ready("web").await?;
-        bench.ready("cart").await?;
-        let before = bench.versions().await?;
-        bench.plane.kill_server();
-        bench.plane.restart_server().await?;
-        bench.imports(&[
+fn api_server_outage_loses_no_changes() {
+    with_plane("api_server_outage_loses_no_changes", async |lab| {
+        let mut fixture = SinkFixture::new(lab, 14).await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"]), import("cart", &["10.2.0.3"])]);
+        fixture.ready("web").await?;
+        fixture.ready("cart").await?;
+        let before = fixture.versions().await?;
+        fixture.plane.kill_server();
+        fixture.plane.restart_server().await?;
+        fixture.set_imports(&[
             import("web", &["10.2.0.1"]),
             import("cart", &["10.2.0.3"]),
             import("late", &["10.2.0.4"]),
         ]);
-        bench.ready("late").await?;
-        let mut after = bench.versions().await?;
+        fixture.ready("late").await?;
+        let mut after = fixture.versions().await?;
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after, "nothing was deleted, made again or rewritten");
 
         // During the outage one import is removed and one changes.
-        bench.plane.kill_server();
-        bench.imports(&[import("web", &["10.2.0.1", "10.2.0.2"]), import("late", &["10.2.0.4"])]);
-        bench.plane.restart_server().await?;
-        until_true("what changed meanwhile is there", PATIENCE, async || {
-            let slices = bench.get("endpointslices").await?;
+        fixture.plane.kill_server();
+        fixture.set_imports(&[import("web", &["10.2.0.1", "10.2.0.2"]), import("late", &["10.2.0.4"])]);
+        fixture.plane.restart_server().await?;
+        until_true("what changed meanwhile is there", WAIT_TIMEOUT, async || {
+            let slices = fixture.get("endpointslices").await?;
             let of_web =
                 |s: &&Value| s["metadata"]["labels"]["multicluster.kubernetes.io/service-name"] == "web";
             let items = slices["items"].as_array().context("items")?;
             let web = items.iter().find(of_web).context("a slice of web")?;
-            let gone = bench.versions().await?.keys().all(|name| name != "ServiceImport/cart");
+            let gone = fixture.versions().await?.keys().all(|name| name != "ServiceImport/cart");
             Ok(gone && web["endpoints"].as_array().is_some_and(|e| e.len() == 2))
         })
         .await?;
 
         // An outage without any change, so no watch event signals the recovery.
-        bench.plane.kill_server();
-        let unread = || bench.output_error().is_some_and(|error| error.contains("cannot read"));
-        until_true("the outage is told", PATIENCE, async || Ok(unread())).await?;
-        bench.plane.restart_server().await?;
-        until_true("the outage is over", PATIENCE, async || Ok(bench.output_error().is_none())).await?;
+        fixture.plane.kill_server();
+        let unread = || fixture.output_error().is_some_and(|error| error.contains("cannot read"));
+        until_true("the outage is told", WAIT_TIMEOUT, async || Ok(unread())).await?;
+        fixture.plane.restart_server().await?;
+        until_true("the outage is over", WAIT_TIMEOUT, async || Ok(fixture.output_error().is_none())).await?;
         Ok(())
     });
 }
 
 #[test]
-fn another_cluster_s_name_or_controller_stops_the_sink() {
-    with_plane("another_cluster_s_name_or_controller_stops_the_sink", async |lab| {
-        let mut bench = Bench::new(lab, 15).await?;
+fn conflicting_cluster_name_or_controller_stops_the_sink() {
+    with_plane("conflicting_cluster_name_or_controller_stops_the_sink", async |lab| {
+        let mut fixture = SinkFixture::new(lab, 15).await?;
         let property = r#"{"apiVersion": "about.k8s.io/v1beta1", "kind": "ClusterProperty",
             "metadata": {"name": "cluster.clusterset.k8s.io"}, "spec": {"value": "north"}}"#;
-        bench.plane.apply(property).await?;
-        bench.imports(&[import("web", &["10.2.0.1"])]);
+        fixture.plane.apply(property).await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"])]);
         let says = async |text: &str| -> Result<()> {
-            until_true(text, PATIENCE, async || Ok(bench.output_error().is_some_and(|e| e.contains(text))))
-                .await?;
+            until_true(text, WAIT_TIMEOUT, async || {
+                Ok(fixture.output_error().is_some_and(|e| e.contains(text)))
+            })
+            .await?;
             Ok(())
         };
         says("ClusterProperty cluster.clusterset.k8s.io is \"north\", but Sealane expects \"east\"").await?;
-        assert!(bench.versions().await?.is_empty());
-        let value = bench
+        assert!(fixture.versions().await?.is_empty());
+        let value = fixture
             .plane
             .kubectl(&["get", "clusterproperty/cluster.clusterset.k8s.io", "-ojsonpath={.spec.value}"])
             .await?;
@@ -573,27 +583,28 @@ fn another_cluster_s_name_or_controller_stops_the_sink() {
         let theirs = r#"{"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceImport",
             "metadata": {"name": "theirs", "namespace": "shop"},
             "spec": {"type": "Headless", "ports": [{"port": 1, "protocol": "TCP"}]}}"#;
-        bench.plane.apply(theirs).await?;
-        claims::write_status(&bench.plane, "serviceimport/theirs", "lighthouse-agent", "yes").await?;
-        let written = bench.get("serviceimport/theirs").await?;
+        fixture.plane.apply(theirs).await?;
+        status_ownership::write_status(&fixture.plane, "serviceimport/theirs", "lighthouse-agent", "yes")
+            .await?;
+        let written = fixture.get("serviceimport/theirs").await?;
         says("lighthouse-agent writes the status of ServiceImport shop/theirs").await?;
-        assert_eq!(bench.get("serviceimport/theirs").await?, written);
-        bench.plane.kubectl(&["delete", "serviceimport/theirs", "--namespace=shop"]).await?;
-        assert!(bench.versions().await?.is_empty());
+        assert_eq!(fixture.get("serviceimport/theirs").await?, written);
+        fixture.plane.kubectl(&["delete", "serviceimport/theirs", "--namespace=shop"]).await?;
+        assert!(fixture.versions().await?.is_empty());
 
-        bench.plane.kubectl(&["delete", "clusterproperty/cluster.clusterset.k8s.io"]).await?;
-        bench.ready("web").await?;
+        fixture.plane.kubectl(&["delete", "clusterproperty/cluster.clusterset.k8s.io"]).await?;
+        fixture.ready("web").await?;
 
         // The running sink also notices changes, and recreates deleted properties.
         let get = ["get", "clusterproperty/clusterset.k8s.io", "--output=jsonpath={.spec.value}"];
-        let ours = bench.plane.kubectl(&get).await?;
+        let ours = fixture.plane.kubectl(&get).await?;
         let patch = r#"{"spec": {"value": "another"}}"#;
         let words = ["patch", "clusterproperty/clusterset.k8s.io", "--type=merge", "--patch", patch];
-        bench.plane.kubectl(&words).await?;
+        fixture.plane.kubectl(&words).await?;
         says("ClusterProperty clusterset.k8s.io says \"another\"").await?;
-        bench.plane.kubectl(&["delete", "clusterproperty/clusterset.k8s.io"]).await?;
-        until_true("the property is made again", PATIENCE, async || {
-            Ok(bench.plane.kubectl(&get).await? == ours)
+        fixture.plane.kubectl(&["delete", "clusterproperty/clusterset.k8s.io"]).await?;
+        until_true("the property is made again", WAIT_TIMEOUT, async || {
+            Ok(fixture.plane.kubectl(&get).await? == ours)
         })
         .await?;
         Ok(())
@@ -601,16 +612,16 @@ fn another_cluster_s_name_or_controller_stops_the_sink() {
 }
 
 /// Makes a CRD stop serving its first version, which is the newest.
-async fn unserve(plane: &ControlPlane, crd: &str) -> Result<()> {
+async fn stop_serving_newest_version(plane: &ControlPlane, crd: &str) -> Result<()> {
     let patch = r#"[{"op": "replace", "path": "/spec/versions/0/served", "value": false}]"#;
     plane.kubectl(&["patch", "crd", crd, "--type=json", "--patch", patch]).await.map(drop)
 }
 
 #[test]
-fn an_older_crd_gets_what_it_declares() {
-    with_plane("an_older_crd_gets_what_it_declares", async |lab| {
-        let mut bench = Bench::new(lab, 16).await?;
-        bench.stop().await?;
+fn older_crd_gets_only_the_fields_it_declares() {
+    with_plane("older_crd_gets_only_the_fields_it_declares", async |lab| {
+        let mut fixture = SinkFixture::new(lab, 16).await?;
+        fixture.stop().await?;
         let properties = "schema/openAPIV3Schema/properties";
         let without = |version: u8| {
             let remove = |field: &str| {
@@ -621,30 +632,30 @@ fn an_older_crd_gets_what_it_declares() {
         };
         let patch = format!("[{},{}]", without(0), without(1));
         let crd = "serviceimports.multicluster.x-k8s.io";
-        bench.plane.kubectl(&["patch", "crd", crd, "--type=json", "--patch", &patch]).await?;
-        until_true("the API server describes the older CRD", PATIENCE, async || {
+        fixture.plane.kubectl(&["patch", "crd", crd, "--type=json", "--patch", &patch]).await?;
+        until_true("the API server describes the older CRD", WAIT_TIMEOUT, async || {
             let document = ["get", "--raw", "/openapi/v3/apis/multicluster.x-k8s.io/v1beta1"];
-            Ok(!bench.plane.kubectl(&document).await?.contains("endpointSliceObjects"))
+            Ok(!fixture.plane.kubectl(&document).await?.contains("endpointSliceObjects"))
         })
         .await?;
-        bench.start().await?;
-        bench.imports(&[import("web", &["10.2.0.1"])]);
-        let found = bench.ready("web").await?;
+        fixture.start().await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"])]);
+        let found = fixture.ready("web").await?;
         assert_eq!(found["status"]["endpointSliceObjects"], Value::Null);
         assert_eq!(found["spec"]["trafficDistribution"], Value::Null);
         assert_eq!(found["spec"]["sessionAffinity"], "ClientIP");
 
         // The ServiceExport CRD is older than the ServiceImport CRD, as when another product installed it. Then the version
         // in which the sink writes imports stops being served, as a CRD upgrade may cause.
-        unserve(&bench.plane, "serviceexports.multicluster.x-k8s.io").await?;
-        bench.stop().await?;
-        bench.start().await?;
-        bench.imports(&[import("web", &["10.2.0.1"]), import("next", &["10.2.0.2"])]);
-        bench.ready("next").await?;
-        unserve(&bench.plane, crd).await?;
-        bench.imports(&[import("web", &["10.2.0.1"]), import("last", &["10.2.0.2"])]);
-        until_true("an import is written in the version that is left", PATIENCE, async || {
-            let last = bench.get("serviceimports.v1alpha1.multicluster.x-k8s.io/last").await?;
+        stop_serving_newest_version(&fixture.plane, "serviceexports.multicluster.x-k8s.io").await?;
+        fixture.stop().await?;
+        fixture.start().await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"]), import("next", &["10.2.0.2"])]);
+        fixture.ready("next").await?;
+        stop_serving_newest_version(&fixture.plane, crd).await?;
+        fixture.set_imports(&[import("web", &["10.2.0.1"]), import("last", &["10.2.0.2"])]);
+        until_true("an import is written in the version that is left", WAIT_TIMEOUT, async || {
+            let last = fixture.get("serviceimports.v1alpha1.multicluster.x-k8s.io/last").await?;
             ensure!(last["status"]["conditions"][0]["status"] == "True", "{}", last["status"]);
             Ok(true)
         })

@@ -20,23 +20,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long Kubernetes may take to settle: garbage collection, volumes, kube-proxy's next sync.
-const SETTLED: Duration = Duration::from_secs(90);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The interval between snapshots. Each one lists every object, which slows the controllers down.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a cluster at one moment.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Snapshot(BTreeMap<String, Value>);
+pub(crate) struct ClusterSnapshot(BTreeMap<String, Value>);
 
-impl Snapshot {
+impl ClusterSnapshot {
     /// Waits until a cluster is stable: no object is being deleted, and two consecutive snapshots are equal. A transient
     /// state would be useless as a baseline.
-    pub(crate) async fn at_rest(environment: &Environment, cluster: &str) -> Result<Self> {
-        let mut earlier = Self::of(environment, cluster).await?;
-        let rested = until(&format!("{cluster} is at rest"), SETTLED, async || {
-            tokio::time::sleep(PAUSE).await;
-            let now = Self::of(environment, cluster).await?;
-            let unrest = earlier.unrest(&now);
+    pub(crate) async fn when_stable(environment: &Environment, cluster: &str) -> Result<Self> {
+        let mut earlier = Self::capture(environment, cluster).await?;
+        let rested = until(&format!("{cluster} is at rest"), SETTLE_TIMEOUT, async || {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let now = Self::capture(environment, cluster).await?;
+            let unrest = earlier.pending_changes(&now);
             earlier = now;
             ensure!(unrest.is_empty(), "{}", unrest.join("\n"));
             Ok(Some(()))
@@ -46,7 +46,7 @@ impl Snapshot {
     }
 
     /// Takes a snapshot of a cluster.
-    async fn of(environment: &Environment, cluster: &str) -> Result<Self> {
+    async fn capture(environment: &Environment, cluster: &str) -> Result<Self> {
         let resources =
             environment.kubectl(cluster, &["api-resources", "--verbs=list", "--output=name"]).await?;
         let resources: Vec<&str> = resources.lines().filter(|name| !is_events(name)).collect();
@@ -59,36 +59,37 @@ impl Snapshot {
             objects.len()
         );
         let objects = objects.iter().filter(|object| !is_heartbeat_of_node(object));
-        let mut parts: BTreeMap<String, Value> = objects.map(|o| (name(o), plain(o.clone()))).collect();
+        let mut parts: BTreeMap<String, Value> =
+            objects.map(|o| (name(o), without_volatile_fields(o.clone()))).collect();
         let rules = environment.node(cluster, &["nft", "--json", "--stateless", "list", "ruleset"]).await?;
         let rules: Value = serde_json::from_str(&rules).context("the packet filter is no JSON")?;
         let rules = rules["nftables"].as_array().context("no packet filter")?;
         ensure!(rules.len() > 20, "only {} parts of the packet filter", rules.len());
         for rule in rules {
-            filter(&mut parts, rule);
+            add_nft_entry(&mut parts, rule);
         }
-        Ok(Snapshot(parts))
+        Ok(ClusterSnapshot(parts))
     }
 
     /// Waits until a cluster matches this snapshot again.
-    pub(crate) async fn returned(&self, environment: &Environment, cluster: &str) -> Result<()> {
-        self.returned_but(environment, cluster, &[]).await
+    pub(crate) async fn wait_until_restored(&self, environment: &Environment, cluster: &str) -> Result<()> {
+        self.wait_until_restored_except(environment, cluster, &[]).await
     }
 
     /// Like `wait_until_restored`, but ignores objects whose names contain one of `kept`.
-    pub(crate) async fn returned_but(
+    pub(crate) async fn wait_until_restored_except(
         &self,
         environment: &Environment,
         cluster: &str,
         kept: &[&str],
     ) -> Result<()> {
         let what = format!("{cluster} is what it was before");
-        until(&what, SETTLED, async || {
-            let now = Self::of(environment, cluster).await?;
+        until(&what, SETTLE_TIMEOUT, async || {
+            let now = Self::capture(environment, cluster).await?;
             let mut difference = self.difference(&now);
             difference.retain(|line| !kept.iter().any(|name| line.contains(name)));
             if !difference.is_empty() {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             ensure!(difference.is_empty(), "{} differences:\n{}", difference.len(), difference.join("\n"));
             Ok(Some(()))
@@ -98,7 +99,7 @@ impl Snapshot {
     }
 
     /// The objects that changed or are being deleted in a later snapshot, one per line.
-    fn unrest(&self, later: &Self) -> Vec<String> {
+    fn pending_changes(&self, later: &Self) -> Vec<String> {
         let ending = later.0.iter().filter(|(_, object)| !object["metadata"]["deletionTimestamp"].is_null());
         let mut lines = self.difference(later);
         lines.extend(ending.map(|(name, _)| format!("{name} is being deleted")));
@@ -136,7 +137,7 @@ fn name(object: &Value) -> String {
 }
 
 /// An object without the fields that change by themselves.
-fn plain(mut object: Value) -> Value {
+fn without_volatile_fields(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("resourceVersion");
         for entry in metadata.get_mut("managedFields").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -164,7 +165,7 @@ fn remove(value: &mut Value, key: &str) {
 }
 
 /// Adds an entry of the packet filter. The rules of a chain are ordered; the elements of a set are not.
-fn filter(parts: &mut BTreeMap<String, Value>, rule: &Value) {
+fn add_nft_entry(parts: &mut BTreeMap<String, Value>, rule: &Value) {
     let Some((kind, body)) = rule.as_object().and_then(|o| o.iter().next()) else { return };
     if kind == "chain" && body["hook"].is_null() {
         return;
@@ -211,16 +212,16 @@ fn brief(value: &Value) -> String {
 }
 
 #[test]
-fn a_cluster_with_a_pod_that_is_ending_is_not_at_rest() {
+fn cluster_with_terminating_pod_is_not_stable() {
     let with = |metadata: Value| {
         let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
-        Snapshot([(name(&pod), pod)].into())
+        ClusterSnapshot([(name(&pod), pod)].into())
     };
     let running = with(serde_json::json!({"namespace": "kube-system", "name": "coredns"}));
     let ending = with(serde_json::json!({
         "namespace": "kube-system", "name": "coredns", "deletionTimestamp": "2026-12-26T13:34:51Z",
     }));
-    assert_eq!(running.unrest(&running), [""; 0]);
-    assert_eq!(ending.unrest(&ending), ["v1 Pod kube-system coredns is being deleted"]);
-    assert_eq!(running.unrest(&Snapshot(BTreeMap::new())), ["- v1 Pod kube-system coredns"]);
+    assert_eq!(running.pending_changes(&running), [""; 0]);
+    assert_eq!(ending.pending_changes(&ending), ["v1 Pod kube-system coredns is being deleted"]);
+    assert_eq!(running.pending_changes(&ClusterSnapshot(BTreeMap::new())), ["- v1 Pod kube-system coredns"]);
 }

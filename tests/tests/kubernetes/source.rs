@@ -1,14 +1,14 @@
 //! The agent reads its cluster from a real API server. It reports missing permissions and CRDs, and read failures delete
 //! nothing.
 
-use crate::east::{East, endpoints, holder, unavailable};
+use crate::agent_fixture::{AgentFixture, endpoints, lease_holder, unavailable};
 use anyhow::{Context, Result, ensure};
 use sealane_tests::control_plane::with_plane;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// The length of the API server outage: longer than a store lease and than the agent's permission to write.
-const AWAY: Duration = Duration::from_secs(15);
+const OUTAGE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The agent's RBAC role, without these resources.
 fn role(without: &[&str]) -> String {
@@ -35,9 +35,9 @@ fn role(without: &[&str]) -> String {
 
 /// A role without pods and a cluster without CRDs: the agent reports both, waits, and recovers when they are fixed.
 #[test]
-fn what_the_agent_may_not_or_can_not_read_is_named_until_it_can() {
-    with_plane("what_the_agent_may_not_or_can_not_read_is_named_until_it_can", async |lab| {
-        let mut east = East::new(lab).await?;
+fn missing_permissions_and_crds_are_reported_until_fixed() {
+    with_plane("missing_permissions_and_crds_are_reported_until_fixed", async |lab| {
+        let mut east = AgentFixture::new(lab).await?;
         east.plane.apply(&role(&["pods"])).await?;
         let kubeconfig = east.plane.kubeconfig_of("agent", "")?;
         east.start("a", Some(&kubeconfig))?;
@@ -53,7 +53,7 @@ fn what_the_agent_may_not_or_can_not_read_is_named_until_it_can() {
 
         east.plane.apply(&role(&[])).await?;
         east.until("pods are read", "a", |s| !unavailable(s).contains("pods")).await?;
-        east.define(&["v1alpha1"]).await?;
+        east.install_export_crd(&["v1alpha1"]).await?;
         east.export("v1alpha1").await?;
         let status = east.until("the export is read", "a", |s| endpoints(s) == Some(2)).await?;
         ensure!(status["source"] == json!({"ready": true, "unavailable": null, "problems": []}), "{status}");
@@ -69,10 +69,10 @@ fn what_the_agent_may_not_or_can_not_read_is_named_until_it_can() {
 /// The API server is killed and restarted: nothing is deleted and the session continues. Then it restarts while the agent is
 /// frozen and objects change, so no watch can resume. The agent detects the changes.
 #[test]
-fn an_api_server_that_is_away_takes_nothing_away() {
-    with_plane("an_api_server_that_is_away_takes_nothing_away", async |lab| {
+fn api_server_outage_deletes_nothing() {
+    with_plane("api_server_outage_deletes_nothing", async |lab| {
         use rustix::process::Signal;
-        let mut east = East::with_crds(lab).await?;
+        let mut east = AgentFixture::with_crds(lab).await?;
         east.export("v1beta1").await?;
         east.started("a").await?;
         let before =
@@ -81,7 +81,7 @@ fn an_api_server_that_is_away_takes_nothing_away() {
 
         east.plane.kill_server();
         let killed = Instant::now();
-        while killed.elapsed() < AWAY {
+        while killed.elapsed() < OUTAGE_PERIOD {
             let status = east.status("a").await?;
             ensure!(endpoints(&status) == Some(2), "{status}");
             ensure!(status["session"]["id"] == before["session"]["id"], "{status}");
@@ -100,7 +100,7 @@ fn an_api_server_that_is_away_takes_nothing_away() {
         east.plane.restart_server().await?;
         east.replica("a")?.signal(Signal::CONT)?;
         east.until("what differs is found", "a", |s| endpoints(s) == Some(3)).await?;
-        let said = east.replica("a")?.said();
+        let said = east.replica("a")?.log_text();
         ensure!(said.contains("anew"), "nothing was listed anew:\n{said}");
         Ok(())
     });
@@ -109,9 +109,9 @@ fn an_api_server_that_is_away_takes_nothing_away() {
 /// etcd is restored to an earlier state. The agent forgets later writes without any deletion event. It also sees new writes,
 /// although they reuse resource versions that it has already passed.
 #[test]
-fn an_api_server_that_was_restored_from_a_backup_is_listed_anew() {
-    with_plane("an_api_server_that_was_restored_from_a_backup_is_listed_anew", async |lab| {
-        let mut east = East::with_crds(lab).await?;
+fn agent_relists_after_etcd_restore() {
+    with_plane("agent_relists_after_etcd_restore", async |lab| {
+        let mut east = AgentFixture::with_crds(lab).await?;
         east.export("v1beta1").await?;
         east.started("a").await?;
         east.started("b").await?;
@@ -143,7 +143,7 @@ fn an_api_server_that_was_restored_from_a_backup_is_listed_anew() {
 fn replicas_share_their_keys_and_one_at_a_time_exports() {
     with_plane("replicas_share_their_keys_and_one_at_a_time_exports", async |lab| {
         use rustix::process::Signal;
-        let mut east = East::with_crds(lab).await?;
+        let mut east = AgentFixture::with_crds(lab).await?;
         east.export("v1beta1").await?;
         east.started("a").await?;
         east.until("a leads", "a", |s| s["lease"]["term"] == 0 && s["session"]["synced"] == true).await?;
@@ -164,7 +164,7 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
 
         let b = east.replicas.remove("b").context("b is gone")?;
         b.terminate().await?;
-        let holder = holder(&east.plane).await?;
+        let holder = lease_holder(&east.plane).await?;
         ensure!(!holder.starts_with("b_"), "{holder} has ended, and did not give the Lease back");
         east.until("a takes what b gave back", "a", |s| s["lease"]["term"] == 2).await?;
         east.until("a exports again", "a", |s| s["session"]["synced"] == true).await?;
@@ -182,7 +182,7 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
 }
 
 /// The resource versions of the agent's Secrets, which change with every write.
-async fn secrets(east: &East) -> Result<String> {
+async fn secrets(east: &AgentFixture) -> Result<String> {
     let names = ["secret/sealane-agent-ca", "secret/sealane-agent-identity"];
     let version = "--output=jsonpath={.items[*].metadata.resourceVersion}";
     east.plane.kubectl(&["get", "--namespace=sealane-system", names[0], names[1], version]).await

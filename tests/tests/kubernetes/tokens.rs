@@ -1,20 +1,20 @@
 //! Workload tokens with agent replicas: one replica issues a token and another redeems it, once. Also ServiceAccount tokens,
 //! which give a pod an identity for as long as it exists.
 
-use super::member::Member;
-use super::rights::{AGENT, grant};
+use super::member::MemberCluster;
+use super::rbac::{AGENT, grant};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_demo::harness::{Federation, Lab, Process};
+use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
-use sealane_tests::{PATIENCE, skip, tools};
+use sealane_tests::{WAIT_TIMEOUT, skip, tools};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::pem;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// Starts a gateway with only a token and the address of one replica.
-fn gateway(lab: &Lab, name: &str, host: u8, token: &Path, agent: &str) -> Result<Process> {
+fn gateway(lab: &LocalLab, name: &str, host: u8, token: &Path, agent: &str) -> Result<ChildProcess> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let (state, token) = (text(&lab.directory(name)?.join("state")), text(token));
     let [inbound, admin] = [15_443, 15_100].map(|port| lab.socket(5, host, port).to_string());
@@ -24,32 +24,35 @@ fn gateway(lab: &Lab, name: &str, host: u8, token: &Path, agent: &str) -> Result
 }
 
 #[test]
-fn a_workload_token_of_one_replica_is_taken_by_another_and_then_by_nobody() {
-    let name = "a_workload_token_of_one_replica_is_taken_by_another_and_then_by_nobody";
+fn workload_token_from_one_replica_is_redeemed_once_at_another() {
+    let name = "workload_token_from_one_replica_is_redeemed_once_at_another";
     if let Some(reason) = tools::missing(&[&tools::HELM]) {
         return skip(name, &reason);
     }
     with_plane(name, async |lab| {
-        let federation = Federation::of(lab, 1).await?;
-        let mut east = Member::enrol(&federation, lab, Shape::new("east", 1), 1).await?;
+        let federation = LocalFederation::of(lab, 1).await?;
+        let mut east = MemberCluster::enrol(&federation, lab, Shape::new("east", 1), 1).await?;
         grant(&east.plane).await?;
         let kubeconfig = east.plane.kubeconfig_of(AGENT, "")?;
         east.start("a", Some(&kubeconfig)).await?;
         east.start("b", Some(&kubeconfig)).await?;
 
         let token = lab.directory("tokens")?.join("gateway.token");
-        let (state, out) = (east.state("a")?, token.to_string_lossy().into_owned());
+        let (state, out) = (east.state_directory("a")?, token.to_string_lossy().into_owned());
         let state = state.to_string_lossy();
         let words = ["agent", "workload-token", "--dir", &state, "--gateway", "--out", &out];
         lab.launcher().run(&words).await?;
 
-        let mut first = gateway(lab, "first", 1, &token, &east.listens("b"))?;
+        let mut first = gateway(lab, "first", 1, &token, &east.proxy_api_address("b"))?;
         first.ready().await?;
         for replica in ["a", "b"] {
             let name = format!("second-{replica}");
-            let mut second = gateway(lab, &name, 2, &token, &east.listens(replica))?;
-            until_true("the second one is refused", PATIENCE, async || Ok(second.ended().is_some())).await?;
-            let said = second.said();
+            let mut second = gateway(lab, &name, 2, &token, &east.proxy_api_address(replica))?;
+            until_true("the second one is refused", WAIT_TIMEOUT, async || {
+                Ok(second.exit_status().is_some())
+            })
+            .await?;
+            let said = second.log_text();
             ensure!(said.contains("the token was used already"), "{said}");
         }
 
@@ -71,16 +74,16 @@ async fn pod(plane: &ControlPlane, namespace: &str, name: &str, address: &str) -
 }
 
 /// Starts sidecars that have only their pod's ServiceAccount token and the cluster's root certificate.
-struct Sidecars<'a> {
-    lab: &'a Lab,
+struct SidecarLauncher<'a> {
+    lab: &'a LocalLab,
     plane: &'a ControlPlane,
     root: &'a Path,
     agent: String,
 }
 
-impl Sidecars<'_> {
+impl SidecarLauncher<'_> {
     /// Starts a sidecar with a token of the pod `NAMESPACE/NAME`.
-    async fn start(&self, host: u8, pod: &str, audience: &str) -> Result<Process> {
+    async fn start(&self, host: u8, pod: &str, audience: &str) -> Result<ChildProcess> {
         let (namespace, name) = pod.split_once('/').context("the pod has no namespace")?;
         let (object, audience) = (format!("pod/{name}"), format!("--audience={audience}"));
         let uid = ["get", &object, "--namespace", namespace, "--output=jsonpath={.metadata.uid}"];
@@ -98,7 +101,7 @@ impl Sidecars<'_> {
         Ok(self.lab.directory("tokens")?.join(format!("sidecar-{host}")))
     }
 
-    fn start_with(&self, host: u8, token: &Path) -> Result<Process> {
+    fn start_with(&self, host: u8, token: &Path) -> Result<ChildProcess> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let (token, root) = (text(token), text(self.root));
         let [inbound, admin] = [15_008, 15_100].map(|port| self.lab.socket(5, host, port).to_string());
@@ -118,8 +121,8 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         return skip(name, &reason);
     }
     with_plane(name, async |lab| {
-        let federation = Federation::of(lab, 1).await?;
-        let mut east = Member::enrol(&federation, lab, Shape::new("east", 1), 1).await?;
+        let federation = LocalFederation::of(lab, 1).await?;
+        let mut east = MemberCluster::enrol(&federation, lab, Shape::new("east", 1), 1).await?;
         grant(&east.plane).await?;
         let kubeconfig = east.plane.kubeconfig_of(AGENT, "")?;
         east.start_with("a", Some(&kubeconfig), &["--svid-ttl", "10s"]).await?;
@@ -136,16 +139,17 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         let words = ["get", "secret/sealane-agent-ca", "--namespace=sealane-system", template];
         let (text, root) = (east.plane.kubectl(&words).await?, lab.path().join("east-root.pem"));
         std::fs::write(&root, &text)?;
-        let trust_domain = Bundle::of_roots(pem::certificates(text.as_bytes())?)?.trust_domain().clone();
+        let trust_domain = Bundle::from_roots(pem::certificates(text.as_bytes())?)?.trust_domain().clone();
         let audience = format!("sealane.dev/{trust_domain}");
-        let sidecars = Sidecars { lab, plane: &east.plane, root: &root, agent: east.listens("a") };
+        let sidecars =
+            SidecarLauncher { lab, plane: &east.plane, root: &root, agent: east.proxy_api_address("a") };
 
         let mut cart = sidecars.start(1, "shop/cart-0", &audience).await?;
         cart.ready().await?;
         let id = format!("spiffe://{trust_domain}/ns/shop/sa/cart");
-        ensure!(cart.said().contains(&id), "{}", cart.said());
-        until_true("it is renewed", PATIENCE, async || {
-            Ok(cart.said().contains("renewed the proxy's certificate"))
+        ensure!(cart.log_text().contains(&id), "{}", cart.log_text());
+        until_true("it is renewed", WAIT_TIMEOUT, async || {
+            Ok(cart.log_text().contains("renewed the proxy's certificate"))
         })
         .await?;
 
@@ -158,13 +162,14 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         ];
         for (host, pod, audience, why) in refused {
             let mut other = sidecars.start(host, pod, audience).await?;
-            until_true("another one is refused", PATIENCE, async || Ok(other.ended().is_some())).await?;
-            for said in [other.said(), east.agent("a")?.said()] {
+            until_true("another one is refused", WAIT_TIMEOUT, async || Ok(other.exit_status().is_some()))
+                .await?;
+            for said in [other.log_text(), east.agent("a")?.log_text()] {
                 ensure!(said.contains(why), "{why:?} is missing in {said}");
             }
         }
         let messages = "--output=jsonpath={.items[?(@.reason=='CertificateRefused')].message}";
-        until_true("Events say it too", PATIENCE, async || {
+        until_true("Events say it too", WAIT_TIMEOUT, async || {
             let events =
                 east.plane.kubectl(&["get", "events", "--namespace=sealane-system", messages]).await?;
             Ok(refused.iter().all(|(.., why)| events.contains(*why)))
@@ -174,12 +179,13 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         let words = ["delete", "pod/cart-0", "--namespace=shop", "--force", "--grace-period=0"];
         east.plane.kubectl(&words).await?;
         let why = "was deleted or has ended, so";
-        until_true("it is not renewed any more", PATIENCE, async || Ok(cart.said().contains(why))).await?;
-        ensure!(cart.ended().is_none(), "its connections go on until the certificate ends");
+        until_true("it is not renewed any more", WAIT_TIMEOUT, async || Ok(cart.log_text().contains(why)))
+            .await?;
+        ensure!(cart.exit_status().is_none(), "its connections go on until the certificate ends");
         let _thief = sidecars.start_with(6, &sidecars.token(1)?)?;
         let why = "the agent knows no pod shop/cart-0 with the UID";
-        until_true("nobody else gets one by its token", PATIENCE, async || {
-            Ok(east.agent("a")?.said().contains(why))
+        until_true("nobody else gets one by its token", WAIT_TIMEOUT, async || {
+            Ok(east.agent("a")?.log_text().contains(why))
         })
         .await?;
         Ok(())

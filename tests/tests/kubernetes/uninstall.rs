@@ -1,7 +1,7 @@
 //! `sealane uninstall` against a real API server, with the permissions that the chart gives the uninstall Job.
 
 use anyhow::{Result, ensure};
-use sealane_demo::harness::Lab;
+use sealane_demo::harness::LocalLab;
 use sealane_tests::charts::{NAMESPACE, RELEASE, WITHOUT_JOB, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
@@ -22,7 +22,7 @@ fn import(name: &str, manager: &str) -> Value {
 }
 
 /// The objects that an agent would have written.
-fn written() -> Vec<Value> {
+fn managed_objects() -> Vec<Value> {
     let of_shop = |name: &str, label: &str| json!({"name": name, "namespace": "shop", "labels": {label: "sealane-agent"}});
     let own =
         |name: &str| json!({"name": name, "namespace": NAMESPACE, "labels": {MANAGED_BY: "sealane-agent"}});
@@ -51,7 +51,7 @@ fn written() -> Vec<Value> {
 }
 
 /// Objects of other writers, some with Sealane's label.
-fn foreign() -> Vec<Value> {
+fn foreign_objects() -> Vec<Value> {
     vec![
         import("forged", "sealane-agent"),
         import("theirs", "another"),
@@ -63,7 +63,7 @@ fn foreign() -> Vec<Value> {
 }
 
 /// Foreign objects that use the names of Sealane's objects in its namespace.
-fn namesakes() -> Vec<Value> {
+fn foreign_objects_with_managed_names() -> Vec<Value> {
     let own = |name: &str| json!({"name": name, "namespace": NAMESPACE, "labels": {MANAGED_BY: "another"}});
     let labels = json!({"app": "another"});
     let template =
@@ -95,7 +95,7 @@ async fn write(
 }
 
 /// Checks that a refused uninstall or a dry run changes nothing.
-async fn untouched(lab: &Lab, plane: &ControlPlane, asked: &[&str]) -> Result<()> {
+async fn check_nothing_changes(lab: &LocalLab, plane: &ControlPlane, asked: &[&str]) -> Result<()> {
     let all = "serviceimports,services,endpointslices,secrets,leases,statefulsets";
     // The API server renews its own Lease in kube-system.
     let elsewhere = "--field-selector=metadata.namespace!=kube-system";
@@ -133,10 +133,10 @@ async fn untouched(lab: &Lab, plane: &ControlPlane, asked: &[&str]) -> Result<()
 }
 
 #[test]
-fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
+fn uninstall_removes_only_managed_objects() {
     let needed = [&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM];
     if let Some(reason) = tools::missing(&needed) {
-        return skip("an_uninstall_takes_out_what_is_ours_and_nothing_else", &reason);
+        return skip("uninstall_removes_only_managed_objects", &reason);
     }
     in_lab(async |lab| {
         let plane = ControlPlane::start(lab, Shape::new("leaving", 6)).await?;
@@ -147,8 +147,8 @@ fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
         plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
         plane.apply(&render("sealane-cluster", None, &[RELEASE])?).await?;
         let directory = lab.directory("objects")?;
-        write(&plane, &directory, "another", foreign(), &[]).await?;
-        write(&plane, &directory, "sealane-agent", written(), &[]).await?;
+        write(&plane, &directory, "another", foreign_objects(), &[]).await?;
+        write(&plane, &directory, "sealane-agent", managed_objects(), &[]).await?;
         let condition = json!({
             "type": "Valid", "status": "True", "reason": "Valid", "message": "",
             "lastTransitionTime": "2026-11-21T00:00:00Z",
@@ -165,7 +165,7 @@ fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
         let kubeconfig = plane.kubeconfig_of(&account, "")?.display().to_string();
         let asked = ["uninstall", "--namespace", NAMESPACE, "--kubeconfig", &kubeconfig];
         let words = [&asked[..], &["--yes"]].concat();
-        untouched(lab, &plane, &asked).await?;
+        check_nothing_changes(lab, &plane, &asked).await?;
         lab.launcher().run(&words).await?;
 
         let kinds = "serviceimports,serviceexports,services,endpointslices,secrets,leases,statefulsets";
@@ -188,7 +188,7 @@ fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
         }
 
         // Run again, with only foreign objects under Sealane's names left.
-        write(&plane, &directory, "another", namesakes(), &[]).await?;
+        write(&plane, &directory, "another", foreign_objects_with_managed_names(), &[]).await?;
         let again = lab.launcher().output(&words).await?;
         let said = String::from_utf8_lossy(&again.stderr);
         ensure!(again.status.success(), "{said}");

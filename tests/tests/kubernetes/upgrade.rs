@@ -4,16 +4,16 @@
 //!
 //! Terminating agents answer DNS queries until no more arrive, so no datagram is lost.
 
-use crate::clusters::POD;
-use crate::recording::Recording;
+use crate::clusters::POD_START_TIMEOUT;
+use crate::recording::ChangeRecorder;
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::charts::packages::Packages;
+use sealane_tests::charts::packages::ChartPackages;
 use sealane_tests::charts::{NAMESPACE, root};
-use sealane_tests::clusters::{Environment, Product, export, in_clusters_alone, two};
-use sealane_tests::former::{self, Former, Release};
+use sealane_tests::clusters::{Environment, Product, export, in_clusters_alone, two_flat_clusters};
 use sealane_tests::oci::product::program;
-use sealane_tests::traffic::{Count, failures};
+use sealane_tests::previous_release::{self, PreviousRelease, ReleaseChoice};
+use sealane_tests::traffic::{RequestCounts, failures};
 use sealane_tests::{binary, skip};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -26,81 +26,93 @@ const NAME: &str = "echo.shop.svc.clusterset.local.";
 /// The client pods in `west`. Each sends fifty requests a second.
 const CLIENTS: [&str; 2] = ["caller", "resolver"];
 /// The minimum number of requests per client, however busy the machine is.
-const REQUESTS: u64 = 2000;
+const MIN_REQUESTS: u64 = 2000;
 /// How long a change may take to propagate while pods are replaced with new images.
-const CHANGE: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the other version's gateway may take to terminate. It waits for its replacements.
-const SUCCESSION: Duration = Duration::from_secs(180);
+const GATEWAY_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The gateway workload of `west`, and its number of pods.
-const FORMER_GATEWAY: (&str, usize) = ("statefulset.apps/sealane-gateway", 1);
+const LEGACY_GATEWAY: (&str, usize) = ("statefulset.apps/sealane-gateway", 1);
 const GATEWAYS: (&str, usize) = ("deployment.apps/sealane-gateway", 2);
 
 #[test]
 fn no_request_fails_while_sealane_is_upgraded_and_rolled_back() {
-    upgrade_and_roll_back("no_request_fails_while_sealane_is_upgraded_and_rolled_back", Release::Latest);
+    upgrade_and_roll_back(
+        "no_request_fails_while_sealane_is_upgraded_and_rolled_back",
+        ReleaseChoice::Latest,
+    );
 }
 
 #[test]
 fn no_request_fails_in_an_upgrade_from_the_first_release() {
-    upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_first_release", Release::First);
+    upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_first_release", ReleaseChoice::First);
 }
 
-fn upgrade_and_roll_back(name: &str, release: Release) {
-    if let Some(reason) = former::missing(release) {
+fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
+    if let Some(reason) = previous_release::missing(release) {
         return skip(name, &reason);
     }
     in_clusters_alone(name, async |place| {
-        let versions = tokio::task::spawn_blocking(move || Versions::make(release)).await??;
-        let (now, former) = (&versions.now, &versions.former);
-        let environment = &Environment::up_with(place, &two(), former).await?;
-        tokio::try_join!(furnish(environment, now), admit_former_gateway(environment, release))?;
-        let mut traffic = Traffic::begin(environment).await?;
-        let mut recordings =
-            [Recording::begin(environment, "east").await?, Recording::begin(environment, "west").await?];
+        let versions = tokio::task::spawn_blocking(move || UpgradeVersions::make(release)).await??;
+        let (now, former) = (&versions.current, &versions.previous);
+        let environment = &Environment::up_with(place, &two_flat_clusters(), former).await?;
+        tokio::try_join!(
+            deploy_workloads(environment, now),
+            wait_for_released_gateways(environment, release)
+        )?;
+        let mut traffic = ClientTraffic::begin(environment).await?;
+        let mut recordings = [
+            ChangeRecorder::begin(environment, "east").await?,
+            ChangeRecorder::begin(environment, "west").await?,
+        ];
 
         environment.upgrade(now).await?;
-        traffic.goes_on("after the upgrade").await?;
+        traffic.check_progress("after the upgrade").await?;
         scale(environment, 3).await?;
-        runs(environment, now.version(), GATEWAYS).await?;
-        traffic.goes_on("after a pod more").await?;
+        wait_for_version(environment, now.version(), GATEWAYS).await?;
+        traffic.check_progress("after a pod more").await?;
 
         environment.roll_back().await?;
-        traffic.goes_on("after the rollback").await?;
+        traffic.check_progress("after the rollback").await?;
         scale(environment, 2).await?;
-        let gateways = if release == Release::First { FORMER_GATEWAY } else { GATEWAYS };
-        runs(environment, former.version(), gateways).await?;
-        admit_former_gateway(environment, release).await?;
-        traffic.goes_on("after a pod less").await?;
+        let gateways = if release == ReleaseChoice::First { LEGACY_GATEWAY } else { GATEWAYS };
+        wait_for_version(environment, former.version(), gateways).await?;
+        wait_for_released_gateways(environment, release).await?;
+        traffic.check_progress("after a pod less").await?;
 
         for recording in &mut recordings {
             let changes = recording.changes()?;
-            let taken: Vec<_> = changes.iter().filter(|change| change.takes_away()).collect();
+            let taken: Vec<_> = changes.iter().filter(|change| change.is_removal()).collect();
             ensure!(taken.is_empty(), "something was taken away: {taken:#?}");
             ensure!(!changes.is_empty(), "the pods that came and went are changes");
         }
         for count in traffic.counts().await? {
-            ensure!(count.failed == 0 && count.answered >= REQUESTS, "{count:?}");
+            ensure!(count.failed == 0 && count.answered >= MIN_REQUESTS, "{count:?}");
         }
-        ensure!(traffic.again() == 0, "something needed a second attempt: {}", traffic.lost().await?);
-        can_fail(environment, &traffic, &mut recordings).await
+        ensure!(
+            traffic.retries() == 0,
+            "something needed a second attempt: {}",
+            traffic.failure_log().await?
+        );
+        check_failures_are_detected(environment, &traffic, &mut recordings).await
     });
 }
 
 /// The versions to upgrade from and to, packaged as users get them.
-struct Versions {
-    former: Product,
-    now: Product,
+struct UpgradeVersions {
+    previous: Product,
+    current: Product,
     _packages: TempDir,
 }
 
-impl Versions {
-    fn make(release: Release) -> Result<Self> {
+impl UpgradeVersions {
+    fn make(release: ReleaseChoice) -> Result<Self> {
         let folder = TempDir::new()?;
-        let Former { version, binary, charts } = former::find(release)?;
-        let former = product(&binary, &charts, folder.path(), &version)?;
-        let now = sealane_tests::binary::path()?;
-        let now = product(&now, &root().join("charts"), folder.path(), env!("CARGO_PKG_VERSION"))?;
-        Ok(Versions { former, now, _packages: folder })
+        let PreviousRelease { version, binary, charts } = previous_release::find(release)?;
+        let previous = product(&binary, &charts, folder.path(), &version)?;
+        let current = sealane_tests::binary::path()?;
+        let current = product(&current, &root().join("charts"), folder.path(), env!("CARGO_PKG_VERSION"))?;
+        Ok(UpgradeVersions { previous, current, _packages: folder })
     }
 }
 
@@ -113,14 +125,14 @@ fn product(binary: &Path, charts: &Path, folder: &Path, version: &str) -> Result
         servers: 3,
         gateways: &["west"],
         values: vec![("sealane-cluster".to_owned(), values)],
-        packages: Some(Packages::make(charts, folder, version)?),
+        packages: Some(ChartPackages::make(charts, folder, version)?),
     })
 }
 
 /// Waits until the released version's gateways are ready. The first release's gateway needs a token, after an install and
 /// after a rollback.
-async fn admit_former_gateway(environment: &Environment, release: Release) -> Result<()> {
-    if release != Release::First {
+async fn wait_for_released_gateways(environment: &Environment, release: ReleaseChoice) -> Result<()> {
+    if release != ReleaseChoice::First {
         return environment.rolled_out("west", GATEWAYS.0).await;
     }
     let exec = ["exec", "sealane-agent-0", "--namespace", NAMESPACE, "--", "/sealane", "agent"];
@@ -132,22 +144,22 @@ async fn admit_former_gateway(environment: &Environment, release: Release) -> Re
     // Otherwise its pod would see the Secret only after a minute.
     let pod = ["delete", "pod/sealane-gateway-0", "--namespace", NAMESPACE, "--grace-period=1"];
     environment.kubectl("west", &pod).await?;
-    environment.rolled_out("west", FORMER_GATEWAY.0).await
+    environment.rolled_out("west", LEGACY_GATEWAY.0).await
 }
 
 /// Loads this build's image, and deploys and exports the application.
-async fn furnish(environment: &Environment, now: &Product) -> Result<()> {
+async fn deploy_workloads(environment: &Environment, now: &Product) -> Result<()> {
     environment.load(now.image().await?.path()).await?;
-    applications(environment).await?;
+    load_application_image(environment).await?;
     for cluster in ["east", "west"] {
         environment.kubectl(cluster, &["create", "namespace", "shop"]).await?;
     }
     environment.apply("east", &application().to_string()).await?;
-    imported(environment, 2).await
+    wait_for_endpoints(environment, 2).await
 }
 
 /// Loads the application image on every node.
-pub(crate) async fn applications(environment: &Environment) -> Result<()> {
+pub(crate) async fn load_application_image(environment: &Environment) -> Result<()> {
     let (archive, folder) = (NamedTempFile::new()?, TempDir::new()?);
     let traffic = binary::stripped(Path::new(env!("CARGO_BIN_EXE_traffic")), folder.path());
     program("traffic", &traffic, vec![IMAGE.to_owned()])?.write(archive.path())?;
@@ -182,12 +194,12 @@ fn application() -> Value {
 async fn scale(environment: &Environment, pods: usize) -> Result<()> {
     let replicas = format!("--replicas={pods}");
     environment.kubectl("east", &["scale", "--namespace=shop", "deployment/echo", &replicas]).await?;
-    imported(environment, pods).await
+    wait_for_endpoints(environment, pods).await
 }
 
 /// Waits until the EndpointSlices of `west` have this many endpoints from `east`.
-async fn imported(environment: &Environment, pods: usize) -> Result<()> {
-    until_true(&format!("west has {pods} endpoints"), CHANGE, async || {
+async fn wait_for_endpoints(environment: &Environment, pods: usize) -> Result<()> {
+    until_true(&format!("west has {pods} endpoints"), PROPAGATION_TIMEOUT, async || {
         let words = [
             "get",
             "endpointslices",
@@ -204,8 +216,8 @@ async fn imported(environment: &Environment, pods: usize) -> Result<()> {
 }
 
 /// Waits until every Sealane pod runs this version, and `west` has only these gateways.
-async fn runs(environment: &Environment, version: &str, gateways: (&str, usize)) -> Result<()> {
-    until_true(&format!("all is of {version}"), SUCCESSION, async || {
+async fn wait_for_version(environment: &Environment, version: &str, gateways: (&str, usize)) -> Result<()> {
+    until_true(&format!("all is of {version}"), GATEWAY_REPLACEMENT_TIMEOUT, async || {
         let named = "--field-selector=metadata.name=sealane-gateway";
         let words =
             ["get", "deployments.apps,statefulsets.apps", "--namespace", NAMESPACE, named, "--output=name"];
@@ -225,12 +237,12 @@ async fn runs(environment: &Environment, version: &str, gateways: (&str, usize))
 }
 
 /// The client pods, and their counts at the last check.
-struct Traffic<'a> {
+struct ClientTraffic<'a> {
     environment: &'a Environment,
-    seen: [Count; 2],
+    seen: [RequestCounts; 2],
 }
 
-impl<'a> Traffic<'a> {
+impl<'a> ClientTraffic<'a> {
     async fn begin(environment: &'a Environment) -> Result<Self> {
         let dns = ["get", "service/sealane-dns", "--namespace", NAMESPACE];
         let dns = [&dns[..], &["--output=jsonpath={.spec.clusterIP}"]].concat();
@@ -240,37 +252,37 @@ impl<'a> Traffic<'a> {
         let resolver = client(CLIENTS[1], &["resolve", &server, &name, "--every-ms=20"]);
         let clients = json!({"apiVersion": "v1", "kind": "List", "items": [caller, resolver]});
         environment.apply("west", &clients.to_string()).await?;
-        let mut traffic = Traffic { environment, seen: [Count::default(); 2] };
-        until_true("there is traffic", POD, async || {
+        let mut traffic = ClientTraffic { environment, seen: [RequestCounts::default(); 2] };
+        until_true("there is traffic", POD_START_TIMEOUT, async || {
             Ok(traffic.counts().await?.iter().all(|count| count.answered > 100))
         })
         .await?;
-        traffic.goes_on("at the beginning").await?;
+        traffic.check_progress("at the beginning").await?;
         Ok(traffic)
     }
 
     /// Checks that no request has failed, and that more succeeded since the last check.
-    async fn goes_on(&mut self, when: &str) -> Result<()> {
-        until_true(&format!("more is answered {when}"), CHANGE, async || {
+    async fn check_progress(&mut self, when: &str) -> Result<()> {
+        until_true(&format!("more is answered {when}"), PROPAGATION_TIMEOUT, async || {
             let counts = self.counts().await?;
             Ok(counts.iter().zip(&self.seen).all(|(now, then)| now.answered >= then.answered + 100))
         })
         .await?;
         self.seen = self.counts().await?;
         eprintln!("{when}: {:?}", self.seen);
-        let lost = self.lost().await?;
+        let lost = self.failure_log().await?;
         ensure!(self.seen.iter().all(|count| count.failed == 0), "{when}: {:?}\n{lost}", self.seen);
         eprint!("{lost}");
         Ok(())
     }
 
     /// The number of DNS queries that needed a retry, as of the last check.
-    fn again(&self) -> u64 {
+    fn retries(&self) -> u64 {
         self.seen.iter().map(|count| count.again).sum()
     }
 
     /// The timestamped log lines of failed requests and failed first attempts.
-    async fn lost(&self) -> Result<String> {
+    async fn failure_log(&self) -> Result<String> {
         let mut text = String::new();
         for client in CLIENTS {
             let log = self.log(client, &["--timestamps"]).await?;
@@ -279,8 +291,8 @@ impl<'a> Traffic<'a> {
         Ok(text)
     }
 
-    async fn counts(&self) -> Result<[Count; 2]> {
-        let count = async |client: &str| Count::last_of(&self.log(client, &["--tail=300"]).await?);
+    async fn counts(&self) -> Result<[RequestCounts; 2]> {
+        let count = async |client: &str| RequestCounts::last_of(&self.log(client, &["--tail=300"]).await?);
         Ok([count(CLIENTS[0]).await?, count(CLIENTS[1]).await?])
     }
 
@@ -308,18 +320,18 @@ pub(crate) fn client(name: &str, args: &[&str]) -> Value {
 }
 
 /// Control: the clients do count failures, and the recorders do record deletions.
-async fn can_fail(
+async fn check_failures_are_detected(
     environment: &Environment,
-    traffic: &Traffic<'_>,
-    recordings: &mut [Recording],
+    traffic: &ClientTraffic<'_>,
+    recordings: &mut [ChangeRecorder],
 ) -> Result<()> {
     environment.kubectl("east", &["delete", "serviceexport/echo", "--namespace=shop"]).await?;
-    until_true("requests fail without the export", CHANGE, async || {
+    until_true("requests fail without the export", PROPAGATION_TIMEOUT, async || {
         Ok(traffic.counts().await?.iter().all(|count| count.failed > 0))
     })
     .await?;
     for recording in recordings {
-        let taken = recording.changes()?.iter().any(crate::history::Change::takes_away);
+        let taken = recording.changes()?.iter().any(crate::history::WatchChange::is_removal);
         ensure!(taken, "the import's end is not recorded");
     }
     Ok(())

@@ -3,8 +3,8 @@
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::PATIENCE;
-use sealane_tests::charts::golden::Golden;
+use sealane_tests::WAIT_TIMEOUT;
+use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{NAMESPACE, path};
 use sealane_tests::clusters::Environment;
 use std::collections::BTreeSet;
@@ -18,50 +18,53 @@ const ONE_MACHINE: &str = "affinity.podAntiAffinity.requiredDuringSchedulingIgno
 
 /// A chart and the values file to install it with.
 #[derive(Debug, Clone, Copy)]
-struct Release {
+struct ValuesVariant {
     chart: &'static str,
     variant: Option<&'static str>,
 }
 
-const fn of(chart: &'static str, variant: Option<&'static str>) -> Release {
-    Release { chart, variant }
+const fn of(chart: &'static str, variant: Option<&'static str>) -> ValuesVariant {
+    ValuesVariant { chart, variant }
 }
 
 /// Installed in `east`, in this order. Each after the first of a chart is an upgrade.
-const SERVERS_EAST: Release = of(FEDERATION, None);
-const BACKED_UP: Release = of(FEDERATION, Some("values-backup"));
-const PLAIN: Release = of(CLUSTER, None);
-const GATEWAY: Release = of(CLUSTER, Some("values-gateway"));
-const TWO_AGENTS: Release = of(CLUSTER, Some("values-ha"));
+const SERVERS_EAST: ValuesVariant = of(FEDERATION, None);
+const BACKED_UP: ValuesVariant = of(FEDERATION, Some("values-backup"));
+const PLAIN: ValuesVariant = of(CLUSTER, None);
+const GATEWAY: ValuesVariant = of(CLUSTER, Some("values-gateway"));
+const TWO_AGENTS: ValuesVariant = of(CLUSTER, Some("values-ha"));
 /// Installed in `west`, in this order.
-const SINGLE: Release = of(FEDERATION, Some("values-single"));
-const EPHEMERAL: Release = of(CLUSTER, Some("values-ephemeral"));
+const SINGLE: ValuesVariant = of(FEDERATION, Some("values-single"));
+const EPHEMERAL: ValuesVariant = of(CLUSTER, Some("values-ephemeral"));
 /// Also installed in `west`, with the values that the federation prints.
-const SERVICE_ACCOUNT: Release = of(CLUSTER, Some("values-serviceaccount"));
-const FIVE_SERVERS: Release = of(FEDERATION, Some("values-ha"));
+const SERVICE_ACCOUNT: ValuesVariant = of(CLUSTER, Some("values-serviceaccount"));
+const FIVE_SERVERS: ValuesVariant = of(FEDERATION, Some("values-ha"));
 
 /// Installs and uninstalls every values file.
-pub(crate) async fn every_file(environment: &Environment) -> Result<()> {
+pub(crate) async fn install_every_values_file(environment: &Environment) -> Result<()> {
     let federations = [SERVERS_EAST, BACKED_UP, SINGLE, FIVE_SERVERS];
     let clusters = [PLAIN, GATEWAY, TWO_AGENTS, EPHEMERAL, SERVICE_ACCOUNT];
     let releases = federations.iter().chain(&clusters);
     let tried: BTreeSet<(&str, Option<String>)> =
         releases.map(|r| (r.chart, r.variant.map(str::to_owned))).collect();
     // The CRD chart has one values file, and is already installed.
-    let all: BTreeSet<_> =
-        Golden::all()?.into_iter().map(|g| (g.chart, g.variant)).filter(|g| g.0 != "sealane-crds").collect();
+    let all: BTreeSet<_> = GoldenRender::all()?
+        .into_iter()
+        .map(|g| (g.chart, g.variant))
+        .filter(|g| g.0 != "sealane-crds")
+        .collect();
     ensure!(tried == all, "not every values file is installed: {tried:?}, {all:?}");
     tokio::try_join!(east(environment), west(environment)).map(drop)
 }
 
 async fn east(environment: &Environment) -> Result<()> {
-    let at = Site { environment, cluster: "east" };
+    let at = HelmCluster { environment, cluster: "east" };
     at.helm("install", SERVERS_EAST, &[]).await?;
     environment.rolled_out("east", SERVERS).await?;
     at.helm("upgrade", BACKED_UP, &[]).await?;
     environment.rolled_out("east", SERVERS).await?;
-    at.may_back_up().await?;
-    environment.invite("east", "east").await?;
+    at.wait_for_backup_permission().await?;
+    environment.provision_join_token("east", "east").await?;
     at.helm("install", PLAIN, &[]).await?;
     environment.rolled_out("east", AGENT).await?;
     at.helm("upgrade", GATEWAY, &["cluster.gatewayAddresses={10.87.0.11:31443}"]).await?;
@@ -73,7 +76,7 @@ async fn east(environment: &Environment) -> Result<()> {
 }
 
 async fn west(environment: &Environment) -> Result<()> {
-    let at = Site { environment, cluster: "west" };
+    let at = HelmCluster { environment, cluster: "west" };
     let node = "10.87.0.12";
     let dialled = [
         &*format!("servers.addresses[0].grpc={node}:30443"),
@@ -81,11 +84,11 @@ async fn west(environment: &Environment) -> Result<()> {
     ];
     at.helm("install", SINGLE, &dialled).await?;
     environment.rolled_out("west", SERVERS).await?;
-    environment.invite("west", "west").await?;
+    environment.provision_join_token("west", "west").await?;
     at.helm("install", EPHEMERAL, &[]).await?;
     environment.rolled_out("west", AGENT).await?;
     at.uninstall(&[CLUSTER]).await?;
-    at.without_a_secret().await?;
+    at.rejoin_with_service_account().await?;
     at.uninstall(&[CLUSTER, FEDERATION]).await?;
     at.helm("install", FIVE_SERVERS, &[&format!("servers.{ONE_MACHINE}")]).await?;
     environment.rolled_out("west", SERVERS).await?;
@@ -94,13 +97,13 @@ async fn west(environment: &Environment) -> Result<()> {
 
 /// A cluster in which the test installs the charts.
 #[derive(Clone, Copy)]
-pub(crate) struct Site<'a> {
+pub(crate) struct HelmCluster<'a> {
     pub(crate) environment: &'a Environment,
     pub(crate) cluster: &'a str,
 }
 
-impl Site<'_> {
-    async fn helm(self, verb: &str, release: Release, set: &[&str]) -> Result<()> {
+impl HelmCluster<'_> {
+    async fn helm(self, verb: &str, release: ValuesVariant, set: &[&str]) -> Result<()> {
         let chart = path(release.chart);
         let directory = chart.display().to_string();
         let mut words = vec![verb.to_owned(), release.chart.to_owned(), directory];
@@ -113,10 +116,10 @@ impl Site<'_> {
     }
 
     /// Waits until the leader's pod has recorded who may make backups.
-    pub(crate) async fn may_back_up(self) -> Result<()> {
+    pub(crate) async fn wait_for_backup_permission(self) -> Result<()> {
         let identity = "--output=jsonpath={.data.identity\\.pem}";
         let words = ["--namespace", NAMESPACE, "get", "secret/sealane-backup", identity];
-        until_true("there is an identity for backups", PATIENCE, async || {
+        until_true("there is an identity for backups", WAIT_TIMEOUT, async || {
             let written = self.environment.kubectl(self.cluster, &words).await?;
             Ok(!written.trim().is_empty())
         })
@@ -125,12 +128,12 @@ impl Site<'_> {
     }
 
     /// The cluster leaves, and rejoins with projected ServiceAccount tokens.
-    async fn without_a_secret(self) -> Result<()> {
-        let Site { environment, cluster } = self;
+    async fn rejoin_with_service_account(self) -> Result<()> {
+        let HelmCluster { environment, cluster } = self;
         environment.sealane(cluster, &["cluster", "remove", cluster]).await?;
         let jwks = environment.kubectl(cluster, &["get", "--raw", "/openid/v1/jwks"]).await?;
         let add = ["cluster", "add", cluster, "--jwks", "-"];
-        let printed = environment.sealane_reading(cluster, &add, &jwks).await?;
+        let printed = environment.sealane_with_stdin(cluster, &add, &jwks).await?;
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(file.path(), printed)?;
         let chart = path(CLUSTER);
@@ -143,12 +146,12 @@ impl Site<'_> {
 
     /// Uninstalls releases, and deletes their leftovers.
     async fn uninstall(self, releases: &[&str]) -> Result<()> {
-        self.end(releases).await?;
-        self.forget(releases).await
+        self.helm_uninstall(releases).await?;
+        self.delete_leftovers(releases).await
     }
 
     /// Uninstalls these Helm releases.
-    pub(crate) async fn end(self, releases: &[&str]) -> Result<()> {
+    pub(crate) async fn helm_uninstall(self, releases: &[&str]) -> Result<()> {
         for release in releases {
             self.environment.helm(self.cluster, &["uninstall", release]).await?;
         }
@@ -156,7 +159,7 @@ impl Site<'_> {
     }
 
     /// Deletes the leftovers that docs/kubernetes/uninstall.md lists, including objects that users created.
-    pub(crate) async fn forget(self, releases: &[&str]) -> Result<()> {
+    pub(crate) async fn delete_leftovers(self, releases: &[&str]) -> Result<()> {
         if releases.contains(&CLUSTER) {
             self.delete(&["secrets/sealane-join-token"]).await?;
         }

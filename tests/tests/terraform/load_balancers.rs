@@ -3,14 +3,14 @@
 
 use super::{ready, states};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
 use sealane_tests::charts::{self, NAMESPACE, containers, helm};
-use sealane_tests::haproxy::{Haproxy, TargetGroup};
+use sealane_tests::haproxy::{HaproxyLoadBalancer, TargetGroup};
 use sealane_tests::terraform::modules;
 use sealane_tests::terraform::objects::objects;
 use sealane_tests::terraform::rules::{releases, resources};
 use sealane_tests::tools::{self, HELM};
-use sealane_tests::{PATIENCE, Pair, in_lab, skip};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab, skip};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -188,8 +188,8 @@ fn health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer() -> Res
     in_lab(async |lab| {
         let (federation, _haproxy) = serve_federation(lab, &servers).await?;
         // The agents join through the servers' load balancer. `west` advertises the address of its gateways' load balancer.
-        let west = SiteSpec::new("west", 3).tapped();
-        let mut pair = Pair::of(lab, federation, SiteSpec::new("east", 1), west).await?;
+        let west = LabClusterSpec::new("west", 3).tapped();
+        let mut pair = ClusterPair::of(lab, federation, LabClusterSpec::new("east", 1), west).await?;
         pair.west.gateway_tap = None;
         for (group, expects_header) in &gateways {
             let called = call_gateway(lab, &mut pair, group, *expects_header).await;
@@ -202,28 +202,33 @@ fn health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer() -> Res
 
 /// Runs a server behind each target group in turn, and lets an agent join through it. The last load balancer keeps running.
 async fn serve_federation(
-    lab: &Lab,
+    lab: &LocalLab,
     groups: &BTreeSet<TargetGroup>,
-) -> Result<(Federation, Option<Haproxy>)> {
+) -> Result<(LocalFederation, Option<HaproxyLoadBalancer>)> {
     let listen = lab.socket(5, 1, 7443);
-    let mut federation = Federation::init(lab, &["--listen", &listen.to_string()], Vec::new()).await?;
+    let mut federation = LocalFederation::init(lab, &["--listen", &listen.to_string()], Vec::new()).await?;
     federation.start(0).await?;
     federation.leader().await?;
     let (frontend, status) = (federation.servers[0].grpc, federation.servers[0].status);
     let mut running = None;
     for (index, group) in groups.iter().enumerate() {
         drop(running.take());
-        let haproxy = running.insert(Haproxy::start(lab, frontend, group, &[listen, status])?);
+        let haproxy = running.insert(HaproxyLoadBalancer::start(lab, frontend, group, &[listen, status])?);
         haproxy.wait_healthy().await.with_context(|| format!("the server behind {group:?}"))?;
-        let member = SiteSpec::new(&format!("member-{index}"), 6).without_gateway();
-        Site::enrol(&federation, lab, member).await?.kill_all();
+        let member = LabClusterSpec::new(&format!("member-{index}"), 6).without_gateway();
+        LabCluster::enrol(&federation, lab, member).await?.kill_all();
         ensure!(haproxy.connections().await? > 0, "the agent bypassed {group:?}");
     }
     Ok((federation, running))
 }
 
 /// Restarts the gateway of `west` behind a load balancer, and calls through both.
-async fn call_gateway(lab: &Lab, pair: &mut Pair, group: &TargetGroup, expects_header: bool) -> Result<()> {
+async fn call_gateway(
+    lab: &LocalLab,
+    pair: &mut ClusterPair,
+    group: &TargetGroup,
+    expects_header: bool,
+) -> Result<()> {
     let west = &mut pair.west;
     west.gateway.take().context("no gateway runs")?.kill();
     let (frontend, inbound, admin) = (west.gateway_address(), west.gateway_listen(), west.gateway_admin());
@@ -239,11 +244,11 @@ async fn call_gateway(lab: &Lab, pair: &mut Pair, group: &TargetGroup, expects_h
     arguments.extend(expects_header.then(|| format!("{PROXY_PROTOCOL_FROM}{}/32", frontend.ip())));
     west.gateway.insert(lab.launcher().start("west-gateway", &arguments)?).ready().await?;
     let is_free = async || Ok(tokio::net::TcpListener::bind(frontend).await.is_ok());
-    wait::until_true("the frontend's port is free", PATIENCE, is_free).await?;
+    wait::until_true("the frontend's port is free", WAIT_TIMEOUT, is_free).await?;
 
-    let haproxy = Haproxy::start(lab, frontend, group, &[inbound, admin])?;
+    let haproxy = HaproxyLoadBalancer::start(lab, frontend, group, &[inbound, admin])?;
     haproxy.wait_healthy().await?;
-    pair.answered("west/echo-1").await?;
+    pair.wait_for_answer("west/echo-1").await?;
     ensure!(haproxy.connections().await? > 0, "the call bypassed the load balancer");
     Ok(())
 }

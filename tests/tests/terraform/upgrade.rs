@@ -1,18 +1,19 @@
 //! Tests the effect of a Terraform plan on the load balancers of an existing installation.
 
-use super::{JOINING, each, ready};
+use super::{FEDERATION_FILE_VAR, for_each_parallel, ready};
 use anyhow::{Context, Result, ensure};
-use sealane_tests::former;
-use sealane_tests::terraform::bench::{Bench, Trial};
+use sealane_tests::previous_release;
+use sealane_tests::terraform::runner::{TerraformRunner, TerraformWorkspace};
 use serde_json::Value;
 
 /// The first release with Terraform modules.
 const RELEASED: &str = "82db2d9e";
 
 /// The resources that a plan would delete or replace.
-fn planned_deletions(trial: &Trial, example: &str) -> Result<Vec<String>> {
-    trial.terraform(example, &["plan", "-out=plan", JOINING])?.good()?;
-    let plan: Value = serde_json::from_str(&trial.terraform(example, &["show", "-json", "plan"])?.good()?)?;
+fn planned_deletions(workspace: &TerraformWorkspace, example: &str) -> Result<Vec<String>> {
+    workspace.terraform(example, &["plan", "-out=plan", FEDERATION_FILE_VAR])?.success()?;
+    let plan: Value =
+        serde_json::from_str(&workspace.terraform(example, &["show", "-json", "plan"])?.success()?)?;
     let changes = plan["resource_changes"].as_array().context("no plan")?;
     let deletes = |resource: &&Value| {
         resource["change"]["actions"]
@@ -26,29 +27,29 @@ fn planned_deletions(trial: &Trial, example: &str) -> Result<Vec<String>> {
 #[test]
 fn an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers() -> Result<()> {
     let test = "an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers";
-    if let Err(reason) = former::is_known(RELEASED) {
+    if let Err(reason) = previous_release::is_known(RELEASED) {
         sealane_tests::skip(test, &format!("the git history lacks {RELEASED}: {reason:#}"));
         return Ok(());
     }
     if !ready(test) {
         return Ok(());
     }
-    let bench = Bench::new()?;
-    let (released, current) = (bench.trial_at(RELEASED)?, bench.trial()?);
+    let bench = TerraformRunner::new()?;
+    let (released, current) = (bench.workspace_at(RELEASED)?, bench.workspace()?);
     let two_clusters = "examples/two-clusters";
-    each(&[two_clusters, "examples/three-clouds"], |example| {
-        released.terraform(example, &["init"])?.good()?;
-        released.terraform(example, &["apply", "-auto-approve", JOINING])?.good()?;
+    for_each_parallel(&[two_clusters, "examples/three-clouds"], |example| {
+        released.terraform(example, &["init"])?.success()?;
+        released.terraform(example, &["apply", "-auto-approve", FEDERATION_FILE_VAR])?.success()?;
         let state = format!("{example}/terraform.tfstate");
         std::fs::copy(released.path(&state), current.path(&state))?;
-        current.terraform(example, &["init"])?.good()?;
+        current.terraform(example, &["init"])?.success()?;
         let deleted = planned_deletions(&current, example)?;
         ensure!(deleted.is_empty(), "{example}: the upgrade deletes {deleted:?}");
         Ok(())
     })?;
 
     // As after a move to EKS Auto Mode.
-    current.terraform(two_clusters, &["apply", "-auto-approve", JOINING])?.good()?;
+    current.terraform(two_clusters, &["apply", "-auto-approve", FEDERATION_FILE_VAR])?.success()?;
     current.change("aws-eks/main.tf", "enabled, false) == true", "enabled, false) == false")?;
     let tfvars = current.path(two_clusters).join("terraform.tfvars");
     std::fs::write(&tfvars, std::fs::read_to_string(&tfvars)?.replace("coredns = true", "coredns = false"))?;

@@ -1,19 +1,20 @@
 use super::*;
 use crate::bundle::{Bundle, BundleError};
-use crate::fixture::{DAY, Federation, domain, id};
+use crate::fixture::{DAY, TestPki, domain, id};
 use crate::svid::{Svid, SvidError};
-use crate::verify::{Expiry, Usage, VerifyError, verify_chain};
+use crate::verify::{CertificateUsage, ExpiryPolicy, VerifyError, verify_chain};
 
-fn leaf(validity: Validity) -> Leaf {
-    Leaf { spiffe_id: id("server/1"), cluster_id: None, validity, dns_sans: Vec::new() }
+fn leaf(validity: Validity) -> LeafParams {
+    LeafParams { spiffe_id: id("server/1"), cluster_id: None, validity, dns_sans: Vec::new() }
 }
 
 #[test]
-fn an_authority_survives_its_pem() {
-    let federation = Federation::new();
+fn ca_round_trips_through_pem() {
+    let federation = TestPki::new();
     let authority = &federation.issuing;
     let loaded =
-        Authority::load(authority.chain_pem().as_bytes(), authority.key().to_pem().as_bytes()).unwrap();
+        CertificateAuthority::load(authority.chain_pem().as_bytes(), authority.key().to_pem().as_bytes())
+            .unwrap();
     assert_eq!(loaded.chain(), authority.chain());
     assert_eq!(
         (loaded.trust_domain(), loaded.not_after(), loaded.may_delegate),
@@ -28,8 +29,8 @@ fn an_authority_survives_its_pem() {
 }
 
 #[test]
-fn half_of_a_life_is_ahead_however_short_it_is() {
-    let federation = Federation::new();
+fn backdating_leaves_time_until_half_life() {
+    let federation = TestPki::new();
     for (seconds, ahead) in [(4, 1), (10, 4), (60, 26), (600, 270), (86_400, 43_170)] {
         let (issued, _) = federation.leaf("agent/west", Duration::from_secs(seconds));
         let left = Svid::parse(&issued.chain[0]).unwrap().half_life().since(crate::clock::now()) / 1000;
@@ -39,10 +40,11 @@ fn half_of_a_life_is_ahead_however_short_it_is() {
 }
 
 #[test]
-fn a_strange_key_or_certificate_makes_no_authority() {
-    let federation = Federation::new();
-    let load =
-        |chain: &[CertificateDer<'static>], key: &PrivateKey| Authority::new(chain.to_vec(), key.clone());
+fn mismatched_key_or_non_ca_certificate_is_rejected() {
+    let federation = TestPki::new();
+    let load = |chain: &[CertificateDer<'static>], key: &PrivateKey| {
+        CertificateAuthority::new(chain.to_vec(), key.clone())
+    };
     let other = PrivateKey::generate().unwrap();
     assert!(matches!(load(federation.root.chain(), &other), Err(IssueError::WrongKey)));
     let (issued, key) = federation.leaf("server/1", DAY);
@@ -54,7 +56,7 @@ fn a_strange_key_or_certificate_makes_no_authority() {
 
 #[test]
 fn an_intermediate_signs_leaves_only() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let refused = federation.issuing.intermediate(
         PrivateKey::generate().unwrap(),
         "below",
@@ -64,9 +66,9 @@ fn an_intermediate_signs_leaves_only() {
 }
 
 #[test]
-fn nobody_issues_for_another_trust_domain() {
-    let federation = Federation::new();
-    let foreign = Leaf {
+fn ca_rejects_another_trust_domain() {
+    let federation = TestPki::new();
+    let foreign = LeafParams {
         spiffe_id: SpiffeId::parse("spiffe://other.example/server/1").unwrap(),
         ..leaf(Validity::starting(federation.now, DAY))
     };
@@ -75,8 +77,8 @@ fn nobody_issues_for_another_trust_domain() {
 }
 
 #[test]
-fn nothing_outlives_its_issuer() {
-    let federation = Federation::new();
+fn certificate_never_outlives_its_issuer() {
+    let federation = TestPki::new();
     let key = PrivateKey::generate().unwrap();
     let long = federation
         .issuing
@@ -98,24 +100,24 @@ fn an_empty_or_endless_validity_is_refused() {
         Validity { not_before: now, not_after: now },
         Validity { not_before: now, not_after: Millis(u64::MAX) },
     ] {
-        assert!(matches!(Authority::root(&domain(), "root", bad), Err(IssueError::BadValidity)));
+        assert!(matches!(CertificateAuthority::root(&domain(), "root", bad), Err(IssueError::BadValidity)));
     }
 }
 
 #[test]
 fn a_certificate_states_the_generation_of_its_clusters_keys() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let key = PrivateKey::generate().unwrap();
     let leaf = leaf(Validity::starting(federation.now, DAY));
     for generation in [0, 1, u32::MAX] {
-        let issued = federation.issuing.issue_of(key.public(), &leaf, generation).unwrap();
+        let issued = federation.issuing.issue_with_generation(key.public(), &leaf, generation).unwrap();
         assert_eq!(Svid::parse(&issued.chain[0]).unwrap().generation, generation);
     }
 }
 
 #[test]
 fn a_certificate_states_the_pod_that_it_was_issued_for() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let key = PrivateKey::generate().unwrap();
     let leaf = leaf(Validity::starting(federation.now, DAY));
     let pod = PodUid::parse("0b6f2d1e-1c55-4f0a-9a3e-2f3c8f6f1a77").unwrap();
@@ -130,37 +132,39 @@ fn a_certificate_states_the_pod_that_it_was_issued_for() {
 
 #[test]
 fn roots_of_one_cluster_name_their_trust_domain_themselves() {
-    let (here, there) = (Federation::new(), Federation::of(&"other.example".parse().unwrap()));
-    let root = |federation: &Federation| federation.root.root_certificate().clone();
-    assert_eq!(Bundle::of_roots(vec![root(&here)]), Ok(here.bundle()));
-    assert_eq!(Bundle::of_roots(vec![root(&here), root(&there)]), Err(BundleError::NotOneDomain));
-    assert_eq!(Bundle::of_roots(Vec::new()), Err(BundleError::Count(0)));
+    let (here, there) = (TestPki::new(), TestPki::of(&"other.example".parse().unwrap()));
+    let root = |federation: &TestPki| federation.root.root_certificate().clone();
+    assert_eq!(Bundle::from_roots(vec![root(&here)]), Ok(here.bundle()));
+    assert_eq!(Bundle::from_roots(vec![root(&here), root(&there)]), Err(BundleError::NotOneDomain));
+    assert_eq!(Bundle::from_roots(Vec::new()), Err(BundleError::Count(0)));
 }
 
 #[test]
-fn who_trusts_one_root_trusts_what_the_next_one_signs_by_the_word_of_the_first() {
+fn cross_signing_extends_trust_to_the_next_root() {
     let now = clock::now();
     // A renewed CA may keep its name.
     for names in [["first", "second"], ["same", "same"]] {
-        let [first, second] =
-            names.map(|name| Authority::root(&domain(), name, Validity::starting(now, 10 * DAY)).unwrap());
+        let [first, second] = names.map(|name| {
+            CertificateAuthority::root(&domain(), name, Validity::starting(now, 10 * DAY)).unwrap()
+        });
         let key = PrivateKey::generate().unwrap();
         let mut chain = second.issue(key.public(), &leaf(Validity::starting(now, DAY))).unwrap().chain;
-        let check = |trusted: &[&Authority], chain: &[CertificateDer<'static>]| {
+        let check = |trusted: &[&CertificateAuthority], chain: &[CertificateDer<'static>]| {
             let roots = trusted.iter().map(|root| root.root_certificate().clone()).collect();
             let bundle = Bundle::new(domain(), roots).unwrap();
-            verify_chain(&bundle, chain, now, Usage::Client, Expiry::Strict).map(|_| ())
+            verify_chain(&bundle, chain, now, CertificateUsage::Client, ExpiryPolicy::Strict).map(|_| ())
         };
         assert_eq!(check(&[&first], &chain), Err(VerifyError::UnknownIssuer));
-        chain.insert(1, first.vouch_for(&second).unwrap());
+        chain.insert(1, first.cross_sign(&second).unwrap());
         for trusted in [&[&first][..], &[&second], &[&first, &second], &[&second, &first]] {
             assert_eq!(check(trusted, &chain), Ok(()), "{names:?}");
         }
-        let stranger = Authority::root(&domain(), names[0], Validity::starting(now, DAY)).unwrap();
+        let stranger = CertificateAuthority::root(&domain(), names[0], Validity::starting(now, DAY)).unwrap();
         assert_eq!(check(&[&stranger], &chain), Err(VerifyError::UnknownIssuer));
     }
     let [ours, other] = ["fed.example", "other.example"].map(|name| {
-        Authority::root(&TrustDomain::parse(name).unwrap(), "root", Validity::starting(now, DAY)).unwrap()
+        CertificateAuthority::root(&TrustDomain::parse(name).unwrap(), "root", Validity::starting(now, DAY))
+            .unwrap()
     });
-    assert!(matches!(ours.vouch_for(&other), Err(IssueError::BadAuthority(_))));
+    assert!(matches!(ours.cross_sign(&other), Err(IssueError::BadAuthority(_))));
 }

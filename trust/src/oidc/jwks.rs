@@ -10,7 +10,7 @@ pub const MAX_DOCUMENT: usize = 64 * 1024;
 /// The maximum length of a URL.
 const MAX_URL: usize = 1_024;
 /// RSA keys have 2048 to 8192 bits.
-const MODULUS: std::ops::RangeInclusive<usize> = 256..=1_024;
+const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
 /// Why a JWKS is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum JwksError {
         "the set has no usable key: supported are RSA keys of 2048 to 8192 bits (RS256) and ECDSA keys on \
          P-256 or P-384"
     )]
-    None,
+    NoUsableKey,
     /// The set has too many keys.
     #[error("the JWKS has {0} keys; at most {MAX_KEYS} are allowed")]
     TooMany(usize),
@@ -90,7 +90,7 @@ pub fn keys(document: &[u8]) -> Result<Vec<IssuerKey>, JwksError> {
         keys.extend(key(jwk).map_err(|why| JwksError::BadKey { place, why })?);
     }
     match keys.len() {
-        0 => Err(JwksError::None),
+        0 => Err(JwksError::NoUsableKey),
         count if count > MAX_KEYS => Err(JwksError::TooMany(count)),
         _ => Ok(keys),
     }
@@ -150,7 +150,7 @@ fn rsa(n: Option<&str>, e: Option<&str>) -> Result<Vec<u8>, &'static str> {
     let strip =
         |bytes: &[u8]| bytes.iter().position(|b| *b != 0).map_or(Vec::new(), |at| bytes[at..].to_vec());
     let (n, e) = (strip(&n), strip(&e));
-    if !MODULUS.contains(&n.len()) || n.last().is_none_or(|b| b % 2 == 0) {
+    if !RSA_MODULUS_BYTES.contains(&n.len()) || n.last().is_none_or(|b| b % 2 == 0) {
         return Err("its modulus does not have 2048 to 8192 bits");
     }
     if e.is_empty() || e.len() > 4 || e.last().is_none_or(|b| b % 2 == 0) || e == [1] {
@@ -178,7 +178,7 @@ fn der(tag: u8, content: &[u8]) -> Vec<u8> {
 }
 
 #[derive(Deserialize)]
-struct Discovery {
+struct DiscoveryDocument {
     issuer: String,
     jwks_uri: String,
 }
@@ -191,7 +191,7 @@ pub fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, DiscoveryError>
     if document.len() > MAX_DOCUMENT {
         return Err(DiscoveryError::Malformed(format!("it is larger than {MAX_DOCUMENT} bytes")));
     }
-    let found: Discovery =
+    let found: DiscoveryDocument =
         serde_json::from_slice(document).map_err(|e| DiscoveryError::Malformed(e.to_string()))?;
     if found.issuer != issuer {
         return Err(DiscoveryError::OtherIssuer(found.issuer.chars().take(200).collect()));

@@ -25,24 +25,24 @@ const ISSUER: &str = "https://kubernetes.default.svc";
 const SUBJECT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 const AUDIENCE: &str = "07070707070707070707070707070707";
 /// The `iat` of the test tokens, in seconds.
-const MADE: u64 = 1_000_000;
+const ISSUED_AT: u64 = 1_000_000;
 
-fn expected(now_s: u64) -> Expected<'static> {
-    Expected { issuer: Some(ISSUER), subject: SUBJECT, audience: AUDIENCE, now: Millis(now_s * 1000) }
+fn expected(now_s: u64) -> ExpectedClaims<'static> {
+    ExpectedClaims { issuer: Some(ISSUER), subject: SUBJECT, audience: AUDIENCE, now: Millis(now_s * 1000) }
 }
 
 fn claims() -> Value {
-    json!({"iss": ISSUER, "sub": SUBJECT, "aud": [AUDIENCE], "exp": MADE + 600, "iat": MADE, "nbf": MADE, "jti": "a"})
+    json!({"iss": ISSUER, "sub": SUBJECT, "aud": [AUDIENCE], "exp": ISSUED_AT + 600, "iat": ISSUED_AT, "nbf": ISSUED_AT, "jti": "a"})
 }
 
 /// A test OIDC issuer with one signing key.
-struct Signer {
+struct TestTokenSigner {
     pair: EcdsaKeyPair,
     algorithm: SignatureAlgorithm,
     kid: Option<&'static str>,
 }
 
-impl Signer {
+impl TestTokenSigner {
     fn new(algorithm: SignatureAlgorithm, kid: Option<&'static str>) -> Self {
         let by = match algorithm {
             SignatureAlgorithm::Es384 => &ECDSA_P384_SHA384_FIXED_SIGNING,
@@ -50,11 +50,11 @@ impl Signer {
         };
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(by, &random).unwrap();
-        Signer { pair: EcdsaKeyPair::from_pkcs8(by, key.as_ref(), &random).unwrap(), algorithm, kid }
+        TestTokenSigner { pair: EcdsaKeyPair::from_pkcs8(by, key.as_ref(), &random).unwrap(), algorithm, kid }
     }
 
     fn p256() -> Self {
-        Signer::new(SignatureAlgorithm::Es256, Some("k1"))
+        TestTokenSigner::new(SignatureAlgorithm::Es256, Some("k1"))
     }
 
     fn jwk(&self) -> Value {
@@ -85,12 +85,12 @@ impl Signer {
     }
 }
 
-fn verify(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<Claims, TokenRefusal> {
-    Token::parse(token)?.verify(keys, &expected(now_s))
+fn verify(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<VerifiedClaims, JwtError> {
+    UnverifiedJwt::parse(token)?.verify(keys, &expected(now_s))
 }
 
 /// The default claims with some overrides.
-fn with(changes: &Value) -> Value {
+fn claims_with(changes: &Value) -> Value {
     let mut claims = claims();
     for (name, value) in changes.as_object().unwrap() {
         match value {
@@ -103,133 +103,134 @@ fn with(changes: &Value) -> Value {
 
 #[test]
 fn a_token_of_each_algorithm_verifies_by_its_issuers_key() {
-    let good = |id: &str| Ok(Claims { expires: Millis((MADE + 600) * 1000), id: Some(id.to_owned()) });
+    let good =
+        |id: &str| Ok(VerifiedClaims { expires: Millis((ISSUED_AT + 600) * 1000), id: Some(id.to_owned()) });
     for algorithm in [SignatureAlgorithm::Es256, SignatureAlgorithm::Es384] {
-        let signer = Signer::new(algorithm, Some("k1"));
-        assert_eq!(verify(&signer.sign(&claims()), &signer.keys(), MADE), good("a"));
+        let signer = TestTokenSigner::new(algorithm, Some("k1"));
+        assert_eq!(verify(&signer.sign(&claims()), &signer.keys(), ISSUED_AT), good("a"));
     }
     let rsa = json!({"keys": [{"kty": "RSA", "use": "sig", "alg": "RS256", "kid": "rsa-1", "n": MODULUS, "e": "AQAB"}]});
     let rsa = keys(rsa.to_string().as_bytes()).unwrap();
-    assert_eq!(verify(RSA_TOKEN, &rsa, MADE), good("7c1f"));
-    assert_eq!(verify(&format!(" {RSA_TOKEN}\n"), &rsa, MADE), good("7c1f"));
+    assert_eq!(verify(RSA_TOKEN, &rsa, ISSUED_AT), good("7c1f"));
+    assert_eq!(verify(&format!(" {RSA_TOKEN}\n"), &rsa, ISSUED_AT), good("7c1f"));
     assert_eq!(
-        verify(RSA_TOKEN, &Signer::p256().keys(), MADE),
-        Err(TokenRefusal::UnknownKey("rsa-1".to_owned()))
+        verify(RSA_TOKEN, &TestTokenSigner::p256().keys(), ISSUED_AT),
+        Err(JwtError::UnknownKey("rsa-1".to_owned()))
     );
 }
 
 #[test]
-fn the_key_is_chosen_by_its_name_and_kind_and_never_by_the_token_alone() {
-    let (one, two) = (Signer::p256(), Signer::new(SignatureAlgorithm::Es256, Some("k2")));
+fn key_is_chosen_by_kid_and_algorithm() {
+    let (one, two) = (TestTokenSigner::p256(), TestTokenSigner::new(SignatureAlgorithm::Es256, Some("k2")));
     let both: Vec<IssuerKey> = one.keys().into_iter().chain(two.keys()).collect();
-    let by = |header: Value, signer: &Signer| verify(&signer.sign_as(&header, &claims()), &both, MADE);
+    let by = |header: Value, signer: &TestTokenSigner| {
+        verify(&signer.sign_as(&header, &claims()), &both, ISSUED_AT)
+    };
     assert!(by(json!({"alg": "ES256", "kid": "k2"}), &two).is_ok());
-    assert_eq!(by(json!({"alg": "ES256", "kid": "k1"}), &two), Err(TokenRefusal::BadSignature));
-    assert_eq!(
-        by(json!({"alg": "ES256", "kid": "k3"}), &two),
-        Err(TokenRefusal::UnknownKey("k3".to_owned()))
-    );
+    assert_eq!(by(json!({"alg": "ES256", "kid": "k1"}), &two), Err(JwtError::BadSignature));
+    assert_eq!(by(json!({"alg": "ES256", "kid": "k3"}), &two), Err(JwtError::UnknownKey("k3".to_owned())));
     // If the token or the key has no `kid`, all keys of that algorithm are tried.
     assert!(by(json!({"alg": "ES256"}), &two).is_ok());
-    let unnamed = Signer::new(SignatureAlgorithm::Es256, None);
+    let unnamed = TestTokenSigner::new(SignatureAlgorithm::Es256, None);
     assert!(
-        verify(&unnamed.sign_as(&json!({"alg": "ES256", "kid": "k9"}), &claims()), &unnamed.keys(), MADE)
-            .is_ok()
+        verify(
+            &unnamed.sign_as(&json!({"alg": "ES256", "kid": "k9"}), &claims()),
+            &unnamed.keys(),
+            ISSUED_AT
+        )
+        .is_ok()
     );
     // The key fixes the algorithm, whatever the token's header says.
     for alg in ["none", "None", "HS256", "RS512", "PS256", "ES512", ""] {
-        let said = Err(TokenRefusal::Algorithm(alg.to_owned()));
+        let said = Err(JwtError::Algorithm(alg.to_owned()));
         assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), said);
     }
-    assert_eq!(
-        by(json!({"alg": "RS256", "kid": "k1"}), &one),
-        Err(TokenRefusal::UnknownKey("k1".to_owned()))
-    );
-    assert_eq!(
-        by(json!({"alg": "ES384", "kid": "k1"}), &one),
-        Err(TokenRefusal::UnknownKey("k1".to_owned()))
-    );
+    assert_eq!(by(json!({"alg": "RS256", "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
+    assert_eq!(by(json!({"alg": "ES384", "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
 }
 
 #[test]
-fn what_a_token_says_must_be_exactly_what_is_expected() {
-    let signer = Signer::p256();
+fn issuer_subject_and_audience_must_match_exactly() {
+    let signer = TestTokenSigner::p256();
     let keys = signer.keys();
-    let said = |changes: &Value, now| verify(&signer.sign(&with(changes)), &keys, now).unwrap_err();
+    let said = |changes: &Value, now| verify(&signer.sign(&claims_with(changes)), &keys, now).unwrap_err();
     assert_eq!(
-        said(&json!({"iss": "https://a.example"}), MADE),
-        TokenRefusal::Issuer("https://a.example".to_owned())
+        said(&json!({"iss": "https://a.example"}), ISSUED_AT),
+        JwtError::Issuer("https://a.example".to_owned())
     );
-    assert_eq!(said(&json!({"iss": format!("{ISSUER}/")}), MADE), TokenRefusal::Issuer(format!("{ISSUER}/")));
+    assert_eq!(
+        said(&json!({"iss": format!("{ISSUER}/")}), ISSUED_AT),
+        JwtError::Issuer(format!("{ISSUER}/"))
+    );
     let other = "system:serviceaccount:shop:cart".to_owned();
-    let subject = TokenRefusal::Subject { found: other.clone(), wanted: SUBJECT.to_owned() };
-    assert_eq!(said(&json!({"sub": other}), MADE), subject);
-    let audience = |found: &[&str]| TokenRefusal::Audience {
+    let subject = JwtError::Subject { found: other.clone(), wanted: SUBJECT.to_owned() };
+    assert_eq!(said(&json!({"sub": other}), ISSUED_AT), subject);
+    let audience = |found: &[&str]| JwtError::JwtAudience {
         found: found.iter().map(|s| (*s).to_owned()).collect(),
         wanted: AUDIENCE.to_owned(),
     };
-    assert_eq!(said(&json!({"aud": "other"}), MADE), audience(&["other"]));
-    assert_eq!(said(&json!({"aud": []}), MADE), audience(&[]));
+    assert_eq!(said(&json!({"aud": "other"}), ISSUED_AT), audience(&["other"]));
+    assert_eq!(said(&json!({"aud": []}), ISSUED_AT), audience(&[]));
     // The other audience could replay the token here.
-    assert_eq!(said(&json!({"aud": [AUDIENCE, "other"]}), MADE), audience(&[AUDIENCE, "other"]));
-    assert!(verify(&signer.sign(&with(&json!({"aud": AUDIENCE}))), &keys, MADE).is_ok());
-    let whoever = Expected { issuer: None, ..expected(MADE) };
-    let foreign = signer.sign(&with(&json!({"iss": "https://a.example"})));
-    assert!(Token::parse(&foreign).unwrap().verify(&keys, &whoever).is_ok());
+    assert_eq!(said(&json!({"aud": [AUDIENCE, "other"]}), ISSUED_AT), audience(&[AUDIENCE, "other"]));
+    assert!(verify(&signer.sign(&claims_with(&json!({"aud": AUDIENCE}))), &keys, ISSUED_AT).is_ok());
+    let whoever = ExpectedClaims { issuer: None, ..expected(ISSUED_AT) };
+    let foreign = signer.sign(&claims_with(&json!({"iss": "https://a.example"})));
+    assert!(UnverifiedJwt::parse(&foreign).unwrap().verify(&keys, &whoever).is_ok());
 }
 
 #[test]
-fn a_token_is_good_for_its_time_and_a_minute_of_wrong_clocks() {
-    let signer = Signer::p256();
+fn validity_allows_a_minute_of_clock_skew() {
+    let signer = TestTokenSigner::p256();
     let keys = signer.keys();
-    let at = |changes: &Value, now| verify(&signer.sign(&with(changes)), &keys, now);
+    let at = |changes: &Value, now| verify(&signer.sign(&claims_with(changes)), &keys, now);
     let none = json!({});
-    for good in [MADE - 60, MADE, MADE + 600, MADE + 659] {
+    for good in [ISSUED_AT - 60, ISSUED_AT, ISSUED_AT + 600, ISSUED_AT + 659] {
         assert!(at(&none, good).is_ok(), "{good}");
     }
-    assert_eq!(at(&none, MADE + 660), Err(TokenRefusal::Expired(60)));
-    assert_eq!(at(&none, MADE - 61), Err(TokenRefusal::Early(61)));
-    assert_eq!(at(&json!({"nbf": MADE + 100}), MADE), Err(TokenRefusal::Early(100)));
-    assert_eq!(at(&json!({"nbf": null}), MADE - 61), Err(TokenRefusal::Early(61)));
-    assert!(at(&json!({"exp": MADE + 86_400}), MADE).is_ok());
-    assert_eq!(at(&json!({"exp": MADE + 86_401}), MADE), Err(TokenRefusal::LongLived(86_401)));
-    assert_eq!(at(&json!({"exp": u64::MAX}), MADE), Err(TokenRefusal::LongLived(u64::MAX - MADE)));
+    assert_eq!(at(&none, ISSUED_AT + 660), Err(JwtError::Expired(60)));
+    assert_eq!(at(&none, ISSUED_AT - 61), Err(JwtError::NotYetValid(61)));
+    assert_eq!(at(&json!({"nbf": ISSUED_AT + 100}), ISSUED_AT), Err(JwtError::NotYetValid(100)));
+    assert_eq!(at(&json!({"nbf": null}), ISSUED_AT - 61), Err(JwtError::NotYetValid(61)));
+    assert!(at(&json!({"exp": ISSUED_AT + 86_400}), ISSUED_AT).is_ok());
+    assert_eq!(at(&json!({"exp": ISSUED_AT + 86_401}), ISSUED_AT), Err(JwtError::LongLived(86_401)));
+    assert_eq!(at(&json!({"exp": u64::MAX}), ISSUED_AT), Err(JwtError::LongLived(u64::MAX - ISSUED_AT)));
 }
 
 #[test]
-fn what_is_no_token_is_refused_and_nothing_of_it_is_shown() {
-    let signer = Signer::p256();
+fn malformed_token_is_rejected_and_not_echoed() {
+    let signer = TestTokenSigner::p256();
     let good = signer.sign(&claims());
-    assert!(Token::parse(&good).is_ok());
+    assert!(UnverifiedJwt::parse(&good).is_ok());
     for bad in ["", "a", "a.b", "a.b.c", "..", &format!("{good}.x"), &good.replace('.', "..")] {
-        assert!(matches!(Token::parse(bad), Err(TokenRefusal::Malformed(_))), "{bad}");
+        assert!(matches!(UnverifiedJwt::parse(bad), Err(JwtError::Malformed(_))), "{bad}");
     }
-    assert!(matches!(Token::parse(&"a".repeat(MAX_TOKEN + 1)), Err(TokenRefusal::TooLarge(_))));
+    assert!(matches!(UnverifiedJwt::parse(&"a".repeat(MAX_TOKEN + 1)), Err(JwtError::TooLarge(_))));
     for missing in ["iss", "sub", "aud", "exp", "iat"] {
-        let token = signer.sign(&with(&json!({missing: null})));
-        assert!(matches!(Token::parse(&token), Err(TokenRefusal::Malformed(_))), "{missing}");
+        let token = signer.sign(&claims_with(&json!({missing: null})));
+        assert!(matches!(UnverifiedJwt::parse(&token), Err(JwtError::Malformed(_))), "{missing}");
     }
     let critical = signer.sign_as(&json!({"alg": "ES256", "crit": ["b64"], "b64": false}), &claims());
-    assert!(matches!(Token::parse(&critical), Err(TokenRefusal::Malformed(_))));
+    assert!(matches!(UnverifiedJwt::parse(&critical), Err(JwtError::Malformed(_))));
     let damaged = format!("{}A{}", &good[..good.len() - 5], &good[good.len() - 4..]);
     if damaged != good {
-        assert_eq!(verify(&damaged, &signer.keys(), MADE), Err(TokenRefusal::BadSignature));
+        assert_eq!(verify(&damaged, &signer.keys(), ISSUED_AT), Err(JwtError::BadSignature));
     }
-    assert!(!format!("{:?}", Token::parse(&good).unwrap()).contains(&good[..20]));
+    assert!(!format!("{:?}", UnverifiedJwt::parse(&good).unwrap()).contains(&good[..20]));
 }
 
 #[test]
-fn the_same_claims_are_the_same_token_whatever_their_signature() {
-    let signer = Signer::p256();
+fn token_hash_ignores_the_signature() {
+    let signer = TestTokenSigner::p256();
     let (one, two) = (signer.sign(&claims()), signer.sign(&claims()));
     assert_ne!(one, two);
-    assert_eq!(Token::parse(&one).unwrap().hash(), Token::parse(&two).unwrap().hash());
+    assert_eq!(UnverifiedJwt::parse(&one).unwrap().hash(), UnverifiedJwt::parse(&two).unwrap().hash());
 }
 
 #[test]
-fn a_set_of_keys_is_taken_whole_or_refused() {
+fn jwks_is_accepted_whole_or_rejected() {
     let set = |keys: Value| keys_of(&json!({"keys": keys}));
-    let (one, wide) = (Signer::p256(), Signer::new(SignatureAlgorithm::Es384, Some("k3")));
+    let (one, wide) = (TestTokenSigner::p256(), TestTokenSigner::new(SignatureAlgorithm::Es384, Some("k3")));
     let rsa = json!({"kty": "RSA", "kid": "r", "n": MODULUS, "e": "AQAB"});
     let foreign = json!([
         {"kty": "EC", "crv": "P-521", "x": "AA", "y": "AA"}, {"kty": "OKP", "crv": "Ed25519", "x": "AA"},
@@ -240,8 +241,8 @@ fn a_set_of_keys_is_taken_whole_or_refused() {
     let kinds: Vec<_> = taken.iter().map(|k| (k.kid.as_deref(), k.algorithm, k.key.len())).collect();
     use SignatureAlgorithm::{Es256, Es384, Rs256};
     assert_eq!(kinds, [(Some("k1"), Es256, 65), (Some("k3"), Es384, 97), (Some("r"), Rs256, 270)]);
-    assert_eq!(set(json!([])), Err(JwksError::None));
-    assert_eq!(set(json!([{"kty": "oct", "k": "AA"}])), Err(JwksError::None));
+    assert_eq!(set(json!([])), Err(JwksError::NoUsableKey));
+    assert_eq!(set(json!([{"kty": "oct", "k": "AA"}])), Err(JwksError::NoUsableKey));
     assert_eq!(set(json!(vec![one.jwk(); 33])), Err(JwksError::TooMany(33)));
     for bad in [
         json!({"kty": "RSA", "e": "AQAB"}),
@@ -281,17 +282,21 @@ fn a_discovery_document_is_of_its_issuer_and_names_https() {
     assert!(matches!(jwks_uri(&vec![b' '; MAX_DOCUMENT + 1], ISSUER), Err(DiscoveryError::Malformed(_))));
 }
 
-fn person(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<Person, PersonRefusal> {
-    let expected =
-        ExpectedPerson { issuer: ISSUER, audience: "sealane-ui", groups: "roles", now: Millis(now_s * 1000) };
-    Person::read(token)?.person(keys, &expected)
+fn person(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<OidcUser, IdTokenError> {
+    let expected = ExpectedIdClaims {
+        issuer: ISSUER,
+        audience: "sealane-ui",
+        groups: "roles",
+        now: Millis(now_s * 1000),
+    };
+    OidcUser::read(token)?.verify_id_token(keys, &expected)
 }
 
 #[test]
-fn a_persons_token_says_who_they_are_and_in_which_groups() {
-    let signer = Signer::p256();
+fn id_token_gives_user_name_and_groups() {
+    let signer = TestTokenSigner::p256();
     let keys = signer.keys();
-    let person = |changes: &Value| person(&signer.sign(&with(changes)), &keys, MADE);
+    let person = |changes: &Value| person(&signer.sign(&claims_with(changes)), &keys, ISSUED_AT);
     let several =
         json!({"aud": ["other", "sealane-ui"], "email": "ada@example.org", "roles": ["ops", 7, "dev"]});
     let ada = person(&several).unwrap();
@@ -305,22 +310,25 @@ fn a_persons_token_says_who_they_are_and_in_which_groups() {
 }
 
 #[test]
-fn a_persons_token_is_refused_by_the_first_thing_that_is_wrong() {
-    let (signer, other) = (Signer::p256(), Signer::p256());
+fn id_token_is_rejected_with_the_first_failed_check() {
+    let (signer, other) = (TestTokenSigner::p256(), TestTokenSigner::p256());
     let keys = signer.keys();
     let good = json!({"aud": "sealane-ui"});
     let refused = |token: String, now| person(&token, &keys, now).unwrap_err();
-    assert_eq!(refused(other.sign(&with(&good)), MADE), PersonRefusal::Signature);
-    assert_eq!(refused(signer.sign(&claims()), MADE), PersonRefusal::Audience(vec![AUDIENCE.to_owned()]));
+    assert_eq!(refused(other.sign(&claims_with(&good)), ISSUED_AT), IdTokenError::Signature);
+    assert_eq!(refused(signer.sign(&claims()), ISSUED_AT), IdTokenError::Audience(vec![AUDIENCE.to_owned()]));
     let foreign = json!({"aud": "sealane-ui", "iss": "https://other.example.org"});
-    assert!(matches!(refused(signer.sign(&with(&foreign)), MADE), PersonRefusal::Issuer(_)));
-    assert!(matches!(refused(signer.sign(&with(&good)), MADE + 700), PersonRefusal::Expired(_)));
-    assert!(matches!(refused(signer.sign(&with(&good)), MADE - 700), PersonRefusal::Early(_)));
-    let long = json!({"aud": "sealane-ui", "exp": MADE + 200_000});
-    assert!(matches!(refused(signer.sign(&with(&long)), MADE), PersonRefusal::LongLived(_)));
+    assert!(matches!(refused(signer.sign(&claims_with(&foreign)), ISSUED_AT), IdTokenError::Issuer(_)));
+    assert!(matches!(refused(signer.sign(&claims_with(&good)), ISSUED_AT + 700), IdTokenError::Expired(_)));
+    assert!(matches!(
+        refused(signer.sign(&claims_with(&good)), ISSUED_AT - 700),
+        IdTokenError::NotYetValid(_)
+    ));
+    let long = json!({"aud": "sealane-ui", "exp": ISSUED_AT + 200_000});
+    assert!(matches!(refused(signer.sign(&claims_with(&long)), ISSUED_AT), IdTokenError::LongLived(_)));
     for (header, said) in [(json!({"alg": "none"}), "none"), (json!({"alg": "HS256"}), "HS256")] {
-        let error = refused(signer.sign_as(&header, &with(&good)), MADE).to_string();
+        let error = refused(signer.sign_as(&header, &claims_with(&good)), ISSUED_AT).to_string();
         assert!(error.contains(said), "{error}");
     }
-    assert!(matches!(refused("a.b".to_owned(), MADE), PersonRefusal::Malformed(_)));
+    assert!(matches!(refused("a.b".to_owned(), ISSUED_AT), IdTokenError::Malformed(_)));
 }

@@ -2,16 +2,16 @@
 
 mod id_token;
 
-pub use id_token::{ExpectedPerson, MAX_ID_TOKEN, Person, PersonRefusal};
+pub use id_token::{ExpectedIdClaims, IdTokenError, MAX_ID_TOKEN, OidcUser};
 
 use super::jwks::name;
-use crate::clock::spoken;
+use crate::clock::humanize_seconds;
 use data_encoding::BASE64URL_NOPAD;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
     VerificationAlgorithm,
 };
-use sealane_core::state::{IssuerKey, SignatureAlgorithm, TOKEN_SKEW_MS};
+use sealane_core::state::{IssuerKey, SignatureAlgorithm, TOKEN_CLOCK_SKEW_WINDOW_MS};
 use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::fmt;
@@ -19,11 +19,11 @@ use std::fmt;
 /// The maximum size of a token. Kubernetes tokens have about 1,200 bytes.
 pub const MAX_TOKEN: usize = 8 * 1024;
 /// The maximum lifetime of a token. The kubelet's tokens last from 10 minutes to a day.
-pub const MAX_LIFE_MS: u64 = 24 * 3_600_000;
+pub const MAX_TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 
 /// Why a token is rejected. Of an unverified token, the error quotes only header fields.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenRefusal {
+pub enum JwtError {
     /// The token is too large.
     #[error("the token has {0} bytes; at most {MAX_TOKEN} are allowed")]
     TooLarge(usize),
@@ -52,30 +52,30 @@ pub enum TokenRefusal {
     },
     /// The `aud` claim is not exactly the expected audience.
     #[error("the token's audience is {found:?}; it must be the federation's id, {wanted}, and nothing else")]
-    Audience {
+    JwtAudience {
         /// The token's audiences.
         found: Vec<String>,
         /// The expected audience.
         wanted: String,
     },
     /// The token has expired.
-    #[error("the token expired {} ago", spoken(*.0))]
+    #[error("the token expired {} ago", humanize_seconds(*.0))]
     Expired(u64),
     /// The token is not valid yet.
-    #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", spoken(*.0))]
-    Early(u64),
+    #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", humanize_seconds(*.0))]
+    NotYetValid(u64),
     /// The token's lifetime is too long.
     #[error(
         "the token is valid for {0} s; at most {max} s are allowed. Use a projected ServiceAccount token, which the \
          kubelet renews",
-        max = MAX_LIFE_MS / 1000
+        max = MAX_TOKEN_TTL_MS / 1000
     )]
     LongLived(u64),
 }
 
 /// The claims that a token must have.
 #[derive(Debug, Clone, Copy)]
-pub struct Expected<'a> {
+pub struct ExpectedClaims<'a> {
     /// The issuer. `None` accepts any issuer name that is signed with the keys.
     pub issuer: Option<&'a str>,
     /// The subject.
@@ -88,7 +88,7 @@ pub struct Expected<'a> {
 
 /// The claims of a verified token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claims {
+pub struct VerifiedClaims {
     /// The expiry.
     pub expires: Millis,
     /// The `jti` claim, for logs.
@@ -97,27 +97,27 @@ pub struct Claims {
 
 /// A parsed JWT that is not verified yet.
 #[derive(Clone)]
-pub struct Token<'a> {
+pub struct UnverifiedJwt<'a> {
     /// The signed text: header and payload as received.
     signed: &'a str,
-    payload: Payload,
+    payload: JwtPayload,
     signature: Vec<u8>,
     algorithm: SignatureAlgorithm,
     kid: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Header {
+struct JwtHeader {
     alg: String,
     kid: Option<String>,
     crit: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Clone, Deserialize)]
-struct Payload {
+struct JwtPayload {
     iss: String,
     sub: String,
-    aud: Audience,
+    aud: JwtAudience,
     exp: u64,
     iat: u64,
     nbf: Option<u64>,
@@ -126,12 +126,12 @@ struct Payload {
 
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
-enum Audience {
+enum JwtAudience {
     One(String),
     Several(Vec<String>),
 }
 
-impl fmt::Debug for Token<'_> {
+impl fmt::Debug for UnverifiedJwt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Token")
             .field("algorithm", &self.algorithm)
@@ -140,19 +140,19 @@ impl fmt::Debug for Token<'_> {
     }
 }
 
-impl<'a> Token<'a> {
+impl<'a> UnverifiedJwt<'a> {
     /// Parses a token, ignoring surrounding whitespace.
     ///
     /// # Errors
     /// Fails if the text is not a JWT or uses an unsupported algorithm.
-    pub fn parse(text: &'a str) -> Result<Self, TokenRefusal> {
-        Token::parse_up_to(text, MAX_TOKEN)
+    pub fn parse(text: &'a str) -> Result<Self, JwtError> {
+        UnverifiedJwt::parse_up_to(text, MAX_TOKEN)
     }
 
-    fn parse_up_to(text: &'a str, limit: usize) -> Result<Self, TokenRefusal> {
+    fn parse_up_to(text: &'a str, limit: usize) -> Result<Self, JwtError> {
         let text = text.trim();
         if text.len() > limit {
-            return Err(TokenRefusal::TooLarge(text.len()));
+            return Err(JwtError::TooLarge(text.len()));
         }
         let parts = || {
             let (signed, signature) = text.rsplit_once('.')?;
@@ -160,15 +160,15 @@ impl<'a> Token<'a> {
             (!payload.contains('.')).then_some((signed, header, payload, signature))
         };
         let (signed, header, payload, signature) =
-            parts().ok_or(TokenRefusal::Malformed("it does not have three parts"))?;
-        let header: Header = json(header, "its header cannot be read")?;
+            parts().ok_or(JwtError::Malformed("it does not have three parts"))?;
+        let header: JwtHeader = json(header, "its header cannot be read")?;
         if header.crit.is_some() {
-            return Err(TokenRefusal::Malformed("it has critical extensions (`crit`)"));
+            return Err(JwtError::Malformed("it has critical extensions (`crit`)"));
         }
         let algorithm = algorithm(&header.alg)?;
         let payload = json(payload, "its claims cannot be read (iss, sub, aud, exp and iat are required)")?;
         let signature = decode(signature, "its signature is not base64url")?;
-        Ok(Token { signed, payload, signature, algorithm, kid: header.kid })
+        Ok(UnverifiedJwt { signed, payload, signature, algorithm, kid: header.kid })
     }
 
     /// The key ID in the token's header.
@@ -179,7 +179,7 @@ impl<'a> Token<'a> {
 
     /// Whether one of the keys matches the token's `kid` and algorithm.
     #[must_use]
-    pub fn is_of(&self, keys: &[IssuerKey]) -> bool {
+    pub fn has_candidate_key(&self, keys: &[IssuerKey]) -> bool {
         self.candidates(keys).next().is_some()
     }
 
@@ -202,13 +202,17 @@ impl<'a> Token<'a> {
     ///
     /// # Errors
     /// Returns the first failed check.
-    pub fn verify(&self, keys: &[IssuerKey], expected: &Expected<'_>) -> Result<Claims, TokenRefusal> {
-        if !self.is_of(keys) {
+    pub fn verify(
+        &self,
+        keys: &[IssuerKey],
+        expected: &ExpectedClaims<'_>,
+    ) -> Result<VerifiedClaims, JwtError> {
+        if !self.has_candidate_key(keys) {
             let kid = self.kid.as_deref().unwrap_or("without a key ID").chars().take(80).collect();
-            return Err(TokenRefusal::UnknownKey(kid));
+            return Err(JwtError::UnknownKey(kid));
         }
         if !self.candidates(keys).any(|key| self.is_signed_by(key)) {
-            return Err(TokenRefusal::BadSignature);
+            return Err(JwtError::BadSignature);
         }
         self.payload.check(expected)
     }
@@ -223,61 +227,61 @@ impl<'a> Token<'a> {
     }
 }
 
-impl Payload {
-    fn check(&self, expected: &Expected<'_>) -> Result<Claims, TokenRefusal> {
+impl JwtPayload {
+    fn check(&self, expected: &ExpectedClaims<'_>) -> Result<VerifiedClaims, JwtError> {
         if expected.issuer.is_some_and(|issuer| issuer != self.iss) {
-            return Err(TokenRefusal::Issuer(shown(&self.iss)));
+            return Err(JwtError::Issuer(truncate_claim(&self.iss)));
         }
         if self.sub != expected.subject {
-            let (found, wanted) = (shown(&self.sub), expected.subject.to_owned());
-            return Err(TokenRefusal::Subject { found, wanted });
+            let (found, wanted) = (truncate_claim(&self.sub), expected.subject.to_owned());
+            return Err(JwtError::Subject { found, wanted });
         }
         let audience = match &self.aud {
-            Audience::One(one) => std::slice::from_ref(one),
-            Audience::Several(several) => several,
+            JwtAudience::One(one) => std::slice::from_ref(one),
+            JwtAudience::Several(several) => several,
         };
         if audience != [expected.audience] {
-            let found = audience.iter().take(8).map(|one| shown(one)).collect();
-            return Err(TokenRefusal::Audience { found, wanted: expected.audience.to_owned() });
+            let found = audience.iter().take(8).map(|one| truncate_claim(one)).collect();
+            return Err(JwtError::JwtAudience { found, wanted: expected.audience.to_owned() });
         }
         self.check_times(expected.now)?;
-        Ok(Claims { expires: millis(self.exp), id: self.jti.as_deref().map(shown) })
+        Ok(VerifiedClaims { expires: millis(self.exp), id: self.jti.as_deref().map(truncate_claim) })
     }
 
-    fn check_times(&self, now: Millis) -> Result<(), TokenRefusal> {
+    fn check_times(&self, now: Millis) -> Result<(), JwtError> {
         let (from, end) = (self.nbf.unwrap_or(self.iat).max(self.iat), millis(self.exp));
-        if end.plus(TOKEN_SKEW_MS) <= now {
-            return Err(TokenRefusal::Expired(now.since(end) / 1000));
+        if end.plus(TOKEN_CLOCK_SKEW_WINDOW_MS) <= now {
+            return Err(JwtError::Expired(now.since(end) / 1000));
         }
-        if millis(from) > now.plus(TOKEN_SKEW_MS) {
-            return Err(TokenRefusal::Early(millis(from).since(now) / 1000));
+        if millis(from) > now.plus(TOKEN_CLOCK_SKEW_WINDOW_MS) {
+            return Err(JwtError::NotYetValid(millis(from).since(now) / 1000));
         }
         let life = self.exp.saturating_sub(self.iat);
-        if life.saturating_mul(1000) > MAX_LIFE_MS {
-            return Err(TokenRefusal::LongLived(life));
+        if life.saturating_mul(1000) > MAX_TOKEN_TTL_MS {
+            return Err(JwtError::LongLived(life));
         }
         Ok(())
     }
 }
 
-fn algorithm(text: &str) -> Result<SignatureAlgorithm, TokenRefusal> {
+fn algorithm(text: &str) -> Result<SignatureAlgorithm, JwtError> {
     use SignatureAlgorithm::{Es256, Es384, Rs256};
     let found = [Rs256, Es256, Es384].into_iter().find(|a| name(*a) == text);
-    found.ok_or_else(|| TokenRefusal::Algorithm(text.chars().take(20).collect()))
+    found.ok_or_else(|| JwtError::Algorithm(text.chars().take(20).collect()))
 }
 
 fn millis(seconds: u64) -> Millis {
     Millis(seconds.saturating_mul(1000))
 }
 
-fn shown(text: &str) -> String {
+fn truncate_claim(text: &str) -> String {
     text.chars().take(200).collect()
 }
 
-fn decode(part: &str, rule: &'static str) -> Result<Vec<u8>, TokenRefusal> {
-    BASE64URL_NOPAD.decode(part.as_bytes()).map_err(|_| TokenRefusal::Malformed(rule))
+fn decode(part: &str, rule: &'static str) -> Result<Vec<u8>, JwtError> {
+    BASE64URL_NOPAD.decode(part.as_bytes()).map_err(|_| JwtError::Malformed(rule))
 }
 
-fn json<T: serde::de::DeserializeOwned>(part: &str, rule: &'static str) -> Result<T, TokenRefusal> {
-    serde_json::from_slice(&decode(part, rule)?).map_err(|_| TokenRefusal::Malformed(rule))
+fn json<T: serde::de::DeserializeOwned>(part: &str, rule: &'static str) -> Result<T, JwtError> {
+    serde_json::from_slice(&decode(part, rule)?).map_err(|_| JwtError::Malformed(rule))
 }

@@ -31,14 +31,14 @@ pub enum IdentityError {
 /// A certificate chain with its private key, shared between clones. After [`replace`](Identity::replace), new handshakes
 /// present the new chain, and existing connections stay open.
 #[derive(Clone)]
-pub struct Identity(Arc<ArcSwap<Presented>>);
+pub struct TlsIdentity(Arc<ArcSwap<CurrentCertificate>>);
 
-struct Presented {
+struct CurrentCertificate {
     certified: Arc<CertifiedKey>,
     svid: Svid,
 }
 
-impl Presented {
+impl CurrentCertificate {
     fn new(chain: Vec<CertificateDer<'static>>, key: &PrivateKey) -> Result<Self, IdentityError> {
         let svid = Svid::parse(chain.first().ok_or(IdentityError::Empty)?)?;
         if svid.leaf_spki_hash != key.public().hash() {
@@ -46,29 +46,29 @@ impl Presented {
         }
         let signer = rustls::crypto::ring::sign::any_ecdsa_type(&key.to_rustls())
             .map_err(|e| IdentityError::Key(e.to_string()))?;
-        Ok(Presented { certified: Arc::new(CertifiedKey::new(chain, signer)), svid })
+        Ok(CurrentCertificate { certified: Arc::new(CertifiedKey::new(chain, signer)), svid })
     }
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Creates an identity from a chain (leaf first) and the leaf's private key.
     ///
     /// # Errors
     /// Fails if the leaf is not an SVID or the key does not match it.
     pub fn new(chain: Vec<CertificateDer<'static>>, key: &PrivateKey) -> Result<Self, IdentityError> {
-        Ok(Identity(Arc::new(ArcSwap::from_pointee(Presented::new(chain, key)?))))
+        Ok(TlsIdentity(Arc::new(ArcSwap::from_pointee(CurrentCertificate::new(chain, key)?))))
     }
 
     /// Replaces the certificate for new handshakes.
     ///
     /// # Errors
-    /// Fails like [`Identity::new`], and then keeps the previous certificate.
+    /// Fails like [`TlsIdentity::new`], and then keeps the previous certificate.
     pub fn replace(
         &self,
         chain: Vec<CertificateDer<'static>>,
         key: &PrivateKey,
     ) -> Result<(), IdentityError> {
-        self.0.store(Arc::new(Presented::new(chain, key)?));
+        self.0.store(Arc::new(CurrentCertificate::new(chain, key)?));
         Ok(())
     }
 
@@ -91,19 +91,19 @@ impl Identity {
     }
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for TlsIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Identity").field(&self.0.load().svid).finish()
     }
 }
 
-impl ResolvesServerCert for Identity {
+impl ResolvesServerCert for TlsIdentity {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.certified())
     }
 }
 
-impl ResolvesClientCert for Identity {
+impl ResolvesClientCert for TlsIdentity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.certified())
     }

@@ -2,7 +2,7 @@
 
 use crate::bundle::Bundle;
 use crate::svid::Svid;
-use crate::verify::{Expiry, Usage, Verified, VerifyError, verify_chain};
+use crate::verify::{CertificateUsage, ExpiryPolicy, VerifiedSvid, VerifyError, verify_chain};
 use arc_swap::ArcSwap;
 use rustls_pki_types::CertificateDer;
 use sealane_core::identity::{Principal, SpiffeId};
@@ -16,27 +16,31 @@ pub trait PeerPolicy: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// Fails if the chain is invalid or its identity is not accepted. The handshake then fails.
-    fn check(&self, chain: &[CertificateDer<'_>], now: Millis, usage: Usage)
-    -> Result<Verified, VerifyError>;
+    fn check(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: Millis,
+        usage: CertificateUsage,
+    ) -> Result<VerifiedSvid, VerifyError>;
 }
 
-type Accept = Box<dyn Fn(&Svid) -> bool + Send + Sync>;
+type SvidPredicate = Box<dyn Fn(&Svid) -> bool + Send + Sync>;
 
 /// Accepts peers of one trust domain. The roots can be replaced while the policy is in use.
-pub struct FederationPeers {
+pub struct TrustDomainPolicy {
     bundle: ArcSwap<Bundle>,
-    accept: Accept,
-    expiry: Expiry,
+    accept: SvidPredicate,
+    expiry: ExpiryPolicy,
 }
 
-impl FederationPeers {
+impl TrustDomainPolicy {
     /// Accepts members of the bundle's trust domain that match the predicate.
     #[must_use]
     pub fn matching(bundle: Bundle, accept: impl Fn(&Svid) -> bool + Send + Sync + 'static) -> Self {
-        FederationPeers {
+        TrustDomainPolicy {
             bundle: ArcSwap::from_pointee(bundle),
             accept: Box::new(accept),
-            expiry: Expiry::Strict,
+            expiry: ExpiryPolicy::Strict,
         }
     }
 
@@ -61,7 +65,7 @@ impl FederationPeers {
 
     /// Sets how expired certificates are treated.
     #[must_use]
-    pub fn with_expiry(mut self, expiry: Expiry) -> Self {
+    pub fn with_expiry(mut self, expiry: ExpiryPolicy) -> Self {
         self.expiry = expiry;
         self
     }
@@ -82,7 +86,7 @@ impl FederationPeers {
     }
 }
 
-impl fmt::Debug for FederationPeers {
+impl fmt::Debug for TrustDomainPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FederationPeers")
             .field("bundle", &self.bundle.load())
@@ -91,13 +95,13 @@ impl fmt::Debug for FederationPeers {
     }
 }
 
-impl PeerPolicy for FederationPeers {
+impl PeerPolicy for TrustDomainPolicy {
     fn check(
         &self,
         chain: &[CertificateDer<'_>],
         now: Millis,
-        usage: Usage,
-    ) -> Result<Verified, VerifyError> {
+        usage: CertificateUsage,
+    ) -> Result<VerifiedSvid, VerifyError> {
         let verified = verify_chain(&self.bundle.load(), chain, now, usage, self.expiry)?;
         if (self.accept)(&verified) {
             Ok(verified)
@@ -111,11 +115,16 @@ impl PeerPolicy for FederationPeers {
 ///
 /// It verifies nothing. Use it only for diagnostics, and send no secret over the connection.
 #[derive(Debug)]
-pub struct Anybody;
+pub struct AcceptAnySvid;
 
-impl PeerPolicy for Anybody {
-    fn check(&self, chain: &[CertificateDer<'_>], _: Millis, _: Usage) -> Result<Verified, VerifyError> {
+impl PeerPolicy for AcceptAnySvid {
+    fn check(
+        &self,
+        chain: &[CertificateDer<'_>],
+        _: Millis,
+        _: CertificateUsage,
+    ) -> Result<VerifiedSvid, VerifyError> {
         let leaf = chain.first().ok_or(VerifyError::Empty)?;
-        Ok(Verified::after_handshake(Svid::parse(leaf)?))
+        Ok(VerifiedSvid::after_handshake(Svid::parse(leaf)?))
     }
 }

@@ -1,15 +1,18 @@
 use super::*;
-use crate::fixture::{DAY, Federation, id};
+use crate::fixture::{DAY, TestPki, id};
 use rustls_pki_types::ServerName;
 use sealane_core::identity::SpiffeId;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-type Pair = (client::TlsStream<DuplexStream>, server::TlsStream<DuplexStream>);
+type TlsStreamPair = (client::TlsStream<DuplexStream>, server::TlsStream<DuplexStream>);
 
 /// Runs both sides of a handshake. The client sees a rejection of its certificate only when it reads.
-async fn connect(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> (io::Result<Pair>, Option<String>) {
+async fn connect(
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+) -> (io::Result<TlsStreamPair>, Option<String>) {
     let (near, far) = duplex(64 * 1024);
     let name = ServerName::try_from("ignored.example").unwrap();
     let (client, server) =
@@ -23,18 +26,18 @@ async fn connect(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> (io::R
     }
 }
 
-fn peers(federation: &Federation) -> Arc<dyn PeerPolicy> {
-    Arc::new(FederationPeers::matching(federation.bundle(), |_| true))
+fn peers(federation: &TestPki) -> Arc<dyn PeerPolicy> {
+    Arc::new(TrustDomainPolicy::matching(federation.bundle(), |_| true))
 }
 
-fn ids(pair: &Pair) -> (Option<SpiffeId>, Option<SpiffeId>) {
+fn ids(pair: &TlsStreamPair) -> (Option<SpiffeId>, Option<SpiffeId>) {
     let id = |c: &CommonState| peer(c).map(|v| v.spiffe_id.clone());
     (id(pair.0.get_ref().1), id(pair.1.get_ref().1))
 }
 
 #[tokio::test]
 async fn both_ends_know_each_other() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let server =
         server_config(&federation.identity("server/1"), ClientAuth::Required(peers(&federation)), &[ALPN_H2]);
     let client = client_config(Some(&federation.identity("agent/west")), peers(&federation), &[ALPN_H2]);
@@ -45,8 +48,8 @@ async fn both_ends_know_each_other() {
 }
 
 #[tokio::test]
-async fn a_client_without_certificate_gets_where_it_may() {
-    let federation = Federation::new();
+async fn anonymous_client_is_accepted_only_where_optional() {
+    let federation = TestPki::new();
     let identity = federation.identity("server/1");
     let anonymous = client_config(None, peers(&federation), &[]);
     let optional = server_config(&identity, ClientAuth::Optional(peers(&federation)), &[]);
@@ -57,12 +60,12 @@ async fn a_client_without_certificate_gets_where_it_may() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_on_either_side() {
-    let (federation, other) = (Federation::new(), Federation::new());
-    let server = |of: &Federation, trusts: &Federation| {
+async fn untrusted_peers_are_rejected_on_either_side() {
+    let (federation, other) = (TestPki::new(), TestPki::new());
+    let server = |of: &TestPki, trusts: &TestPki| {
         server_config(&of.identity("server/1"), ClientAuth::Optional(peers(trusts)), &[])
     };
-    let client = |of: &Federation| client_config(Some(&of.identity("agent/west")), peers(&federation), &[]);
+    let client = |of: &TestPki| client_config(Some(&of.identity("agent/west")), peers(&federation), &[]);
     let (refused, _) = connect(client(&federation), server(&other, &federation)).await;
     assert!(refused.unwrap_err().to_string().contains("UnknownIssuer"));
     // A bad certificate is rejected even where client certificates are optional.
@@ -71,22 +74,24 @@ async fn strangers_are_refused_on_either_side() {
 }
 
 #[tokio::test]
-async fn a_genuine_identity_that_is_not_welcome_is_refused_by_name() {
-    let federation = Federation::new();
+async fn unauthorized_identity_is_rejected_by_name() {
+    let federation = TestPki::new();
     let server = server_config(&federation.identity("agent/west"), ClientAuth::None, &[]);
     let bundle = || federation.bundle();
-    for policy in [FederationPeers::servers(bundle()), FederationPeers::exactly(bundle(), id("agent/east"))] {
+    for policy in
+        [TrustDomainPolicy::servers(bundle()), TrustDomainPolicy::exactly(bundle(), id("agent/east"))]
+    {
         let (refused, _) = connect(client_config(None, Arc::new(policy), &[]), Arc::clone(&server)).await;
         let text = refused.unwrap_err().to_string();
         assert!(text.contains("agent/west"), "{text}");
     }
-    let policy = Arc::new(FederationPeers::exactly(bundle(), id("agent/west")));
+    let policy = Arc::new(TrustDomainPolicy::exactly(bundle(), id("agent/west")));
     assert!(connect(client_config(None, policy, &[]), server).await.0.is_ok());
 }
 
 #[tokio::test]
-async fn an_identity_is_exchanged_under_a_live_connection() {
-    let federation = Federation::new();
+async fn identity_rotates_without_closing_connections() {
+    let federation = TestPki::new();
     let identity = federation.identity("server/1");
     let server = server_config(&identity, ClientAuth::None, &[]);
     let client = client_config(None, peers(&federation), &[]);
@@ -112,21 +117,21 @@ async fn an_identity_is_exchanged_under_a_live_connection() {
 }
 
 #[tokio::test]
-async fn roots_are_exchanged_for_new_handshakes() {
-    let (federation, other) = (Federation::new(), Federation::new());
-    let policy = Arc::new(FederationPeers::servers(federation.bundle()));
+async fn replaced_roots_apply_to_new_handshakes() {
+    let (federation, other) = (TestPki::new(), TestPki::new());
+    let policy = Arc::new(TrustDomainPolicy::servers(federation.bundle()));
     let server = server_config(&other.identity("server/1"), ClientAuth::None, &[]);
     let client = client_config(None, Arc::clone(&policy) as Arc<dyn PeerPolicy>, &[]);
     assert!(connect(Arc::clone(&client), Arc::clone(&server)).await.0.is_err());
     assert!(policy.replace(other.bundle()));
     assert!(connect(client, server).await.0.is_ok());
-    let elsewhere = Federation::of(&sealane_core::name::TrustDomain::parse("other.example").unwrap());
+    let elsewhere = TestPki::of(&sealane_core::name::TrustDomain::parse("other.example").unwrap());
     assert!(!policy.replace(elsewhere.bundle()));
 }
 
 #[tokio::test]
 async fn no_session_is_resumed() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let server = server_config(&federation.identity("server/1"), ClientAuth::None, &[]);
     let client = client_config(None, peers(&federation), &[]);
     for _ in 0..2 {

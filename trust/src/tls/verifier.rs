@@ -2,7 +2,7 @@
 //! identified by its SPIFFE ID.
 
 use super::PeerPolicy;
-use crate::verify::{Usage, VerifyError};
+use crate::verify::{CertificateUsage, VerifyError};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
@@ -18,7 +18,7 @@ fn check(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
     now: UnixTime,
-    usage: Usage,
+    usage: CertificateUsage,
 ) -> Result<(), Error> {
     // Copy only enough of an overlong chain for the policy to reject it.
     let chain: Vec<CertificateDer<'_>> =
@@ -79,7 +79,7 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        check(&*self.0, leaf, intermediates, now, Usage::Server)?;
+        check(&*self.0, leaf, intermediates, now, CertificateUsage::Server)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -134,7 +134,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        check(&*self.policy, leaf, intermediates, now, Usage::Client)?;
+        check(&*self.policy, leaf, intermediates, now, CertificateUsage::Client)?;
         Ok(ClientCertVerified::assertion())
     }
 

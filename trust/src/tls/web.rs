@@ -1,7 +1,7 @@
 //! The operator-supplied server certificate for browsers, which do not trust SPIFFE certificates. It is not an identity in
 //! the federation and has no other use.
 
-use super::{ClientAuth, presenting, provider};
+use super::{ClientAuth, provider, server_config_with_resolver};
 use crate::issue::Validity;
 use crate::pem::{self, PemError};
 use arc_swap::ArcSwap;
@@ -79,22 +79,22 @@ impl ResolvesServerCert for WebCertificate {
 /// The TLS configuration of a server for browsers. It requests no client certificate.
 #[must_use]
 pub fn web_server_config(certificate: &WebCertificate, alpn: &[&[u8]]) -> Arc<ServerConfig> {
-    presenting(Arc::new(certificate.clone()), ClientAuth::None, alpn)
+    server_config_with_resolver(Arc::new(certificate.clone()), ClientAuth::None, alpn)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn made(name: &str) -> (String, String) {
+    fn self_signed_pem(name: &str) -> (String, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
         (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
     }
 
     #[test]
-    fn a_certificate_needs_its_own_key_and_a_bad_one_does_not_take_its_place() {
-        let ((chain, key), (_, other)) = (made("a.test"), made("b.test"));
+    fn mismatched_key_is_rejected_and_the_old_certificate_stays() {
+        let ((chain, key), (_, other)) = (self_signed_pem("a.test"), self_signed_pem("b.test"));
         let served = WebCertificate::new(chain.as_bytes(), key.as_bytes()).unwrap();
         assert!(served.not_after().is_some());
         let refused = |chain: &str, key: &str| served.replace(chain.as_bytes(), key.as_bytes()).unwrap_err();

@@ -1,19 +1,20 @@
 use super::*;
-use crate::fixture::{DAY, Federation, domain, id, signing, uri};
+use crate::fixture::{DAY, TestPki, domain, id, signing, uri};
 use crate::issue::Validity;
 use sealane_core::identity::ClusterId;
 
-fn check(federation: &Federation, chain: &[CertificateDer<'_>]) -> Result<Verified, VerifyError> {
-    verify_chain(&federation.bundle(), chain, federation.now, Usage::Client, Expiry::Strict)
+fn check(federation: &TestPki, chain: &[CertificateDer<'_>]) -> Result<VerifiedSvid, VerifyError> {
+    verify_chain(&federation.bundle(), chain, federation.now, CertificateUsage::Client, ExpiryPolicy::Strict)
 }
 
 #[test]
 fn a_leaf_under_an_intermediate_is_verified_whole() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let (issued, key) = federation.leaf("agent/west", DAY);
-    for usage in [Usage::Client, Usage::Server] {
+    for usage in [CertificateUsage::Client, CertificateUsage::Server] {
         let verified =
-            verify_chain(&federation.bundle(), &issued.chain, federation.now, usage, Expiry::Strict).unwrap();
+            verify_chain(&federation.bundle(), &issued.chain, federation.now, usage, ExpiryPolicy::Strict)
+                .unwrap();
         let expected = Svid {
             spiffe_id: id("agent/west"),
             cluster_id: Some(ClusterId(7)),
@@ -30,7 +31,7 @@ fn a_leaf_under_an_intermediate_is_verified_whole() {
 
 #[test]
 fn the_root_need_not_be_presented() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let (issued, _) = federation.leaf("server/1", DAY);
     assert!(check(&federation, &issued.chain[..2]).is_ok());
     assert_eq!(check(&federation, &issued.chain[..1]), Err(VerifyError::UnknownIssuer));
@@ -38,8 +39,8 @@ fn the_root_need_not_be_presented() {
 }
 
 #[test]
-fn another_root_of_the_same_name_proves_nothing_even_with_the_true_root_appended() {
-    let (federation, impostor) = (Federation::new(), Federation::new());
+fn impostor_root_with_same_name_is_rejected_even_with_real_root_appended() {
+    let (federation, impostor) = (TestPki::new(), TestPki::new());
     let (issued, _) = impostor.leaf("server/1", DAY);
     assert_eq!(check(&federation, &issued.chain), Err(VerifyError::UnknownIssuer));
     let mut appended = issued.chain.clone();
@@ -53,7 +54,7 @@ fn another_root_of_the_same_name_proves_nothing_even_with_the_true_root_appended
 
 #[test]
 fn a_leaf_has_one_uri_and_it_is_a_spiffe_id() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let refused = |change: fn(&mut rcgen::CertificateParams)| check(&federation, &federation.forged(change));
     assert!(refused(|_| ()).is_ok(), "the unchanged one is good");
     let two = refused(|p| p.subject_alt_names.push(uri("spiffe://fed.example/server/2")));
@@ -73,7 +74,7 @@ fn a_leaf_has_one_uri_and_it_is_a_spiffe_id() {
 
 #[test]
 fn a_signing_certificate_is_no_leaf() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let refused = |change: fn(&mut rcgen::CertificateParams)| check(&federation, &federation.forged(change));
     assert_eq!(refused(signing), Err(SvidError::Signing.into()));
     let cert_sign = refused(|p| p.key_usages.push(rcgen::KeyUsagePurpose::KeyCertSign));
@@ -85,7 +86,7 @@ fn a_signing_certificate_is_no_leaf() {
 
 #[test]
 fn a_leaf_can_not_issue() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let (issued, key) = federation.leaf("server/1", DAY);
     let mut params = rcgen::CertificateParams::default();
     params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
@@ -99,18 +100,25 @@ fn a_leaf_can_not_issue() {
 
 #[test]
 fn the_usage_is_checked() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let chain =
         federation.forged(|p| p.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
     assert_eq!(check(&federation, &chain), Err(VerifyError::WrongUsage));
     assert!(
-        verify_chain(&federation.bundle(), &chain, federation.now, Usage::Server, Expiry::Strict).is_ok()
+        verify_chain(
+            &federation.bundle(),
+            &chain,
+            federation.now,
+            CertificateUsage::Server,
+            ExpiryPolicy::Strict
+        )
+        .is_ok()
     );
 }
 
 #[test]
 fn a_foreign_trust_domain_is_refused_whoever_signed() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let foreign = federation.forged(|p| p.subject_alt_names = vec![uri("spiffe://other.example/server/1")]);
     let found = TrustDomain::parse("other.example").unwrap();
     assert_eq!(
@@ -118,24 +126,26 @@ fn a_foreign_trust_domain_is_refused_whoever_signed() {
         Err(VerifyError::WrongTrustDomain { expected: domain(), found: found.clone() })
     );
     // This trust domain's root is not valid for another trust domain either.
-    let theirs = Bundle::new(found, vec![Federation::new().root.root_certificate().clone()]).unwrap();
-    let refused = verify_chain(&theirs, &foreign, federation.now, Usage::Client, Expiry::Strict);
+    let theirs = Bundle::new(found, vec![TestPki::new().root.root_certificate().clone()]).unwrap();
+    let refused =
+        verify_chain(&theirs, &foreign, federation.now, CertificateUsage::Client, ExpiryPolicy::Strict);
     assert_eq!(refused, Err(VerifyError::UnknownIssuer));
 }
 
 #[test]
-fn time_is_checked_and_grace_reaches_so_far() {
-    let federation = Federation::new();
+fn validity_and_grace_period_are_enforced() {
+    let federation = TestPki::new();
     let now = federation.now;
     let (issued, _) = federation.leaf("agent/west", DAY);
-    let at =
-        |time: Millis, expiry| verify_chain(&federation.bundle(), &issued.chain, time, Usage::Client, expiry);
-    let grace = Expiry::Grace(30 * DAY);
+    let at = |time: Millis, expiry| {
+        verify_chain(&federation.bundle(), &issued.chain, time, CertificateUsage::Client, expiry)
+    };
+    let grace = ExpiryPolicy::Grace(30 * DAY);
     let end = issued.not_after;
 
-    assert!(at(end, Expiry::Strict).is_ok());
+    assert!(at(end, ExpiryPolicy::Strict).is_ok());
     let late = end.plus(1000);
-    assert_eq!(at(late, Expiry::Strict), Err(VerifyError::Expired { not_after: end, now: late }));
+    assert_eq!(at(late, ExpiryPolicy::Strict), Err(VerifyError::Expired { not_after: end, now: late }));
     assert!(at(late, grace).is_ok());
     assert!(at(late, grace).unwrap().is_expired(late));
     assert!(at(end.plus(clock::millis(30 * DAY)), grace).is_ok());
@@ -147,7 +157,7 @@ fn time_is_checked_and_grace_reaches_so_far() {
 
 #[test]
 fn grace_accepts_no_other_fault() {
-    let (federation, impostor) = (Federation::new(), Federation::new());
+    let (federation, impostor) = (TestPki::new(), TestPki::new());
     let past = Validity {
         not_before: Millis(federation.now.0 - 1_000_000),
         not_after: Millis(federation.now.0 - 500_000),
@@ -157,15 +167,15 @@ fn grace_accepts_no_other_fault() {
         &federation.bundle(),
         &issued.chain,
         federation.now,
-        Usage::Client,
-        Expiry::Grace(30 * DAY),
+        CertificateUsage::Client,
+        ExpiryPolicy::Grace(30 * DAY),
     );
     assert_eq!(refused, Err(VerifyError::UnknownIssuer));
 }
 
 #[test]
 fn size_is_bounded() {
-    let federation = Federation::new();
+    let federation = TestPki::new();
     let (issued, _) = federation.leaf("server/1", DAY);
     let long: Vec<_> = issued.chain.iter().cycle().take(MAX_CHAIN + 1).cloned().collect();
     assert_eq!(check(&federation, &long), Err(VerifyError::TooLarge));
@@ -176,8 +186,8 @@ fn size_is_bounded() {
 }
 
 #[test]
-fn a_cluster_id_has_one_spelling() {
-    let federation = Federation::new();
+fn cluster_id_must_be_canonical() {
+    let federation = TestPki::new();
     let with = |text: &'static str| {
         check(
             &federation,
@@ -193,17 +203,23 @@ fn a_cluster_id_has_one_spelling() {
 }
 
 #[test]
-fn whoever_only_asks_for_the_time_believes_a_peer_whose_clock_is_far_away() {
-    let federation = Federation::new();
+fn ignored_expiry_accepts_any_clock_skew() {
+    let federation = TestPki::new();
     let (issued, _) = federation.leaf("server/1", DAY);
     let far = [Millis(federation.now.0 - 40 * 86_400_000), federation.now.plus(400 * 86_400_000)];
     for now in far {
-        let check = |expiry| verify_chain(&federation.bundle(), &issued.chain, now, Usage::Server, expiry);
-        assert!(check(Expiry::Strict).is_err());
-        assert!(check(Expiry::Ignored).is_ok(), "{now:?}");
+        let check =
+            |expiry| verify_chain(&federation.bundle(), &issued.chain, now, CertificateUsage::Server, expiry);
+        assert!(check(ExpiryPolicy::Strict).is_err());
+        assert!(check(ExpiryPolicy::Ignored).is_ok(), "{now:?}");
     }
-    let (foreign, _) = Federation::new().leaf("server/1", DAY);
-    let check =
-        verify_chain(&federation.bundle(), &foreign.chain, federation.now, Usage::Server, Expiry::Ignored);
+    let (foreign, _) = TestPki::new().leaf("server/1", DAY);
+    let check = verify_chain(
+        &federation.bundle(),
+        &foreign.chain,
+        federation.now,
+        CertificateUsage::Server,
+        ExpiryPolicy::Ignored,
+    );
     assert_eq!(check, Err(VerifyError::UnknownIssuer));
 }

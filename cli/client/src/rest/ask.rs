@@ -1,21 +1,21 @@
 //! Diagnostic queries to a cluster, and each server's own log and metrics: `POST /api/v1/ask/{cluster}`, `GET /api/v1/log`
 //! and `GET /api/v1/metrics`.
 
-use super::{Attempt, StatusClient, first, in_turn, refusal};
-use crate::credentials::Reach;
+use super::{ServerAttemptError, StatusClient, classify_error, first_success, sequential};
+use crate::credentials::ServerAddress;
 use anyhow::{Context, Result, anyhow};
 use http::StatusCode;
 use hyper::body::Bytes;
 use sealane_api::ask::{AnswerPart, Question};
-use sealane_runtime::https::{self, GetError};
+use sealane_runtime::https::{self, HttpsError};
 use std::time::Duration;
 
 /// The timeout for a whole response. Servers wait 45 s for the cluster.
-const PATIENCE: Duration = Duration::from_secs(50);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(50);
 /// The size limit of a response. Servers forward up to 8 MiB, which grows as JSON.
-const MOST: usize = 64 * 1024 * 1024;
+const MAX_RESPONSE_SIZE: usize = 64 * 1024 * 1024;
 /// The response body of a server that does not have this path.
-const NO_PATH: &[u8] = b"there is nothing at this path";
+const NOT_FOUND_BODY: &[u8] = b"there is nothing at this path";
 
 impl StatusClient {
     /// Sends a diagnostic query to a cluster, and returns all parts of the response.
@@ -25,34 +25,40 @@ impl StatusClient {
     pub async fn ask(&self, cluster: &str, question: &Question) -> Result<Vec<AnswerPart>> {
         let question = Bytes::from(serde_json::to_vec(question).context("cannot encode the query as JSON")?);
         let ask = |server| self.ask_at(server, cluster, question.clone());
-        first(in_turn(self.order(), ask)).await.map(|(_, parts)| parts)
+        first_success(sequential(self.order(), ask)).await.map(|(_, parts)| parts)
     }
 
     async fn ask_at(
         &self,
-        server: &Reach,
+        server: &ServerAddress,
         cluster: &str,
         question: Bytes,
-    ) -> Result<Vec<AnswerPart>, Attempt> {
-        let http = https::Client { answer: PATIENCE, most: MOST, ..self.http.clone() };
+    ) -> Result<Vec<AnswerPart>, ServerAttemptError> {
+        let http = https::HttpsClient {
+            response_timeout: QUERY_TIMEOUT,
+            max_response_bytes: MAX_RESPONSE_SIZE,
+            ..self.http.clone()
+        };
         let url = format!("https://{}/api/v1/ask/{cluster}", server.status);
-        let (status, said) = http.post(&url, question).await.map_err(|error| match error {
-            GetError::TooLarge(_) => Attempt::Final(error.into()),
-            error => Attempt::Next(error.into()),
+        let (status, body) = http.post(&url, question).await.map_err(|error| match error {
+            HttpsError::TooLarge(_) => ServerAttemptError::Final(error.into()),
+            error => ServerAttemptError::TryNext(error.into()),
         })?;
         match status {
-            StatusCode::OK => parse(&said).map_err(Attempt::Final),
-            StatusCode::NOT_FOUND if said.windows(NO_PATH.len()).any(|part| part == NO_PATH) => {
+            StatusCode::OK => parse(&body).map_err(ServerAttemptError::Final),
+            StatusCode::NOT_FOUND
+                if body.windows(NOT_FOUND_BODY.len()).any(|part| part == NOT_FOUND_BODY) =>
+            {
                 let message =
                     "this server's version does not forward queries to clusters: upgrade the servers first";
-                Err(Attempt::Next(anyhow!(message)))
+                Err(ServerAttemptError::TryNext(anyhow!(message)))
             }
             // The server has already tried the other servers.
-            StatusCode::SERVICE_UNAVAILABLE => Err(match refusal(status, &said) {
-                Attempt::Next(error) => Attempt::Final(error),
+            StatusCode::SERVICE_UNAVAILABLE => Err(match classify_error(status, &body) {
+                ServerAttemptError::TryNext(error) => ServerAttemptError::Final(error),
                 other => other,
             }),
-            _ => Err(refusal(status, &said)),
+            _ => Err(classify_error(status, &body)),
         }
     }
 
@@ -60,21 +66,23 @@ impl StatusClient {
     ///
     /// # Errors
     /// Fails if the server does not respond, or refuses.
-    pub async fn own(&self, server: &Reach, path: &str) -> Result<String> {
+    pub async fn server_text(&self, server: &ServerAddress, path: &str) -> Result<String> {
         let url = format!("https://{}/api/v1/{path}", server.status);
         let (status, body) = self.http.get(&url).await?;
         if status.is_success() {
             return Ok(String::from_utf8_lossy(&body).into_owned());
         }
-        match refusal(status, &body) {
-            Attempt::Next(error) | Attempt::Busy(error) | Attempt::Final(error) => Err(error),
+        match classify_error(status, &body) {
+            ServerAttemptError::TryNext(error)
+            | ServerAttemptError::Busy(error)
+            | ServerAttemptError::Final(error) => Err(error),
         }
     }
 }
 
 /// Parses one JSON object per line.
-fn parse(said: &[u8]) -> Result<Vec<AnswerPart>> {
-    let lines = said.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+fn parse(body: &[u8]) -> Result<Vec<AnswerPart>> {
+    let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let parts: Result<Vec<AnswerPart>, serde_json::Error> = lines.map(serde_json::from_slice).collect();
     parts.context(
         "cannot parse the server's response: the server may run a different version than this command",
@@ -87,8 +95,8 @@ mod tests {
 
     #[test]
     fn an_answer_has_a_part_on_each_line() {
-        let said = b"{\"refused\":\"a\"}\n{\"logs\":{\"program\":\"agent\",\"lines\":[],\"silent\":null}}\n";
-        assert_eq!(parse(said).unwrap().len(), 2);
+        let body = b"{\"refused\":\"a\"}\n{\"logs\":{\"program\":\"agent\",\"lines\":[],\"silent\":null}}\n";
+        assert_eq!(parse(body).unwrap().len(), 2);
         assert!(parse(b"").unwrap().is_empty());
         assert!(parse(b"{\"refused\":").is_err(), "it broke off");
     }

@@ -7,26 +7,32 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long to wait for the pending requests before starting the next.
-const SILENCE: Duration = Duration::from_millis(200);
+const HEDGE_DELAY: Duration = Duration::from_millis(200);
 
 /// The responses in order of arrival. The next request starts only while the stream is polled, and the earlier ones have
 /// failed or are slow.
-pub(super) fn staggered<W, F: Future>(whom: Vec<W>, ask: impl Fn(W) -> F) -> impl Stream<Item = F::Output> {
-    unfold((whom.into_iter(), FuturesUnordered::<F>::new(), ask), |(mut left, mut asked, ask)| async move {
-        loop {
-            let said = if left.as_slice().is_empty() {
-                asked.next().await
-            } else if asked.is_empty() {
-                None
-            } else {
-                timeout(SILENCE, asked.next()).await.ok().flatten()
-            };
-            if let Some(said) = said {
-                return Some((said, (left, asked, ask)));
+pub(super) fn staggered<W, F: Future>(
+    servers: Vec<W>,
+    ask: impl Fn(W) -> F,
+) -> impl Stream<Item = F::Output> {
+    unfold(
+        (servers.into_iter(), FuturesUnordered::<F>::new(), ask),
+        |(mut left, mut in_flight, ask)| async move {
+            loop {
+                let response = if left.as_slice().is_empty() {
+                    in_flight.next().await
+                } else if in_flight.is_empty() {
+                    None
+                } else {
+                    timeout(HEDGE_DELAY, in_flight.next()).await.ok().flatten()
+                };
+                if let Some(response) = response {
+                    return Some((response, (left, in_flight, ask)));
+                }
+                in_flight.push(ask(left.next()?));
             }
-            asked.push(ask(left.next()?));
-        }
-    })
+        },
+    )
 }
 
 #[cfg(test)]
@@ -36,9 +42,9 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     /// Queries servers with these delays in milliseconds. Returns the first responses, each with its time.
-    async fn asked(whom: &[u64], count: usize) -> Vec<(u64, u128)> {
+    async fn run_hedged(servers: &[u64], count: usize) -> Vec<(u64, u128)> {
         let begin = Instant::now();
-        let answers = staggered(whom.to_vec(), |ms| async move {
+        let answers = staggered(servers.to_vec(), |ms| async move {
             sleep(Duration::from_millis(ms)).await;
             ms
         });
@@ -54,10 +60,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_frozen_server_costs_little_and_a_slow_one_is_not_given_up() {
-        assert_eq!(asked(&[60_000, 10], 1).await, [(10, 210)]);
-        assert_eq!(asked(&[300, 60_000], 1).await, [(300, 300)]);
+        assert_eq!(run_hedged(&[60_000, 10], 1).await, [(10, 210)]);
+        assert_eq!(run_hedged(&[300, 60_000], 1).await, [(300, 300)]);
         // After a quick failure the next request starts at once, and every response is returned.
-        assert_eq!(asked(&[10, 20], 9).await, [(10, 10), (20, 30)]);
-        assert!(asked(&[], 1).await.is_empty());
+        assert_eq!(run_hedged(&[10, 20], 9).await, [(10, 10), (20, 30)]);
+        assert!(run_hedged(&[], 1).await.is_empty());
     }
 }

@@ -2,14 +2,14 @@
 
 use super::Greeting;
 use crate::harness::http::{self, marker};
-use crate::harness::{Tally, Traffic};
+use crate::harness::{RequestTally, TrafficGenerator};
 use anyhow::{Context, Result, ensure};
 use sealane_client::output;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The timeout of one call.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of `sealane call`.
 #[derive(Debug, clap::Args)]
@@ -41,12 +41,12 @@ pub async fn run(args: CallArgs) -> Result<()> {
         return output::line(&text);
     }
     if let Some(seconds) = args.seconds {
-        let traffic = Traffic::start(address);
+        let traffic = TrafficGenerator::start(address);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
-        return output::line(&count(&traffic.stop().await));
+        return output::line(&format_tally(&traffic.stop().await));
     }
     let marker = args.marker.map_or_else(marker, Ok)?;
-    let greeting: Greeting = http::ask(address, &marker, PATIENCE).await?.json()?;
+    let greeting: Greeting = http::get_with_marker(address, &marker, CALL_TIMEOUT).await?.json()?;
     ensure!(greeting.marker.as_ref() == Some(&marker), "{} returned a different marker", greeting.name);
     output::line(&greeting.name)
 }
@@ -59,7 +59,7 @@ pub(super) async fn resolve(target: &str) -> Result<SocketAddr> {
 }
 
 /// Formats the tally: one line per application that responded, and one with the failure count and the first error.
-fn count(tally: &Tally) -> String {
+fn format_tally(tally: &RequestTally) -> String {
     let answers = tally.answers.iter().map(|(name, count)| format!("{name} {count}\n"));
     let why = tally.failures.first().map(|why| format!(": {why}")).unwrap_or_default();
     answers.chain([format!("failed {}{why}", tally.failed)]).collect()
@@ -70,13 +70,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_counted_by_who_gave_them() {
-        let mut tally = Tally {
+    fn responses_are_counted_by_application() {
+        let mut tally = RequestTally {
             answers: [("east/cart".to_owned(), 3), ("west/cart".to_owned(), 1)].into(),
-            ..Tally::default()
+            ..RequestTally::default()
         };
-        assert_eq!(count(&tally), "east/cart 3\nwest/cart 1\nfailed 0");
+        assert_eq!(format_tally(&tally), "east/cart 3\nwest/cart 1\nfailed 0");
         (tally.failed, tally.failures) = (2, vec!["no answer".to_owned(), "another reason".to_owned()]);
-        assert_eq!(count(&tally), "east/cart 3\nwest/cart 1\nfailed 2: no answer");
+        assert_eq!(format_tally(&tally), "east/cart 3\nwest/cart 1\nfailed 2: no answer");
     }
 }

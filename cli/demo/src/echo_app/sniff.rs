@@ -2,8 +2,8 @@
 //! clusters.
 
 use super::call::resolve;
-use crate::harness::Relay;
-use crate::harness::relay::Seen;
+use crate::harness::RecordingRelay;
+use crate::harness::relay::RelayObservation;
 use anyhow::Result;
 use clap::builder::NonEmptyStringValueParser;
 use sealane_client::output;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How often the recorded traffic is searched.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `sealane overhear`.
 #[derive(Debug, clap::Args)]
@@ -32,17 +32,17 @@ pub struct OverhearArgs {
 /// # Errors
 /// Fails if it cannot listen, or the traffic exceeds the recording buffer.
 pub async fn run(args: OverhearArgs) -> Result<()> {
-    let relay = Relay::start(args.listen, resolve(&args.to).await?).await?;
-    let mut said = None;
+    let relay = RecordingRelay::start(args.listen, resolve(&args.to).await?).await?;
+    let mut last_printed = None;
     loop {
-        let seen = relay.look_for(args.text.as_bytes())?;
-        if said.replace(seen) != Some(seen) {
-            output::line(&told(seen))?;
+        let seen = relay.search(args.text.as_bytes())?;
+        if last_printed.replace(seen) != Some(seen) {
+            output::line(&format_observation(seen))?;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn told(Seen { connections, bytes, found }: Seen) -> String {
+fn format_observation(RelayObservation { connections, bytes, found }: RelayObservation) -> String {
     format!("connections={connections} bytes={bytes} found={found}")
 }

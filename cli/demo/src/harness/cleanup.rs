@@ -9,13 +9,13 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 
 /// The running cleanup process. Dropping this value stops it.
 #[derive(Debug)]
-pub struct Guard {
+pub struct CleanupGuard {
     child: Child,
     // The kernel closes this pipe when this process dies, for whatever reason.
     lifeline: Option<ChildStdin>,
 }
 
-impl Guard {
+impl CleanupGuard {
     /// Starts the child that removes the directory after this process has exited.
     ///
     /// # Errors
@@ -34,11 +34,11 @@ impl Guard {
                 format!("cannot start {} to remove the directory at the end", binary.display())
             })?;
         let lifeline = child.stdin.take();
-        Ok(Guard { child, lifeline })
+        Ok(CleanupGuard { child, lifeline })
     }
 }
 
-impl Drop for Guard {
+impl Drop for CleanupGuard {
     fn drop(&mut self) {
         drop(self.lifeline.take());
         let _ = self.child.wait();
@@ -49,7 +49,7 @@ impl Drop for Guard {
 ///
 /// # Errors
 /// Fails if the path is not a run's directory, or it cannot be removed.
-pub fn stand(directory: &Path) -> Result<()> {
+pub fn wait_and_clean_up(directory: &Path) -> Result<()> {
     let mut ignored = Vec::new();
     // The parent never writes, so this waits for EOF.
     std::io::stdin()

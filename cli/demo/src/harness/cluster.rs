@@ -1,11 +1,11 @@
 //! One cluster on this machine: its manifests, its agent, its gateway and its pods.
 
-use super::federation::{Federation, words};
-use super::lab::Lab;
+use super::federation::{LocalFederation, os_args};
+use super::lab::LocalLab;
 use super::manifests;
-use super::pod::{Pod, PodSpec};
-use super::process::{Launcher, Process};
-use super::relay::Relay;
+use super::pod::{LocalPod, LocalPodSpec};
+use super::process::{ChildProcess, ProcessLauncher};
+use super::relay::RecordingRelay;
 use super::wait;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -16,17 +16,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The host numbers in a cluster's own network.
-const AGENT: u8 = 1;
-const GATEWAY: u8 = 2;
-const GATEWAY_TAP: u8 = 3;
-const THIEF: u8 = 4;
+const AGENT_HOST: u8 = 1;
+const GATEWAY_HOST: u8 = 2;
+const GATEWAY_TAP_HOST: u8 = 3;
+const TOKEN_REUSE_HOST: u8 = 4;
 
 /// How long an agent with a used token may take to be refused.
-const REFUSAL: Duration = Duration::from_secs(20);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The configuration of a local cluster.
 #[derive(Debug, Clone)]
-pub struct SiteSpec {
+pub struct LabClusterSpec {
     /// The cluster's name.
     pub name: String,
     /// The network of the cluster's endpoints; `None` gives the cluster its own network.
@@ -38,7 +38,7 @@ pub struct SiteSpec {
     /// Whether other clusters dial a recording relay in front of the gateway.
     pub tap_gateway: bool,
     /// Whether the cluster has no gateway.
-    pub gateless: bool,
+    pub no_gateway: bool,
     /// Extra options of `sealane token create`.
     pub grants: Vec<String>,
     /// Extra options of `sealane agent run`.
@@ -49,17 +49,17 @@ pub struct SiteSpec {
     pub environment: Vec<(String, String)>,
 }
 
-impl SiteSpec {
+impl LabClusterSpec {
     /// The spec of a cluster that has its own network.
     #[must_use]
     pub fn new(name: &str, block: u8) -> Self {
-        SiteSpec {
+        LabClusterSpec {
             name: name.into(),
             network: None,
             block,
             addresses: None,
             tap_gateway: false,
-            gateless: false,
+            no_gateway: false,
             grants: Vec::new(),
             agent: Vec::new(),
             proxies: Vec::new(),
@@ -84,7 +84,7 @@ impl SiteSpec {
     /// Omits the gateway.
     #[must_use]
     pub fn without_gateway(mut self) -> Self {
-        self.gateless = true;
+        self.no_gateway = true;
         self
     }
 
@@ -98,26 +98,26 @@ impl SiteSpec {
 
 /// A cluster of local processes.
 #[derive(Debug)]
-pub struct Site {
-    lab: Lab,
-    spec: SiteSpec,
+pub struct LabCluster {
+    lab: LocalLab,
+    spec: LabClusterSpec,
     root: PathBuf,
     /// The agent's process, while it runs.
-    pub agent: Option<Process>,
+    pub agent: Option<ChildProcess>,
     /// The gateway's process, while it runs.
-    pub gateway: Option<Process>,
+    pub gateway: Option<ChildProcess>,
     /// The relay in front of the gateway, if it has one.
-    pub gateway_tap: Option<Relay>,
+    pub gateway_tap: Option<RecordingRelay>,
     /// The cluster's pods, by name.
-    pub pods: BTreeMap<String, Pod>,
+    pub pods: BTreeMap<String, LocalPod>,
 }
 
-impl Site {
+impl LabCluster {
     /// Enrols a cluster and starts its agent and its gateway.
     ///
     /// # Errors
     /// Fails if a command fails.
-    pub async fn enrol(federation: &Federation, lab: &Lab, spec: SiteSpec) -> Result<Self> {
+    pub async fn enrol(federation: &LocalFederation, lab: &LocalLab, spec: LabClusterSpec) -> Result<Self> {
         let root = lab.directory(&spec.name)?;
         for directory in ["manifests", "out", "tokens"] {
             lab.directory(&format!("{}/{directory}", spec.name))?;
@@ -128,7 +128,7 @@ impl Site {
         let out = token.to_string_lossy().into_owned();
         arguments.extend(["--out", &out]);
         federation.sealane(&arguments).await?;
-        let mut site = Self::at_rest(lab, spec);
+        let mut site = Self::stopped(lab, spec);
         site.apply("shop.namespace", &manifests::namespace("shop"))?;
         site.start_agent().await?;
         site.start_gateway().await?;
@@ -137,9 +137,9 @@ impl Site {
 
     /// A cluster whose files already exist in the lab, with no process running.
     #[must_use]
-    pub fn at_rest(lab: &Lab, spec: SiteSpec) -> Self {
+    pub fn stopped(lab: &LocalLab, spec: LabClusterSpec) -> Self {
         let root = lab.path().join(&spec.name);
-        Site {
+        LabCluster {
             lab: lab.clone(),
             spec,
             root,
@@ -152,7 +152,7 @@ impl Site {
 
     /// The launcher for its processes.
     #[must_use]
-    pub fn launcher(&self) -> Launcher {
+    pub fn launcher(&self) -> ProcessLauncher {
         self.lab.launcher().with(&self.spec.environment)
     }
 
@@ -164,39 +164,39 @@ impl Site {
 
     /// The cluster's configuration.
     #[must_use]
-    pub fn spec(&self) -> &SiteSpec {
+    pub fn spec(&self) -> &LabClusterSpec {
         &self.spec
     }
 
     /// The address of its agent's admin listener.
     #[must_use]
     pub fn agent_admin(&self) -> SocketAddr {
-        self.lab.socket(self.spec.block, AGENT, 15_100)
+        self.lab.socket(self.spec.block, AGENT_HOST, 15_100)
     }
 
     /// The address where the agent listens for proxies.
     #[must_use]
     pub fn agent_listen(&self) -> SocketAddr {
-        self.lab.socket(self.spec.block, AGENT, 15_000)
+        self.lab.socket(self.spec.block, AGENT_HOST, 15_000)
     }
 
     /// The gateway's listen address.
     #[must_use]
     pub fn gateway_listen(&self) -> SocketAddr {
-        self.lab.socket(self.spec.block, GATEWAY, 15_443)
+        self.lab.socket(self.spec.block, GATEWAY_HOST, 15_443)
     }
 
     /// The address of its gateway's admin listener.
     #[must_use]
     pub fn gateway_admin(&self) -> SocketAddr {
-        self.lab.socket(self.spec.block, GATEWAY, 15_100)
+        self.lab.socket(self.spec.block, GATEWAY_HOST, 15_100)
     }
 
     /// The gateway address that other clusters dial.
     #[must_use]
     pub fn gateway_address(&self) -> SocketAddr {
         if self.spec.tap_gateway {
-            self.lab.socket(self.spec.block, GATEWAY_TAP, 15_443)
+            self.lab.socket(self.spec.block, GATEWAY_TAP_HOST, 15_443)
         } else {
             self.gateway_listen()
         }
@@ -219,7 +219,7 @@ impl Site {
     /// # Errors
     /// Fails if it does not become ready.
     pub async fn start_agent(&mut self) -> Result<()> {
-        let mut arguments = words(&["agent", "run", "--dir"]);
+        let mut arguments = os_args(&["agent", "run", "--dir"]);
         arguments.push(self.state().into());
         let path = |name: &str| OsString::from(self.root.join(name));
         arguments.extend(["--manifests".into(), path("manifests"), "--out".into(), path("out")]);
@@ -230,11 +230,11 @@ impl Site {
         let own_range = || self.lab.block().range(self.spec.block + 1);
         let range = self.spec.addresses.clone().unwrap_or_else(own_range);
         let network = self.spec.network.clone().unwrap_or_else(|| self.spec.name.clone());
-        arguments.extend(words(&["--listen", &listen, "--admin-listen", &admin]));
-        if !self.spec.gateless {
-            arguments.extend(words(&["--gateway", &self.gateway_address().to_string()]));
+        arguments.extend(os_args(&["--listen", &listen, "--admin-listen", &admin]));
+        if !self.spec.no_gateway {
+            arguments.extend(os_args(&["--gateway", &self.gateway_address().to_string()]));
         }
-        arguments.extend(words(&["--address-range", &range, "--network", &network]));
+        arguments.extend(os_args(&["--address-range", &range, "--network", &network]));
         arguments.extend(self.spec.agent.iter().map(OsString::from));
         let name = format!("{}-agent", self.spec.name);
         self.agent.insert(self.launcher().start(&name, &arguments)?).ready().await
@@ -250,22 +250,24 @@ impl Site {
             std::fs::create_dir_all(thief.join(directory))?;
         }
         let path = |name: &str| OsString::from(thief.join(name));
-        let mut arguments = words(&["agent", "run", "--join-token-file"]);
+        let mut arguments = os_args(&["agent", "run", "--join-token-file"]);
         arguments.push(self.root.join("join.token").into());
         arguments.extend(["--dir".into(), path("state"), "--manifests".into(), path("manifests")]);
         arguments.extend(["--out".into(), path("out")]);
-        let (listen, admin) =
-            (self.lab.socket(self.spec.block, THIEF, 0), self.lab.socket(self.spec.block, THIEF, 15_100));
-        arguments.extend(words(&["--listen", &listen.to_string(), "--admin-listen", &admin.to_string()]));
+        let (listen, admin) = (
+            self.lab.socket(self.spec.block, TOKEN_REUSE_HOST, 0),
+            self.lab.socket(self.spec.block, TOKEN_REUSE_HOST, 15_100),
+        );
+        arguments.extend(os_args(&["--listen", &listen.to_string(), "--admin-listen", &admin.to_string()]));
         let agent = self.launcher().start(&format!("{}-thief", self.spec.name), &arguments)?;
-        let (said, _) = wait::until("a used token is refused", REFUSAL, async || {
-            let said = agent.said();
-            let ready = said.lines().any(|line| line.contains("INFO") && line.ends_with("ready"));
-            ensure!(!ready, "an agent joined with a token that was already used:\n{said}");
-            Ok(said.lines().find(|line| line.contains("already used with another key")).map(str::to_owned))
+        let (log, _) = wait::until("a used token is refused", REFUSAL_TIMEOUT, async || {
+            let log = agent.log_text();
+            let ready = log.lines().any(|line| line.contains("INFO") && line.ends_with("ready"));
+            ensure!(!ready, "an agent joined with a token that was already used:\n{log}");
+            Ok(log.lines().find(|line| line.contains("already used with another key")).map(str::to_owned))
         })
         .await?;
-        Ok(said)
+        Ok(log)
     }
 
     /// Starts the gateway and its relay, if the cluster has them.
@@ -273,11 +275,12 @@ impl Site {
     /// # Errors
     /// Fails if it does not become ready.
     pub async fn start_gateway(&mut self) -> Result<()> {
-        if self.spec.gateless {
+        if self.spec.no_gateway {
             return Ok(());
         }
         if self.spec.tap_gateway && self.gateway_tap.is_none() {
-            self.gateway_tap = Some(Relay::start(self.gateway_address(), self.gateway_listen()).await?);
+            self.gateway_tap =
+                Some(RecordingRelay::start(self.gateway_address(), self.gateway_listen()).await?);
         }
         let token = self.workload_token("gateway", &["--gateway"]).await?;
         self.run_gateway(&["--token-file".into(), token.into()]).await
@@ -293,12 +296,12 @@ impl Site {
 
     async fn run_gateway(&mut self, token: &[OsString]) -> Result<()> {
         let state = self.root.join("gateway");
-        let mut arguments = words(&["proxy", "--role", "gateway", "--dir"]);
+        let mut arguments = os_args(&["proxy", "--role", "gateway", "--dir"]);
         arguments.push(state.into());
         arguments.extend_from_slice(token);
         let (inbound, admin) = (self.gateway_listen().to_string(), self.gateway_admin().to_string());
         let advertise = self.gateway_address().to_string();
-        arguments.extend(words(&["--inbound", &inbound, "--advertise", &advertise, "--admin", &admin]));
+        arguments.extend(os_args(&["--inbound", &inbound, "--advertise", &advertise, "--admin", &admin]));
         arguments.extend(self.spec.proxies.iter().map(OsString::from));
         let name = format!("{}-gateway", self.spec.name);
         self.gateway.insert(self.launcher().start(&name, &arguments)?).ready().await
@@ -308,12 +311,12 @@ impl Site {
     ///
     /// # Errors
     /// Fails if the command fails.
-    pub async fn workload_token(&self, name: &str, whom: &[&str]) -> Result<PathBuf> {
+    pub async fn workload_token(&self, name: &str, options: &[&str]) -> Result<PathBuf> {
         let suffix = sealane_trust::random::<4>().context("cannot generate random bytes")?;
         let file = self.root.join("tokens").join(format!("{name}-{:08x}", u32::from_be_bytes(suffix)));
-        let mut arguments = words(&["agent", "workload-token", "--dir"]);
+        let mut arguments = os_args(&["agent", "workload-token", "--dir"]);
         arguments.push(self.state().into());
-        arguments.extend(words(whom));
+        arguments.extend(os_args(options));
         arguments.extend([OsString::from("--out"), file.clone().into()]);
         self.lab.launcher().run(&arguments).await?;
         Ok(file)
@@ -325,9 +328,9 @@ impl Site {
     /// Fails on a write error.
     pub fn apply(&self, name: &str, text: &str) -> Result<()> {
         // Write elsewhere and rename, so that the agent never reads a partial file.
-        let (draft, place) = (self.root.join(format!("{name}.draft")), self.manifest(name));
+        let (draft, target) = (self.root.join(format!("{name}.draft")), self.manifest(name));
         std::fs::write(&draft, text).with_context(|| format!("cannot write {}", draft.display()))?;
-        std::fs::rename(&draft, &place).with_context(|| format!("cannot write {}", place.display()))
+        std::fs::rename(&draft, &target).with_context(|| format!("cannot write {}", target.display()))
     }
 
     /// Removes one manifest.
@@ -335,8 +338,8 @@ impl Site {
     /// # Errors
     /// Fails if the manifest does not exist.
     pub fn remove(&self, name: &str) -> Result<()> {
-        let place = self.manifest(name);
-        std::fs::remove_file(&place).with_context(|| format!("cannot remove {}", place.display()))
+        let target = self.manifest(name);
+        std::fs::remove_file(&target).with_context(|| format!("cannot remove {}", target.display()))
     }
 
     fn manifest(&self, name: &str) -> PathBuf {
@@ -380,9 +383,9 @@ impl Site {
     ///
     /// # Errors
     /// Fails if a process does not become ready.
-    pub async fn start_pod(&mut self, spec: PodSpec) -> Result<()> {
+    pub async fn start_pod(&mut self, spec: LocalPodSpec) -> Result<()> {
         let name = spec.name.clone();
-        let pod = Pod::start(self, &self.lab, spec).await?;
+        let pod = LocalPod::start(self, &self.lab, spec).await?;
         self.pods.insert(name, pod);
         Ok(())
     }
@@ -391,9 +394,9 @@ impl Site {
     ///
     /// # Errors
     /// Fails if a process does not become ready.
-    pub async fn resume_pod(&mut self, spec: PodSpec) -> Result<()> {
+    pub async fn resume_pod(&mut self, spec: LocalPodSpec) -> Result<()> {
         let name = spec.name.clone();
-        let pod = Pod::resume(self, &self.lab, spec).await?;
+        let pod = LocalPod::resume(self, &self.lab, spec).await?;
         self.pods.insert(name, pod);
         Ok(())
     }
@@ -402,7 +405,7 @@ impl Site {
     ///
     /// # Errors
     /// Fails if there is no such pod.
-    pub fn pod(&self, name: &str) -> Result<&Pod> {
+    pub fn pod(&self, name: &str) -> Result<&LocalPod> {
         self.pods.get(name).with_context(|| format!("{} has no pod {name}", self.spec.name))
     }
 
@@ -410,7 +413,7 @@ impl Site {
     ///
     /// # Errors
     /// Fails if there is no such pod.
-    pub fn pod_mut(&mut self, name: &str) -> Result<&mut Pod> {
+    pub fn pod_mut(&mut self, name: &str) -> Result<&mut LocalPod> {
         self.pods.get_mut(name).with_context(|| format!("{} has no pod {name}", self.spec.name))
     }
 
@@ -443,10 +446,10 @@ impl Site {
     }
 
     /// The names of the processes that exited unexpectedly.
-    pub fn ended(&mut self) -> Vec<String> {
+    pub fn exited_processes(&mut self) -> Vec<String> {
         let own = self.agent.iter_mut().chain(self.gateway.iter_mut());
         let pods = self.pods.values_mut().flat_map(|p| p.app.iter_mut().chain(p.sidecar.iter_mut()));
-        own.chain(pods).filter_map(|p| p.ended().map(|_| p.name().to_owned())).collect()
+        own.chain(pods).filter_map(|p| p.exit_status().map(|_| p.name().to_owned())).collect()
     }
 
     /// The cluster's directory.

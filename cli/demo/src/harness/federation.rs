@@ -1,7 +1,7 @@
 //! Federation servers on this machine.
 
-use super::lab::Lab;
-use super::process::{Launcher, Process};
+use super::lab::LocalLab;
+use super::process::{ChildProcess, ProcessLauncher};
 use super::wait;
 use anyhow::{Context, Result};
 use sealane_client::credentials::Context as AdminContext;
@@ -16,7 +16,7 @@ const NETWORK: u8 = 0;
 
 /// One server: its addresses, its directory, and its process while it runs.
 #[derive(Debug)]
-pub struct Server {
+pub struct LocalServer {
     /// Its position in the order of joining, from 1.
     pub number: u8,
     /// Its name in logs.
@@ -30,15 +30,15 @@ pub struct Server {
     /// Its storage directory.
     pub directory: PathBuf,
     /// The server's process, while it runs.
-    pub process: Option<Process>,
+    pub process: Option<ChildProcess>,
 }
 
 /// The servers of a federation, and the context of its administrator.
 #[derive(Debug)]
-pub struct Federation {
-    lab: Lab,
+pub struct LocalFederation {
+    lab: LocalLab,
     /// The servers, in the order in which they joined.
-    pub servers: Vec<Server>,
+    pub servers: Vec<LocalServer>,
     /// The administrator's context directory.
     pub context: PathBuf,
     /// Environment variables for the servers and the commands that create them.
@@ -46,19 +46,19 @@ pub struct Federation {
     options: Vec<String>,
 }
 
-impl Federation {
+impl LocalFederation {
     /// Initializes a federation of one server without starting it. `options` are for `sealane federation run`.
     ///
     /// # Errors
     /// Fails if the command fails.
-    pub async fn init(lab: &Lab, options: &[&str], environment: Vec<(String, String)>) -> Result<Self> {
+    pub async fn init(lab: &LocalLab, options: &[&str], environment: Vec<(String, String)>) -> Result<Self> {
         let context = lab.path().join("admin");
         let options = options.iter().map(|o| (*o).to_owned()).collect();
         let mut federation =
-            Federation { lab: lab.clone(), servers: Vec::new(), context, environment, options };
+            LocalFederation { lab: lab.clone(), servers: Vec::new(), context, environment, options };
         let server = federation.next_server();
-        let mut arguments = words(&["federation", "init"]);
-        arguments.extend(server.placement());
+        let mut arguments = os_args(&["federation", "init"]);
+        arguments.extend(server.location_args());
         arguments.extend([OsString::from("--admin-out"), federation.context.clone().into()]);
         federation.launcher().run(&arguments).await?;
         federation.servers.push(server);
@@ -69,7 +69,7 @@ impl Federation {
     ///
     /// # Errors
     /// Fails if a command fails.
-    pub async fn found(lab: &Lab, options: &[&str]) -> Result<Self> {
+    pub async fn create(lab: &LocalLab, options: &[&str]) -> Result<Self> {
         let mut federation = Self::init(lab, options, Vec::new()).await?;
         federation.start(0).await?;
         federation.leader().await?;
@@ -78,17 +78,22 @@ impl Federation {
 
     /// A federation whose files already exist in the lab, with no server running.
     #[must_use]
-    pub fn at_rest(lab: &Lab, count: usize) -> Self {
+    pub fn stopped(lab: &LocalLab, count: usize) -> Self {
         let (context, environment) = (lab.path().join("admin"), Vec::new());
-        let mut federation =
-            Federation { lab: lab.clone(), servers: Vec::new(), context, environment, options: Vec::new() };
+        let mut federation = LocalFederation {
+            lab: lab.clone(),
+            servers: Vec::new(),
+            context,
+            environment,
+            options: Vec::new(),
+        };
         while federation.servers.len() < count {
             federation.servers.push(federation.next_server());
         }
         federation
     }
 
-    fn launcher(&self) -> Launcher {
+    fn launcher(&self) -> ProcessLauncher {
         self.lab.launcher().with(&self.environment)
     }
 
@@ -96,7 +101,7 @@ impl Federation {
     ///
     /// # Errors
     /// Fails if a command fails.
-    pub async fn of(lab: &Lab, count: usize) -> Result<Self> {
+    pub async fn of(lab: &LocalLab, count: usize) -> Result<Self> {
         Self::with_options(lab, count, &[]).await
     }
 
@@ -104,12 +109,12 @@ impl Federation {
     ///
     /// # Errors
     /// Fails if a command fails.
-    pub async fn with_options(lab: &Lab, count: usize, options: &[&str]) -> Result<Self> {
-        let mut federation = Self::found(lab, options).await?;
+    pub async fn with_options(lab: &LocalLab, count: usize, options: &[&str]) -> Result<Self> {
+        let mut federation = Self::create(lab, options).await?;
         while federation.servers.len() < count {
             federation.join().await?;
         }
-        federation.voting(count).await?;
+        federation.wait_for_voters(count).await?;
         Ok(federation)
     }
 
@@ -131,8 +136,8 @@ impl Federation {
         let server = self.next_server();
         let token = self.lab.path().join(format!("{}.token", server.name));
         self.sealane(&["token", "create", "--server", "--out", &token.to_string_lossy()]).await?;
-        let mut arguments = words(&["federation", "join"]);
-        arguments.extend(server.placement());
+        let mut arguments = os_args(&["federation", "join"]);
+        arguments.extend(server.location_args());
         arguments.extend([OsString::from("--token-file"), token.into()]);
         self.launcher().run(&arguments).await?;
         self.servers.push(server);
@@ -143,7 +148,7 @@ impl Federation {
     ///
     /// # Errors
     /// Fails on a timeout.
-    pub async fn voting(&self, count: usize) -> Result<()> {
+    pub async fn wait_for_voters(&self, count: usize) -> Result<()> {
         wait::until_true("every server is a voter", Duration::from_secs(20), async || {
             let servers = self.client()?.servers().await?;
             Ok(servers.servers.iter().filter(|s| s.voter).count() == count)
@@ -165,11 +170,11 @@ impl Federation {
         found.map(|s| s.id).with_context(|| format!("no server has the address {address}"))
     }
 
-    fn next_server(&self) -> Server {
+    fn next_server(&self) -> LocalServer {
         // Continue after the highest number, also if a server has left.
         let number = self.servers.iter().map(|s| s.number).max().unwrap_or(0).saturating_add(1);
         let name = format!("server-{number}");
-        Server {
+        LocalServer {
             grpc: self.lab.socket(NETWORK, number, 7443),
             status: self.lab.socket(NETWORK, number, 7444),
             metrics: self.lab.socket(NETWORK, number, 7445),
@@ -187,7 +192,7 @@ impl Federation {
     pub async fn start(&mut self, at: usize) -> Result<()> {
         let launcher = self.launcher();
         let server = &mut self.servers[at];
-        let mut arguments = words(&["federation", "run", "--dir"]);
+        let mut arguments = os_args(&["federation", "run", "--dir"]);
         arguments.push(server.directory.clone().into());
         arguments.extend([OsString::from("--metrics-listen"), server.metrics.to_string().into()]);
         arguments.extend(self.options.iter().map(OsString::from));
@@ -265,18 +270,18 @@ impl Federation {
     /// # Errors
     /// Fails if the command fails.
     pub async fn sealane(&self, arguments: &[&str]) -> Result<String> {
-        let mut all = words(&["--context"]);
+        let mut all = os_args(&["--context"]);
         all.push(self.context.clone().into());
-        all.extend(words(arguments));
+        all.extend(os_args(arguments));
         self.lab.launcher().run(&all).await.context("as the administrator")
     }
 }
 
-impl Server {
-    fn placement(&self) -> Vec<OsString> {
-        let mut arguments = words(&["--dir"]);
+impl LocalServer {
+    fn location_args(&self) -> Vec<OsString> {
+        let mut arguments = os_args(&["--dir"]);
         arguments.push(self.directory.clone().into());
-        arguments.extend(words(&[
+        arguments.extend(os_args(&[
             "--address",
             &self.grpc.to_string(),
             "--status-address",
@@ -287,6 +292,6 @@ impl Server {
 }
 
 /// Converts strings to command arguments.
-pub(crate) fn words(text: &[&str]) -> Vec<OsString> {
+pub(crate) fn os_args(text: &[&str]) -> Vec<OsString> {
     text.iter().map(OsString::from).collect()
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// The header whose value the demo's application echoes.
-pub const MARKER: &str = "x-sealane-marker";
+pub const MARKER_HEADER: &str = "x-sealane-marker";
 
 /// The application's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,20 +34,20 @@ pub fn marker() -> Result<String> {
     Ok(format!("marker-{:032x}", u128::from_be_bytes(bytes)))
 }
 /// The total timeout of one request.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a response.
-const MAX_ANSWER: usize = 8 * 1024 * 1024;
+const MAX_RESPONSE_SIZE: usize = 8 * 1024 * 1024;
 
 /// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct PlainHttpResponse {
     /// The HTTP status code.
     pub status: u16,
     /// The response body.
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl PlainHttpResponse {
     /// Parses the body of a successful response as JSON.
     ///
     /// # Errors
@@ -64,15 +64,19 @@ impl Answer {
 ///
 /// # Errors
 /// Fails if the connect fails, or no complete response arrives in time.
-pub async fn get(address: SocketAddr, path: &str) -> Result<Answer> {
-    request(Method::GET, address, path, None, TIMEOUT).await
+pub async fn get(address: SocketAddr, path: &str) -> Result<PlainHttpResponse> {
+    request(Method::GET, address, path, None, REQUEST_TIMEOUT).await
 }
 
 /// Sends a GET with a marker and a timeout.
 ///
 /// # Errors
 /// Fails if the connect fails, or no complete response arrives in time.
-pub async fn ask(address: SocketAddr, marker: &str, timeout: Duration) -> Result<Answer> {
+pub async fn get_with_marker(
+    address: SocketAddr,
+    marker: &str,
+    timeout: Duration,
+) -> Result<PlainHttpResponse> {
     request(Method::GET, address, "/", Some(marker), timeout).await
 }
 
@@ -80,19 +84,19 @@ pub async fn ask(address: SocketAddr, marker: &str, timeout: Duration) -> Result
 ///
 /// # Errors
 /// Fails if the connect fails, or no complete response arrives in time.
-pub async fn post(address: SocketAddr, path: &str) -> Result<Answer> {
-    request(Method::POST, address, path, None, TIMEOUT).await
+pub async fn post(address: SocketAddr, path: &str) -> Result<PlainHttpResponse> {
+    request(Method::POST, address, path, None, REQUEST_TIMEOUT).await
 }
 
 /// A persistent connection for several requests.
 #[derive(Debug)]
-pub struct Lasting {
+pub struct KeepAliveConnection {
     host: String,
     sender: hyper::client::conn::http1::SendRequest<Empty<Bytes>>,
     connection: JoinHandle<hyper::Result<()>>,
 }
 
-impl Lasting {
+impl KeepAliveConnection {
     /// Opens an HTTP/1.1 keep-alive connection.
     ///
     /// # Errors
@@ -100,35 +104,35 @@ impl Lasting {
     pub async fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await.context("cannot connect")?;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Lasting { host: address.to_string(), sender, connection: tokio::spawn(connection) })
+        Ok(KeepAliveConnection { host: address.to_string(), sender, connection: tokio::spawn(connection) })
     }
 
     /// Sends a GET with a marker on this connection.
     ///
     /// # Errors
     /// Fails if the connection is closed, or no complete response arrives in time.
-    pub async fn ask(&mut self, marker: &str) -> Result<Answer> {
-        let request = Request::builder().uri("/").header("host", &self.host).header(MARKER, marker);
+    pub async fn get_with_marker(&mut self, marker: &str) -> Result<PlainHttpResponse> {
+        let request = Request::builder().uri("/").header("host", &self.host).header(MARKER_HEADER, marker);
         let request = request.body(Empty::<Bytes>::new()).context("cannot build the request")?;
         let exchange = async {
             self.sender.ready().await?;
-            whole(self.sender.send_request(request).await?).await
+            read_response(self.sender.send_request(request).await?).await
         };
-        tokio::time::timeout(TIMEOUT, exchange).await.context("timed out with no answer")?
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.context("timed out with no answer")?
     }
 }
 
-impl Drop for Lasting {
+impl Drop for KeepAliveConnection {
     fn drop(&mut self) {
         self.connection.abort();
     }
 }
 
-async fn whole(response: hyper::Response<hyper::body::Incoming>) -> Result<Answer> {
+async fn read_response(response: hyper::Response<hyper::body::Incoming>) -> Result<PlainHttpResponse> {
     let status = response.status().as_u16();
-    let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await;
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_SIZE).collect().await;
     let body = body.map_err(|e| anyhow::anyhow!("the response was truncated: {e}"))?.to_bytes().to_vec();
-    Ok(Answer { status, body })
+    Ok(PlainHttpResponse { status, body })
 }
 
 async fn request(
@@ -137,7 +141,7 @@ async fn request(
     path: &str,
     marker: Option<&str>,
     timeout: Duration,
-) -> Result<Answer> {
+) -> Result<PlainHttpResponse> {
     let exchange = exchange(method, address, path, marker);
     tokio::time::timeout(timeout, exchange)
         .await
@@ -145,16 +149,21 @@ async fn request(
         .with_context(|| format!("no answer from {address}{path}"))
 }
 
-async fn exchange(method: Method, address: SocketAddr, path: &str, marker: Option<&str>) -> Result<Answer> {
+async fn exchange(
+    method: Method,
+    address: SocketAddr,
+    path: &str,
+    marker: Option<&str>,
+) -> Result<PlainHttpResponse> {
     let stream = TcpStream::connect(address).await.context("cannot connect")?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let mut request = Request::builder().method(method).uri(path).header("host", address.to_string());
     request = request.header("connection", "close");
     if let Some(marker) = marker {
-        request = request.header(MARKER, marker);
+        request = request.header(MARKER_HEADER, marker);
     }
     let request = request.body(Empty::<Bytes>::new()).context("cannot build the request")?;
-    let answer = async { whole(sender.send_request(request).await?).await };
+    let answer = async { read_response(sender.send_request(request).await?).await };
     tokio::pin!(answer, connection);
     tokio::select! {
         answer = &mut answer => answer,

@@ -9,38 +9,38 @@ use std::path::Path;
 
 /// A proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Config {
+pub struct InspectedConfig {
     /// The revision of the view that it was built from.
     pub revision: String,
     /// Whether the proxy's stream to its agent is connected.
     pub agent_connected: bool,
     /// The imports.
-    pub outbound: Vec<Outbound>,
+    pub outbound: Vec<InspectedImport>,
 }
 
 /// An import in a proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Outbound {
+pub struct InspectedImport {
     /// The imported service, as `NAMESPACE/NAME`.
     pub service: String,
     /// The import's own addresses.
     pub addresses: Vec<String>,
     /// The import's ports.
-    pub ports: Vec<Port>,
+    pub ports: Vec<InspectedPort>,
 }
 
 /// A port of an import in a proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Port {
+pub struct InspectedPort {
     /// The Service port.
     pub port: u16,
     /// The candidates, best first.
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<InspectedCandidate>,
 }
 
 /// A candidate (endpoint or gateway) in a proxy's configuration dump.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Candidate {
+pub struct InspectedCandidate {
     /// The candidate's cluster.
     pub cluster: String,
     /// The candidate's tier: local, remote or avoided.
@@ -59,10 +59,10 @@ pub struct Candidate {
     pub state: String,
 }
 
-impl Config {
+impl InspectedConfig {
     /// The candidates of all ports of a service.
-    pub fn candidates(&self, service: &str) -> impl Iterator<Item = &Candidate> {
-        let of = move |o: &&Outbound| o.service == service;
+    pub fn candidates(&self, service: &str) -> impl Iterator<Item = &InspectedCandidate> {
+        let of = move |o: &&InspectedImport| o.service == service;
         self.outbound.iter().filter(of).flat_map(|o| &o.ports).flat_map(|p| &p.candidates)
     }
 
@@ -75,7 +75,7 @@ impl Config {
 
 /// One record of a proxy's connection log.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Connection {
+pub struct InspectedConnection {
     /// The direction: outbound, inbound, gateway or probe.
     pub direction: String,
     /// The connection's service, as `NAMESPACE/NAME`.
@@ -94,7 +94,7 @@ pub struct Connection {
     pub reason: Option<String>,
 }
 
-impl Connection {
+impl InspectedConnection {
     /// The local and the peer's identity.
     #[must_use]
     pub fn identities(&self) -> (Option<&str>, Option<&str>) {
@@ -106,7 +106,7 @@ impl Connection {
 ///
 /// # Errors
 /// Fails if the request to the admin listener fails.
-pub async fn config(admin: SocketAddr) -> Result<Config> {
+pub async fn config(admin: SocketAddr) -> Result<InspectedConfig> {
     http::get(admin, "/config").await?.json()
 }
 
@@ -122,7 +122,7 @@ pub async fn agent(admin: SocketAddr) -> Result<serde_json::Value> {
 ///
 /// # Errors
 /// Fails if the request to the admin listener fails.
-pub async fn connections(admin: SocketAddr) -> Result<Vec<Connection>> {
+pub async fn connections(admin: SocketAddr) -> Result<Vec<InspectedConnection>> {
     http::get(admin, "/connections").await?.json()
 }
 

@@ -1,8 +1,8 @@
 //! The resources shared by a local topology: loopback addresses, a directory, and the binary.
 
-use super::cleanup::Guard;
-use super::loopback::Block;
-use super::process::Launcher;
+use super::cleanup::CleanupGuard;
+use super::loopback::LoopbackBlock;
+use super::process::ProcessLauncher;
 use super::run_dir::RunDirectory;
 use anyhow::{Context, Result};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,24 +12,24 @@ use std::sync::Arc;
 /// The loopback addresses, directory and launcher of one run. Clones share them, and dropping the last removes the
 /// directory.
 #[derive(Debug, Clone)]
-pub struct Lab(Arc<Shared>);
+pub struct LocalLab(Arc<LabResources>);
 
 #[derive(Debug)]
-struct Shared {
+struct LabResources {
     // The drop order matters: the addresses are released only after the directory is removed.
-    launcher: Launcher,
+    launcher: ProcessLauncher,
     directory: RunDirectory,
-    _guard: Guard,
-    block: Block,
+    _guard: CleanupGuard,
+    block: LoopbackBlock,
 }
 
-impl Lab {
+impl LocalLab {
     /// Creates a lab with a directory in `parent`, whose processes run `binary`.
     ///
     /// # Errors
     /// Fails if the directory cannot be created, or no addresses are free.
     pub fn new(binary: PathBuf, parent: &Path, filter: &str) -> Result<Self> {
-        Self::at(Block::reserve()?, binary, parent, filter, &[])
+        Self::at(LoopbackBlock::reserve()?, binary, parent, filter, &[])
     }
 
     /// Like `new`, with this address block, and these environment variables for all processes.
@@ -37,7 +37,7 @@ impl Lab {
     /// # Errors
     /// Fails if the directory cannot be created.
     pub fn at(
-        block: Block,
+        block: LoopbackBlock,
         binary: PathBuf,
         parent: &Path,
         filter: &str,
@@ -46,14 +46,14 @@ impl Lab {
         let directory = RunDirectory::create(parent)?;
         let logs = directory.path().join("logs");
         std::fs::create_dir(&logs).context("cannot create the log directory")?;
-        let guard = Guard::start(&binary, directory.path())?;
-        let launcher = Launcher::new(binary, logs, filter).with(variables);
-        Ok(Lab(Arc::new(Shared { launcher, directory, _guard: guard, block })))
+        let guard = CleanupGuard::start(&binary, directory.path())?;
+        let launcher = ProcessLauncher::new(binary, logs, filter).with(variables);
+        Ok(LocalLab(Arc::new(LabResources { launcher, directory, _guard: guard, block })))
     }
 
     /// The launcher that starts processes and runs commands.
     #[must_use]
-    pub fn launcher(&self) -> &Launcher {
+    pub fn launcher(&self) -> &ProcessLauncher {
         &self.0.launcher
     }
 
@@ -65,7 +65,7 @@ impl Lab {
 
     /// The run's address block.
     #[must_use]
-    pub fn block(&self) -> &Block {
+    pub fn block(&self) -> &LoopbackBlock {
         &self.0.block
     }
 

@@ -5,47 +5,48 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 /// The maximum number of blocks to try.
-const TRIES: usize = 64;
+const MAX_ATTEMPTS: usize = 64;
 /// The number of networks in a block.
-const NETWORKS: u8 = 16;
+const NETWORKS_PER_BLOCK: u8 = 16;
 
 /// Sixteen /24 networks of 127/8. A listener on its last address reserves it until dropped.
 #[derive(Debug)]
-pub struct Block {
+pub struct LoopbackBlock {
     second: u8,
     third: u8,
-    _held: TcpListener,
+    _lock: TcpListener,
 }
 
-impl Block {
+impl LoopbackBlock {
     /// Reserves a random free block.
     ///
     /// # Errors
     /// Fails if every block tried is in use.
     pub fn reserve() -> Result<Self> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let [a, b] = sealane_trust::random::<2>()
                 .context("the system did not provide random bytes for the loopback addresses")?;
             // Skip 127.0 to 127.15: other software uses them.
-            if let Some(block) = Self::hold(16 + a % 239, b & !(NETWORKS - 1)) {
+            if let Some(block) = Self::hold(16 + a % 239, b & !(NETWORKS_PER_BLOCK - 1)) {
                 return Ok(block);
             }
         }
-        bail!("found no free loopback addresses after {TRIES} attempts: other demos may be using them")
+        bail!("found no free loopback addresses after {MAX_ATTEMPTS} attempts: other demos may be using them")
     }
 
     /// Reserves the block at `127.SECOND.THIRD.0`, where THIRD is a multiple of 16; `None` if another run has it. Random
     /// blocks never start at 127.255.
     #[must_use]
     pub fn hold(second: u8, third: u8) -> Option<Self> {
-        let lock = SocketAddr::from((Ipv4Addr::new(127, second, third + (NETWORKS - 1), 254), 47_007));
-        Some(Block { second, third, _held: TcpListener::bind(lock).ok()? })
+        let lock =
+            SocketAddr::from((Ipv4Addr::new(127, second, third + (NETWORKS_PER_BLOCK - 1), 254), 47_007));
+        Some(LoopbackBlock { second, third, _lock: TcpListener::bind(lock).ok()? })
     }
 
     /// The address of a host (1 to 253) in a network (0 to 15).
     #[must_use]
     pub fn address(&self, network: u8, host: u8) -> Ipv4Addr {
-        Ipv4Addr::new(127, self.second, self.third + network % NETWORKS, host)
+        Ipv4Addr::new(127, self.second, self.third + network % NETWORKS_PER_BLOCK, host)
     }
 
     /// A socket address in the reserved loopback block.
@@ -61,7 +62,7 @@ impl Block {
     }
 }
 
-impl fmt::Display for Block {
+impl fmt::Display for LoopbackBlock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "127.{}.{}.0/20", self.second, self.third)
     }
@@ -73,7 +74,7 @@ mod tests {
 
     #[test]
     fn two_blocks_never_overlap() {
-        let blocks: Vec<Block> = (0..20).map(|_| Block::reserve().unwrap()).collect();
+        let blocks: Vec<LoopbackBlock> = (0..20).map(|_| LoopbackBlock::reserve().unwrap()).collect();
         let mut names: Vec<String> = blocks.iter().map(ToString::to_string).collect();
         names.sort();
         names.dedup();

@@ -1,6 +1,6 @@
 //! A TLS client with a real identity that bypasses all outbound proxies.
 
-use super::cluster::Site;
+use super::cluster::LabCluster;
 use anyhow::{Context, Result};
 use data_encoding::BASE64URL_NOPAD;
 use sealane_core::name::TrustDomain;
@@ -11,7 +11,7 @@ use sealane_trust::CertificateDer;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::{self, ALPN_H2, FederationPeers, Identity};
+use sealane_trust::tls::{self, ALPN_H2, TlsIdentity, TrustDomainPolicy};
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use tokio_rustls::TlsConnector;
 /// The ALPN protocol between proxies.
 pub const ALPN: &[u8] = b"sealane-tcp/1";
 /// The timeout of one connection attempt.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The contents of a workload token file.
 #[derive(Deserialize)]
-struct TokenFile {
+struct CallerTokenFile {
     agent: Vec<String>,
     trust_domain: String,
     roots: Vec<String>,
@@ -36,7 +36,7 @@ struct TokenFile {
 
 /// Why a proxy did not accept a connection.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum DialRefusal {
     /// The peer sent a TLS alert.
     #[error("refused: {0}")]
     Alert(String),
@@ -47,19 +47,19 @@ pub enum Refused {
 
 /// A test client with a cluster's workload identity and that cluster's root certificates.
 #[derive(Debug)]
-pub struct Caller {
+pub struct DirectCaller {
     /// The client's certificate and key.
-    pub identity: Identity,
+    pub identity: TlsIdentity,
     /// The root certificates of the client's trust domain.
     pub bundle: Bundle,
 }
 
-impl Caller {
+impl DirectCaller {
     /// Gets an SVID from a cluster's agent, with a workload token.
     ///
     /// # Errors
     /// Fails if the agent refuses.
-    pub async fn enrol(site: &Site, namespace: &str, account: &str) -> Result<Self> {
+    pub async fn enrol(site: &LabCluster, namespace: &str, account: &str) -> Result<Self> {
         Self::enrol_as(site, &["--namespace", namespace, "--service-account", account]).await
     }
 
@@ -67,16 +67,16 @@ impl Caller {
     ///
     /// # Errors
     /// Fails if the agent refuses.
-    pub async fn enrol_as(site: &Site, whom: &[&str]) -> Result<Self> {
-        let file = site.workload_token("caller", whom).await?;
-        let token: TokenFile =
+    pub async fn enrol_as(site: &LabCluster, options: &[&str]) -> Result<Self> {
+        let file = site.workload_token("caller", options).await?;
+        let token: CallerTokenFile =
             serde_json::from_slice(&std::fs::read(file).context("cannot read the token file")?)?;
         let roots = token.roots.iter().map(|pem| sealane_trust::pem::certificates(pem.as_bytes()));
         let roots: Vec<_> = roots.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         let domain = TrustDomain::parse(&token.trust_domain)?;
         let bundle = Bundle::new(domain, roots).context("the token's roots")?;
         let agent = sealane_core::identity::SpiffeId::cluster_agent(bundle.trust_domain());
-        let policy = FederationPeers::matching(bundle.clone(), move |svid| svid.spiffe_id == agent);
+        let policy = TrustDomainPolicy::matching(bundle.clone(), move |svid| svid.spiffe_id == agent);
         let config = tls::client_config(None, Arc::new(policy), &[ALPN_H2]);
         let channel = channel(&token.agent, config, &DialOptions::default())?;
         let key = PrivateKey::generate()?;
@@ -86,7 +86,7 @@ impl Caller {
         };
         let reply = IdentityClient::new(channel).issue(request).await?.into_inner();
         let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
-        Ok(Caller { identity: Identity::new(chain, &key)?, bundle })
+        Ok(DirectCaller { identity: TlsIdentity::new(chain, &key)?, bundle })
     }
 
     /// Dials a proxy with a server name, and returns its SPIFFE ID. A refusal is the inner error.
@@ -98,31 +98,33 @@ impl Caller {
         address: SocketAddr,
         sni: &str,
         trust: &Bundle,
-    ) -> Result<Result<String, Refused>> {
-        let policy = FederationPeers::matching(trust.clone(), |_| true);
+    ) -> Result<Result<String, DialRefusal>> {
+        let policy = TrustDomainPolicy::matching(trust.clone(), |_| true);
         let config = tls::client_config(Some(&self.identity), Arc::new(policy), &[ALPN]);
         let name = sni.to_owned().try_into().context("invalid server name")?;
         let stream = TcpStream::connect(address).await.context("cannot connect")?;
         let handshake = TlsConnector::from(config).connect(name, stream);
-        let mut stream =
-            match tokio::time::timeout(TIMEOUT, handshake).await.context("the TLS handshake timed out")? {
-                Ok(stream) => stream,
-                Err(error) => return Ok(Err(refusal(&error))),
-            };
+        let mut stream = match tokio::time::timeout(DIAL_TIMEOUT, handshake)
+            .await
+            .context("the TLS handshake timed out")?
+        {
+            Ok(stream) => stream,
+            Err(error) => return Ok(Err(refusal(&error))),
+        };
         let peer = tls::peer(stream.get_ref().1).context("the peer has no identity")?.spiffe_id.to_string();
         // In TLS 1.3 a refusal of the client's certificate arrives after the client has finished its handshake.
         let mut byte = [0u8; 1];
         match tokio::time::timeout(Duration::from_millis(200), stream.read(&mut byte)).await {
             Err(_) | Ok(Ok(1..)) => Ok(Ok(peer)),
-            Ok(Ok(0)) => Ok(Err(Refused::Lost("closed immediately".into()))),
+            Ok(Ok(0)) => Ok(Err(DialRefusal::Lost("closed immediately".into()))),
             Ok(Err(error)) => Ok(Err(refusal(&error))),
         }
     }
 }
 
-fn refusal(error: &std::io::Error) -> Refused {
+fn refusal(error: &std::io::Error) -> DialRefusal {
     match error.get_ref().and_then(|e| e.downcast_ref::<sealane_trust::rustls::Error>()) {
-        Some(sealane_trust::rustls::Error::AlertReceived(alert)) => Refused::Alert(format!("{alert:?}")),
-        _ => Refused::Lost(error.to_string()),
+        Some(sealane_trust::rustls::Error::AlertReceived(alert)) => DialRefusal::Alert(format!("{alert:?}")),
+        _ => DialRefusal::Lost(error.to_string()),
     }
 }

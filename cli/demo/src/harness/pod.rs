@@ -1,11 +1,11 @@
 //! One pod on this machine: an application and its sidecar.
 
-use super::cluster::Site;
-use super::federation::words;
-use super::lab::Lab;
+use super::cluster::LabCluster;
+use super::federation::os_args;
+use super::lab::LocalLab;
 use super::manifests;
-use super::process::Process;
-use super::relay::Relay;
+use super::process::ChildProcess;
+use super::relay::RecordingRelay;
 use anyhow::{Context, Result};
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// The configuration of a local pod.
 #[derive(Debug, Clone)]
-pub struct PodSpec {
+pub struct LocalPodSpec {
     /// The pod's namespace.
     pub namespace: String,
     /// The pod's name.
@@ -38,17 +38,17 @@ pub struct PodSpec {
     pub binary: Option<PathBuf>,
 }
 
-impl PodSpec {
+impl LocalPodSpec {
     /// A pod with an application.
     #[must_use]
     pub fn server(name: &str, account: &str, address: Ipv4Addr, app: u16, inbound: u16) -> Self {
-        PodSpec { app: Some(app), ..PodSpec::client(name, account, address, inbound) }
+        LocalPodSpec { app: Some(app), ..LocalPodSpec::client(name, account, address, inbound) }
     }
 
     /// The spec of a client pod, which has no application.
     #[must_use]
     pub fn client(name: &str, account: &str, address: Ipv4Addr, inbound: u16) -> Self {
-        PodSpec {
+        LocalPodSpec {
             namespace: "shop".into(),
             name: name.into(),
             account: account.into(),
@@ -92,48 +92,48 @@ impl PodSpec {
 
 /// A running pod.
 #[derive(Debug)]
-pub struct Pod {
-    lab: Lab,
+pub struct LocalPod {
+    lab: LocalLab,
     cluster: String,
     /// The pod's configuration.
-    pub spec: PodSpec,
+    pub spec: LocalPodSpec,
     /// The address of its sidecar's admin listener.
     pub admin: SocketAddr,
     /// The state directory of its sidecar.
     pub state: PathBuf,
     /// The application's process, while it runs.
-    pub app: Option<Process>,
+    pub app: Option<ChildProcess>,
     /// The sidecar's process, while it runs.
-    pub sidecar: Option<Process>,
+    pub sidecar: Option<ChildProcess>,
     /// The relay in front of its sidecar.
-    pub tap: Option<Relay>,
+    pub tap: Option<RecordingRelay>,
 }
 
-impl Pod {
-    pub(crate) async fn start(site: &Site, lab: &Lab, spec: PodSpec) -> Result<Self> {
-        describe(site, &spec)?;
-        let mut pod = Self::at_rest(site, lab, spec);
+impl LocalPod {
+    pub(crate) async fn start(site: &LabCluster, lab: &LocalLab, spec: LocalPodSpec) -> Result<Self> {
+        write_manifests(site, &spec)?;
+        let mut pod = Self::stopped(site, lab, spec);
         pod.start_app().await?;
         pod.start_tap().await?;
         pod.start_sidecar(site).await?;
         Ok(pod)
     }
 
-    pub(crate) async fn resume(site: &Site, lab: &Lab, spec: PodSpec) -> Result<Self> {
-        let mut pod = Self::at_rest(site, lab, spec);
+    pub(crate) async fn resume(site: &LabCluster, lab: &LocalLab, spec: LocalPodSpec) -> Result<Self> {
+        let mut pod = Self::stopped(site, lab, spec);
         pod.start_app().await?;
         pod.start_tap().await?;
         pod.run_sidecar(site, &[]).await?;
         Ok(pod)
     }
 
-    fn at_rest(site: &Site, lab: &Lab, spec: PodSpec) -> Self {
+    fn stopped(site: &LabCluster, lab: &LocalLab, spec: LocalPodSpec) -> Self {
         let state = site.root().join(format!("sidecar-{}", spec.name));
         // The admin listener gets its own address, since two pods may share theirs.
-        let place = u8::try_from(site.pods.len()).unwrap_or(u8::MAX).saturating_add(20);
-        let admin = lab.socket(site.spec().block, place, 15_100);
+        let host = u8::try_from(site.pods.len()).unwrap_or(u8::MAX).saturating_add(20);
+        let admin = lab.socket(site.spec().block, host, 15_100);
         let cluster = site.name().to_owned();
-        Pod { lab: lab.clone(), cluster, spec, admin, state, app: None, sidecar: None, tap: None }
+        LocalPod { lab: lab.clone(), cluster, spec, admin, state, app: None, sidecar: None, tap: None }
     }
 
     /// Starts the pod's application, if it has one.
@@ -144,7 +144,7 @@ impl Pod {
         let Some(port) = self.spec.app else { return Ok(()) };
         let (listen, identity) =
             (self.spec.socket(port).to_string(), format!("{}/{}", self.cluster, self.spec.name));
-        let arguments = words(&["app", "--listen", &listen, "--name", &identity]);
+        let arguments = os_args(&["app", "--listen", &listen, "--name", &identity]);
         let name = format!("{}-{}-app", self.cluster, self.spec.name);
         self.app.insert(self.lab.launcher().start(&name, &arguments)?).ready().await
     }
@@ -153,25 +153,25 @@ impl Pod {
     ///
     /// # Errors
     /// Fails if it does not become ready.
-    pub async fn start_sidecar(&mut self, site: &Site) -> Result<()> {
+    pub async fn start_sidecar(&mut self, site: &LabCluster) -> Result<()> {
         let spec = &self.spec;
-        let whom = ["--namespace", &spec.namespace, "--service-account", &spec.account];
-        let token = site.workload_token(&spec.name, &whom).await?;
+        let token_options = ["--namespace", &spec.namespace, "--service-account", &spec.account];
+        let token = site.workload_token(&spec.name, &token_options).await?;
         self.run_sidecar(site, &["--token-file".into(), token.into()]).await
     }
 
-    async fn run_sidecar(&mut self, site: &Site, token: &[OsString]) -> Result<()> {
+    async fn run_sidecar(&mut self, site: &LabCluster, token: &[OsString]) -> Result<()> {
         let spec = &self.spec;
-        let mut arguments = words(&["proxy", "--role", "sidecar", "--dir"]);
+        let mut arguments = os_args(&["proxy", "--role", "sidecar", "--dir"]);
         arguments.push(self.state.clone().into());
         arguments.extend_from_slice(token);
         let (inbound, admin) = (spec.socket(spec.inbound).to_string(), self.admin.to_string());
         let advertise = spec.socket(spec.tap.unwrap_or(spec.inbound)).to_string();
         let pod = format!("{}/{}", spec.namespace, spec.name);
-        arguments.extend(words(&["--pod", &pod, "--inbound", &inbound, "--advertise", &advertise]));
-        arguments.extend(words(&["--admin", &admin]));
+        arguments.extend(os_args(&["--pod", &pod, "--inbound", &inbound, "--advertise", &advertise]));
+        arguments.extend(os_args(&["--admin", &admin]));
         for (service, listen) in &spec.calls {
-            arguments.extend(words(&["--outbound", &format!("{service}={listen}")]));
+            arguments.extend(os_args(&["--outbound", &format!("{service}={listen}")]));
         }
         arguments.extend(site.spec().proxies.iter().chain(&spec.options).map(OsString::from));
         let name = format!("{}-{}-sidecar", self.cluster, spec.name);
@@ -186,7 +186,9 @@ impl Pod {
     /// Fails if the relay's address cannot be bound.
     pub async fn start_tap(&mut self) -> Result<()> {
         if let Some(port) = self.spec.tap {
-            self.tap = Some(Relay::start(self.spec.socket(port), self.spec.socket(self.spec.inbound)).await?);
+            self.tap = Some(
+                RecordingRelay::start(self.spec.socket(port), self.spec.socket(self.spec.inbound)).await?,
+            );
         }
         Ok(())
     }
@@ -230,7 +232,7 @@ impl Pod {
 }
 
 /// Writes the manifests of the Pod and its EndpointSlices.
-fn describe(site: &Site, spec: &PodSpec) -> Result<()> {
+fn write_manifests(site: &LabCluster, spec: &LocalPodSpec) -> Result<()> {
     let (namespace, name, cluster) = (&spec.namespace, &spec.name, site.name());
     let inbound = spec.tap.unwrap_or(spec.inbound);
     let text = manifests::pod(cluster, namespace, name, &spec.account, spec.address, Some(inbound));

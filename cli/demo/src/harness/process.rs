@@ -1,6 +1,6 @@
 //! Child processes that cannot outlive their parent.
 
-use super::wait::Late;
+use super::wait::WaitTimeout;
 use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use sealane_runtime::egress;
@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 pub const DIE_WITH_PARENT: &str = "SEALANE_DIE_WITH_PARENT";
 
 /// How long a process may take to log that it is ready.
-pub const READY: Duration = Duration::from_secs(20);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a process may take to exit after SIGTERM.
-const GRACE: Duration = Duration::from_secs(10);
+const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The timeout of a command.
-const COMMAND: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes this process die with the parent that is named in [`DIE_WITH_PARENT`]; does nothing without that variable.
 ///
@@ -45,31 +45,31 @@ pub fn die_with_parent() -> Result<()> {
 
 /// Starts processes of one binary, each with a log file.
 #[derive(Debug, Clone)]
-pub struct Launcher {
+pub struct ProcessLauncher {
     binary: PathBuf,
     logs: PathBuf,
     filter: String,
     variables: Vec<(String, String)>,
 }
 
-impl Launcher {
+impl ProcessLauncher {
     /// A launcher of `binary` whose children log to files in `logs`, with the given tracing filter.
     #[must_use]
     pub fn new(binary: PathBuf, logs: PathBuf, filter: &str) -> Self {
-        Launcher { binary, logs, filter: filter.to_owned(), variables: Vec::new() }
+        ProcessLauncher { binary, logs, filter: filter.to_owned(), variables: Vec::new() }
     }
 
     /// A launcher whose children also have these environment variables.
     #[must_use]
     pub fn with(&self, variables: &[(String, String)]) -> Self {
         let variables = self.variables.iter().chain(variables).cloned().collect();
-        Launcher { variables, ..self.clone() }
+        ProcessLauncher { variables, ..self.clone() }
     }
 
     /// A launcher for another binary, such as another version.
     #[must_use]
     pub fn of(&self, binary: &Path) -> Self {
-        Launcher { binary: binary.to_owned(), ..self.clone() }
+        ProcessLauncher { binary: binary.to_owned(), ..self.clone() }
     }
 
     /// The path of the binary that the launcher starts.
@@ -87,7 +87,7 @@ impl Launcher {
     fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         let mut command = Command::new(&self.binary);
         // Local processes connect directly, so remove the forward proxy settings.
-        for variable in egress::VARIABLES {
+        for variable in egress::PROXY_ENV_VARS {
             command.env_remove(variable);
         }
         command
@@ -108,19 +108,19 @@ impl Launcher {
     ///
     /// # Errors
     /// Fails if it cannot be started, or its log cannot be opened.
-    pub fn start<S: AsRef<OsStr>>(&self, name: &str, arguments: &[S]) -> Result<Process> {
+    pub fn start<S: AsRef<OsStr>>(&self, name: &str, arguments: &[S]) -> Result<ChildProcess> {
         let log = self.logs.join(format!("{name}.log"));
         let file = OpenOptions::new()
             .create(true)
             .append(true)
             .open(&log)
             .with_context(|| format!("cannot open {}", log.display()))?;
-        let from = file.metadata().map(|m| m.len()).unwrap_or(0);
+        let log_offset = file.metadata().map(|m| m.len()).unwrap_or(0);
         let mut command = self.command(arguments);
         command.stdout(file.try_clone().context("cannot share the log file")?).stderr(file);
         let child =
             spawn(command).with_context(|| format!("cannot start {name} ({})", self.binary.display()))?;
-        Ok(Process { name: name.to_owned(), child, log, from })
+        Ok(ChildProcess { name: name.to_owned(), child, log, log_offset })
     }
 
     /// Runs a command to completion, and returns its standard output.
@@ -129,15 +129,15 @@ impl Launcher {
     /// Fails with the command's error output, or on a timeout.
     pub async fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<String> {
         let output = self.output(arguments).await?;
-        let said = arguments.iter().map(|a| a.as_ref().to_string_lossy()).collect::<Vec<_>>().join(" ");
+        let text = arguments.iter().map(|a| a.as_ref().to_string_lossy()).collect::<Vec<_>>().join(" ");
         if !output.status.success() {
             bail!(
-                "`sealane {said}` failed ({}): {}",
+                "`sealane {text}` failed ({}): {}",
                 output.status,
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
-        String::from_utf8(output.stdout).with_context(|| format!("`sealane {said}` did not print text"))
+        String::from_utf8(output.stdout).with_context(|| format!("`sealane {text}` did not print text"))
     }
 
     /// Runs a command to completion, and returns its status and output.
@@ -150,7 +150,7 @@ impl Launcher {
         let child = spawn(command).context("cannot start a command")?;
         let pid = child.id();
         let ended = tokio::task::spawn_blocking(move || child.wait_with_output());
-        match tokio::time::timeout(COMMAND, ended).await {
+        match tokio::time::timeout(COMMAND_TIMEOUT, ended).await {
             Ok(output) => {
                 output.context("cannot wait for the command")?.context("cannot read the command's output")
             }
@@ -158,7 +158,7 @@ impl Launcher {
                 if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
                     let _ = kill_process(pid, Signal::KILL);
                 }
-                Err(Late(format!("a command did not exit within {COMMAND:?}")).into())
+                Err(WaitTimeout(format!("a command did not exit within {COMMAND_TIMEOUT:?}")).into())
             }
         }
     }
@@ -166,14 +166,14 @@ impl Launcher {
 
 /// A running child process, which is killed on drop.
 #[derive(Debug)]
-pub struct Process {
+pub struct ChildProcess {
     name: String,
     child: Child,
     log: PathBuf,
-    from: u64,
+    log_offset: u64,
 }
 
-impl Process {
+impl ChildProcess {
     /// The child's process id.
     #[must_use]
     pub fn id(&self) -> u32 {
@@ -194,7 +194,7 @@ impl Process {
 
     /// Its exit status, if it has exited.
     #[must_use]
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
@@ -203,7 +203,7 @@ impl Process {
     /// # Errors
     /// Fails with the tail of the log if it exits or times out first.
     pub async fn ready(&mut self) -> Result<()> {
-        self.ready_within(READY).await
+        self.ready_within(READY_TIMEOUT).await
     }
 
     /// Like `ready`, with a custom timeout.
@@ -213,27 +213,27 @@ impl Process {
     pub async fn ready_within(&mut self, limit: Duration) -> Result<()> {
         let start = Instant::now();
         loop {
-            let said = self.said();
-            if said.lines().any(is_ready) {
+            let text = self.log_text();
+            if text.lines().any(is_ready) {
                 return Ok(());
             }
-            if let Some(status) = self.ended() {
-                bail!("{} exited ({status}) before it was ready:\n{}", self.name, tail(&said));
+            if let Some(status) = self.exit_status() {
+                bail!("{} exited ({status}) before it was ready:\n{}", self.name, tail(&text));
             }
             if start.elapsed() > limit {
-                let what = format!("{} was not ready within {limit:?}:\n{}", self.name, tail(&said));
-                return Err(Late(what).into());
+                let what = format!("{} was not ready within {limit:?}:\n{}", self.name, tail(&text));
+                return Err(WaitTimeout(what).into());
             }
-            tokio::time::sleep(super::wait::INTERVAL).await;
+            tokio::time::sleep(super::wait::POLL_INTERVAL).await;
         }
     }
 
     /// The child's log output since it was started.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn log_text(&self) -> String {
         let mut bytes = Vec::new();
         if let Ok(mut file) = File::open(&self.log) {
-            let _ = file.seek(SeekFrom::Start(self.from)).and_then(|_| file.read_to_end(&mut bytes));
+            let _ = file.seek(SeekFrom::Start(self.log_offset)).and_then(|_| file.read_to_end(&mut bytes));
         }
         String::from_utf8_lossy(&bytes).into_owned()
     }
@@ -250,13 +250,17 @@ impl Process {
     pub async fn terminate(mut self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         let start = Instant::now();
-        while start.elapsed() < GRACE {
-            if let Some(status) = self.ended() {
+        while start.elapsed() < TERMINATION_GRACE_PERIOD {
+            if let Some(status) = self.exit_status() {
                 return Ok(status);
             }
-            tokio::time::sleep(super::wait::INTERVAL).await;
+            tokio::time::sleep(super::wait::POLL_INTERVAL).await;
         }
-        bail!("{} did not exit within {GRACE:?} after SIGTERM:\n{}", self.name, tail(&self.said()))
+        bail!(
+            "{} did not exit within {TERMINATION_GRACE_PERIOD:?} after SIGTERM:\n{}",
+            self.name,
+            tail(&self.log_text())
+        )
     }
 
     /// Sends a signal to the child process.
@@ -294,7 +298,7 @@ pub fn resident(process: u32) -> Result<u64> {
     Ok(kilobytes * 1024)
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.end();
     }
@@ -311,16 +315,16 @@ fn tail(text: &str) -> String {
     lines[lines.len().saturating_sub(15)..].join("\n")
 }
 
-type Start = (Command, SyncSender<std::io::Result<Child>>);
+type SpawnRequest = (Command, SyncSender<std::io::Result<Child>>);
 
 /// Starts a process from a thread that lives as long as this process.
 ///
 /// The parent death signal is tied to the spawning thread, not the process. A child spawned from a runtime worker would die
 /// with that worker.
 fn spawn(command: Command) -> std::io::Result<Child> {
-    static SPAWNER: OnceLock<Sender<Start>> = OnceLock::new();
+    static SPAWNER: OnceLock<Sender<SpawnRequest>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {
-        let (sender, starts) = channel::<Start>();
+        let (sender, starts) = channel::<SpawnRequest>();
         std::thread::spawn(move || {
             for (mut command, reply) in starts {
                 let _ = reply.send(command.spawn());
@@ -338,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_ready_line_is_one() {
+    fn only_ready_log_line_counts_as_ready() {
         assert!(is_ready("2026-11-21T11:00:00Z  INFO sealane_proxy::app: ready role=\"sidecar\""));
         assert!(is_ready("2026-11-21T11:00:00Z  INFO sealane_proxy::app: message=\"ready\""));
         assert!(!is_ready("2026-11-21T11:00:00Z  INFO sealane_proxy::app: endpoint became ready=true"));
@@ -346,9 +350,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_says_how_it_ended() {
+    async fn exit_status_is_reported() {
         let logs = tempfile::tempdir().unwrap();
-        let launcher = Launcher::new("/bin/sh".into(), logs.path().into(), "info");
+        let launcher = ProcessLauncher::new("/bin/sh".into(), logs.path().into(), "info");
         let mut process = launcher.start("sh", &["-c", "echo trouble; exit 3"]).unwrap();
         let error = process.ready().await.unwrap_err().to_string();
         assert!(error.starts_with("sh ended (exit status: 3)") && error.ends_with("trouble"), "{error}");
@@ -358,7 +362,7 @@ mod tests {
     #[tokio::test]
     async fn a_dropped_process_is_gone() {
         let logs = tempfile::tempdir().unwrap();
-        let launcher = Launcher::new("/bin/sh".into(), logs.path().into(), "info");
+        let launcher = ProcessLauncher::new("/bin/sh".into(), logs.path().into(), "info");
         let process = launcher.start("sleeper", &["-c", "exec sleep 60"]).unwrap();
         let proc = format!("/proc/{}", process.id());
         assert!(Path::new(&proc).exists() && process.resident().unwrap() > 0);

@@ -9,29 +9,29 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// The recording limit of one relay. Beyond it the recording is truncated, and proves nothing.
-const MAX_RECORD: usize = 64 * 1024 * 1024;
+const MAX_RECORDED_BYTES: usize = 64 * 1024 * 1024;
 
 /// A running TCP relay. Dropping it stops the relay and closes its connections.
 #[derive(Debug)]
-pub struct Relay {
+pub struct RecordingRelay {
     address: SocketAddr,
     target: SocketAddr,
-    record: Arc<Mutex<Record>>,
+    record: Arc<Mutex<TrafficRecording>>,
     blocked: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
 /// The recorded bytes, separately for each direction of each connection.
 #[derive(Debug, Default)]
-struct Record {
+struct TrafficRecording {
     streams: Vec<Vec<u8>>,
     total: usize,
-    cut: bool,
+    is_truncated: bool,
 }
 
 /// The result of searching a relay's recording.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct RelayObservation {
     /// The number of relayed connections.
     pub connections: usize,
     /// The relayed bytes, in both directions.
@@ -40,7 +40,7 @@ pub struct Seen {
     pub found: bool,
 }
 
-impl Relay {
+impl RecordingRelay {
     /// Listens on `address` (port 0 for any), and forwards every connection to `target`.
     ///
     /// # Errors
@@ -50,10 +50,10 @@ impl Relay {
             .await
             .with_context(|| format!("the relay cannot listen on {address}"))?;
         let address = listener.local_addr().context("the relay has no address")?;
-        let record = Arc::<Mutex<Record>>::default();
+        let record = Arc::<Mutex<TrafficRecording>>::default();
         let blocked = watch::Sender::new(false);
         let task = tokio::spawn(accept(listener, target, Arc::clone(&record), blocked.subscribe()));
-        Ok(Relay { address, target, record, blocked, task })
+        Ok(RecordingRelay { address, target, record, blocked, task })
     }
 
     /// The listen address.
@@ -77,18 +77,18 @@ impl Relay {
     ///
     /// # Errors
     /// Fails if the recording was truncated, since a miss would then prove nothing.
-    pub fn look_for(&self, text: &[u8]) -> Result<Seen> {
+    pub fn search(&self, text: &[u8]) -> Result<RelayObservation> {
         let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         anyhow::ensure!(
-            !record.cut,
-            "more than {MAX_RECORD} bytes passed the relay: its recording is truncated"
+            !record.is_truncated,
+            "more than {MAX_RECORDED_BYTES} bytes passed the relay: its recording is truncated"
         );
         let found = record.streams.iter().any(|s| s.windows(text.len()).any(|w| w == text));
-        Ok(Seen { connections: record.streams.len() / 2, bytes: record.total, found })
+        Ok(RelayObservation { connections: record.streams.len() / 2, bytes: record.total, found })
     }
 }
 
-impl Drop for Relay {
+impl Drop for RecordingRelay {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -97,7 +97,7 @@ impl Drop for Relay {
 async fn accept(
     listener: TcpListener,
     target: SocketAddr,
-    record: Arc<Mutex<Record>>,
+    record: Arc<Mutex<TrafficRecording>>,
     blocked: watch::Receiver<bool>,
 ) {
     // The set is dropped with this task, so that a dropped relay closes its connections.
@@ -106,20 +106,20 @@ async fn accept(
         tokio::select! {
             accepted = listener.accept() => {
                 let Ok((client, _)) = accepted else { continue };
-                connections.spawn(carry(client, target, Arc::clone(&record), blocked.clone()));
+                connections.spawn(relay_connection(client, target, Arc::clone(&record), blocked.clone()));
             }
             Some(_) = connections.join_next() => {}
         }
     }
 }
 
-async fn carry(
+async fn relay_connection(
     client: TcpStream,
     target: SocketAddr,
-    record: Arc<Mutex<Record>>,
+    record: Arc<Mutex<TrafficRecording>>,
     mut blocked: watch::Receiver<bool>,
 ) {
-    open_again(&mut blocked).await;
+    wait_unblocked(&mut blocked).await;
     let Ok(server) = TcpStream::connect(target).await else { return };
     // Disable Nagle's algorithm, so that the relay adds no delay.
     if client.set_nodelay(true).and_then(|()| server.set_nodelay(true)).is_err() {
@@ -138,34 +138,34 @@ async fn carry(
 }
 
 /// Waits while the relay is blocked. If the relay was dropped, so are its connections.
-async fn open_again(blocked: &mut watch::Receiver<bool>) {
+async fn wait_unblocked(blocked: &mut watch::Receiver<bool>) {
     let _ = blocked.wait_for(|blocked| !blocked).await;
 }
 
 async fn copy(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    record: &Mutex<Record>,
+    record: &Mutex<TrafficRecording>,
     stream: usize,
     mut blocked: watch::Receiver<bool>,
 ) {
     let mut buffer = vec![0u8; 16 * 1024];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
-        open_again(&mut blocked).await;
+        wait_unblocked(&mut blocked).await;
         record.lock().unwrap_or_else(PoisonError::into_inner).add(stream, &buffer[..read]);
         if to.write_all(&buffer[..read]).await.is_err() {
             return;
         }
     }
-    open_again(&mut blocked).await;
+    wait_unblocked(&mut blocked).await;
     let _ = to.shutdown().await;
 }
 
-impl Record {
+impl TrafficRecording {
     fn add(&mut self, stream: usize, bytes: &[u8]) {
         self.total += bytes.len();
-        if self.total > MAX_RECORD {
-            self.cut = true;
+        if self.total > MAX_RECORDED_BYTES {
+            self.is_truncated = true;
         } else if let Some(stream) = self.streams.get_mut(stream) {
             stream.extend_from_slice(bytes);
         }
@@ -181,7 +181,7 @@ mod tests {
     async fn plain_text_is_found_also_across_writes() {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let server = TcpListener::bind(any).await.unwrap();
-        let relay = Relay::start(any, server.local_addr().unwrap()).await.unwrap();
+        let relay = RecordingRelay::start(any, server.local_addr().unwrap()).await.unwrap();
         let mut client = TcpStream::connect(relay.address()).await.unwrap();
         let (mut served, _) = server.accept().await.unwrap();
         client.write_all(b"the mar").await.unwrap();
@@ -192,15 +192,18 @@ mod tests {
         let mut rest = Vec::new();
         served.read_to_end(&mut rest).await.unwrap();
         assert_eq!(rest, b"ker");
-        assert_eq!(relay.look_for(b"marker").unwrap(), Seen { connections: 1, bytes: 10, found: true });
-        assert!(!relay.look_for(b"another").unwrap().found);
+        assert_eq!(
+            relay.search(b"marker").unwrap(),
+            RelayObservation { connections: 1, bytes: 10, found: true }
+        );
+        assert!(!relay.search(b"another").unwrap().found);
     }
 
     #[tokio::test]
     async fn a_blocked_relay_closes_nothing_and_loses_nothing() {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let server = TcpListener::bind(any).await.unwrap();
-        let relay = Relay::start(any, server.local_addr().unwrap()).await.unwrap();
+        let relay = RecordingRelay::start(any, server.local_addr().unwrap()).await.unwrap();
         let mut client = TcpStream::connect(relay.address()).await.unwrap();
         let (mut served, _) = server.accept().await.unwrap();
         relay.block(true);

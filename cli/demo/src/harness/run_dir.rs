@@ -14,13 +14,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const PREFIX: &str = "sealane-local-";
-const LOCK: &str = ".lock";
+const DIRECTORY_PREFIX: &str = "sealane-local-";
+const LOCK_FILE: &str = ".lock";
 /// How long the remaining processes of a dead run may still write to its directory.
-const DYING: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of attempts to create a directory. Another run that starts between the creation of the lock file and
 /// the lock removes it as dead.
-const ATTEMPTS: usize = 100;
+const MAX_ATTEMPTS: usize = 100;
 
 /// The locked temporary directory of a local run.
 #[derive(Debug)]
@@ -37,9 +37,9 @@ impl RunDirectory {
     pub fn create(parent: &Path) -> Result<Self> {
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         sweep(parent);
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let suffix = sealane_trust::random::<4>().context("cannot generate a random directory name")?;
-            let path = parent.join(format!("{PREFIX}{:08x}", u32::from_be_bytes(suffix)));
+            let path = parent.join(format!("{DIRECTORY_PREFIX}{:08x}", u32::from_be_bytes(suffix)));
             std::fs::DirBuilder::new()
                 .mode(0o700)
                 .create(&path)
@@ -49,7 +49,10 @@ impl RunDirectory {
                 return Ok(RunDirectory { path, _lock: lock });
             }
         }
-        bail!("other runs removed {ATTEMPTS} new directories in {} before they were locked", parent.display())
+        bail!(
+            "other runs removed {MAX_ATTEMPTS} new directories in {} before they were locked",
+            parent.display()
+        )
     }
 
     /// The directory's path.
@@ -69,7 +72,7 @@ impl Drop for RunDirectory {
 
 /// Locks a new directory; `None` if another run took it for dead and is removing it.
 fn claim(directory: &Path) -> Result<Option<File>> {
-    let lock = File::create(directory.join(LOCK))?;
+    let lock = File::create(directory.join(LOCK_FILE))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => Ok(None),
         Err(error) => Err(error.into()),
@@ -81,7 +84,7 @@ fn claim(directory: &Path) -> Result<Option<File>> {
 /// Removes the directories of runs that no longer hold their lock.
 fn sweep(parent: &Path) {
     let Ok(entries) = std::fs::read_dir(parent) else { return };
-    for entry in entries.flatten().filter(|entry| is_a_runs(&entry.path())) {
+    for entry in entries.flatten().filter(|entry| is_run_directory(&entry.path())) {
         if let Some(_lock) = lock_of_dead(&entry.path()) {
             let _ = std::fs::remove_dir_all(entry.path());
         }
@@ -93,8 +96,8 @@ fn sweep(parent: &Path) {
 /// # Errors
 /// Fails if the path is not a run's directory, the run is alive, or the removal fails.
 pub fn remove_dead(directory: &Path) -> Result<()> {
-    ensure!(is_a_runs(directory), "{} is not the directory of a local run", directory.display());
-    let end = Instant::now() + DYING;
+    ensure!(is_run_directory(directory), "{} is not the directory of a local run", directory.display());
+    let end = Instant::now() + REMOVAL_TIMEOUT;
     while directory.exists() {
         // Retry: the run's children die after it, and one may still write during the removal.
         if let Some(_lock) = lock_of_dead(directory)
@@ -108,14 +111,14 @@ pub fn remove_dead(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-fn is_a_runs(directory: &Path) -> bool {
-    directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
+fn is_run_directory(directory: &Path) -> bool {
+    directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY_PREFIX))
 }
 
 /// Takes the lock of a dead run's directory. Hold it until the directory is removed.
 fn lock_of_dead(directory: &Path) -> Option<File> {
     // A directory without a lock file is being created or removed, or is not ours.
-    let lock = File::open(directory.join(LOCK)).ok()?;
+    let lock = File::open(directory.join(LOCK_FILE)).ok()?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok()?;
     Some(lock)
 }
@@ -125,12 +128,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_living_runs_directory_stays_and_a_dead_ones_is_swept() {
+    fn live_run_directory_stays_and_dead_one_is_swept() {
         let parent = tempfile::tempdir().unwrap();
         let living = RunDirectory::create(parent.path()).unwrap();
-        let dead = parent.path().join(format!("{PREFIX}00000000"));
+        let dead = parent.path().join(format!("{DIRECTORY_PREFIX}00000000"));
         std::fs::create_dir(&dead).unwrap();
-        std::fs::write(dead.join(LOCK), "").unwrap();
+        std::fs::write(dead.join(LOCK_FILE), "").unwrap();
         std::fs::write(dead.join("key.pem"), "x").unwrap();
         let other = parent.path().join("other");
         std::fs::create_dir(&other).unwrap();

@@ -10,13 +10,13 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 
 /// The delay between two requests.
-const PAUSE: Duration = Duration::from_millis(10);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of failure reasons kept.
 const MAX_FAILURES: usize = 100;
 
 /// The results of the requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct RequestTally {
     /// The successful responses, by application name.
     pub answers: BTreeMap<String, u64>,
     /// The number of failed requests.
@@ -25,7 +25,7 @@ pub struct Tally {
     pub failures: Vec<String>,
 }
 
-impl Tally {
+impl RequestTally {
     /// The number of successful requests.
     #[must_use]
     pub fn answered(&self) -> u64 {
@@ -42,56 +42,57 @@ impl Tally {
 
 /// A running traffic generator that sends requests to one address. It stops on drop.
 #[derive(Debug)]
-pub struct Traffic {
-    tally: Arc<Mutex<Tally>>,
+pub struct TrafficGenerator {
+    tally: Arc<Mutex<RequestTally>>,
     /// Held while a request is in flight.
-    turn: Arc<Turn>,
+    request_lock: Arc<RequestLock>,
     task: JoinHandle<()>,
 }
 
-type Turn = tokio::sync::Mutex<()>;
+type RequestLock = tokio::sync::Mutex<()>;
 
-impl Traffic {
+impl TrafficGenerator {
     /// Starts sending requests to this address.
     #[must_use]
     pub fn start(address: SocketAddr) -> Self {
-        let tally = Arc::<Mutex<Tally>>::default();
-        let turn = Arc::<Turn>::default();
-        let task = tokio::spawn(run(address, Arc::clone(&tally), Arc::clone(&turn)));
-        Traffic { tally, turn, task }
+        let tally = Arc::<Mutex<RequestTally>>::default();
+        let request_lock = Arc::<RequestLock>::default();
+        let task = tokio::spawn(run(address, Arc::clone(&tally), Arc::clone(&request_lock)));
+        TrafficGenerator { tally, request_lock, task }
     }
 
     /// Waits until no request is in flight, and pauses until the guard is dropped. Kill an application only then: a request
     /// that it has started cannot fail over.
-    pub async fn between(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.turn).lock_owned().await
+    pub async fn pause(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.request_lock).lock_owned().await
     }
 
     /// The results so far.
     #[must_use]
-    pub fn so_far(&self) -> Tally {
+    pub fn so_far(&self) -> RequestTally {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Stops after the request in flight, and returns the results.
-    pub async fn stop(self) -> Tally {
-        let _turn = self.between().await;
+    pub async fn stop(self) -> RequestTally {
+        let _turn = self.pause().await;
         self.so_far()
     }
 }
 
-impl Drop for Traffic {
+impl Drop for TrafficGenerator {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn run(address: SocketAddr, tally: Arc<Mutex<Tally>>, turn: Arc<Turn>) {
+async fn run(address: SocketAddr, tally: Arc<Mutex<RequestTally>>, request_lock: Arc<RequestLock>) {
     for number in 0u64.. {
         let marker = format!("traffic-{number}");
-        let begun = turn.lock().await;
-        let answer =
-            http::ask(address, &marker, Duration::from_secs(5)).await.and_then(|a| a.json::<Greeting>());
+        let guard = request_lock.lock().await;
+        let answer = http::get_with_marker(address, &marker, Duration::from_secs(5))
+            .await
+            .and_then(|a| a.json::<Greeting>());
         {
             let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
             match answer {
@@ -102,12 +103,12 @@ async fn run(address: SocketAddr, tally: Arc<Mutex<Tally>>, turn: Arc<Turn>) {
                 Err(error) => tally.fail(format!("{error:#}")),
             }
         }
-        drop(begun);
-        tokio::time::sleep(PAUSE).await;
+        drop(guard);
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
 }
 
-impl Tally {
+impl RequestTally {
     fn fail(&mut self, reason: String) {
         self.failed += 1;
         if self.failures.len() < MAX_FAILURES {

@@ -4,12 +4,12 @@ use anyhow::{Result, anyhow};
 use std::time::{Duration, Instant};
 
 /// How often a condition is polled.
-pub const INTERVAL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A wait timed out. The text names the condition and the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Late(pub String);
+pub struct WaitTimeout(pub String);
 
 /// Polls until the condition returns a value. Returns it with the elapsed time.
 ///
@@ -26,7 +26,7 @@ pub async fn until<T>(
     let mut last = None;
     loop {
         let left = limit.saturating_sub(start.elapsed());
-        match tokio::time::timeout(left.max(INTERVAL), condition()).await {
+        match tokio::time::timeout(left.max(POLL_INTERVAL), condition()).await {
             Ok(Ok(Some(value))) => return Ok((value, start.elapsed())),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => last = Some(error),
@@ -34,9 +34,9 @@ pub async fn until<T>(
         }
         if start.elapsed() >= limit {
             let reason = last.map(|e| format!(": {e:#}")).unwrap_or_default();
-            return Err(Late(format!("timed out after {limit:?} waiting until {what}{reason}")).into());
+            return Err(WaitTimeout(format!("timed out after {limit:?} waiting until {what}{reason}")).into());
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -49,8 +49,8 @@ pub async fn until_true(
     limit: Duration,
     mut condition: impl AsyncFnMut() -> Result<bool>,
 ) -> Result<Duration> {
-    let looked = until(what, limit, async || Ok(condition().await?.then_some(())));
-    Ok(looked.await?.1)
+    let polled = until(what, limit, async || Ok(condition().await?.then_some(())));
+    Ok(polled.await?.1)
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_reason_is_told() {
+    async fn timeout_reports_last_error() {
         let limit = Duration::from_millis(50);
         let never = async || Err::<Option<()>, _>(anyhow!("waves"));
         let error = until("the sea is calm", limit, never).await.unwrap_err();

@@ -1,8 +1,8 @@
 //! The demo's enrollment step: three servers and three clusters join, each with a single-use token.
 
-use crate::console::Console;
-use crate::harness::{Federation, Lab, wait};
-use crate::topology::{PATIENCE, World};
+use crate::console::DemoConsole;
+use crate::harness::{LocalFederation, LocalLab, wait};
+use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
 use sealane_client::rest::is_synced;
 use std::time::Instant;
@@ -11,10 +11,10 @@ use std::time::Instant;
 ///
 /// # Errors
 /// Fails if a command fails, or a member does not appear.
-pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
+pub async fn enrol(lab: &LocalLab, console: &mut DemoConsole) -> Result<DemoEnvironment> {
     console.step("Servers and clusters join, each with a single-use token");
     let start = Instant::now();
-    let federation = Federation::of(lab, 3).await?;
+    let federation = LocalFederation::of(lab, 3).await?;
     let leader = federation.leader().await?;
     console.timed(
         &format!(
@@ -25,12 +25,16 @@ pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
         start.elapsed(),
     );
     let start = Instant::now();
-    let mut world = World::enrol(federation, lab).await?;
+    let mut world = DemoEnvironment::enrol(federation, lab).await?;
     let client = world.federation.client()?;
-    wait::until_true("every cluster has a live lease and a synced session", PATIENCE, async || {
-        let clusters = client.clusters().await?;
-        Ok(clusters.clusters.len() == 3 && clusters.clusters.iter().all(is_synced))
-    })
+    wait::until_true(
+        "every cluster has a live lease and a synced session",
+        PROPAGATION_TIMEOUT,
+        async || {
+            let clusters = client.clusters().await?;
+            Ok(clusters.clusters.len() == 3 && clusters.clusters.iter().all(is_synced))
+        },
+    )
     .await?;
     console.timed(
         "3 clusters: east, west and edge, each with an agent and a gateway",
@@ -41,7 +45,7 @@ pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
     console.proved("west's token is rejected when another agent reuses it");
     let start = Instant::now();
     world.populate().await?;
-    ensure!(world.ended().is_empty(), "exited unexpectedly: {:?}", world.ended());
+    ensure!(world.exited_processes().is_empty(), "exited unexpectedly: {:?}", world.exited_processes());
     console.timed(
         "6 pods, each with a sidecar that got its certificate from its own cluster",
         "certificates for six sidecars",

@@ -1,45 +1,49 @@
 //! Liveness: a dead agent alone withdraws nothing, and a dead cluster is withdrawn everywhere.
 
-use crate::console::{Console, span};
-use crate::harness::{Traffic, inspect, wait};
-use crate::topology::{PATIENCE, World};
+use crate::console::{DemoConsole, format_duration};
+use crate::harness::{TrafficGenerator, inspect, wait};
+use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
 use sealane_client::rest::{is_live, is_synced};
 use std::time::{Duration, Instant};
 
 /// How long the demo checks that nothing is withdrawn after the lease has expired.
-pub const MARGIN: Duration = Duration::from_secs(2);
+pub const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Kills only `west`'s agent, and leaves its lease expired for `margin`.
 ///
 /// # Errors
 /// Fails if anything is withdrawn, or a request fails.
-pub async fn agent_killed(world: &mut World, console: &mut Console, margin: Duration) -> Result<()> {
+pub async fn agent_killed(
+    world: &mut DemoEnvironment,
+    console: &mut DemoConsole,
+    margin: Duration,
+) -> Result<()> {
     console.step("The agent of west is killed: its lease expires, but nothing is withdrawn");
-    let traffic = Traffic::start(World::road(&world.east, "echo")?);
+    let traffic = TrafficGenerator::start(DemoEnvironment::outbound_address(&world.east, "echo")?);
     world.west.kill_agent();
     let killed = Instant::now();
     let client = world.federation.client()?;
-    let lapsed = wait::until_true("west's lease has expired", PATIENCE, async || {
+    let lapsed = wait::until_true("west's lease has expired", PROPAGATION_TIMEOUT, async || {
         Ok(!is_live(&client.cluster("west").await?.cluster))
     })
     .await?;
     console.timed("the lease expired", "lease expired after an agent's death", lapsed);
     while killed.elapsed() < lapsed + margin {
-        still_there(world).await?;
-        tokio::time::sleep(wait::INTERVAL).await;
+        assert_not_withdrawn(world).await?;
+        tokio::time::sleep(wait::POLL_INTERVAL).await;
     }
     let tally = traffic.stop().await;
     ensure!(tally.failed == 0, "{} requests failed: {:?}", tally.failed, tally.failures);
     ensure!(tally.answered() > 100, "only {} requests were answered", tally.answered());
     console.proved(&format!(
         "{} after the kill, east and edge still have west's endpoints, because west's gateway answers their probes",
-        span(killed.elapsed())
+        format_duration(killed.elapsed())
     ));
     console.proved(&format!("{} requests to west in the meantime, none failed", tally.answered()));
     let start = Instant::now();
     world.west.start_agent().await?;
-    wait::until_true("west's lease is live again", PATIENCE, async || {
+    wait::until_true("west's lease is live again", PROPAGATION_TIMEOUT, async || {
         Ok(is_synced(&client.cluster("west").await?.cluster))
     })
     .await?;
@@ -47,7 +51,7 @@ pub async fn agent_killed(world: &mut World, console: &mut Console, margin: Dura
     Ok(())
 }
 
-async fn still_there(world: &World) -> Result<()> {
+async fn assert_not_withdrawn(world: &DemoEnvironment) -> Result<()> {
     let client = world.federation.client()?;
     for site in [&world.east, &world.edge] {
         let chosen = client.chosen_clusters("shop/echo", site.name()).await?;
@@ -64,14 +68,14 @@ async fn still_there(world: &World) -> Result<()> {
 ///
 /// # Errors
 /// Fails if its endpoints remain anywhere.
-pub async fn cluster_killed(world: &mut World, console: &mut Console) -> Result<()> {
+pub async fn cluster_killed(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     console.step("Everything in west is killed: west is withdrawn everywhere");
     world.west.kill_all();
     let killed = Instant::now();
     let client = world.federation.client()?;
     for site in [&world.east, &world.edge] {
         let (name, admin) = (site.name(), site.pod("client")?.admin);
-        wait::until_true(&format!("west is withdrawn from {name}"), PATIENCE, async || {
+        wait::until_true(&format!("west is withdrawn from {name}"), PROPAGATION_TIMEOUT, async || {
             let chosen = client.chosen_clusters("shop/echo", name).await?;
             let config = inspect::config(admin).await?;
             Ok(chosen.is_empty()
@@ -88,7 +92,7 @@ pub async fn cluster_killed(world: &mut World, console: &mut Console) -> Result<
             killed.elapsed(),
         );
     }
-    let answer = World::call(&world.edge, "cart").await?;
+    let answer = DemoEnvironment::call(&world.edge, "cart").await?;
     ensure!(answer.name == "east/cart-1", "the response came from {}", answer.name);
     console.proved("shop/cart is still served from east, also for edge");
     Ok(())

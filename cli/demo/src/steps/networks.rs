@@ -1,8 +1,8 @@
 //! Two clusters in one network connect directly; two with overlapping pod addresses connect through the gateway.
 
-use crate::console::Console;
-use crate::harness::{Site, inspect, wait};
-use crate::topology::{PATIENCE, World};
+use crate::console::DemoConsole;
+use crate::harness::{LabCluster, inspect, wait};
+use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ const REQUESTS: u64 = 20;
 ///
 /// # Errors
 /// Fails if a request takes another path.
-pub async fn direct_and_overlapping(world: &mut World, console: &mut Console) -> Result<()> {
+pub async fn direct_and_overlapping(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     console.step(
         "Clusters in one network connect directly; clusters with overlapping pod addresses connect through a gateway",
     );
     world.edge.export("shop", "stock")?;
-    let (_, took) = wait::until("east's call to shop/stock is answered", PATIENCE, async || {
-        World::call(&world.east, "stock").await.map(Some)
+    let (_, took) = wait::until("east's call to shop/stock is answered", PROPAGATION_TIMEOUT, async || {
+        DemoEnvironment::call(&world.east, "stock").await.map(Some)
     })
     .await?;
     call_many(&world.east, "stock", "edge/stock-1").await?;
@@ -38,7 +38,7 @@ pub async fn direct_and_overlapping(world: &mut World, console: &mut Console) ->
     overlapping(world, console).await
 }
 
-async fn overlapping(world: &World, console: &mut Console) -> Result<()> {
+async fn overlapping(world: &DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     let (client, echo) = (world.east.pod("client")?.spec.address, world.west.pod("echo-1")?.spec.address);
     ensure!(client == echo, "the pods' addresses do not overlap: {client} and {echo}");
     let before = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
@@ -57,9 +57,9 @@ async fn overlapping(world: &World, console: &mut Console) -> Result<()> {
     Ok(())
 }
 
-async fn call_many(from: &Site, service: &str, expected: &str) -> Result<()> {
+async fn call_many(from: &LabCluster, service: &str, expected: &str) -> Result<()> {
     for _ in 0..REQUESTS {
-        let answer = World::call(from, service).await?;
+        let answer = DemoEnvironment::call(from, service).await?;
         ensure!(answer.name == expected, "{} answered instead of {expected}", answer.name);
     }
     Ok(())

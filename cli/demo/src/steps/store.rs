@@ -1,23 +1,23 @@
 //! The store's guarantees: no acknowledged write is lost when the leader dies, and traffic needs no server.
 
-use crate::console::{Console, span};
-use crate::harness::{Federation, Site, Traffic, inspect, wait};
-use crate::topology::{PATIENCE, World};
+use crate::console::{DemoConsole, format_duration};
+use crate::harness::{LabCluster, LocalFederation, TrafficGenerator, inspect, wait};
+use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// The number of exports that must be acknowledged before and after the leader is killed.
-const BEFORE: usize = 15;
-const AFTER: usize = 15;
+const EXPORTS_BEFORE_KILL: usize = 15;
+const EXPORTS_AFTER_KILL: usize = 15;
 
 /// Kills the leader while `edge` exports one service after another.
 ///
 /// # Errors
 /// Fails if an acknowledged export is lost, or exports stall.
-pub async fn leader_killed(world: &mut World, console: &mut Console) -> Result<()> {
+pub async fn leader_killed(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     console.step("The leader server is killed (SIGKILL) while services are being exported");
-    let World { edge, federation, .. } = world;
+    let DemoEnvironment { edge, federation, .. } = world;
     let (count, counted) = watch::channel(0);
     // Export and kill concurrently, so that an export is in flight when the leader dies.
     let (exported, killed) = tokio::join!(export_all(edge, &count), kill_in_the_middle(federation, counted));
@@ -30,7 +30,7 @@ pub async fn leader_killed(world: &mut World, console: &mut Console) -> Result<(
     );
     world.federation.start(leader).await?;
     for at in 0..world.federation.servers.len() {
-        holds_all(world, at, &acknowledged).await?;
+        assert_server_has_exports(world, at, &acknowledged).await?;
     }
     console.proved(&format!(
         "all {} acknowledged exports are on every server, also on {name} after its restart",
@@ -41,9 +41,9 @@ pub async fn leader_killed(world: &mut World, console: &mut Console) -> Result<(
 }
 
 /// Exports one service after another. Returns their names and the longest duration.
-async fn export_all(site: &Site, count: &watch::Sender<usize>) -> Result<(Vec<String>, Duration)> {
+async fn export_all(site: &LabCluster, count: &watch::Sender<usize>) -> Result<(Vec<String>, Duration)> {
     let (mut acknowledged, mut longest) = (Vec::new(), Duration::ZERO);
-    for number in 0..BEFORE + AFTER {
+    for number in 0..EXPORTS_BEFORE_KILL + EXPORTS_AFTER_KILL {
         let (service, took) = export_one(site, number).await?;
         acknowledged.push(service);
         longest = longest.max(took);
@@ -54,32 +54,34 @@ async fn export_all(site: &Site, count: &watch::Sender<usize>) -> Result<(Vec<St
 
 /// Kills the leader as soon as enough exports are acknowledged, and returns its index.
 async fn kill_in_the_middle(
-    federation: &mut Federation,
+    federation: &mut LocalFederation,
     mut counted: watch::Receiver<usize>,
 ) -> Result<usize> {
-    counted.wait_for(|count| *count >= BEFORE / 2).await?;
+    counted.wait_for(|count| *count >= EXPORTS_BEFORE_KILL / 2).await?;
     let leader = federation.leader().await?;
-    counted.wait_for(|count| *count >= BEFORE).await?;
+    counted.wait_for(|count| *count >= EXPORTS_BEFORE_KILL).await?;
     federation.kill(leader);
     Ok(leader)
 }
 
 /// Exports one service, and waits until its cluster sees the acknowledgement.
-async fn export_one(site: &Site, number: usize) -> Result<(String, Duration)> {
+async fn export_one(site: &LabCluster, number: usize) -> Result<(String, Duration)> {
     let name = format!("bulk-{number}");
     site.serve("shop", &name, 80)?;
     site.export("shop", &name)?;
     let what = format!("the export of {name} is acknowledged");
-    let took =
-        wait::until_true(&what, PATIENCE, async || inspect::is_exported(&site.out(), "shop", &name)).await?;
+    let took = wait::until_true(&what, PROPAGATION_TIMEOUT, async || {
+        inspect::is_exported(&site.out(), "shop", &name)
+    })
+    .await?;
     Ok((format!("shop/{name}"), took))
 }
 
-async fn holds_all(world: &World, at: usize, services: &[String]) -> Result<()> {
+async fn assert_server_has_exports(world: &DemoEnvironment, at: usize, services: &[String]) -> Result<()> {
     let server = &world.federation.servers[at];
     let client = world.federation.client_of(at)?;
     let what = format!("{} has every acknowledged export", server.name);
-    wait::until_true(&what, PATIENCE, async || {
+    wait::until_true(&what, PROPAGATION_TIMEOUT, async || {
         let known = client.services().await?;
         Ok(services
             .iter()
@@ -93,14 +95,14 @@ async fn holds_all(world: &World, at: usize, services: &[String]) -> Result<()> 
 ///
 /// # Errors
 /// Fails if a request fails, or the servers do not recover their state.
-pub async fn all_servers_down(world: &mut World, console: &mut Console) -> Result<()> {
+pub async fn all_servers_down(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     console.step("All servers are killed, and traffic continues");
     let before = world.federation.client()?.status().await?.freshness.revision;
-    let far = Traffic::start(World::road(&world.east, "echo")?);
-    let near = Traffic::start(World::road(&world.edge, "cart")?);
+    let far = TrafficGenerator::start(DemoEnvironment::outbound_address(&world.east, "echo")?);
+    let near = TrafficGenerator::start(DemoEnvironment::outbound_address(&world.edge, "cart")?);
     world.federation.kill_all();
     let down = Instant::now();
-    wait::until_true("200 requests are answered without a server", PATIENCE, async || {
+    wait::until_true("200 requests are answered without a server", PROPAGATION_TIMEOUT, async || {
         Ok(down.elapsed() > Duration::from_secs(2)
             && far.so_far().answered() + near.so_far().answered() >= 200)
     })
@@ -111,7 +113,7 @@ pub async fn all_servers_down(world: &mut World, console: &mut Console) -> Resul
     let count = far.answered() + near.answered();
     console.proved(&format!(
         "{count} requests between clusters in {} without any server, none failed",
-        span(lasted)
+        format_duration(lasted)
     ));
     console.measure("requests without any server / failed", format!("{count} / 0"));
     let start = Instant::now();

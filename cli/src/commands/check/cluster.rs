@@ -1,10 +1,10 @@
 //! `sealane check --pre --kube-context`: whether Sealane can be installed in a Kubernetes cluster, with the user's
 //! permissions.
 
-use super::report::{Check, Group, Outcome};
+use super::report::{CheckGroup, CheckOutcome, CheckResult};
 use crate::install::Platform;
 use crate::k8s::tools::NAMESPACE;
-use crate::k8s::{Access, in_time};
+use crate::k8s::{KubeconfigArgs, with_api_timeout};
 use anyhow::anyhow;
 use http::{HeaderMap, Request, header};
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -15,17 +15,17 @@ use k8s_openapi::apimachinery::pkg::version::Info;
 use kube::api::PostParams;
 use kube::client::Body;
 use kube::{Api, Client};
-use sealane_agent_k8s::why;
+use sealane_agent_k8s::describe_api_error;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde_json::Value;
 
 /// The oldest minor version of Kubernetes 1 that Sealane is tested with.
-const MINOR: u32 = 31;
+const MIN_KUBERNETES_MINOR: u32 = 31;
 /// The tolerated clock skew. ServiceAccount tokens and certificates are valid only from their time of issue.
-const CLOCK_OFF_MS: u64 = 10_000;
+const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 /// The resources that the charts create: API group, resource, and whether it is namespaced.
-const CREATED: [(&str, &str, bool); 18] = [
+const CREATED_RESOURCES: [(&str, &str, bool); 18] = [
     ("", "namespaces", false),
     ("apiextensions.k8s.io", "customresourcedefinitions", false),
     ("rbac.authorization.k8s.io", "clusterroles", false),
@@ -47,12 +47,12 @@ const CREATED: [(&str, &str, bool); 18] = [
 ];
 
 /// Runs the preflight checks for a cluster. They change nothing.
-pub(super) async fn groups(access: &Access) -> Vec<Group> {
+pub(super) async fn groups(access: &KubeconfigArgs) -> Vec<CheckGroup> {
     let client = match access.client().await {
         Ok(client) => client,
         Err(error) => {
             let hint = "`kubectl config get-contexts` lists the available contexts";
-            return vec![group("cluster", vec![Check::failed(format!("{error:#}"), hint)])];
+            return vec![group("cluster", vec![CheckResult::failed(format!("{error:#}"), hint)])];
         }
     };
     let version = match answer(client.apiserver_version()).await {
@@ -60,42 +60,44 @@ pub(super) async fn groups(access: &Access) -> Vec<Group> {
         Err(why) => {
             let found = format!("the API server is not responding: {why}");
             let hint = "check that kubectl reaches it with the same context";
-            return vec![group("cluster", vec![Check::failed(found, hint)])];
+            return vec![group("cluster", vec![CheckResult::failed(found, hint)])];
         }
     };
-    let mut cluster = vec![age(&version)];
-    cluster.extend(time(&client).await.map(|theirs| apart("the API server", theirs, clock::now())));
-    cluster.push(dns(&client).await);
-    cluster.extend(platform(&client).await);
-    vec![group("cluster", cluster), group("rights", vec![rights(&client).await])]
+    let mut cluster = vec![check_version(&version)];
+    cluster.extend(
+        api_server_time(&client).await.map(|theirs| check_clock_skew("the API server", theirs, clock::now())),
+    );
+    cluster.push(check_dns(&client).await);
+    cluster.extend(check_platform(&client).await);
+    vec![group("cluster", cluster), group("rights", vec![check_permissions(&client).await])]
 }
 
-fn group(name: &'static str, checks: Vec<Check>) -> Group {
-    Group { name, checks }
+fn group(name: &'static str, checks: Vec<CheckResult>) -> CheckGroup {
+    CheckGroup { name, checks }
 }
 
 async fn answer<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, String> {
-    match in_time(request).await {
-        Ok(answer) => answer.map_err(|error| why(&error)),
+    match with_api_timeout(request).await {
+        Ok(answer) => answer.map_err(|error| describe_api_error(&error)),
         Err(late) => Err(format!("{late:#}")),
     }
 }
 
-fn age(version: &Info) -> Check {
+fn check_version(version: &Info) -> CheckResult {
     // Cloud providers report minor versions such as `31+`.
     let number = |text: &str| text.trim_end_matches(|c: char| !c.is_ascii_digit()).parse::<u32>().ok();
     let text = &version.git_version;
     match (number(&version.major), number(&version.minor)) {
-        (Some(1), Some(minor)) if minor < MINOR => Check::failed(
+        (Some(1), Some(minor)) if minor < MIN_KUBERNETES_MINOR => CheckResult::failed(
             format!("the cluster runs Kubernetes {text}"),
-            format!("Sealane needs 1.{MINOR} or newer: upgrade the cluster first"),
+            format!("Sealane needs 1.{MIN_KUBERNETES_MINOR} or newer: upgrade the cluster first"),
         ),
-        _ => Check::passed(format!("the cluster runs Kubernetes {text}")),
+        _ => CheckResult::passed(format!("the cluster runs Kubernetes {text}")),
     }
 }
 
 /// The API server's time; `None` if a proxy strips the Date header.
-async fn time(client: &Client) -> Option<Millis> {
+async fn api_server_time(client: &Client) -> Option<Millis> {
     let request = Request::get("/version").body(Body::empty()).ok()?;
     let response = answer(client.send(request)).await.ok()?;
     date(response.headers())
@@ -108,28 +110,28 @@ fn date(headers: &HeaderMap) -> Option<Millis> {
 }
 
 /// Compares another clock with this machine's.
-pub(super) fn apart(whose: &str, theirs: Millis, ours: Millis) -> Check {
+pub(super) fn check_clock_skew(subject: &str, theirs: Millis, ours: Millis) -> CheckResult {
     let off = theirs.0.abs_diff(ours.0);
-    if off <= CLOCK_OFF_MS {
-        return Check::passed(format!("the clocks of {whose} and of this machine are in sync"));
+    if off <= CLOCK_SKEW_WINDOW_MS {
+        return CheckResult::passed(format!("the clocks of {subject} and of this machine are in sync"));
     }
-    let way = if ours > theirs { "behind" } else { "ahead of" };
-    Check::warning(
-        format!("the clock of {whose} is {} s {way} that of this machine", off / 1_000),
+    let relation = if ours > theirs { "behind" } else { "ahead of" };
+    CheckResult::warning(
+        format!("the clock of {subject} is {} s {relation} that of this machine", off / 1_000),
         "synchronize the wrong clock by NTP: clusters whose clocks differ do not accept each other's new certificates",
     )
 }
 
-async fn dns(client: &Client) -> Check {
+async fn check_dns(client: &Client) -> CheckResult {
     let path = "/api/v1/namespaces/kube-system/services/kube-dns";
     let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError);
     let found = match request {
         Ok(request) => answer(client.request::<Value>(request)).await,
-        Err(error) => Err(why(&error)),
+        Err(error) => Err(describe_api_error(&error)),
     };
     match found {
-        Ok(_) => Check::passed("the cluster has a DNS server, behind the Service kube-system/kube-dns"),
-        Err(why) => Check::warning(
+        Ok(_) => CheckResult::passed("the cluster has a DNS server, behind the Service kube-system/kube-dns"),
+        Err(why) => CheckResult::warning(
             format!("the cluster's DNS server is not found: {why}"),
             "configure the DNS server to resolve clusterset.local: `sealane dns plan` shows how",
         ),
@@ -137,46 +139,51 @@ async fn dns(client: &Client) -> Check {
 }
 
 /// Reports the known limitations of the cluster's platform.
-async fn platform(client: &Client) -> Vec<Check> {
+async fn check_platform(client: &Client) -> Vec<CheckResult> {
     let detected = Platform::detect(async |path| {
-        match in_time(client.request::<Value>(Request::get(path).body(Vec::new())?)).await? {
+        match with_api_timeout(client.request::<Value>(Request::get(path).body(Vec::new())?)).await? {
             Ok(response) => Ok(Some(response)),
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
-            Err(error) => Err(anyhow!(why(&error))),
+            Err(error) => Err(anyhow!(describe_api_error(&error))),
         }
     });
     let limitations = match detected.await {
         Ok(platform) => platform.limitations,
-        Err(error) => return vec![Check::warning(format!("cannot detect the platform: {error:#}"), "")],
+        Err(error) => {
+            return vec![CheckResult::warning(format!("cannot detect the platform: {error:#}"), "")];
+        }
     };
     if limitations.is_empty() {
-        return vec![Check::passed("the platform has no known limitation")];
+        return vec![CheckResult::passed("the platform has no known limitation")];
     }
     let checks = limitations.into_iter().map(|limitation| {
-        let outcome = if limitation.blocks_install() { Outcome::Failed } else { Outcome::Warning };
-        Check::of(outcome, limitation.cause(), limitation.remedy())
+        let outcome = if limitation.blocks_install() { CheckOutcome::Failed } else { CheckOutcome::Warning };
+        CheckResult::of(outcome, limitation.cause(), limitation.remedy())
     });
     checks.collect()
 }
 
 /// Checks that the user may create everything in the charts.
-async fn rights(client: &Client) -> Check {
+async fn check_permissions(client: &Client) -> CheckResult {
     let reviews: Api<SelfSubjectAccessReview> = Api::all(client.clone());
     let mut missing = Vec::new();
-    for (group, resource, namespaced) in CREATED {
+    for (group, resource, namespaced) in CREATED_RESOURCES {
         let review = review(group, resource, namespaced);
         match answer(reviews.create(&PostParams::default(), &review)).await {
             Ok(answer) if answer.status.as_ref().is_some_and(|status| status.allowed) => {}
             Ok(_) => missing.push(resource),
             Err(why) => {
-                return Check::warning(format!("the API server does not report your permissions: {why}"), "");
+                return CheckResult::warning(
+                    format!("the API server does not report your permissions: {why}"),
+                    "",
+                );
             }
         }
     }
     if missing.is_empty() {
-        return Check::passed("you have permission to create everything that the charts install");
+        return CheckResult::passed("you have permission to create everything that the charts install");
     }
-    Check::failed(
+    CheckResult::failed(
         format!("you lack permission to create {}", missing.join(", ")),
         "ask somebody with these permissions to install Sealane, or give them the manifests of `sealane \
          cluster add --dry-run`",
@@ -204,12 +211,13 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn an_old_cluster_is_refused_however_its_cloud_writes_the_version() {
+    fn old_cluster_is_rejected_in_any_version_format() {
         let of = |major: &str, minor: &str| {
-            age(&Info { major: major.to_owned(), minor: minor.to_owned(), ..Info::default() }).result
+            check_version(&Info { major: major.to_owned(), minor: minor.to_owned(), ..Info::default() })
+                .result
         };
-        assert_eq!([of("1", "30"), of("1", "30+")], [Outcome::Failed; 2]);
-        assert_eq!([of("1", "31+"), of("1", "40"), of("", "")], [Outcome::Passed; 3]);
+        assert_eq!([of("1", "30"), of("1", "30+")], [CheckOutcome::Failed; 2]);
+        assert_eq!([of("1", "31+"), of("1", "40"), of("", "")], [CheckOutcome::Passed; 3]);
     }
 
     #[test]
@@ -219,9 +227,16 @@ mod tests {
             HeaderValue::from_static("Sat, 21 Nov 2026 00:00:00 GMT"),
         )]));
         let theirs = date.unwrap();
-        assert_eq!(apart("the API server", theirs, Millis(theirs.0 + 900)).result, Outcome::Passed);
-        let behind = apart("the API server", theirs, Millis(theirs.0 + 60_000));
+        assert_eq!(
+            check_clock_skew("the API server", theirs, Millis(theirs.0 + 900)).result,
+            CheckOutcome::Passed
+        );
+        let behind = check_clock_skew("the API server", theirs, Millis(theirs.0 + 60_000));
         assert!(behind.found.contains("API server is 60 s behind"), "{behind:?}");
-        assert!(apart("the API server", theirs, Millis(theirs.0 - 60_000)).found.contains("60 s ahead of"));
+        assert!(
+            check_clock_skew("the API server", theirs, Millis(theirs.0 - 60_000))
+                .found
+                .contains("60 s ahead of")
+        );
     }
 }

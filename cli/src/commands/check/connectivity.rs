@@ -1,12 +1,12 @@
 //! `sealane check NAMESPACE/NAME --from CLUSTER`: a proxy of the calling cluster makes a test call, and reports each step.
 
-use super::CallArgs;
-use super::report::Outcome;
+use super::TestCallArgs;
+use super::report::CheckOutcome;
 use crate::commands::explain;
 use anyhow::{Result, bail};
 use sealane_api::Cause;
 use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The result of a test call.
 #[derive(Debug, Serialize)]
-struct Tested {
+struct TestCallReport {
     /// Whether every step succeeded.
     ok: bool,
     service: String,
@@ -39,8 +39,8 @@ struct Tested {
 pub(super) async fn run(
     client: &StatusClient,
     (service, from): (&ServiceKey, &ClusterName),
-    args: &CallArgs,
-    format: Format,
+    args: &TestCallArgs,
+    format: OutputFormat,
 ) -> Result<ExitCode> {
     let call = TestCall {
         service: service.to_string(),
@@ -61,7 +61,7 @@ pub(super) async fn run(
     let Some(called) = called else { bail!("{from} did not make the call, and gave no reason: try again") };
     // Show the steps even if the explanation is unavailable.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
-    let (mut causes, nowhere) = match explained {
+    let (mut causes, no_route_reasons) = match explained {
         Ok(it) => (
             it.causes,
             if it.ready == Some(false) { it.reach } else { it.not_imported.into_iter().collect() },
@@ -72,24 +72,24 @@ pub(super) async fn run(
     causes.retain(|cause| {
         args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()) && (!ok || cause.misleads())
     });
-    let tested = Tested {
+    let report = TestCallReport {
         ok,
         service: service.to_string(),
         from: from.to_string(),
-        hint: advice(&called.hops, &causes, &nowhere),
+        hint: advice(&called.hops, &causes, &no_route_reasons),
         proxy: called.proxy,
         hops: called.hops,
         causes,
     };
-    output::print(format, &tested, text)?;
-    Ok(if tested.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    output::print(format, &report, text)?;
+    Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn text(tested: &Tested) -> String {
-    let Tested { ok, service, from, proxy, hops, hint, causes } = tested;
+fn text(report: &TestCallReport) -> String {
+    let TestCallReport { ok, service, from, proxy, hops, hint, causes } = report;
     let mut text = format!("{service} from {from}, called by {}\n", one_line(proxy.clone()));
     for hop in hops {
-        let result = if hop.failed.is_some() { Outcome::Failed } else { Outcome::Passed };
+        let result = if hop.failed.is_some() { CheckOutcome::Failed } else { CheckOutcome::Passed };
         // Omit negligible durations.
         let took = match hop.took_us {
             0..100 => String::new(),
@@ -105,7 +105,7 @@ fn text(tested: &Tested) -> String {
         text.push_str(&format!("      {}\n", one_line(hint.clone())));
     }
     for [why, next_step] in causes.iter().map(explain::cause) {
-        let result = if *ok { Outcome::Warning } else { Outcome::Failed };
+        let result = if *ok { CheckOutcome::Warning } else { CheckOutcome::Failed };
         text.push_str(&format!("  {} {:<12} {why}\n      {next_step}\n", result.mark(), "cause"));
     }
     let is_answered = hops.last().is_some_and(|hop| hop.name == "answer" && hop.failed.is_some());
@@ -119,10 +119,10 @@ fn text(tested: &Tested) -> String {
 
 /// The advice for the failed step. It does not guess if the call went to an exporter with a known cause, or if the servers
 /// explain why there is no route.
-fn advice(hops: &[Hop], causes: &[Cause], nowhere: &[String]) -> Option<String> {
+fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option<String> {
     let broken = hops.iter().find(|hop| hop.failed.is_some())?;
-    if !nowhere.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
-        return Some(nowhere.join(" "));
+    if !no_route_reasons.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
+        return Some(no_route_reasons.join(" "));
     }
     let went_to = |cause: &Cause| {
         hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cause.cluster.as_str()))
@@ -134,15 +134,15 @@ fn advice(hops: &[Hop], causes: &[Cause], nowhere: &[String]) -> Option<String> 
 fn hint(hop: &Hop) -> Option<String> {
     let at = &hop.at;
     // Match the calling proxy's message for this address. It may have tried others too.
-    let late = format!("the TLS handshake with {at} failed: it did not answer in time");
-    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&late)) {
+    let timeout_text = format!("the TLS handshake with {at} failed: it did not answer in time");
+    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&timeout_text)) {
         return Some(format!(
             "the proxy at {at} takes connections, but does not answer: check whether the sidecar of that \
              pod, or the gateway, hangs, and restart it"
         ));
     }
-    let is_stranger = |why: &String| why.contains("which is not accepted here");
-    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(is_stranger) {
+    let is_wrong_identity = |why: &String| why.contains("which is not accepted here");
+    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(is_wrong_identity) {
         return Some(
             "the proxy that answered has a different identity than the exporter publishes for this pod: \
              compare the Pod's serviceAccountName with the identity of its sidecar, and check whether \
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn the_first_broken_step_is_marked_with_reason_and_next_step() {
-        let tested = Tested {
+        let report = TestCallReport {
             ok: false,
             service: "shop/pay".to_owned(),
             from: "east".to_owned(),
@@ -201,7 +201,7 @@ mod tests {
             hint: hint(&hop("connection", None)),
             causes: Vec::new(),
         };
-        let said = text(&tested);
+        let said = text(&report);
         let lines: Vec<&str> = said.lines().collect();
         assert_eq!(lines[0], "shop/pay from east, called by spiffe://east.test/ns/shop/sa/web");
         assert_eq!(lines[1], "  ✓ view         there (1.5 ms)");
@@ -209,15 +209,18 @@ mod tests {
         assert_eq!(lines[3], "      refused\\u001b[2J");
         assert!(lines[4].contains("firewall"));
         assert!(said.ends_with("the call did not reach the application"));
-        let answered = Tested { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..tested };
+        let answered =
+            TestCallReport { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..report };
         assert!(text(&answered).ends_with("the call reached the application, which returned an error"));
     }
 
     #[test]
-    fn a_proxy_that_does_not_answer_is_told_from_certificates_that_are_refused() {
+    fn unresponsive_proxy_is_distinguished_from_rejected_certificates() {
         let hint_for = |why: &str| hint(&hop("encryption", Some(why))).unwrap();
-        let late = "west direct e-1: the TLS handshake with there failed: it did not answer in time";
-        assert!(hint_for(late).starts_with("the proxy at there takes connections, but does not answer"));
+        let timeout_text = "west direct e-1: the TLS handshake with there failed: it did not answer in time";
+        assert!(
+            hint_for(timeout_text).starts_with("the proxy at there takes connections, but does not answer")
+        );
         let refused = "west direct e-1: the TLS handshake with there failed: the certificate has expired; \
                        west gateway: the TLS handshake with elsewhere failed: it did not answer in time";
         assert!(hint_for(refused).contains("compare their clocks"));
@@ -226,13 +229,16 @@ mod tests {
     }
 
     #[test]
-    fn the_servers_say_why_there_is_no_place() {
-        let nowhere = ["No gateway of west is ready.".to_owned()];
-        assert_eq!(advice(&[hop("place", Some("none"))], &[], &nowhere).as_ref(), nowhere.first());
+    fn servers_explain_missing_route() {
+        let no_route_reasons = ["No gateway of west is ready.".to_owned()];
+        assert_eq!(
+            advice(&[hop("place", Some("none"))], &[], &no_route_reasons).as_ref(),
+            no_route_reasons.first()
+        );
     }
 
     #[test]
-    fn a_cause_that_the_servers_know_stands_in_the_place_of_a_guess() {
+    fn known_cause_replaces_generic_hint() {
         let [cluster, code, message, next_step] = ["west", "a-code", "why", "do it"].map(str::to_owned);
         let causes = vec![Cause { cluster, code, message, next_step }];
         let to = |at: &str| {
@@ -241,7 +247,7 @@ mod tests {
         assert!(advice(&to("north directly"), &causes, &[]).unwrap().contains("firewall"));
         let hops = to("west directly");
         let [service, from, proxy] = ["shop/pay", "east", "a proxy"].map(str::to_owned);
-        let said = text(&Tested {
+        let said = text(&TestCallReport {
             ok: false,
             service,
             from,

@@ -1,70 +1,72 @@
 //! `sealane check`: the health of servers, clusters, services and certificates. The data comes from the servers, and its
 //! evaluation is pure.
 
-use super::report::{Check, Group, Outcome};
+use super::report::{CheckGroup, CheckOutcome, CheckResult};
 use futures::future::join_all;
 use sealane_api::{Cluster, Problem, Severity, Standing, Status};
-use sealane_client::problems::Problems;
-use sealane_client::rest::{SILENT, StatusClient};
+use sealane_client::problems::ProblemReport;
+use sealane_client::rest::{NO_RESPONSE_HINT, StatusClient};
 use sealane_core::diagnostics::problem::Code;
 use sealane_core::time::Millis;
-use sealane_runtime::grpc::time_of;
+use sealane_runtime::grpc::fetch_server_time;
 use sealane_trust::clock;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// The timeout for one server.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The tolerated clock skew. Synchronized clocks differ by less, including the network delay.
-const CLOCK_OFF_MS: u64 = 10_000;
+const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
 /// The servers' responses.
-struct Said {
+struct FederationObservations {
     /// The status of each server, by address.
     servers: Vec<(String, Result<Status, String>)>,
     /// One server's time, and the local time at that moment.
     time: Option<(Millis, Millis)>,
     clusters: Result<Vec<Cluster>, String>,
     /// `None` from servers too old to report problems.
-    problems: Result<Option<Problems>, String>,
+    problems: Result<Option<ProblemReport>, String>,
 }
 
-impl Said {
+impl FederationObservations {
     /// All problems that the servers reported.
-    fn found(&self) -> impl Iterator<Item = &Problem> {
+    fn known_problems(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().flatten().flat_map(|found| &found.problems)
     }
 }
 
 /// Queries all servers, and evaluates the responses.
-pub(super) async fn groups(client: &StatusClient) -> Vec<Group> {
+pub(super) async fn groups(client: &StatusClient) -> Vec<CheckGroup> {
     let time = time(client).await;
     if let Err(error) = client.context().check_expiry() {
-        let mut checks = vec![Check::failed(format!("{error:#}"), "")];
-        checks.extend(compared(time));
-        return vec![Group { name: "certificates", checks }];
+        let mut checks = vec![CheckResult::failed(format!("{error:#}"), "")];
+        checks.extend(check_clock_skew(time));
+        return vec![CheckGroup { name: "certificates", checks }];
     }
     let each = client.context().required_servers().into_iter().map(|server| async move {
         let asked = client.clone().at(server.clone());
-        let answer = match timeout(PATIENCE, asked.status()).await {
+        let answer = match timeout(SERVER_TIMEOUT, asked.status()).await {
             Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-            Err(_) => Err(format!("no answer within {} s", PATIENCE.as_secs())),
+            Err(_) => Err(format!("no answer within {} s", SERVER_TIMEOUT.as_secs())),
         };
         (server.status.clone(), answer)
     });
     let (servers, clusters, problems) = tokio::join!(join_all(each), client.clusters(), client.problems());
     let clusters = clusters.map(|all| all.clusters).map_err(|error| format!("{error:#}"));
     let problems = problems.map_err(|error| format!("{error:#}"));
-    let said = Said { servers, time, clusters, problems };
-    judge(&said, client.context().ends_soon())
+    let observed = FederationObservations { servers, time, clusters, problems };
+    evaluate(&observed, client.context().expiry_warning())
 }
 
 /// The time of the first server that responds, and the local time.
 async fn time(client: &StatusClient) -> Option<(Millis, Millis)> {
     let context = client.context();
     for server in context.servers() {
-        if let Ok(Ok(theirs)) = timeout(PATIENCE, time_of(&server.grpc, context.tls_for_time())).await {
+        if let Ok(Ok(theirs)) =
+            timeout(SERVER_TIMEOUT, fetch_server_time(&server.grpc, context.tls_for_time())).await
+        {
             return Some((theirs, clock::now()));
         }
     }
@@ -72,53 +74,57 @@ async fn time(client: &StatusClient) -> Option<(Millis, Millis)> {
 }
 
 /// Compares the local clock with a server's, if one responded.
-fn compared(time: Option<(Millis, Millis)>) -> Option<Check> {
+fn check_clock_skew(time: Option<(Millis, Millis)>) -> Option<CheckResult> {
     let (theirs, ours) = time?;
     let off = theirs.0.abs_diff(ours.0);
-    Some(if off <= CLOCK_OFF_MS {
-        Check::passed("the clock of this machine is in sync with the servers")
+    Some(if off <= CLOCK_SKEW_WINDOW_MS {
+        CheckResult::passed("the clock of this machine is in sync with the servers")
     } else {
-        let way = if ours > theirs { "ahead of" } else { "behind" };
-        Check::failed(
-            format!("the clock of this machine is {} s {way} that of a server", off / 1_000),
+        let relation = if ours > theirs { "ahead of" } else { "behind" };
+        CheckResult::failed(
+            format!("the clock of this machine is {} s {relation} that of a server", off / 1_000),
             "synchronize the wrong clock by NTP, or certificates will appear invalid",
         )
     })
 }
 
-fn judge(said: &Said, own_ends: Option<String>) -> Vec<Group> {
+fn evaluate(observed: &FederationObservations, own_expiry_warning: Option<String>) -> Vec<CheckGroup> {
     let found = |name: &str| {
-        said.found().filter(|problem| group_of(problem) == name).map(problem).collect::<Vec<Check>>()
+        observed
+            .known_problems()
+            .filter(|problem| group_of(problem) == name)
+            .map(problem)
+            .collect::<Vec<CheckResult>>()
     };
-    let mut servers = servers(said);
+    let mut servers = servers(observed);
     servers.extend(found("servers"));
-    let mut groups = vec![Group { name: "servers", checks: servers }];
-    if said.servers.iter().all(|(_, answer)| answer.is_err()) {
+    let mut groups = vec![CheckGroup { name: "servers", checks: servers }];
+    if observed.servers.iter().all(|(_, answer)| answer.is_err()) {
         return groups;
     }
-    let mut clusters = clusters(said);
+    let mut clusters = clusters(observed);
     clusters.extend(found("clusters"));
-    let has_failed = clusters.iter().any(|check| check.result == Outcome::Failed);
-    groups.push(Group { name: "clusters", checks: clusters });
-    if matches!(said.problems, Ok(Some(_))) {
+    let has_failed = clusters.iter().any(|check| check.result == CheckOutcome::Failed);
+    groups.push(CheckGroup { name: "clusters", checks: clusters });
+    if matches!(observed.problems, Ok(Some(_))) {
         let mut services = found("services");
         if services.is_empty() && has_failed {
-            services.push(Check::warning(
+            services.push(CheckResult::warning(
                 "no service has a problem of its own, but the cluster failures may affect services",
                 "`sealane status` lists the affected services",
             ));
         } else if services.is_empty() {
-            services.push(Check::passed("no service has a problem"));
+            services.push(CheckResult::passed("no service has a problem"));
         }
-        groups.push(Group { name: "services", checks: services });
+        groups.push(CheckGroup { name: "services", checks: services });
     }
-    let mut certificates = match own_ends {
-        Some(warning) => vec![Check::warning(warning, "")],
-        None => vec![Check::passed("your own certificate is valid")],
+    let mut certificates = match own_expiry_warning {
+        Some(warning) => vec![CheckResult::warning(warning, "")],
+        None => vec![CheckResult::passed("your own certificate is valid")],
     };
-    certificates.extend(agents(said));
+    certificates.extend(check_agent_certificates(observed));
     certificates.extend(found("certificates"));
-    groups.push(Group { name: "certificates", checks: certificates });
+    groups.push(CheckGroup { name: "certificates", checks: certificates });
     groups
 }
 
@@ -135,35 +141,38 @@ fn group_of(problem: &Problem) -> &'static str {
     }
 }
 
-fn problem(problem: &Problem) -> Check {
+fn problem(problem: &Problem) -> CheckResult {
     let result = match problem.severity {
-        Severity::Notice | Severity::Warning => Outcome::Warning,
-        Severity::Error => Outcome::Failed,
+        Severity::Notice | Severity::Warning => CheckOutcome::Warning,
+        Severity::Error => CheckOutcome::Failed,
     };
     let found = format!("{}: {}", problem.subject, problem.message);
     // A newer server may report problem codes that this CLI cannot explain.
-    let more = match Code::named(&problem.code) {
+    let more = match Code::from_name(&problem.code) {
         Some(code) => format!(" (more: `sealane problem {code}`)"),
         None if problem.docs.is_empty() => String::new(),
         None => format!(" (more: {})", problem.docs),
     };
-    Check::of(result, found, format!("{}{more}", problem.next_step))
+    CheckResult::of(result, found, format!("{}{more}", problem.next_step))
 }
 
-fn servers(said: &Said) -> Vec<Check> {
-    let silent = said.servers.iter().filter_map(|(at, answer)| Some((at, answer.as_ref().err()?)));
-    let mut checks: Vec<Check> = silent
-        .map(|(at, why)| Check::failed(format!("the server at {at} does not answer: {why}"), SILENT))
+fn servers(observed: &FederationObservations) -> Vec<CheckResult> {
+    let silent = observed.servers.iter().filter_map(|(at, answer)| Some((at, answer.as_ref().err()?)));
+    let mut checks: Vec<CheckResult> = silent
+        .map(|(at, why)| {
+            CheckResult::failed(format!("the server at {at} does not answer: {why}"), NO_RESPONSE_HINT)
+        })
         .collect();
-    let answers: Vec<&Status> = said.servers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+    let answers: Vec<&Status> =
+        observed.servers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
     if checks.is_empty() {
-        checks.push(Check::passed(format!("all servers respond: {}", answers.len())));
+        checks.push(CheckResult::passed(format!("all servers respond: {}", answers.len())));
     }
-    checks.extend(compared(said.time));
+    checks.extend(check_clock_skew(observed.time));
     let Some(first) = answers.first() else { return checks };
     checks.push(match answers.iter().find_map(|status| status.freshness.leader) {
-        Some(leader) => Check::passed(format!("server {leader} is the leader, so there is a quorum")),
-        None => Check::failed(
+        Some(leader) => CheckResult::passed(format!("server {leader} is the leader, so there is a quorum")),
+        None => CheckResult::failed(
             "there is no leader, so nothing can be changed",
             "a majority of the servers must run and reach each other: their logs name the unreachable ones",
         ),
@@ -172,53 +181,59 @@ fn servers(said: &Said) -> Vec<Check> {
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
         let hint = "`sealane upgrade --check` shows what to upgrade next";
-        checks.push(Check::warning(format!("the servers run different versions: {versions}"), hint));
+        checks.push(CheckResult::warning(format!("the servers run different versions: {versions}"), hint));
     }
-    match &said.problems {
+    match &observed.problems {
         // Servers that report problems include these warnings in them.
         Ok(Some(_)) => {}
-        Ok(None) => checks.extend(first.warnings.iter().map(|warning| Check::warning(warning.clone(), ""))),
-        Err(why) => {
-            checks.push(Check::failed(format!("cannot get the list of problems from the servers: {why}"), ""))
+        Ok(None) => {
+            checks.extend(first.warnings.iter().map(|warning| CheckResult::warning(warning.clone(), "")))
         }
+        Err(why) => checks.push(CheckResult::failed(
+            format!("cannot get the list of problems from the servers: {why}"),
+            "",
+        )),
     }
     checks
 }
 
-fn clusters(said: &Said) -> Vec<Check> {
-    let clusters = match &said.clusters {
+fn clusters(observed: &FederationObservations) -> Vec<CheckResult> {
+    let clusters = match &observed.clusters {
         Ok(clusters) => clusters,
         Err(why) => {
-            return vec![Check::failed(
+            return vec![CheckResult::failed(
                 format!("cannot get the list of clusters from the servers: {why}"),
                 "",
             )];
         }
     };
     if clusters.is_empty() {
-        return vec![Check::warning(
+        return vec![CheckResult::warning(
             "no cluster has joined",
             "`sealane cluster add --help` shows how to add one",
         )];
     }
     let named = |cluster: &Cluster| {
-        said.found().any(|problem| problem.subject.kind == "cluster" && problem.subject.name == cluster.name)
+        observed
+            .known_problems()
+            .any(|problem| problem.subject.kind == "cluster" && problem.subject.name == cluster.name)
     };
-    let away: Vec<&Cluster> = clusters.iter().filter(|cluster| cluster.standing != Standing::Live).collect();
-    let connected = clusters.len() - away.len();
-    let mut checks = vec![Check::of(
-        if away.is_empty() { Outcome::Passed } else { Outcome::Warning },
+    let disconnected: Vec<&Cluster> =
+        clusters.iter().filter(|cluster| cluster.standing != Standing::Live).collect();
+    let connected = clusters.len() - disconnected.len();
+    let mut checks = vec![CheckResult::of(
+        if disconnected.is_empty() { CheckOutcome::Passed } else { CheckOutcome::Warning },
         format!("connected agents: {connected} of {}", clusters.len()),
         "",
     )];
-    checks.extend(away.into_iter().filter(|cluster| !named(cluster)).map(|cluster| {
+    checks.extend(disconnected.into_iter().filter(|cluster| !named(cluster)).map(|cluster| {
         let name = &cluster.name;
         match cluster.standing {
-            Standing::Joining => Check::warning(
+            Standing::Joining => CheckResult::warning(
                 format!("{name} has joined, but its agent has never connected"),
                 "check the log of its agent",
             ),
-            _ => Check::failed(
+            _ => CheckResult::failed(
                 format!("the servers get no heartbeat from the agent of {name}"),
                 format!("check that it runs and reaches the servers; `sealane clusters {name}` shows more"),
             ),
@@ -228,13 +243,13 @@ fn clusters(said: &Said) -> Vec<Check> {
 }
 
 /// Checks the agents' certificates.
-fn agents(said: &Said) -> Vec<Check> {
-    let Ok(clusters) = &said.clusters else { return Vec::new() };
+fn check_agent_certificates(observed: &FederationObservations) -> Vec<CheckResult> {
+    let Ok(clusters) = &observed.clusters else { return Vec::new() };
     let expired: Vec<&str> =
         clusters.iter().filter(|cluster| cluster.certificate_expired).map(|c| c.name.as_str()).collect();
     if !expired.is_empty() {
         let hint = "an agent renews its certificate when it reaches the servers; after 30 days it needs a new join token";
-        return vec![Check::failed(
+        return vec![CheckResult::failed(
             format!("the agent certificates of these clusters have expired: {}", expired.join(", ")),
             hint,
         )];
@@ -243,7 +258,7 @@ fn agents(said: &Said) -> Vec<Check> {
     let first = clusters.iter().min_by_key(|cluster| &cluster.certificate_not_after);
     let valid = first.map(|cluster| {
         let (name, end) = (&cluster.name, &cluster.certificate_not_after);
-        Check::passed(format!(
+        CheckResult::passed(format!(
             "the agents' certificates are valid; the first to expire is that of {name}, at {end}"
         ))
     });
@@ -266,24 +281,27 @@ mod tests {
         serde_json::from_value(status).unwrap()
     }
 
-    fn said(servers: Vec<Result<Status, String>>, problems: Option<Vec<Problem>>) -> Said {
-        let problems = Ok(problems.map(|problems| Problems { problems, unanswered: Vec::new() }));
+    fn observations(
+        servers: Vec<Result<Status, String>>,
+        problems: Option<Vec<Problem>>,
+    ) -> FederationObservations {
+        let problems = Ok(problems.map(|problems| ProblemReport { problems, unanswered: Vec::new() }));
         let servers =
             servers.into_iter().enumerate().map(|(n, answer)| (format!("s{n}:7444"), answer)).collect();
-        Said { servers, time: None, clusters: Ok(Vec::new()), problems }
+        FederationObservations { servers, time: None, clusters: Ok(Vec::new()), problems }
     }
 
-    fn names(groups: &[Group]) -> Vec<&'static str> {
+    fn names(groups: &[CheckGroup]) -> Vec<&'static str> {
         groups.iter().map(|group| group.name).collect()
     }
 
-    fn found(groups: &[Group], name: &str) -> Vec<(Outcome, String)> {
+    fn found(groups: &[CheckGroup], name: &str) -> Vec<(CheckOutcome, String)> {
         let group = groups.iter().find(|group| group.name == name).unwrap();
         group.checks.iter().map(|check| (check.result, check.found.clone())).collect()
     }
 
     #[test]
-    fn a_problem_stands_in_the_group_of_what_has_it() {
+    fn problem_is_listed_in_group_of_its_subject() {
         let problem = |code: &str, kind: &str, severity| Problem {
             code: code.to_owned(),
             severity,
@@ -299,13 +317,13 @@ mod tests {
             problem("certificate-expiring", "server", Severity::Warning),
             problem("no-endpoints", "service", Severity::Notice),
         ];
-        let groups = judge(&said(vec![Ok(status(Some(1), "1"))], Some(problems)), None);
+        let groups = evaluate(&observations(vec![Ok(status(Some(1), "1"))], Some(problems)), None);
         assert_eq!(names(&groups), ["servers", "clusters", "services", "certificates"]);
         let has = |group, result, text: &str| found(&groups, group).contains(&(result, text.to_owned()));
-        assert!(has("clusters", Outcome::Failed, "cluster west: cluster-gone"));
-        assert!(has("certificates", Outcome::Warning, "server west: certificate-expiring"));
-        assert!(has("services", Outcome::Warning, "service west: no-endpoints"));
-        assert!(found(&groups, "servers").iter().all(|(result, _)| *result == Outcome::Passed));
+        assert!(has("clusters", CheckOutcome::Failed, "cluster west: cluster-gone"));
+        assert!(has("certificates", CheckOutcome::Warning, "server west: certificate-expiring"));
+        assert!(has("services", CheckOutcome::Warning, "service west: no-endpoints"));
+        assert!(found(&groups, "servers").iter().all(|(result, _)| *result == CheckOutcome::Passed));
         let hint = groups[1]
             .checks
             .iter()
@@ -316,44 +334,50 @@ mod tests {
     #[test]
     fn services_do_not_pass_while_a_cluster_fails() {
         let services = |clusters| {
-            let said = Said { clusters, ..said(vec![Ok(status(Some(1), "1"))], Some(Vec::new())) };
-            found(&judge(&said, None), "services")[0].0
+            let observed = FederationObservations {
+                clusters,
+                ..observations(vec![Ok(status(Some(1), "1"))], Some(Vec::new()))
+            };
+            found(&evaluate(&observed, None), "services")[0].0
         };
         assert_eq!(
             [services(Ok(Vec::new())), services(Err("busy".to_owned()))],
-            [Outcome::Passed, Outcome::Warning]
+            [CheckOutcome::Passed, CheckOutcome::Warning]
         );
     }
 
     #[test]
-    fn nothing_passes_where_nobody_says_what_is_wrong() {
-        let said = Said { problems: Err("busy".to_owned()), ..said(vec![Ok(status(Some(1), "1"))], None) };
-        let found = found(&judge(&said, None), "servers");
+    fn nothing_passes_if_problems_are_unavailable() {
+        let observed = FederationObservations {
+            problems: Err("busy".to_owned()),
+            ..observations(vec![Ok(status(Some(1), "1"))], None)
+        };
+        let found = found(&evaluate(&observed, None), "servers");
         assert!(found.contains(&(
-            Outcome::Failed,
+            CheckOutcome::Failed,
             "cannot get the list of problems from the servers: busy".to_owned()
         )));
     }
 
     #[test]
     fn servers_that_are_silent_or_cut_off_are_named() {
-        let all = judge(&said(vec![Err("refused".to_owned())], None), None);
+        let all = evaluate(&observations(vec![Err("refused".to_owned())], None), None);
         assert_eq!(names(&all), ["servers"]);
         assert_eq!(found(&all, "servers").len(), 1);
         let some = vec![Ok(status(None, "1")), Err("refused".to_owned()), Ok(status(None, "2"))];
-        let found = found(&judge(&said(some, None), None), "servers");
+        let found = found(&evaluate(&observations(some, None), None), "servers");
         let begins =
             |result, text: &str| found.iter().any(|(r, found)| *r == result && found.starts_with(text));
-        assert!(begins(Outcome::Failed, "the server at s1:7444 does not answer"));
-        assert!(begins(Outcome::Failed, "there is no leader"));
-        assert!(begins(Outcome::Warning, "the servers run different versions: 1, 2"));
-        assert!(begins(Outcome::Warning, "a warning"), "older servers say it so");
+        assert!(begins(CheckOutcome::Failed, "the server at s1:7444 does not answer"));
+        assert!(begins(CheckOutcome::Failed, "there is no leader"));
+        assert!(begins(CheckOutcome::Warning, "the servers run different versions: 1, 2"));
+        assert!(begins(CheckOutcome::Warning, "a warning"), "older servers say it so");
     }
 
     #[test]
-    fn the_clock_here_is_compared() {
-        let off = |ours| compared(Some((Millis(100_000), Millis(ours)))).unwrap();
-        assert_eq!(off(109_000).result, Outcome::Passed);
+    fn local_clock_is_compared() {
+        let off = |ours| check_clock_skew(Some((Millis(100_000), Millis(ours)))).unwrap();
+        assert_eq!(off(109_000).result, CheckOutcome::Passed);
         assert!(off(160_000).found.contains("60 s ahead of that of a server"));
         assert!(off(40_000).found.contains("60 s behind that of a server"));
     }

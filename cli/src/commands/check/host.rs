@@ -1,11 +1,11 @@
 //! `sealane check --pre` for this machine: whether its kernel, ports and network meet Sealane's needs.
 
-use super::cluster::apart;
-use super::report::{Check, Group};
+use super::cluster::check_clock_skew;
+use super::report::{CheckGroup, CheckResult};
 use rustix::process::{Resource, getrlimit};
-use sealane_runtime::egress::{Egress, Target};
-use sealane_runtime::error_text::system;
-use sealane_runtime::grpc::time_at;
+use sealane_runtime::egress::{Egress, EgressTarget};
+use sealane_runtime::error_text::describe_io_error;
+use sealane_runtime::grpc::fetch_unverified_time;
 use sealane_trust::clock;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -15,11 +15,11 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// The timeout of one check step.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a reached program may take to report its time. Most programs other than Sealane's never do.
-const TIME: Duration = Duration::from_secs(2);
+const CLOCK_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default ports of Sealane's programs, as listed in docs/ports.md.
-const USUAL: [(u16, &str); 5] = [
+const DEFAULT_PORTS: [(u16, &str); 5] = [
     (7443, "a federation server"),
     (7444, "a server's status API"),
     (7450, "an agent"),
@@ -27,101 +27,120 @@ const USUAL: [(u16, &str); 5] = [
     (15008, "a sidecar"),
 ];
 /// The open files that a proxy needs for its default connection limit.
-const DESCRIPTORS: u64 = 65_536;
+const MIN_OPEN_FILES: u64 = 65_536;
 
 /// Runs the preflight checks for this machine. Without listen addresses, it checks the default ports.
-pub(super) async fn groups(listen: &[SocketAddr], reach: &[Target], whole: bool) -> Vec<Group> {
+pub(super) async fn groups(
+    listen: &[SocketAddr],
+    reach: &[EgressTarget],
+    all_checks: bool,
+) -> Vec<CheckGroup> {
     let mut groups = Vec::new();
-    if whole {
-        groups.push(Group { name: "kernel", checks: vec![redirects(captured().await), descriptors()] });
+    if all_checks {
+        groups.push(CheckGroup {
+            name: "kernel",
+            checks: vec![check_capture(try_capture_rules().await), check_open_files()],
+        });
     }
-    let mut ports: Vec<Check> = listen.iter().map(|address| stated(*address, free(*address))).collect();
-    if whole && listen.is_empty() {
+    let mut ports: Vec<CheckResult> =
+        listen.iter().map(|address| check_listen_address(*address, try_bind(*address))).collect();
+    if all_checks && listen.is_empty() {
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        ports.extend(USUAL.map(|(port, program)| usual(port, program, free(any(port)))));
+        ports.extend(
+            DEFAULT_PORTS.map(|(port, program)| check_default_port(port, program, try_bind(any(port)))),
+        );
     }
     if !ports.is_empty() {
-        groups.push(Group { name: "ports", checks: ports });
+        groups.push(CheckGroup { name: "ports", checks: ports });
     }
     if !reach.is_empty() {
-        let egress = Egress::of_environment();
+        let egress = Egress::from_env();
         let mut checks = Vec::new();
         for target in reach {
-            checks.extend(reached(&egress, target).await);
+            checks.extend(check_reachable(&egress, target).await);
         }
-        groups.push(Group { name: "network", checks });
+        groups.push(CheckGroup { name: "network", checks });
     }
     groups
 }
 
 /// Installs a sidecar's rules in a throwaway network namespace, which ends with the child process.
-async fn captured() -> io::Result<Output> {
+async fn try_capture_rules() -> io::Result<Output> {
     let mut command = Command::new("unshare");
     command.args(["--user", "--map-root-user", "--net", "--"]).arg(std::env::current_exe()?);
     command.args(["capture", "--to-port=15001", "--except-user=1337", "--range=10.0.0.0/8"]);
     command.stdin(Stdio::null()).kill_on_drop(true);
-    timeout(PATIENCE, command.output()).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    timeout(STEP_TIMEOUT, command.output()).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
 /// Turns the result of that attempt into a check.
-fn redirects(trial: io::Result<Output>) -> Check {
-    const NEEDED: &str = "only sidecars that capture connections need this; other sidecars listen on a separate address for \
+fn check_capture(result: io::Result<Output>) -> CheckResult {
+    const CAPTURE_HINT: &str = "only sidecars that capture connections need this; other sidecars listen on a separate address for \
          each import";
     let unknown = |why: &str| {
         let found = format!("it is not known whether the kernel redirects connections to a sidecar: {why}");
-        Check::warning(found, format!("run the check as root, with `unshare` of util-linux; {NEEDED}"))
+        CheckResult::warning(
+            found,
+            format!("run the check as root, with `unshare` of util-linux; {CAPTURE_HINT}"),
+        )
     };
-    let output = match trial {
+    let output = match result {
         Ok(output) => output,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return unknown("the program unshare is missing");
         }
-        Err(error) => return unknown(&system(&error)),
+        Err(error) => return unknown(&describe_io_error(&error)),
     };
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.trim();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.trim();
     if output.status.success() {
-        Check::passed("the kernel redirects a pod's connections to its sidecar (nftables)")
-    } else if said.starts_with("unshare:") || said.is_empty() {
-        unknown(if said.is_empty() { "the test failed without output" } else { said })
+        CheckResult::passed("the kernel redirects a pod's connections to its sidecar (nftables)")
+    } else if stderr.starts_with("unshare:") || stderr.is_empty() {
+        unknown(if stderr.is_empty() { "the test failed without output" } else { stderr })
     } else {
-        let said = said.strip_prefix("sealane: ").unwrap_or(said);
-        Check::warning(format!("the kernel redirects no connections to a sidecar: {said}"), NEEDED)
+        let stderr = stderr.strip_prefix("sealane: ").unwrap_or(stderr);
+        CheckResult::warning(
+            format!("the kernel redirects no connections to a sidecar: {stderr}"),
+            CAPTURE_HINT,
+        )
     }
 }
 
-fn descriptors() -> Check {
+fn check_open_files() -> CheckResult {
     match getrlimit(Resource::Nofile).maximum {
-        Some(most) if most < DESCRIPTORS => Check::warning(
+        Some(limit) if limit < MIN_OPEN_FILES => CheckResult::warning(
             format!(
-                "the open file limit is {most}, and each proxied connection needs at least two file descriptors"
+                "the open file limit is {limit}, and each proxied connection needs at least two file descriptors"
             ),
-            format!("raise the limit to {DESCRIPTORS} or more: LimitNOFILE= in systemd, or `ulimit -Hn`"),
+            format!("raise the limit to {MIN_OPEN_FILES} or more: LimitNOFILE= in systemd, or `ulimit -Hn`"),
         ),
-        _ => Check::passed("the open file limit is high enough"),
+        _ => CheckResult::passed("the open file limit is high enough"),
     }
 }
 
 /// Checks that an address can be bound, and frees it again.
-fn free(address: SocketAddr) -> io::Result<()> {
+fn try_bind(address: SocketAddr) -> io::Result<()> {
     TcpListener::bind(address).map(drop)
 }
 
-fn stated(address: SocketAddr, free: io::Result<()>) -> Check {
+fn check_listen_address(address: SocketAddr, free: io::Result<()>) -> CheckResult {
     match free {
-        Ok(()) => Check::passed(format!("{address} is free")),
-        Err(error) => Check::failed(
-            format!("cannot listen on {address}: {}", system(&error)),
+        Ok(()) => CheckResult::passed(format!("{address} is free")),
+        Err(error) => CheckResult::failed(
+            format!("cannot listen on {address}: {}", describe_io_error(&error)),
             "choose another address, or stop the program that uses this one (`ss -ltnp` names it)",
         ),
     }
 }
 
-fn usual(port: u16, program: &str, free: io::Result<()>) -> Check {
+fn check_default_port(port: u16, program: &str, free: io::Result<()>) -> CheckResult {
     match free {
-        Ok(()) => Check::passed(format!("port {port} is free for {program}")),
-        Err(error) => Check::warning(
-            format!("port {port}, the default for {program}, is not available: {}", system(&error)),
+        Ok(()) => CheckResult::passed(format!("port {port} is free for {program}")),
+        Err(error) => CheckResult::warning(
+            format!(
+                "port {port}, the default for {program}, is not available: {}",
+                describe_io_error(&error)
+            ),
             "this is expected if Sealane already runs here; otherwise give that program another port",
         ),
     }
@@ -129,31 +148,31 @@ fn usual(port: u16, program: &str, free: io::Result<()>) -> Check {
 
 /// Checks that an address is reachable as agents reach it, also through an HTTP proxy. If a Sealane program responds there,
 /// compares its clock with the local one.
-async fn reached(egress: &Egress, target: &Target) -> Vec<Check> {
+async fn check_reachable(egress: &Egress, target: &EgressTarget) -> Vec<CheckResult> {
     let mut checks = Vec::new();
-    let through = egress.through(target);
+    let through = egress.describe_route(target);
     if through.is_empty() && target.host.parse::<std::net::IpAddr>().is_err() {
-        let found = timeout(PATIENCE, tokio::net::lookup_host((target.host.as_str(), target.port))).await;
+        let found = timeout(STEP_TIMEOUT, tokio::net::lookup_host((target.host.as_str(), target.port))).await;
         let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match found.map(|mut addresses| addresses.next()) {
             Ok(Some(address)) => {
-                checks.push(Check::passed(format!("{} resolves to {}", target.host, address.ip())));
+                checks.push(CheckResult::passed(format!("{} resolves to {}", target.host, address.ip())));
             }
             Ok(None) | Err(_) => {
                 let hint = "check the name, and /etc/resolv.conf of this machine";
-                return vec![Check::failed(format!("DNS has no address for {}", target.host), hint)];
+                return vec![CheckResult::failed(format!("DNS has no address for {}", target.host), hint)];
             }
         }
     }
-    match egress.connect_within(target, None, PATIENCE).await {
+    match egress.connect_with_timeout(target, None, STEP_TIMEOUT).await {
         Ok(stream) => {
-            checks.push(Check::passed(format!("{target} is reachable{through}")));
-            let time = timeout(TIME, time_at(stream, &target.host)).await;
+            checks.push(CheckResult::passed(format!("{target} is reachable{through}")));
+            let time = timeout(CLOCK_QUERY_TIMEOUT, fetch_unverified_time(stream, &target.host)).await;
             let time = time.ok().and_then(Result::ok);
-            checks.extend(time.map(|theirs| apart(&target.to_string(), theirs, clock::now())));
+            checks.extend(time.map(|theirs| check_clock_skew(&target.to_string(), theirs, clock::now())));
         }
-        Err(error) => checks.push(Check::failed(
-            format!("{target} is unreachable: {}", system(&error)),
+        Err(error) => checks.push(CheckResult::failed(
+            format!("{target} is unreachable: {}", describe_io_error(&error)),
             "check that a program listens there, and that firewalls allow the port (docs/ports.md)",
         )),
     }
@@ -162,31 +181,32 @@ async fn reached(egress: &Egress, target: &Target) -> Vec<Check> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Outcome;
+    use super::super::report::CheckOutcome;
     use super::*;
     use std::os::unix::process::ExitStatusExt;
     use std::process::ExitStatus;
 
-    fn trial(code: i32, said: &str) -> io::Result<Output> {
-        Ok(Output { status: ExitStatus::from_raw(code << 8), stdout: Vec::new(), stderr: said.into() })
+    fn capture_output(code: i32, stderr: &str) -> io::Result<Output> {
+        Ok(Output { status: ExitStatus::from_raw(code << 8), stdout: Vec::new(), stderr: stderr.into() })
     }
 
     #[test]
-    fn what_a_trial_does_not_tell_is_not_taken_for_the_kernels_word() {
-        assert_eq!(redirects(trial(0, "")).result, Outcome::Passed);
-        let refused = redirects(trial(1, "sealane: cannot redirect: the kernel has no nftables\n"));
+    fn inconclusive_capture_test_is_not_blamed_on_kernel() {
+        assert_eq!(check_capture(capture_output(0, "")).result, CheckOutcome::Passed);
+        let refused =
+            check_capture(capture_output(1, "sealane: cannot redirect: the kernel has no nftables\n"));
         assert!(
             refused.found.ends_with("sidecar: cannot redirect: the kernel has no nftables"),
             "{refused:?}"
         );
         for unknown in [
-            trial(1, "unshare: unshare failed: Operation not permitted"),
-            trial(1, ""),
+            capture_output(1, "unshare: unshare failed: Operation not permitted"),
+            capture_output(1, ""),
             Err(io::ErrorKind::NotFound.into()),
         ] {
-            let check = redirects(unknown);
+            let check = check_capture(unknown);
             assert!(
-                check.found.starts_with("it is not known") && check.result == Outcome::Warning,
+                check.found.starts_with("it is not known") && check.result == CheckOutcome::Warning,
                 "{check:?}"
             );
         }
@@ -196,17 +216,20 @@ mod tests {
     async fn a_port_is_free_or_reached() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = taken.local_addr().unwrap();
-        let target = Target { host: "127.0.0.1".to_owned(), port: address.port(), tls: true };
-        let results = |groups: Vec<Group>| {
+        let target = EgressTarget { host: "127.0.0.1".to_owned(), port: address.port(), tls: true };
+        let results = |groups: Vec<CheckGroup>| {
             groups.iter().flat_map(|group| &group.checks).map(|check| check.result).collect::<Vec<_>>()
         };
-        let door = taken.try_clone().unwrap();
+        let listener = taken.try_clone().unwrap();
         // The peer reports no time.
-        let hangs_up = std::thread::spawn(move || drop(door.accept()));
+        let hangs_up = std::thread::spawn(move || drop(listener.accept()));
         let found = groups(&[address], std::slice::from_ref(&target), false).await;
-        assert_eq!(results(found), [Outcome::Failed, Outcome::Passed]);
+        assert_eq!(results(found), [CheckOutcome::Failed, CheckOutcome::Passed]);
         hangs_up.join().unwrap();
         drop(taken);
-        assert_eq!(results(groups(&[address], &[target], false).await), [Outcome::Passed, Outcome::Failed]);
+        assert_eq!(
+            results(groups(&[address], &[target], false).await),
+            [CheckOutcome::Passed, CheckOutcome::Failed]
+        );
     }
 }

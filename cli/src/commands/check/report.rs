@@ -1,7 +1,7 @@
 //! The grouped results of checks, as text or JSON.
 
 use anyhow::Result;
-use sealane_client::output::{self, Format};
+use sealane_client::output::{self, OutputFormat};
 use sealane_core::text::one_line;
 use serde::Serialize;
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 /// The outcome of a check, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Outcome {
+pub(super) enum CheckOutcome {
     /// The check passed.
     Passed,
     /// It works but needs attention, or it cannot be checked from here.
@@ -18,20 +18,20 @@ pub(super) enum Outcome {
     Failed,
 }
 
-impl Outcome {
+impl CheckOutcome {
     pub(super) fn mark(self) -> char {
         match self {
-            Outcome::Passed => '✓',
-            Outcome::Warning => '!',
-            Outcome::Failed => '✗',
+            CheckOutcome::Passed => '✓',
+            CheckOutcome::Warning => '!',
+            CheckOutcome::Failed => '✗',
         }
     }
 }
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Check {
-    pub(super) result: Outcome,
+pub(super) struct CheckResult {
+    pub(super) result: CheckOutcome,
     /// The check's finding, as a sentence.
     pub(super) found: String,
     /// The advice.
@@ -39,57 +39,58 @@ pub(super) struct Check {
     pub(super) hint: Option<String>,
 }
 
-impl Check {
+impl CheckResult {
     pub(super) fn passed(found: impl Into<String>) -> Self {
-        Check { result: Outcome::Passed, found: found.into(), hint: None }
+        CheckResult { result: CheckOutcome::Passed, found: found.into(), hint: None }
     }
 
     pub(super) fn warning(found: impl Into<String>, hint: impl Into<String>) -> Self {
-        Check::of(Outcome::Warning, found, hint)
+        CheckResult::of(CheckOutcome::Warning, found, hint)
     }
 
     pub(super) fn failed(found: impl Into<String>, hint: impl Into<String>) -> Self {
-        Check::of(Outcome::Failed, found, hint)
+        CheckResult::of(CheckOutcome::Failed, found, hint)
     }
 
-    pub(super) fn of(result: Outcome, found: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(super) fn of(result: CheckOutcome, found: impl Into<String>, hint: impl Into<String>) -> Self {
         let hint = Some(hint.into()).filter(|hint| !hint.is_empty());
-        Check { result, found: found.into(), hint }
+        CheckResult { result, found: found.into(), hint }
     }
 }
 
 /// A named group of related checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Group {
+pub(super) struct CheckGroup {
     pub(super) name: &'static str,
-    pub(super) checks: Vec<Check>,
+    pub(super) checks: Vec<CheckResult>,
 }
 
 /// The results of all checks.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct CheckReport {
     /// Whether no check failed.
     ok: bool,
-    groups: Vec<Group>,
+    groups: Vec<CheckGroup>,
 }
 
-impl Report {
-    pub(super) fn new(groups: Vec<Group>) -> Self {
-        let ok = groups.iter().flat_map(|group| &group.checks).all(|check| check.result < Outcome::Failed);
-        Report { ok, groups }
+impl CheckReport {
+    pub(super) fn new(groups: Vec<CheckGroup>) -> Self {
+        let ok =
+            groups.iter().flat_map(|group| &group.checks).all(|check| check.result < CheckOutcome::Failed);
+        CheckReport { ok, groups }
     }
 
     /// Prints the report. The exit code says whether any check failed.
-    pub(super) fn print(&self, format: Format) -> Result<ExitCode> {
-        output::print(format, self, Report::text)?;
+    pub(super) fn print(&self, format: OutputFormat) -> Result<ExitCode> {
+        output::print(format, self, CheckReport::text)?;
         Ok(if self.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     fn text(&self) -> String {
         let mut text = String::new();
-        for Group { name, checks } in &self.groups {
+        for CheckGroup { name, checks } in &self.groups {
             text.push_str(&format!("{name}\n"));
-            for Check { result, found, hint } in checks {
+            for CheckResult { result, found, hint } in checks {
                 text.push_str(&format!("  {} {}\n", result.mark(), one_line(found.clone())));
                 if let Some(hint) = hint {
                     text.push_str(&format!("      {}\n", one_line(hint.clone())));
@@ -97,14 +98,14 @@ impl Report {
             }
             text.push('\n');
         }
-        text.push_str(&self.sum());
+        text.push_str(&self.summary());
         text
     }
 
-    fn sum(&self) -> String {
+    fn summary(&self) -> String {
         let all = || self.groups.iter().flat_map(|group| &group.checks);
         let count = |result| all().filter(|check| check.result == result).count();
-        match (count(Outcome::Failed), count(Outcome::Warning)) {
+        match (count(CheckOutcome::Failed), count(CheckOutcome::Warning)) {
             (0, 0) => "all checks passed".to_owned(),
             (0, warnings) => format!("nothing failed; warnings: {warnings}"),
             (failed, warnings) => format!("failed: {failed}; warnings: {warnings}"),
@@ -117,10 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_see_marks_and_hints_and_programs_whether_anything_failed() {
-        let checks =
-            vec![Check::passed("it runs"), Check::warning("it is old", ""), Check::failed("a\nb", "do c")];
-        let report = Report::new(vec![Group { name: "servers", checks }]);
+    fn text_has_marks_and_hints_and_json_has_ok() {
+        let checks = vec![
+            CheckResult::passed("it runs"),
+            CheckResult::warning("it is old", ""),
+            CheckResult::failed("a\nb", "do c"),
+        ];
+        let report = CheckReport::new(vec![CheckGroup { name: "servers", checks }]);
         let expected = "servers\n  ✓ it runs\n  ! it is old\n  ✗ a\\nb\n      do c\n\nfailed: 1; warnings: 1";
         assert_eq!(report.text(), expected);
         let json = serde_json::to_value(&report).unwrap();
@@ -129,8 +133,10 @@ mod tests {
             json["groups"][0]["checks"][0],
             serde_json::json!({"result": "passed", "found": "it runs"})
         );
-        let well =
-            Report::new(vec![Group { name: "servers", checks: vec![Check::warning("it is old", "")] }]);
+        let well = CheckReport::new(vec![CheckGroup {
+            name: "servers",
+            checks: vec![CheckResult::warning("it is old", "")],
+        }]);
         assert!(well.ok && well.text().ends_with("nothing failed; warnings: 1"));
     }
 }

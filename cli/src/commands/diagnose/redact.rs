@@ -5,16 +5,16 @@ use sealane_core::text::url::{REDACTED, redact_urls};
 use serde_json::Value;
 
 /// The prefix of a join token.
-const JOIN: &str = "sealane-join-v1.";
+const JOIN_TOKEN_PREFIX: &str = "sealane-join-v1.";
 /// Keywords that are followed by a secret.
-const BEFORE: [&str; 3] = ["bearer", "password", "passwd"];
+const SECRET_KEYWORDS: [&str; 3] = ["bearer", "password", "passwd"];
 /// The keyword before HTTP Basic credentials. It is also an ordinary word.
-const BASIC: &str = "basic";
+const BASIC_AUTH_KEYWORD: &str = "basic";
 
 /// Redacts all strings in a JSON value.
 pub(super) fn value(value: &mut Value) {
     match value {
-        Value::String(said) => *said = text(said),
+        Value::String(string) => *string = text(string),
         Value::Array(values) => values.iter_mut().for_each(self::value),
         Value::Object(fields) => fields.values_mut().for_each(self::value),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -26,24 +26,24 @@ pub(super) fn text(text: &str) -> String {
     if text.contains("PRIVATE KEY-----") {
         return REDACTED.to_owned();
     }
-    let mut shown = String::with_capacity(text.len());
+    let mut redacted = String::with_capacity(text.len());
     let (mut is_secret, mut is_basic) = (false, false);
     for (word, rest) in words(&redact_urls(text.to_owned()), " \t\n\"'`,;()<>=&\\") {
         let bare = word.trim_matches(':').to_ascii_lowercase();
         // A header may have no space after its name.
         let last = bare.rsplit(':').next().unwrap_or_default();
-        let is_trigger = BEFORE.contains(&last);
+        let is_trigger = SECRET_KEYWORDS.contains(&last);
         let is_behind = is_secret && !is_trigger && !bare.is_empty();
-        shown.push_str(if is_behind || is_token(word) || is_basic && is_account(word) {
+        redacted.push_str(if is_behind || is_token(word) || is_basic && is_basic_credentials(word) {
             REDACTED
         } else {
             word
         });
-        shown.push_str(rest);
+        redacted.push_str(rest);
         is_secret = is_trigger || is_secret && bare.is_empty();
-        is_basic = last == BASIC || is_basic && bare.is_empty();
+        is_basic = last == BASIC_AUTH_KEYWORD || is_basic && bare.is_empty();
     }
-    shown
+    redacted
 }
 
 /// Splits a text into words, each with the delimiter that follows it.
@@ -54,11 +54,11 @@ fn words<'a>(text: &'a str, ends: &'a str) -> impl Iterator<Item = (&'a str, &'a
 
 /// Whether a word is a join token or a JWT.
 fn is_token(word: &str) -> bool {
-    word.contains(JOIN) || word.starts_with("eyJ") && word.matches('.').count() == 2
+    word.contains(JOIN_TOKEN_PREFIX) || word.starts_with("eyJ") && word.matches('.').count() == 2
 }
 
 /// Whether a word is `name:password` in base64. Its padding is not part of the word, and it may be truncated.
-fn is_account(word: &str) -> bool {
+fn is_basic_credentials(word: &str) -> bool {
     let mut whole = word.trim_end_matches(['.', ':']).to_owned();
     while !whole.len().is_multiple_of(4) {
         whole.push('A');
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn secrets_are_removed_and_the_rest_stays() {
-        for (said, shown) in [
+        for (string, redacted) in [
             ("proxy http://ann:p&w@p:3128 refuses", "proxy http://(removed)@p:3128 refuses"),
             ("get https://ghp_AbC12@git.test/a.git", "get https://(removed)@git.test/a.git"),
             ("https://ghp_AbC12:x-oauth-basic@git.test", "https://(removed)@git.test"),
@@ -90,7 +90,7 @@ mod tests {
             ("WARN a mistake spiffe_id=spiffe://a/b", "WARN a mistake spiffe_id=spiffe://a/b"),
             ("", ""),
         ] {
-            assert_eq!(text(said), shown, "{said}");
+            assert_eq!(text(string), redacted, "{string}");
         }
         let mut whole = serde_json::json!({"a": ["Bearer x", 1, null]});
         value(&mut whole);

@@ -6,8 +6,8 @@ fn workload_of(kind: &str, name: &str, image: &str, args: &[&str]) -> Value {
     json!({"kind": kind, "metadata": {"name": name}, "spec": {"template": {"spec": spec}}})
 }
 
-fn images(sidecar: Option<&str>, gateway: Option<&str>) -> Images {
-    Images { sidecar: sidecar.map(str::to_owned), gateway: gateway.map(str::to_owned) }
+fn images(sidecar: Option<&str>, gateway: Option<&str>) -> ProxyImages {
+    ProxyImages { sidecar: sidecar.map(str::to_owned), gateway: gateway.map(str::to_owned) }
 }
 
 /// A pod in the namespace `shop` whose sidecar has this image.
@@ -24,15 +24,15 @@ fn owner(api: &str, kind: &str, name: &str) -> Value {
     json!({"apiVersion": api, "kind": kind, "name": name, "controller": true})
 }
 
-fn found(new: Images, pods: &[Value]) -> Proxies {
-    let pods: Pods = serde_json::from_value(json!({"items": pods})).unwrap();
-    Proxies::of(new, &pods.items, &["asking", "kube-system"].into(), "east")
+fn found(new: ProxyImages, pods: &[Value]) -> ProxyInventory {
+    let pods: KubectlPodList = serde_json::from_value(json!({"items": pods})).unwrap();
+    ProxyInventory::of(new, &pods.items, &["asking", "kube-system"].into(), "east")
 }
 
 #[test]
-fn what_new_pods_get_is_read_from_the_workloads() {
+fn current_images_are_read_from_workloads() {
     let agent = |args: &[&str]| workload_of("StatefulSet", "sealane-agent", "sealane:2", args);
-    let read = |items: &[Value]| Images::of(&json!({"items": items}));
+    let read = |items: &[Value]| ProxyImages::of(&json!({"items": items}));
     let former = workload_of("StatefulSet", "sealane-gateway", "sealane:1", &[]);
     let gateway = workload_of("Deployment", "sealane-gateway", "sealane:2", &[]);
     let told = agent(&["agent", "run", "--sidecar-image=sealane:2", "--sidecar-pull-policy=Always"]);
@@ -60,7 +60,7 @@ fn each_proxy_is_compared_with_what_a_new_pod_gets() {
         injected("web-new", "mirror.test/x/sealane:2", &deployment),
         ends,
     ];
-    let proxy = |role, namespace: &str, pod: &str, image: &str, command: Option<&str>| Proxy {
+    let proxy = |role, namespace: &str, pod: &str, image: &str, command: Option<&str>| ProxyEntry {
         role,
         namespace: namespace.to_owned(),
         pod: pod.to_owned(),
@@ -73,15 +73,15 @@ fn each_proxy_is_compared_with_what_a_new_pod_gets() {
     let restart = "kubectl --context east --namespace shop rollout restart deployment/web";
     let new = images(Some("example.test/sealane:2"), Some("example.test/sealane:2"));
     let expected = vec![
-        proxy(Role::Gateway, "sealane-system", "sealane-gateway-a", "sealane:1", Some(status)),
-        proxy(Role::Sidecar, "shop", "web-old", "sealane:1", Some(restart)),
-        proxy(Role::Sidecar, "shop", "web-new", "mirror.test/x/sealane:2", None),
+        proxy(ProxyKind::Gateway, "sealane-system", "sealane-gateway-a", "sealane:1", Some(status)),
+        proxy(ProxyKind::Sidecar, "shop", "web-old", "sealane:1", Some(restart)),
+        proxy(ProxyKind::Sidecar, "shop", "web-new", "mirror.test/x/sealane:2", None),
     ];
-    assert_eq!(found(new.clone(), &pods), Proxies { new, proxies: expected });
+    assert_eq!(found(new.clone(), &pods), ProxyInventory { new, proxies: expected });
 }
 
 #[test]
-fn a_pod_is_replaced_by_what_makes_it() {
+fn replace_command_names_owning_workload() {
     let command = |owner: Value| {
         let new = images(Some("sealane:2"), None);
         let command = found(new, &[injected("a", "sealane:1", &owner)]).proxies.remove(0).command;
@@ -96,7 +96,7 @@ fn a_pod_is_replaced_by_what_makes_it() {
 }
 
 #[test]
-fn a_pod_that_should_have_a_sidecar_and_has_none_is_listed_with_what_replaces_it() {
+fn pod_with_missing_sidecar_is_listed_with_replace_command() {
     let pod = |name: &str, namespace: &str, label: Option<&str>, annotations: Value| {
         let mut labels = json!({"pod-template-hash": "5d8f"});
         if let Some(label) = label {
@@ -130,7 +130,7 @@ fn a_pod_that_should_have_a_sidecar_and_has_none_is_listed_with_what_replaces_it
 }
 
 #[test]
-fn people_are_told_once_how_the_pods_of_a_workload_are_replaced() {
+fn replace_command_is_printed_once_per_workload() {
     let web = owner("apps/v1", "ReplicaSet", "web-5d8f");
     let pods = [injected("web-a", "sealane:1", &web), injected("web-b", "sealane:1", &web)];
     let expected = "new pods get\n  sidecar  sealane:2\n  gateway  none\n\n\
@@ -149,7 +149,7 @@ fn people_are_told_once_how_the_pods_of_a_workload_are_replaced() {
 }
 
 #[test]
-fn a_context_with_odd_characters_is_one_word_for_a_shell() {
+fn context_name_is_shell_quoted() {
     assert_eq!(quoted("arn:aws:eks:eu-west-1:1:cluster/east"), "arn:aws:eks:eu-west-1:1:cluster/east");
     assert_eq!(quoted("it's east"), r"'it'\''s east'");
 }

@@ -8,59 +8,59 @@ use sealane_trust::sha256;
 use std::sync::{Mutex, PoisonError};
 
 /// The path of the login link.
-const ENTRANCE: &str = "/open";
+const LOGIN_PATH: &str = "/open";
 
 /// Authorizes requests with the secrets of one run.
 #[derive(Debug)]
-pub(super) struct Door {
+pub(super) struct UiAuth {
     port: u16,
     /// The one-time secret in the login link; `None` once used.
-    link: Mutex<Option<Secret>>,
+    link: Mutex<Option<UiSecret>>,
     /// The session cookie that the browser gets at login.
-    cookie: Secret,
+    cookie: UiSecret,
 }
 
 /// A secret of 128 random bits, in hexadecimal.
-struct Secret(String);
+struct UiSecret(String);
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for UiSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Secret")
     }
 }
 
-impl Secret {
+impl UiSecret {
     fn new() -> Result<Self> {
-        Ok(Secret(HEXLOWER.encode(&sealane_trust::random::<16>()?)))
+        Ok(UiSecret(HEXLOWER.encode(&sealane_trust::random::<16>()?)))
     }
 
     /// Compares hashes, so that timing reveals nothing.
-    fn is(&self, text: &str) -> bool {
+    fn matches(&self, text: &str) -> bool {
         sha256(self.0.as_bytes()) == sha256(text.as_bytes())
     }
 }
 
 /// What an authorized request may do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Let {
+pub(super) enum UiAccess {
     /// Log in: set this cookie, and redirect to the pages.
-    Enter(String),
+    Login(String),
     /// Forward the request to a server.
-    Pass,
+    Forward,
 }
 
-type Refused = (StatusCode, &'static str);
+type UiRejection = (StatusCode, &'static str);
 
-impl Door {
+impl UiAuth {
     pub(super) fn new(port: u16) -> Result<Self> {
-        Ok(Door { port, link: Mutex::new(Some(Secret::new()?)), cookie: Secret::new()? })
+        Ok(UiAuth { port, link: Mutex::new(Some(UiSecret::new()?)), cookie: UiSecret::new()? })
     }
 
     /// The single-use login link.
     pub(super) fn link(&self) -> String {
         let link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         let secret = link.as_ref().map_or("", |secret| secret.0.as_str());
-        format!("http://127.0.0.1:{}{ENTRANCE}?{secret}", self.port)
+        format!("http://127.0.0.1:{}{LOGIN_PATH}?{secret}", self.port)
     }
 
     /// Cookies are shared between the ports of a host, so the name includes the port.
@@ -68,7 +68,7 @@ impl Door {
         format!("sealane-{}", self.port)
     }
 
-    pub(super) fn judge(&self, head: &Parts) -> Result<Let, Refused> {
+    pub(super) fn authorize(&self, head: &Parts) -> Result<UiAccess, UiRejection> {
         if !self.is_our_host(&head.headers) {
             let message = "the UI is served only at 127.0.0.1: open the link that `sealane ui` printed";
             return Err((StatusCode::MISDIRECTED_REQUEST, message));
@@ -77,9 +77,9 @@ impl Door {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"));
         }
         let known = self.has_cookie(&head.headers);
-        if head.uri.path() == ENTRANCE {
-            return match known || self.uses_link(head.uri.query().unwrap_or_default()) {
-                true => Ok(Let::Enter(format!(
+        if head.uri.path() == LOGIN_PATH {
+            return match known || self.consume_link(head.uri.query().unwrap_or_default()) {
+                true => Ok(UiAccess::Login(format!(
                     "{}={}; Path=/; HttpOnly; SameSite=Strict",
                     self.cookie_name(),
                     self.cookie.0
@@ -95,10 +95,10 @@ impl Door {
         if from.is_some_and(|from| from != b"same-origin" && from != b"none") {
             return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed"));
         }
-        if !is_passed(head.uri.path()) {
+        if !is_forwarded_path(head.uri.path()) {
             return Err((StatusCode::NOT_FOUND, "only the web UI and the status API are served here"));
         }
-        Ok(Let::Pass)
+        Ok(UiAccess::Forward)
     }
 
     fn is_our_host(&self, headers: &HeaderMap) -> bool {
@@ -114,12 +114,12 @@ impl Door {
         let texts = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
         let mut cookies =
             texts.flat_map(|text| text.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
-        cookies.any(|(key, value)| key == name && self.cookie.is(value))
+        cookies.any(|(key, value)| key == name && self.cookie.matches(value))
     }
 
-    fn uses_link(&self, secret: &str) -> bool {
+    fn consume_link(&self, secret: &str) -> bool {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_right = link.as_ref().is_some_and(|link| link.is(secret));
+        let is_right = link.as_ref().is_some_and(|link| link.matches(secret));
         if is_right {
             *link = None;
         }
@@ -128,7 +128,7 @@ impl Door {
 }
 
 /// Whether a path is forwarded: the pages and the status API, but not the possibly large backup.
-fn is_passed(path: &str) -> bool {
+fn is_forwarded_path(path: &str) -> bool {
     let is_below = ["/ui/", "/api/v1/"].iter().any(|root| path.starts_with(root));
     matches!(path, "/" | "/ui") || (is_below && path != "/api/v1/backup")
 }
@@ -138,45 +138,47 @@ mod tests {
     use super::*;
     use http::Request;
 
-    fn ask(door: &Door, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Let, u16> {
+    fn ask(auth: &UiAuth, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<UiAccess, u16> {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let (head, ()) = request.body(()).unwrap().into_parts();
-        door.judge(&head).map_err(|(status, _)| status.as_u16())
+        auth.authorize(&head).map_err(|(status, _)| status.as_u16())
     }
 
     #[test]
-    fn the_link_opens_once_and_then_the_cookie_does() {
-        let door = Door::new(4000).unwrap();
+    fn link_logs_in_once_and_cookie_works_afterwards() {
+        let auth = UiAuth::new(4000).unwrap();
         let host = ("host", "127.0.0.1:4000");
-        let link = door.link();
+        let link = auth.link();
         let path = link.strip_prefix("http://127.0.0.1:4000").unwrap();
-        assert_eq!(ask(&door, "GET", "/ui/", &[host]), Err(403));
-        assert_eq!(ask(&door, "GET", "/open?0123", &[host]), Err(403));
-        let Ok(Let::Enter(set)) = ask(&door, "GET", path, &[host]) else { panic!("the link does not open") };
+        assert_eq!(ask(&auth, "GET", "/ui/", &[host]), Err(403));
+        assert_eq!(ask(&auth, "GET", "/open?0123", &[host]), Err(403));
+        let Ok(UiAccess::Login(set)) = ask(&auth, "GET", path, &[host]) else {
+            panic!("the link does not open")
+        };
         assert!(set.ends_with("; Path=/; HttpOnly; SameSite=Strict"), "{set}");
-        assert_eq!(ask(&door, "GET", path, &[host]), Err(403), "it was used");
-        assert!(!door.link().contains(path));
+        assert_eq!(ask(&auth, "GET", path, &[host]), Err(403), "it was used");
+        assert!(!auth.link().contains(path));
 
         let all = format!("other=1; {}", set.split(';').next().unwrap());
         let cookie = ("cookie", all.as_str());
-        assert_eq!(ask(&door, "GET", "/ui/", &[host, cookie]), Ok(Let::Pass));
-        assert!(matches!(ask(&door, "GET", path, &[host, cookie]), Ok(Let::Enter(_))));
-        assert_eq!(ask(&door, "GET", "/ui/", &[host, ("cookie", "sealane-4000=")]), Err(403));
+        assert_eq!(ask(&auth, "GET", "/ui/", &[host, cookie]), Ok(UiAccess::Forward));
+        assert!(matches!(ask(&auth, "GET", path, &[host, cookie]), Ok(UiAccess::Login(_))));
+        assert_eq!(ask(&auth, "GET", "/ui/", &[host, ("cookie", "sealane-4000=")]), Err(403));
     }
 
     #[test]
-    fn only_reads_of_pages_by_our_own_name_are_passed_on() {
-        let door = Door::new(4000).unwrap();
-        let cookie = format!("sealane-4000={}", door.cookie.0);
+    fn only_same_origin_reads_of_pages_are_forwarded() {
+        let auth = UiAuth::new(4000).unwrap();
+        let cookie = format!("sealane-4000={}", auth.cookie.0);
         let ask = |method, path, host, site| {
-            ask(&door, method, path, &[("host", host), ("cookie", cookie.as_str()), ("sec-fetch-site", site)])
+            ask(&auth, method, path, &[("host", host), ("cookie", cookie.as_str()), ("sec-fetch-site", site)])
         };
         let cases = [
-            ("GET", "/api/v1/events?after=1.7", "localhost:4000", "same-origin", Ok(Let::Pass)),
-            ("HEAD", "/", "127.0.0.1:4000", "none", Ok(Let::Pass)),
+            ("GET", "/api/v1/events?after=1.7", "localhost:4000", "same-origin", Ok(UiAccess::Forward)),
+            ("HEAD", "/", "127.0.0.1:4000", "none", Ok(UiAccess::Forward)),
             ("GET", "/ui/", "evil.example:4000", "none", Err(421)),
             ("GET", "/ui/", "127.0.0.1", "none", Err(421)),
             ("GET", "/ui/", "127.0.0.1:4000", "same-site", Err(403)),

@@ -1,12 +1,12 @@
 //! Opens the link in the default browser. Every local user can read a program's arguments, so the browser gets a file that
 //! redirects to the link.
 
-use sealane_runtime::file::{self, Access};
+use sealane_runtime::file::{self, FileAccess};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 /// The program that opens a file in its default application.
-const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+const OPEN_COMMAND: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
 /// Tries to open the browser. The file exists until the result is dropped. Without a browser, the user has the printed link.
 pub(super) fn open(url: &str) -> Option<TempDir> {
@@ -16,8 +16,8 @@ pub(super) fn open(url: &str) -> Option<TempDir> {
     }
     let directory = tempfile::tempdir().ok()?;
     let path = directory.path().join("sealane.html");
-    file::write(&path, page(url).as_bytes(), Access::Private).ok()?;
-    let mut opener = Command::new(OPENER);
+    file::write(&path, page(url).as_bytes(), FileAccess::Private).ok()?;
+    let mut opener = Command::new(OPEN_COMMAND);
     opener.arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match opener.spawn() {
         Ok(mut child) => {

@@ -1,6 +1,6 @@
 //! `kubectl port-forward` to a ready server, for servers that are reachable only inside their Kubernetes cluster.
 
-use crate::k8s::hub::Hub;
+use crate::k8s::hub::HubCluster;
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -8,28 +8,28 @@ use tokio::process::{Child, ChildStdout};
 use tokio::time::{sleep, timeout};
 
 /// How long kubectl may take to start forwarding.
-const BEGIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before kubectl is restarted. The server's pod may be in the middle of a replacement.
-const PAUSE: Duration = Duration::from_secs(2);
+const RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// A forwarded local port.
 #[derive(Debug)]
-pub(super) struct Tunnel<'a> {
-    hub: &'a Hub,
+pub(super) struct PortForward<'a> {
+    hub: &'a HubCluster,
     port: u16,
-    running: Running,
+    running: KubectlProcess,
 }
 
 #[derive(Debug)]
-struct Running {
+struct KubectlProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl<'a> Tunnel<'a> {
-    pub(super) async fn open(hub: &'a Hub) -> Result<Self> {
+impl<'a> PortForward<'a> {
+    pub(super) async fn open(hub: &'a HubCluster) -> Result<Self> {
         let (running, port) = start(hub, None).await?;
-        Ok(Tunnel { hub, port, running })
+        Ok(PortForward { hub, port, running })
     }
 
     /// The local address of the server's status API.
@@ -38,15 +38,15 @@ impl<'a> Tunnel<'a> {
     }
 
     /// Restarts kubectl on the same port whenever it exits.
-    pub(super) async fn keep(self) {
-        let Tunnel { hub, port, mut running } = self;
+    pub(super) async fn keep_running(self) {
+        let PortForward { hub, port, mut running } = self;
         loop {
             // kubectl prints a line for each connection, and would block if they were not read.
             while let Ok(Some(_)) = running.lines.next_line().await {}
             let _ = running.child.wait().await;
             tracing::warn!("kubectl port-forward exited; restarting it");
             running = loop {
-                sleep(PAUSE).await;
+                sleep(RESTART_DELAY).await;
                 match start(hub, Some(port)).await {
                     Ok((again, _)) => break again,
                     Err(error) => tracing::warn!(error = format!("{error:#}"), "kubectl port-forward failed"),
@@ -56,22 +56,23 @@ impl<'a> Tunnel<'a> {
     }
 }
 
-async fn start(hub: &Hub, port: Option<u16>) -> Result<(Running, u16)> {
+async fn start(hub: &HubCluster, port: Option<u16>) -> Result<(KubectlProcess, u16)> {
     let mut child = hub.forward(port)?;
     let out = child.stdout.take().context("kubectl has no standard output")?;
     let mut lines = BufReader::new(out).lines();
-    let first = timeout(BEGIN, lines.next_line()).await;
-    let first = first
-        .with_context(|| format!("kubectl port-forward was not ready within {} s", BEGIN.as_secs()))??;
+    let first = timeout(START_TIMEOUT, lines.next_line()).await;
+    let first = first.with_context(|| {
+        format!("kubectl port-forward was not ready within {} s", START_TIMEOUT.as_secs())
+    })??;
     // kubectl has already printed its own error.
-    let Some(port) = first.as_deref().and_then(forwarded) else {
+    let Some(port) = first.as_deref().and_then(parse_local_port) else {
         bail!("kubectl port-forward to a server failed")
     };
-    Ok((Running { child, lines }, port))
+    Ok((KubectlProcess { child, lines }, port))
 }
 
 /// Parses the local port from the first output line of `kubectl port-forward`.
-fn forwarded(line: &str) -> Option<u16> {
+fn parse_local_port(line: &str) -> Option<u16> {
     let (_, rest) = line.split_once("127.0.0.1:")?;
     rest.split_whitespace().next()?.parse().ok()
 }
@@ -82,7 +83,7 @@ mod tests {
 
     #[test]
     fn the_port_is_the_one_that_kubectl_names() {
-        assert_eq!(forwarded("Forwarding from 127.0.0.1:40123 -> 7444"), Some(40123));
-        assert_eq!(forwarded("error: pod is not running"), None);
+        assert_eq!(parse_local_port("Forwarding from 127.0.0.1:40123 -> 7444"), Some(40123));
+        assert_eq!(parse_local_port("error: pod is not running"), None);
     }
 }

@@ -11,21 +11,21 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame};
 use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
-use sealane_runtime::https::{Coming, GetError};
+use sealane_runtime::https::{HttpsError, StreamingBody};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The body of a response to the browser.
-pub(super) type Body = UnsyncBoxBody<Bytes, GetError>;
+pub(super) type UiBody = UnsyncBoxBody<Bytes, HttpsError>;
 
 /// The timeout for a page's headers, and for each chunk.
-const PAGE: Duration = Duration::from_secs(20);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long an event stream may be idle. Servers send more often.
-const EVENTS: Duration = Duration::from_secs(90);
+const EVENT_STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The request headers that are forwarded.
-const ASKED: [&str; 3] = ["accept", "if-none-match", "last-event-id"];
+const FORWARDED_REQUEST_HEADERS: [&str; 3] = ["accept", "if-none-match", "last-event-id"];
 /// The response headers that are forwarded.
-const TOLD: [&str; 7] = [
+const FORWARDED_RESPONSE_HEADERS: [&str; 7] = [
     "content-type",
     "cache-control",
     "etag",
@@ -37,34 +37,35 @@ const TOLD: [&str; 7] = [
 
 /// Forwards UI requests to the servers of a context.
 #[derive(Debug)]
-pub(super) struct Way {
+pub(super) struct UiUpstream {
     client: StatusClient,
     /// The index of the server that responded last.
     last: AtomicUsize,
 }
 
-impl Way {
+impl UiUpstream {
     pub(super) fn new(client: StatusClient) -> Self {
-        Way { client, last: AtomicUsize::new(0) }
+        UiUpstream { client, last: AtomicUsize::new(0) }
     }
 
     /// Tries one server after another until one responds.
-    pub(super) async fn pass(&self, head: &Parts) -> Response<Body> {
+    pub(super) async fn forward(&self, head: &Parts) -> Response<UiBody> {
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let patience = if head.uri.path() == "/api/v1/events" { EVENTS } else { PAGE };
-        let headers = chosen(&head.headers, &ASKED);
+        let time_limit =
+            if head.uri.path() == "/api/v1/events" { EVENT_STREAM_IDLE_TIMEOUT } else { PAGE_TIMEOUT };
+        let headers = select_headers(&head.headers, &FORWARDED_REQUEST_HEADERS);
         let servers = self.client.context().servers();
         let (mut tried, mut busy) = (Vec::new(), None);
         let first = self.last.load(Ordering::Relaxed);
-        for (place, server) in servers.iter().enumerate().cycle().skip(first).take(servers.len()) {
-            match self.client.pass(server, path, &headers, patience).await {
+        for (index, server) in servers.iter().enumerate().cycle().skip(first).take(servers.len()) {
+            match self.client.forward(server, path, &headers, time_limit).await {
                 // Another server may have capacity, or a leader.
-                Ok((head, coming)) if head.status == StatusCode::SERVICE_UNAVAILABLE => {
-                    busy = Some((head, coming));
+                Ok((head, download)) if head.status == StatusCode::SERVICE_UNAVAILABLE => {
+                    busy = Some((head, download));
                 }
-                Ok((head, coming)) => {
-                    self.last.store(place, Ordering::Relaxed);
-                    return given(&head, coming);
+                Ok((head, download)) => {
+                    self.last.store(index, Ordering::Relaxed);
+                    return streamed_response(&head, download);
                 }
                 Err(error) => {
                     tracing::info!(server = server.status, %error, "a server did not respond");
@@ -73,50 +74,50 @@ impl Way {
             }
         }
         match busy {
-            Some((head, coming)) => given(&head, coming),
+            Some((head, download)) => streamed_response(&head, download),
             None => text(StatusCode::BAD_GATEWAY, &format!("no server answers: {}", tried.join(", "))),
         }
     }
 }
 
-fn chosen(all: &HeaderMap, names: &[&'static str]) -> HeaderMap {
+fn select_headers(all: &HeaderMap, names: &[&'static str]) -> HeaderMap {
     let known = |name: &&'static str| Some((HeaderName::from_static(name), all.get(*name)?.clone()));
     names.iter().filter_map(known).collect()
 }
 
-fn given(head: &response::Parts, coming: Coming) -> Response<Body> {
-    let pieces = futures::stream::unfold(Some(coming), |coming: Option<Coming>| async move {
-        let mut coming = coming?;
-        match coming.piece().await {
-            Ok(piece) => piece.map(|piece| (Ok(Frame::data(piece)), Some(coming))),
+fn streamed_response(head: &response::Parts, download: StreamingBody) -> Response<UiBody> {
+    let chunks = futures::stream::unfold(Some(download), |download: Option<StreamingBody>| async move {
+        let mut download = download?;
+        match download.next_chunk().await {
+            Ok(chunk) => chunk.map(|chunk| (Ok(Frame::data(chunk)), Some(download))),
             // Pass the error on, so that the browser sees a truncated response.
             Err(error) => Some((Err(error), None)),
         }
     });
-    let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
+    let mut response = Response::new(StreamBody::new(chunks).boxed_unsync());
     *response.status_mut() = head.status;
-    *response.headers_mut() = chosen(&head.headers, &TOLD);
+    *response.headers_mut() = select_headers(&head.headers, &FORWARDED_RESPONSE_HEADERS);
     response
 }
 
 /// A one-line plain text response.
-pub(super) fn text(status: StatusCode, message: &str) -> Response<Body> {
-    whole(status, "text/plain; charset=utf-8", format!("{}\n", one_line(message.to_owned())))
+pub(super) fn text(status: StatusCode, message: &str) -> Response<UiBody> {
+    full_response(status, "text/plain; charset=utf-8", format!("{}\n", one_line(message.to_owned())))
 }
 
 /// Sets the session cookie, and refreshes to the pages. An HTTP redirect would not do: browsers send no strict cookie if the
 /// link was on another site's page.
-pub(super) fn entrance(cookie: &str) -> Response<Body> {
+pub(super) fn login_page(cookie: &str) -> Response<UiBody> {
     let page = "<!DOCTYPE html><html lang=\"en\"><meta charset=\"utf-8\"><title>Sealane</title>\
                 <meta http-equiv=\"refresh\" content=\"0;url=/ui/\"><a href=\"/ui/\">Show the federation</a></html>";
-    let mut response = whole(StatusCode::OK, "text/html; charset=utf-8", page.to_owned());
+    let mut response = full_response(StatusCode::OK, "text/html; charset=utf-8", page.to_owned());
     if let Ok(cookie) = HeaderValue::from_str(cookie) {
         response.headers_mut().insert(SET_COOKIE, cookie);
     }
     response
 }
 
-fn whole(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
+fn full_response(status: StatusCode, kind: &'static str, text: String) -> Response<UiBody> {
     let body = Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed_unsync();
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -134,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_servers_cookies_and_a_browsers_secrets_are_not_passed_on() {
+    fn cookies_and_credentials_are_not_forwarded() {
         let mut headers = HeaderMap::new();
         for name in ["cookie", "authorization", "accept", "set-cookie", "content-type", "content-length"] {
             headers.insert(name, HeaderValue::from_static("x"));
         }
         let names = |kept: HeaderMap| kept.keys().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(names(chosen(&headers, &ASKED)), ["accept"]);
-        assert_eq!(names(chosen(&headers, &TOLD)), ["content-type"]);
+        assert_eq!(names(select_headers(&headers, &FORWARDED_REQUEST_HEADERS)), ["accept"]);
+        assert_eq!(names(select_headers(&headers, &FORWARDED_RESPONSE_HEADERS)), ["content-type"]);
     }
 
     #[tokio::test]

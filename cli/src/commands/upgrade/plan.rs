@@ -3,12 +3,12 @@
 //! Invariant: the order is that of docs/kubernetes/upgrade.md. Servers come before agents, because an older server does not
 //! understand everything from a newer agent. The step that prevents a rollback comes last.
 
-use super::version::Version;
+use super::version::ReleaseVersion;
 use serde::Serialize;
 
 /// The version of a server, or of a cluster's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Runs {
+pub(super) struct ComponentVersion {
     pub(super) name: String,
     /// Absent if it does not respond, or is too old to report it.
     pub(super) version: Option<String>,
@@ -18,13 +18,13 @@ pub(super) struct Runs {
 
 /// The running versions of a federation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Federation {
-    pub(super) servers: Vec<Runs>,
-    pub(super) clusters: Vec<Runs>,
+pub(super) struct FederationVersions {
+    pub(super) servers: Vec<ComponentVersion>,
+    pub(super) clusters: Vec<ComponentVersion>,
     /// The names of the Kubernetes clusters among them.
     pub(super) kubernetes: Vec<String>,
     /// The kubeconfig context of the servers' cluster, if it is not a member. The servers read objects there.
-    pub(super) home: Option<String>,
+    pub(super) server_cluster: Option<String>,
     /// The active command version; 0 if the servers do not report it.
     pub(super) command_version: u32,
 }
@@ -32,7 +32,7 @@ pub(super) struct Federation {
 /// The components that one step upgrades.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Part {
+pub(super) enum UpgradeComponent {
     Crds,
     Servers,
     Agents,
@@ -42,45 +42,45 @@ pub(super) enum Part {
 
 /// One upgrade step, which must finish before the next one starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Step {
-    pub(super) upgrade: Part,
+pub(super) struct UpgradeStep {
+    pub(super) upgrade: UpgradeComponent,
     /// The servers or clusters to upgrade.
     pub(super) of: Vec<String>,
 }
 
 /// The upgrade plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Plan {
+pub(super) struct UpgradePlan {
     /// The target version, which is this CLI's version.
     pub(super) to: String,
-    pub(super) servers: Vec<Runs>,
-    pub(super) clusters: Vec<Runs>,
+    pub(super) servers: Vec<ComponentVersion>,
+    pub(super) clusters: Vec<ComponentVersion>,
     /// The steps in a safe order; empty if nothing is left to do.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<UpgradeStep>,
     pub(super) warnings: Vec<String>,
 }
 
-impl Runs {
-    fn parsed(&self) -> Option<Version> {
+impl ComponentVersion {
+    fn parsed(&self) -> Option<ReleaseVersion> {
         self.version.as_ref()?.parse().ok()
     }
 
     /// Whether it is older than `version`. A component that responds without a version predates version reporting.
-    fn is_before(&self, version: &Version) -> bool {
+    fn is_older_than(&self, version: &ReleaseVersion) -> bool {
         self.answers && self.parsed().is_none_or(|own| own < *version)
     }
 }
 
 /// Plans the upgrade to a version whose servers support commands up to `understood`.
-pub(super) fn plan(federation: Federation, to: &Version, understood: u32) -> Plan {
-    let Federation { servers, clusters, kubernetes, home, command_version } = federation;
-    let old = |all: &[Runs]| -> Vec<String> {
-        all.iter().filter(|one| one.is_before(to)).map(|one| one.name.clone()).collect()
+pub(super) fn plan(federation: FederationVersions, to: &ReleaseVersion, understood: u32) -> UpgradePlan {
+    let FederationVersions { servers, clusters, kubernetes, server_cluster, command_version } = federation;
+    let old = |all: &[ComponentVersion]| -> Vec<String> {
+        all.iter().filter(|one| one.is_older_than(to)).map(|one| one.name.clone()).collect()
     };
     let (old_servers, old_clusters) = (old(&servers), old(&clusters));
-    let home = home.filter(|_| !old_servers.is_empty());
+    let server_cluster = server_cluster.filter(|_| !old_servers.is_empty());
     let members = old_clusters.iter().filter(|name| kubernetes.contains(name)).cloned();
-    let with_crds = home.into_iter().chain(members).collect();
+    let with_crds = server_cluster.into_iter().chain(members).collect();
     // Servers too old to report a command version are upgraded first in any case.
     let behind = if command_version == 0 { !old_servers.is_empty() } else { command_version < understood };
     // Proxies do not report their version to the servers. Old ones may remain next to a new agent, and must be replaced
@@ -91,26 +91,27 @@ pub(super) fn plan(federation: Federation, to: &Version, understood: u32) -> Pla
         old_clusters.clone()
     };
     let steps = [
-        (Part::Crds, with_crds),
-        (Part::Servers, old_servers),
-        (Part::Agents, old_clusters),
-        (Part::Proxies, with_old_proxies),
+        (UpgradeComponent::Crds, with_crds),
+        (UpgradeComponent::Servers, old_servers),
+        (UpgradeComponent::Agents, old_clusters),
+        (UpgradeComponent::Proxies, with_old_proxies),
     ];
-    let steps = steps.into_iter().filter(|(_, of)| !of.is_empty()).map(|(upgrade, of)| Step { upgrade, of });
-    let last = behind.then(|| Step { upgrade: Part::CommandVersion, of: Vec::new() });
+    let steps =
+        steps.into_iter().filter(|(_, of)| !of.is_empty()).map(|(upgrade, of)| UpgradeStep { upgrade, of });
+    let last = behind.then(|| UpgradeStep { upgrade: UpgradeComponent::CommandVersion, of: Vec::new() });
     let steps = steps.chain(last).collect();
     let warnings = warnings(&servers, &clusters, to);
-    Plan { to: to.to_string(), servers, clusters, steps, warnings }
+    UpgradePlan { to: to.to_string(), servers, clusters, steps, warnings }
 }
 
 /// The warnings about what makes the plan unsafe or incomplete.
-fn warnings(servers: &[Runs], clusters: &[Runs], to: &Version) -> Vec<String> {
-    let names = |all: &[Runs], is_meant: &dyn Fn(&Runs) -> bool| {
+fn warnings(servers: &[ComponentVersion], clusters: &[ComponentVersion], to: &ReleaseVersion) -> Vec<String> {
+    let names = |all: &[ComponentVersion], is_meant: &dyn Fn(&ComponentVersion) -> bool| {
         let names: Vec<&str> = all.iter().filter(|one| is_meant(one)).map(|one| one.name.as_str()).collect();
         (!names.is_empty()).then(|| names.join(", "))
     };
-    let is_silent = |one: &Runs| !one.answers;
-    let is_newer = |one: &Runs| one.parsed().is_some_and(|own| own > *to);
+    let is_silent = |one: &ComponentVersion| !one.answers;
+    let is_newer = |one: &ComponentVersion| one.parsed().is_some_and(|own| own > *to);
     let silent_servers = names(servers, &is_silent).map(|names| {
         format!(
             "no answer from {names}: bring every server back before you restart another one, because the \
@@ -131,82 +132,100 @@ fn warnings(servers: &[Runs], clusters: &[Runs], to: &Version) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn runs(name: &str, version: &str) -> Runs {
-        Runs { name: name.to_owned(), version: Some(version.to_owned()), answers: true }
+    fn component(name: &str, version: &str) -> ComponentVersion {
+        ComponentVersion { name: name.to_owned(), version: Some(version.to_owned()), answers: true }
     }
 
-    fn planned(servers: Vec<Runs>, clusters: Vec<Runs>, command_version: u32) -> Plan {
+    fn planned(
+        servers: Vec<ComponentVersion>,
+        clusters: Vec<ComponentVersion>,
+        command_version: u32,
+    ) -> UpgradePlan {
         planned_from(None, servers, clusters, command_version)
     }
 
     fn planned_from(
-        home: Option<&str>,
-        servers: Vec<Runs>,
-        clusters: Vec<Runs>,
+        server_cluster: Option<&str>,
+        servers: Vec<ComponentVersion>,
+        clusters: Vec<ComponentVersion>,
         command_version: u32,
-    ) -> Plan {
-        let (kubernetes, home) = (vec!["east".to_owned()], home.map(str::to_owned));
-        let federation = Federation { servers, clusters, kubernetes, home, command_version };
+    ) -> UpgradePlan {
+        let (kubernetes, server_cluster) = (vec!["east".to_owned()], server_cluster.map(str::to_owned));
+        let federation =
+            FederationVersions { servers, clusters, kubernetes, server_cluster, command_version };
         plan(federation, &"0.2.0".parse().unwrap(), 5)
     }
 
-    fn steps(plan: &Plan) -> Vec<(Part, String)> {
+    fn steps(plan: &UpgradePlan) -> Vec<(UpgradeComponent, String)> {
         plan.steps.iter().map(|step| (step.upgrade, step.of.join(" "))).collect()
     }
 
     #[test]
-    fn servers_come_before_agents_and_the_way_back_ends_last() {
-        let clusters = vec![runs("east", "0.1.0"), runs("west", "0.2.0-rc.1"), runs("north", "0.2.0")];
-        let plan = planned(vec![runs("1", "0.2.0"), runs("2", "0.1.0")], clusters, 4);
+    fn servers_come_before_agents_and_irreversible_step_is_last() {
+        let clusters =
+            vec![component("east", "0.1.0"), component("west", "0.2.0-rc.1"), component("north", "0.2.0")];
+        let plan = planned(vec![component("1", "0.2.0"), component("2", "0.1.0")], clusters, 4);
         let expected = [
-            (Part::Crds, "east"),
-            (Part::Servers, "2"),
-            (Part::Agents, "east west"),
-            (Part::Proxies, "east west north"),
-            (Part::CommandVersion, ""),
+            (UpgradeComponent::Crds, "east"),
+            (UpgradeComponent::Servers, "2"),
+            (UpgradeComponent::Agents, "east west"),
+            (UpgradeComponent::Proxies, "east west north"),
+            (UpgradeComponent::CommandVersion, ""),
         ];
         assert_eq!(steps(&plan), expected.map(|(part, of)| (part, of.to_owned())));
         assert_eq!(plan.warnings, Vec::<String>::new());
     }
 
     #[test]
-    fn the_cluster_of_the_servers_needs_its_crds_before_them_though_it_is_no_member() {
+    fn server_cluster_gets_crds_first_although_not_a_member() {
         let of = |server, cluster| {
-            steps(&planned_from(Some("hub"), vec![runs("1", server)], vec![runs("east", cluster)], 5))
+            steps(&planned_from(
+                Some("hub"),
+                vec![component("1", server)],
+                vec![component("east", cluster)],
+                5,
+            ))
         };
         let first = |part, of: &str| Some((part, of.to_owned()));
-        assert_eq!(of("0.1.0", "0.1.0").into_iter().next(), first(Part::Crds, "hub east"));
-        assert_eq!(of("0.1.0", "0.2.0").into_iter().next(), first(Part::Crds, "hub"));
-        assert_eq!(of("0.2.0", "0.1.0").into_iter().next(), first(Part::Crds, "east"));
+        assert_eq!(of("0.1.0", "0.1.0").into_iter().next(), first(UpgradeComponent::Crds, "hub east"));
+        assert_eq!(of("0.1.0", "0.2.0").into_iter().next(), first(UpgradeComponent::Crds, "hub"));
+        assert_eq!(of("0.2.0", "0.1.0").into_iter().next(), first(UpgradeComponent::Crds, "east"));
         assert!(of("0.2.0", "0.2.0").is_empty());
     }
 
     #[test]
-    fn old_proxies_are_looked_for_before_the_way_back_ends_though_the_agents_are_new() {
-        let silent = Runs { answers: false, version: None, ..runs("west", "") };
+    fn old_proxies_are_checked_before_irreversible_step() {
+        let silent = ComponentVersion { answers: false, version: None, ..component("west", "") };
         let left = |command_version| {
-            let clusters = vec![runs("east", "0.2.0"), silent.clone()];
-            steps(&planned(vec![runs("1", "0.2.0")], clusters, command_version))
+            let clusters = vec![component("east", "0.2.0"), silent.clone()];
+            steps(&planned(vec![component("1", "0.2.0")], clusters, command_version))
         };
-        assert_eq!(left(4), [(Part::Proxies, "east".to_owned()), (Part::CommandVersion, String::new())]);
+        assert_eq!(
+            left(4),
+            [
+                (UpgradeComponent::Proxies, "east".to_owned()),
+                (UpgradeComponent::CommandVersion, String::new())
+            ]
+        );
         assert!(left(5).is_empty());
     }
 
     #[test]
     fn nothing_is_left_to_do_when_everything_runs_the_version() {
-        let plan = planned(vec![runs("1", "0.2.0")], vec![runs("east", "0.2.0")], 5);
+        let plan = planned(vec![component("1", "0.2.0")], vec![component("east", "0.2.0")], 5);
         assert_eq!((plan.steps, plan.warnings), (Vec::new(), Vec::new()));
-        let plan = planned(vec![runs("1", "0.2.0")], Vec::new(), 4);
-        assert_eq!(steps(&plan), [(Part::CommandVersion, String::new())]);
+        let plan = planned(vec![component("1", "0.2.0")], Vec::new(), 4);
+        assert_eq!(steps(&plan), [(UpgradeComponent::CommandVersion, String::new())]);
     }
 
     #[test]
-    fn who_answers_without_a_version_is_old_and_who_is_silent_is_not_guessed() {
-        let old = Runs { version: None, ..runs("east", "") };
-        let silent = Runs { answers: false, version: None, ..runs("west", "") };
-        let gone = Runs { answers: false, version: None, ..runs("2", "") };
-        let plan = planned(vec![runs("1", "0.2.0"), gone], vec![old, silent], 5);
-        let of_east = [Part::Crds, Part::Agents, Part::Proxies].map(|part| (part, "east".to_owned()));
+    fn response_without_version_is_old_and_no_response_is_unknown() {
+        let old = ComponentVersion { version: None, ..component("east", "") };
+        let silent = ComponentVersion { answers: false, version: None, ..component("west", "") };
+        let gone = ComponentVersion { answers: false, version: None, ..component("2", "") };
+        let plan = planned(vec![component("1", "0.2.0"), gone], vec![old, silent], 5);
+        let of_east = [UpgradeComponent::Crds, UpgradeComponent::Agents, UpgradeComponent::Proxies]
+            .map(|part| (part, "east".to_owned()));
         assert_eq!(steps(&plan), of_east);
         let [server, cluster] = &plan.warnings[..] else { panic!("{:?}", plan.warnings) };
         assert!(server.starts_with("no answer from 2: bring every server back"), "{server}");
@@ -214,8 +233,8 @@ mod tests {
     }
 
     #[test]
-    fn an_older_command_says_that_it_is_not_the_one_to_ask() {
-        let plan = planned(vec![runs("1", "0.3.0")], vec![runs("east", "0.2.0")], 6);
+    fn older_cli_warns_about_newer_components() {
+        let plan = planned(vec![component("1", "0.3.0")], vec![component("east", "0.2.0")], 6);
         assert_eq!(plan.steps, Vec::new());
         assert!(
             plan.warnings[0].starts_with("1: newer than this command, which is 0.2.0."),

@@ -5,19 +5,19 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The timeout for everything but the download. After it, the pod's next start continues.
-const PATIENCE: Duration = Duration::from_secs(300);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout for downloading a backup, which depends on its size and the bucket.
-const DOWNLOAD: Duration = Duration::from_secs(1800);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The deadline of the bootstrap.
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct BootstrapDeadline {
     end: Instant,
 }
 
-impl Patience {
+impl BootstrapDeadline {
     pub(super) fn begin() -> Self {
-        Patience { end: Instant::now() + PATIENCE }
+        BootstrapDeadline { end: Instant::now() + BOOTSTRAP_TIMEOUT }
     }
 
     /// Runs work within the deadline.
@@ -25,17 +25,18 @@ impl Patience {
         timeout_at(self.end, work).await.with_context(|| {
             format!(
                 "the disk was not ready within {} s; the next start of the pod tries again",
-                PATIENCE.as_secs()
+                BOOTSTRAP_TIMEOUT.as_secs()
             )
         })?
     }
 
     /// Runs a download with its own timeout, and extends the deadline by its duration.
-    pub(super) async fn besides<T>(&mut self, download: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn download<T>(&mut self, download: impl Future<Output = Result<T>>) -> Result<T> {
         let begun = Instant::now();
-        let arrived = timeout(DOWNLOAD, download).await;
+        let arrived = timeout(DOWNLOAD_TIMEOUT, download).await;
         self.end += begun.elapsed();
-        arrived.with_context(|| format!("the backup did not arrive within {} s", DOWNLOAD.as_secs()))?
+        arrived
+            .with_context(|| format!("the backup did not arrive within {} s", DOWNLOAD_TIMEOUT.as_secs()))?
     }
 }
 
@@ -50,11 +51,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_download_takes_nothing_of_the_time_for_the_rest() {
-        let mut patience = Patience::begin();
+    async fn download_does_not_count_against_deadline() {
+        let mut patience = BootstrapDeadline::begin();
         patience.within(takes(200)).await.unwrap();
-        patience.besides(takes(1700)).await.unwrap();
-        let endless = patience.besides(takes(u64::from(u32::MAX))).await.unwrap_err();
+        patience.download(takes(1700)).await.unwrap();
+        let endless = patience.download(takes(u64::from(u32::MAX))).await.unwrap_err();
         assert_eq!(endless.to_string(), "the backup did not arrive within 1800 s");
         patience.within(takes(90)).await.unwrap();
         let late = patience.within(takes(20)).await.unwrap_err();

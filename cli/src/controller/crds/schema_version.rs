@@ -3,28 +3,31 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-const RELEASE: &str = "multicluster.x-k8s.io/release-version";
-const REVISION: &str = "multicluster.x-k8s.io/crd-schema-revision";
+const RELEASE_LABEL: &str = "multicluster.x-k8s.io/release-version";
+const REVISION_LABEL: &str = "multicluster.x-k8s.io/crd-schema-revision";
 
 /// The version of a schema; greater is newer. Without labels it is the oldest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Age {
-    release: Release,
+pub(super) struct SchemaVersion {
+    release: McsRelease,
     revision: u64,
 }
 
 /// A version such as `v0.5.2` or `v0.6.0-rc.1`, which sorts before `v0.6.0`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Release {
+struct McsRelease {
     numbers: [u64; 3],
     is_final: bool,
     candidate: String,
 }
 
-impl Age {
+impl SchemaVersion {
     /// Parses the labels; `None` if they are present but invalid.
     pub(super) fn of(labels: Option<&BTreeMap<String, String>>) -> Option<Self> {
-        Some(Age { release: label(labels, RELEASE)?, revision: label(labels, REVISION)? })
+        Some(SchemaVersion {
+            release: label(labels, RELEASE_LABEL)?,
+            revision: label(labels, REVISION_LABEL)?,
+        })
     }
 }
 
@@ -36,7 +39,7 @@ fn label<T: FromStr + Default>(labels: Option<&BTreeMap<String, String>>, name: 
     }
 }
 
-impl FromStr for Release {
+impl FromStr for McsRelease {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -48,7 +51,7 @@ impl FromStr for Release {
         let numbers =
             version.split('.').map(|part| part.parse().map_err(drop)).collect::<Result<Vec<u64>, ()>>()?;
         let numbers = numbers.try_into().map_err(drop)?;
-        Ok(Release { numbers, is_final: candidate.is_empty(), candidate: candidate.to_owned() })
+        Ok(McsRelease { numbers, is_final: candidate.is_empty(), candidate: candidate.to_owned() })
     }
 }
 
@@ -56,14 +59,15 @@ impl FromStr for Release {
 mod tests {
     use super::*;
 
-    fn age(release: &str, revision: &str) -> Option<Age> {
-        let labels =
-            [(RELEASE, release), (REVISION, revision)].into_iter().filter(|(_, value)| !value.is_empty());
-        Age::of(Some(&labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
+    fn age(release: &str, revision: &str) -> Option<SchemaVersion> {
+        let labels = [(RELEASE_LABEL, release), (REVISION_LABEL, revision)]
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty());
+        SchemaVersion::of(Some(&labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
     }
 
     #[test]
-    fn ages_are_compared_by_number_and_a_candidate_goes_before_its_release() {
+    fn versions_compare_numerically_and_candidates_sort_first() {
         let rising = [
             age("", ""),
             age("v0.4.0", ""),
@@ -75,11 +79,11 @@ mod tests {
             age("1.0.0", "0"),
         ];
         assert!(rising.iter().all(Option::is_some) && rising.is_sorted_by(|a, b| a < b), "{rising:#?}");
-        assert_eq!(Age::of(None), age("", ""));
+        assert_eq!(SchemaVersion::of(None), age("", ""));
     }
 
     #[test]
-    fn an_age_that_can_not_be_read_is_none() {
+    fn invalid_version_label_is_none() {
         assert_eq!([age("main", "0"), age("v1.2", "0"), age("v0.5.2", "x")], [None, None, None]);
     }
 }

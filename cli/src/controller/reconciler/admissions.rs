@@ -6,19 +6,21 @@
 
 mod decide;
 
-use crate::install::cluster_add::AGENT;
-use crate::k8s::in_time;
+use crate::install::cluster_add::DEFAULT_SUBJECT;
+use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result};
-use decide::{REMOVED, RETURNED, Spec, Step, Wanted, decide, too_early};
+use decide::{
+    AdmissionAction, AdmissionObject, AdmissionSpec, REASON_REMOVED, REASON_RETURNED, decide, version_too_old,
+};
 use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
-use sealane_agent_k8s::object::Object;
-use sealane_agent_model::desired::{Condition, Draft};
+use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_model::desired::{Condition, ConditionDraft};
 use sealane_agent_model::index::last_applied::spec_with_nulls;
 use sealane_api::{Added, Clusters};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::exit::Failure;
+use sealane_client::exit::CommandFailure;
 use sealane_client::rest::StatusClient;
 use sealane_core::name::Namespace;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
@@ -30,96 +32,101 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The delay before a refused object is retried although it has not changed. Something else may have.
-const AGAIN: Duration = Duration::from_secs(60);
+const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The Admission API, and the recent refusals.
-pub(super) struct Admissions {
-    objects: Api<Object>,
-    refused: BTreeMap<String, Refused>,
+pub(super) struct AdmissionReconciler {
+    objects: Api<LenientObject>,
+    refused: BTreeMap<String, CachedRefusal>,
 }
 
 /// A refusal by the servers, for one generation of an object.
-struct Refused {
+struct CachedRefusal {
     generation: Option<i64>,
     why: String,
     at: Instant,
 }
 
-impl Admissions {
+impl AdmissionReconciler {
     pub(super) fn new(client: Client, namespace: &Namespace) -> Self {
         let kind = GroupVersionKind::gvk("sealane.dev", "v1alpha1", "Admission");
         let resource = ApiResource::from_gvk_with_plural(&kind, "admissions");
         let objects = Api::namespaced_with(client, namespace.as_str(), &resource);
-        Admissions { objects, refused: BTreeMap::new() }
+        AdmissionReconciler { objects, refused: BTreeMap::new() }
     }
 
     /// Applies all objects to the servers, which have this command version, and updates each object's status.
-    pub(super) async fn follow(&mut self, context: &AdminContext, version: u32) -> Result<()> {
+    pub(super) async fn reconcile(&mut self, context: &AdminContext, version: u32) -> Result<()> {
         let Some(all) = self.list().await? else { return Ok(()) };
-        let all: Vec<Wanted> = all.into_iter().map(|wanted| wanted.told_by(context.federation())).collect();
+        let all: Vec<AdmissionObject> =
+            all.into_iter().map(|admission| admission.without_foreign_status(context.federation())).collect();
         let client = StatusClient::new(context.clone()).consistent(true);
         let mut known = client.clusters().await?;
         let mut changed = false;
-        self.refused.retain(|name, _| all.iter().any(|wanted| wanted.name == *name));
-        for wanted in &all {
-            changed |= self.apply((context, version), wanted, &known).await?;
+        self.refused.retain(|name, _| all.iter().any(|admission| admission.name == *name));
+        for admission in &all {
+            changed |= self.apply((context, version), admission, &known).await?;
         }
         for gone in known.added.iter().filter(|a| a.declared && !all.iter().any(|w| w.name == a.name)) {
-            end(context, &gone.name).await?;
+            end_admission(context, &gone.name).await?;
         }
         if changed {
             known = client.clusters().await?;
         }
         let servers = client.servers().await?.servers;
         let servers: Vec<String> = servers.into_iter().filter_map(|server| server.address).collect();
-        for wanted in &all {
-            self.say(context, wanted, &known, &servers).await?;
+        for admission in &all {
+            self.update_status(context, admission, &known, &servers).await?;
         }
         Ok(())
     }
 
     /// Lists the objects; `None` if the CRD is missing, which must not count as their deletion.
-    async fn list(&self) -> Result<Option<Vec<Wanted>>> {
-        let listed = match in_time(self.objects.list(&ListParams::default())).await? {
+    async fn list(&self) -> Result<Option<Vec<AdmissionObject>>> {
+        let listed = match with_api_timeout(self.objects.list(&ListParams::default())).await? {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
             listed => listed.context("cannot list the Admissions")?,
         };
-        Ok(Some(listed.items.into_iter().filter_map(wanted).collect()))
+        Ok(Some(listed.items.into_iter().filter_map(parse_admission).collect()))
     }
 
     /// Applies one object, and returns whether anything changed.
     async fn apply(
         &mut self,
         (context, version): (&AdminContext, u32),
-        wanted: &Wanted,
+        admission: &AdmissionObject,
         known: &Clusters,
     ) -> Result<bool> {
-        let (added, is_member) = find(known, &wanted.name);
-        let step = decide(wanted, added, is_member, epoch(known));
-        if step == Step::Keep {
-            self.refused.remove(&wanted.name);
+        let (added, is_member) = find(known, &admission.name);
+        let step = decide(admission, added, is_member, epoch(known));
+        if step == AdmissionAction::Keep {
+            self.refused.remove(&admission.name);
             return Ok(false);
         }
-        let lately = self.refused.get(&wanted.name);
-        let is_known = |r: &Refused| r.generation == wanted.generation && r.at.elapsed() < AGAIN;
-        if lately.is_some_and(is_known) {
+        let cached = self.refused.get(&admission.name);
+        let is_known =
+            |r: &CachedRefusal| r.generation == admission.generation && r.at.elapsed() < REFUSAL_RETRY_DELAY;
+        if cached.is_some_and(is_known) {
             return Ok(false);
         }
         let done = match step {
-            Step::Remove => remove(context, &wanted.name).await,
-            _ => match wanted.spec.mistake.clone().or_else(|| too_early(version)) {
-                Some(why) => Err(Failure::Refused(why).into()),
-                None => add(context, &wanted.name, &wanted.spec).await,
+            AdmissionAction::Remove => remove(context, &admission.name).await,
+            _ => match admission.spec.mistake.clone().or_else(|| version_too_old(version)) {
+                Some(why) => Err(CommandFailure::Refused(why).into()),
+                None => add(context, &admission.name, &admission.spec).await,
             },
         };
-        self.refused.remove(&wanted.name);
+        self.refused.remove(&admission.name);
         match done {
             Ok(()) => Ok(true),
-            Err(error) => match error.downcast_ref::<Failure>() {
-                Some(Failure::Refused(why) | Failure::NotFound(why)) => {
-                    let refused =
-                        Refused { generation: wanted.generation, why: why.clone(), at: Instant::now() };
-                    self.refused.insert(wanted.name.clone(), refused);
+            Err(error) => match error.downcast_ref::<CommandFailure>() {
+                Some(CommandFailure::Refused(why) | CommandFailure::NotFound(why)) => {
+                    let refused = CachedRefusal {
+                        generation: admission.generation,
+                        why: why.clone(),
+                        at: Instant::now(),
+                    };
+                    self.refused.insert(admission.name.clone(), refused);
                     Ok(false)
                 }
                 _ => Err(error),
@@ -128,17 +135,17 @@ impl Admissions {
     }
 
     /// Writes the object's status, if it differs.
-    async fn say(
+    async fn update_status(
         &self,
         context: &AdminContext,
-        wanted: &Wanted,
+        admission: &AdmissionObject,
         known: &Clusters,
         servers: &[String],
     ) -> Result<()> {
-        let refused = self.refused.get(&wanted.name).map(|refused| refused.why.as_str());
-        let (added, _) = find(known, &wanted.name);
-        let draft = draft(wanted, refused, added.is_some(), epoch(known));
-        let condition = draft.stamp(&wanted.conditions, wanted.generation, clock::now());
+        let refused = self.refused.get(&admission.name).map(|refused| refused.why.as_str());
+        let (added, _) = find(known, &admission.name);
+        let draft = accepted_condition(admission, refused, added.is_some(), epoch(known));
+        let condition = draft.stamp(&admission.conditions, admission.generation, clock::now());
         let root = context.roots().first().map(|root| RootHash::of(root).to_string());
         let status = json!({
             "federation": context.federation(),
@@ -148,17 +155,18 @@ impl Admissions {
             "epoch": epoch(known),
             "conditions": [condition],
         });
-        if says(&wanted.status, &status) {
+        if status_matches(&admission.status, &status) {
             return Ok(());
         }
         let patch = Patch::Merge(json!({ "status": status }));
         let parameters = PatchParams::default();
-        match in_time(self.objects.patch_status(&wanted.name, &parameters, &patch)).await? {
+        match with_api_timeout(self.objects.patch_status(&admission.name, &parameters, &patch)).await? {
             // The object was just deleted.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             patched => {
-                patched
-                    .with_context(|| format!("cannot write the status of the Admission {}", wanted.name))?;
+                patched.with_context(|| {
+                    format!("cannot write the status of the Admission {}", admission.name)
+                })?;
                 Ok(())
             }
         }
@@ -166,17 +174,17 @@ impl Admissions {
 }
 
 /// Parses an object. One with an invalid spec still counts as present, but is not applied.
-fn wanted(object: Object) -> Option<Wanted> {
+fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
     let mut stored = object.data["spec"].clone();
     // The API server fills in the default subject, also where kubectl dropped a null.
     if let Some(fields) = stored.as_object_mut() {
-        fields.retain(|name, value| name != "subject" || *value != AGENT);
+        fields.retain(|name, value| name != "subject" || *value != DEFAULT_SUBJECT);
     }
-    let spec = Spec::parse(&spec_with_nulls(&object.metadata, stored));
+    let spec = AdmissionSpec::parse(&spec_with_nulls(&object.metadata, stored));
     let name = object.metadata.name?;
     let status = object.data["status"].clone();
     let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
-    Some(Wanted { name, generation: object.metadata.generation, spec, conditions, status })
+    Some(AdmissionObject { name, generation: object.metadata.generation, spec, conditions, status })
 }
 
 /// A cluster's admission on the servers, if any, and whether it is a member.
@@ -192,49 +200,54 @@ fn epoch(known: &Clusters) -> &str {
 }
 
 /// Whether a status has all expected fields. A null field may be missing.
-fn says(status: &Value, expected: &Value) -> bool {
+fn status_matches(status: &Value, expected: &Value) -> bool {
     let mut fields = expected.as_object().into_iter().flatten();
     fields.all(|(name, value)| status[name.as_str()] == *value)
 }
 
-fn draft(wanted: &Wanted, refused: Option<&str>, is_added: bool, epoch: &str) -> Draft {
-    let name = &wanted.name;
+fn accepted_condition(
+    admission: &AdmissionObject,
+    refused: Option<&str>,
+    is_added: bool,
+    epoch: &str,
+) -> ConditionDraft {
+    let name = &admission.name;
     match refused {
-        Some(why) => Draft::new("Accepted", "False", "Refused", why.to_owned()),
-        None if wanted.spec.removed => {
+        Some(why) => ConditionDraft::new("Accepted", "False", "Refused", why.to_owned()),
+        None if admission.spec.removed => {
             let message = format!("cluster {name} is not in the federation, and cannot join");
-            Draft::new("Accepted", "False", REMOVED, message)
+            ConditionDraft::new("Accepted", "False", REASON_REMOVED, message)
         }
         None if !is_added => {
             let message = format!(
                 "cluster {name} was removed with `sealane cluster remove`. To let it join again, delete \
                  and recreate this object"
             );
-            Draft::new("Accepted", "False", REMOVED, message)
+            ConditionDraft::new("Accepted", "False", REASON_REMOVED, message)
         }
-        None if wanted.came_back(epoch) => {
+        None if admission.returned_from_backup(epoch) => {
             let message = format!(
                 "cluster {name} was removed, but the servers were restored from a backup that still has \
                  it. Remove it again: `sealane cluster remove {name}`. To keep it, delete and recreate \
                  this object"
             );
-            Draft::new("Accepted", "False", RETURNED, message)
+            ConditionDraft::new("Accepted", "False", REASON_RETURNED, message)
         }
         None => {
             let message = format!("cluster {name} may join with tokens of its issuer");
-            Draft::new("Accepted", "True", "Accepted", message)
+            ConditionDraft::new("Accepted", "True", "Accepted", message)
         }
     }
 }
 
-async fn add(context: &AdminContext, name: &str, spec: &Spec) -> Result<()> {
+async fn add(context: &AdminContext, name: &str, spec: &AdmissionSpec) -> Result<()> {
     let url = spec.issuer.clone().unwrap_or_default();
     let issuer = match &spec.jwks {
         Some(jwks) => Issuer::Keys(GivenKeys { name: url, jwks: jwks.clone().into_bytes() }),
         None => Issuer::Discovery(Discovery { url, authorities: Vec::new() }),
     };
     let request = AddClusterRequest {
-        key: admin::key()?,
+        key: admin::idempotency_key()?,
         name: name.to_owned(),
         trust_domain: String::new(),
         exports: spec.exports.clone(),
@@ -250,15 +263,15 @@ async fn add(context: &AdminContext, name: &str, spec: &Spec) -> Result<()> {
 }
 
 async fn remove(context: &AdminContext, name: &str) -> Result<()> {
-    let request = RemoveClusterRequest { key: admin::key()?, name: name.to_owned() };
+    let request = RemoveClusterRequest { key: admin::idempotency_key()?, name: name.to_owned() };
     let mut client = admin::connect(context)?;
     admin::write(context, async || client.remove_cluster(request.clone()).await.map(drop)).await?;
     tracing::info!(cluster = name, "removed a cluster, as specified by its Admission");
     Ok(())
 }
 
-async fn end(context: &AdminContext, name: &str) -> Result<()> {
-    let request = EndAdmissionRequest { key: admin::key()?, name: name.to_owned() };
+async fn end_admission(context: &AdminContext, name: &str) -> Result<()> {
+    let request = EndAdmissionRequest { key: admin::idempotency_key()?, name: name.to_owned() };
     let mut client = admin::connect(context)?;
     admin::write(context, async || client.end_admission(request.clone()).await.map(drop)).await?;
     tracing::info!(

@@ -1,5 +1,5 @@
 use super::*;
-use crate::install::Common;
+use crate::install::InstallOptions;
 use serde_json::json;
 
 const EKS_ISSUER: &str = "https://oidc.eks.eu-west-1.amazonaws.com/id/0A";
@@ -7,7 +7,7 @@ const EKS_ISSUER: &str = "https://oidc.eks.eu-west-1.amazonaws.com/id/0A";
 type Response = (&'static str, Value);
 
 fn platform<const N: usize>(responses: [Response; N]) -> Platform {
-    Platform::from_responses(&Responses(responses.into()))
+    Platform::from_responses(&ApiResponses(responses.into()))
 }
 
 fn issuer(url: &str) -> Response {
@@ -15,7 +15,7 @@ fn issuer(url: &str) -> Response {
 }
 
 fn version(text: &str) -> Response {
-    (VERSION, json!({"gitVersion": text}))
+    (VERSION_PATH, json!({"gitVersion": text}))
 }
 
 fn group(name: &str) -> Response {
@@ -23,7 +23,7 @@ fn group(name: &str) -> Response {
 }
 
 fn webhook(name: &str) -> Response {
-    (WEBHOOKS, json!({"items": [{"webhooks": [{"name": name}]}]}))
+    (WEBHOOKS_PATH, json!({"items": [{"webhooks": [{"name": name}]}]}))
 }
 
 fn node(path: &'static str, provider: &str) -> Response {
@@ -38,7 +38,7 @@ fn eks_auto_mode_is_detected_without_nodes() {
         (API_SERVICE, json!({"spec": {"ipFamilies": ["IPv6"]}})),
     ]);
     let expected = Platform {
-        aws: Some(Aws { auto_mode: true, controller: false, ipv6: true }),
+        aws: Some(AwsPlatform { auto_mode: true, controller: false, ipv6: true }),
         rotating_issuer: Some(EKS_ISSUER.to_owned()),
         is_managed: true,
         limitations: Vec::new(),
@@ -73,31 +73,31 @@ fn every_form_of_the_eks_issuer_is_detected() {
 #[test]
 fn the_load_balancer_controller_is_detected_by_its_webhook() {
     let running = platform([webhook("mpod.elbv2.k8s.aws")]);
-    assert_eq!(running.aws, Some(Aws { auto_mode: false, controller: true, ipv6: false }));
+    assert_eq!(running.aws, Some(AwsPlatform { auto_mode: false, controller: true, ipv6: false }));
     // The user lacks permission to list webhooks.
     assert_eq!(platform([group("elbv2.k8s.aws")]), running);
     let removed =
         platform([node(OTHER_NODES, "aws:///a/i-1"), group("elbv2.k8s.aws"), webhook("other.example.org")]);
-    assert_eq!(removed.aws, Some(Aws { auto_mode: false, controller: false, ipv6: false }));
-    assert_eq!(removed.limitations, [Limitation::ClassicLoadBalancer]);
+    assert_eq!(removed.aws, Some(AwsPlatform { auto_mode: false, controller: false, ipv6: false }));
+    assert_eq!(removed.limitations, [PlatformLimitation::ClassicLoadBalancer]);
 }
 
 #[test]
 fn fargate_blocks_only_clusters_without_other_nodes() {
     let fargate = || node(FARGATE_NODES, "");
-    assert_eq!(platform([fargate()]).limitations, [Limitation::FargateOnly]);
-    assert_eq!(platform([fargate(), node(OTHER_NODES, "")]).limitations, [Limitation::FargateNodes]);
-    assert_eq!(platform([fargate(), group("karpenter.sh")]).limitations, [Limitation::FargateNodes]);
+    assert_eq!(platform([fargate()]).limitations, [PlatformLimitation::FargateOnly]);
+    assert_eq!(platform([fargate(), node(OTHER_NODES, "")]).limitations, [PlatformLimitation::FargateNodes]);
+    assert_eq!(platform([fargate(), group("karpenter.sh")]).limitations, [PlatformLimitation::FargateNodes]);
 }
 
 #[test]
 fn aks_safeguards_block_unless_our_namespace_is_exempt() {
     let automatic = || (AKS_AUTOMATIC_POLICY, json!({}));
     let constraint = |spec: Value| (UNIQUE_SELECTOR_CONSTRAINTS, json!({"items": [{"spec": spec}]}));
-    assert_eq!(platform([automatic()]).limitations, [Limitation::AksSafeguards]);
+    assert_eq!(platform([automatic()]).limitations, [PlatformLimitation::AksSafeguards]);
     for spec in [json!({}), json!({"enforcementAction": "deny", "match": {"excludedNamespaces": ["kube-*"]}})]
     {
-        assert_eq!(platform([constraint(spec)]).limitations, [Limitation::AksSafeguards]);
+        assert_eq!(platform([constraint(spec)]).limitations, [PlatformLimitation::AksSafeguards]);
     }
     for spec in [
         json!({"enforcementAction": "warn"}),
@@ -106,20 +106,25 @@ fn aks_safeguards_block_unless_our_namespace_is_exempt() {
         json!({"match": {"excludedNamespaces": ["sealane-*"]}}),
     ] {
         assert_eq!(platform([constraint(spec.clone())]).limitations, []);
-        assert_eq!(platform([automatic(), constraint(spec)]).limitations, [Limitation::AksAutomatic]);
+        assert_eq!(platform([automatic(), constraint(spec)]).limitations, [PlatformLimitation::AksAutomatic]);
     }
 }
 
 #[test]
 fn only_a_first_installation_is_blocked() {
     let fargate = platform([node(FARGATE_NODES, "")]);
-    let error = fargate.ensure_supported(&Common::default(), false).unwrap_err().to_string();
+    let error = fargate.ensure_supported(&InstallOptions::default(), false).unwrap_err().to_string();
     assert!(
         error.starts_with("EKS Fargate is not supported") && error.ends_with("--skip-platform-check"),
         "{error}"
     );
-    assert!(fargate.ensure_supported(&Common::default(), true).is_ok());
+    assert!(fargate.ensure_supported(&InstallOptions::default(), true).is_ok());
     assert!(
-        fargate.ensure_supported(&Common { skip_platform_check: true, ..Common::default() }, false).is_ok()
+        fargate
+            .ensure_supported(
+                &InstallOptions { skip_platform_check: true, ..InstallOptions::default() },
+                false
+            )
+            .is_ok()
     );
 }

@@ -4,16 +4,20 @@
 use std::io::{ErrorKind, Read, Write};
 
 /// The prefixes of kubectl's own lines.
-const OWN: [&[u8]; 3] =
+const KUBECTL_LINE_PREFIXES: [&[u8]; 3] =
     [b"command terminated with exit code", b"Error from server (NotFound)", b"error: context "];
 /// The maximum length of such a line that is buffered.
-const LONGEST: usize = 4096;
+const MAX_LINE_LEN: usize = 4096;
 
 /// Forwards text until EOF. Each of kubectl's own lines is replaced by the result of `rewrite`, or dropped for `None`.
-pub(super) fn retell(mut said: impl Read, mut to: impl Write, instead: impl Fn(&str) -> Option<String>) {
-    let (mut line, mut is_begun, mut bytes) = (Vec::new(), false, [0; LONGEST]);
+pub(super) fn filter_stderr(
+    mut stderr: impl Read,
+    mut to: impl Write,
+    rewrite: impl Fn(&str) -> Option<String>,
+) {
+    let (mut line, mut is_begun, mut bytes) = (Vec::new(), false, [0; MAX_LINE_LEN]);
     loop {
-        let read = match said.read(&mut bytes) {
+        let read = match stderr.read(&mut bytes) {
             Ok(0) => break,
             Ok(read) => read,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -22,13 +26,13 @@ pub(super) fn retell(mut said: impl Read, mut to: impl Write, instead: impl Fn(&
         for piece in bytes[..read].split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(piece);
             let is_whole = piece.ends_with(b"\n");
-            let may_be_own = !is_begun && line.len() < LONGEST && begins_as_own(&line);
+            let may_be_own = !is_begun && line.len() < MAX_LINE_LEN && may_be_kubectl_line(&line);
             if may_be_own && !is_whole {
                 continue;
             }
             let text = if may_be_own {
-                let instead = instead(String::from_utf8_lossy(&line).trim_end());
-                instead.map(|text| text + "\n").unwrap_or_default().into_bytes()
+                let rewrite = rewrite(String::from_utf8_lossy(&line).trim_end());
+                rewrite.map(|text| text + "\n").unwrap_or_default().into_bytes()
             } else {
                 std::mem::take(&mut line)
             };
@@ -41,8 +45,8 @@ pub(super) fn retell(mut said: impl Read, mut to: impl Write, instead: impl Fn(&
     let _ = to.write_all(&line);
 }
 
-fn begins_as_own(line: &[u8]) -> bool {
-    OWN.iter().any(|own| own.starts_with(line) || line.starts_with(own))
+fn may_be_kubectl_line(line: &[u8]) -> bool {
+    KUBECTL_LINE_PREFIXES.iter().any(|own| own.starts_with(line) || line.starts_with(own))
 }
 
 #[cfg(test)]
@@ -50,9 +54,9 @@ mod tests {
     use super::*;
 
     /// A reader that returns these chunks.
-    struct Pieces(Vec<&'static str>);
+    struct ChunkedReader(Vec<&'static str>);
 
-    impl Read for Pieces {
+    impl Read for ChunkedReader {
         fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
             if self.0.is_empty() {
                 return Ok(0);
@@ -62,14 +66,14 @@ mod tests {
     }
 
     #[test]
-    fn only_lines_of_kubectl_are_told_otherwise() {
+    fn only_kubectl_lines_are_rewritten() {
         let told = |pieces: &[&'static str]| {
             let mut told = Vec::new();
-            let instead = |line: &str| {
+            let rewrite = |line: &str| {
                 let told = line.strip_prefix("Error from server ").or_else(|| line.strip_prefix("error: "));
                 told.map(str::to_owned)
             };
-            retell(Pieces(pieces.to_vec()), &mut told, instead);
+            filter_stderr(ChunkedReader(pieces.to_vec()), &mut told, rewrite);
             String::from_utf8(told).unwrap()
         };
         assert_eq!(

@@ -1,33 +1,34 @@
 //! Authenticates this cluster's proxies at the agent's TLS listener.
 
-use super::Ca;
+use super::ClusterCa;
 use sealane_runtime::acceptor::revocation::Revocations;
-use sealane_trust::tls::FederationPeers;
-use sealane_trust::verify::{Expiry, RENEW_GRACE};
+use sealane_trust::tls::TrustDomainPolicy;
+use sealane_trust::verify::{ExpiryPolicy, RENEWAL_GRACE_PERIOD};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Any handshake that began under the previous roots has ended after this time.
-const HANDSHAKES: Duration = Duration::from_secs(6);
+const HANDSHAKE_DRAIN_PERIOD: Duration = Duration::from_secs(6);
 
 /// Accepts peers with a certificate of this cluster. An expired certificate is good only for renewal. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Gate {
-    policy: Arc<FederationPeers>,
+pub struct ProxyAuthenticator {
+    policy: Arc<TrustDomainPolicy>,
     revocations: Revocations,
 }
 
-impl Gate {
+impl ProxyAuthenticator {
     /// Trusts the CA's current roots.
     #[must_use]
-    pub fn of(ca: &Ca) -> Self {
-        let policy = FederationPeers::matching(ca.bundle(), |_| true).with_expiry(Expiry::Grace(RENEW_GRACE));
-        Gate { policy: Arc::new(policy), revocations: Revocations::none() }
+    pub fn new(ca: &ClusterCa) -> Self {
+        let policy = TrustDomainPolicy::matching(ca.bundle(), |_| true)
+            .with_expiry(ExpiryPolicy::Grace(RENEWAL_GRACE_PERIOD));
+        ProxyAuthenticator { policy: Arc::new(policy), revocations: Revocations::none() }
     }
 
     /// The policy that verifies client certificates.
     #[must_use]
-    pub fn policy(&self) -> Arc<FederationPeers> {
+    pub fn policy(&self) -> Arc<TrustDomainPolicy> {
         self.policy.clone()
     }
 
@@ -38,15 +39,15 @@ impl Gate {
     }
 
     /// Verifies new connections against the CA's current roots.
-    pub(crate) fn follow(&self, ca: &Ca) {
+    pub(crate) fn update_roots(&self, ca: &ClusterCa) {
         // The trust domain is unchanged, so this cannot fail.
         self.policy.replace(ca.bundle());
     }
 
     /// Closes all authenticated connections: a holder of a stolen root could otherwise keep renewing over one.
-    pub(crate) async fn clear(&self) {
+    pub(crate) async fn disconnect_all(&self) {
         self.revocations.set(|_| true);
-        tokio::time::sleep(HANDSHAKES).await;
+        tokio::time::sleep(HANDSHAKE_DRAIN_PERIOD).await;
         self.revocations.set(|_| false);
     }
 }

@@ -7,23 +7,23 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_runtime::file::{self, FileError};
 use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::issue::{Authority, IssueError};
+use sealane_trust::issue::{CertificateAuthority, IssueError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::pem::{self, PemError};
-use sealane_trust::verify::{Expiry, Usage, VerifyError, verify_chain};
+use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, VerifyError, verify_chain};
 use sealane_trust::{CertificateDer, clock};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const CERTIFICATE: &str = "tls.crt";
-const KEY: &str = "tls.key";
-const MAX_FILE: u64 = 256 * 1024;
+const CERTIFICATE_FILE: &str = "tls.crt";
+const KEY_FILE: &str = "tls.key";
+const MAX_FILE_BYTES: u64 = 256 * 1024;
 /// Lifetime of the test certificate that validates the CA.
-const TRIAL: Duration = Duration::from_secs(60);
+const TEST_CERT_TTL: Duration = Duration::from_secs(60);
 
 /// The external CA is unusable.
 #[derive(Debug, thiserror::Error)]
-pub enum GivenError {
+pub enum ExternalCaError {
     /// A file of the external CA cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
@@ -41,24 +41,24 @@ pub enum GivenError {
     Authority(PathBuf, Box<IssueError>, TrustDomain),
     /// The CA belongs to another cluster.
     #[error("{} is for the trust domain {_1}, but that of this cluster is {_2}", .0.display())]
-    Foreign(PathBuf, TrustDomain, TrustDomain),
+    WrongTrustDomain(PathBuf, TrustDomain, TrustDomain),
     /// The certificate is not allowed to sign.
     #[error("{}: {_1}", .0.display())]
     Bundle(PathBuf, BundleError),
     /// Certificates that the CA signs fail verification.
     #[error("{}: proxy certificates signed by this CA fail verification: {_1}", .0.display())]
-    Useless(PathBuf, Box<VerifyError>),
+    InvalidTestCert(PathBuf, Box<VerifyError>),
 }
 
 /// The directory that holds the external CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Given(PathBuf);
+pub struct ExternalCaDir(PathBuf);
 
-impl Given {
+impl ExternalCaDir {
     /// Uses the external CA in a directory that holds `tls.crt` and `tls.key`.
     #[must_use]
     pub fn in_directory(path: &Path) -> Self {
-        Given(path.to_owned())
+        ExternalCaDir(path.to_owned())
     }
 
     /// Reads the CA. Returns `None` if its certificate equals `known`.
@@ -69,43 +69,51 @@ impl Given {
         &self,
         domain: &TrustDomain,
         known: Option<&CertificateDer<'static>>,
-    ) -> Result<Option<Authority>, GivenError> {
-        let (path, key_path) = (self.0.join(CERTIFICATE), self.0.join(KEY));
-        let text = file::read(&path, MAX_FILE)?;
-        let own =
-            pem::certificates(&text).map_err(|e| GivenError::Certificate(path.clone(), e))?.swap_remove(0);
+    ) -> Result<Option<CertificateAuthority>, ExternalCaError> {
+        let (path, key_path) = (self.0.join(CERTIFICATE_FILE), self.0.join(KEY_FILE));
+        let text = file::read(&path, MAX_FILE_BYTES)?;
+        let own = pem::certificates(&text)
+            .map_err(|e| ExternalCaError::Certificate(path.clone(), e))?
+            .swap_remove(0);
         if known == Some(&own) {
             return Ok(None);
         }
-        let key = PrivateKey::from_pem(&file::read_private(&key_path, MAX_FILE)?);
-        let key = key.map_err(|e| GivenError::Key(key_path, e))?;
-        let authority = Authority::new(vec![own], key)
-            .map_err(|e| GivenError::Authority(path.clone(), Box::new(e), domain.clone()))?;
+        let key = PrivateKey::from_pem(&file::read_private(&key_path, MAX_FILE_BYTES)?);
+        let key = key.map_err(|e| ExternalCaError::Key(key_path, e))?;
+        let authority = CertificateAuthority::new(vec![own], key)
+            .map_err(|e| ExternalCaError::Authority(path.clone(), Box::new(e), domain.clone()))?;
         if authority.trust_domain() != domain {
-            return Err(GivenError::Foreign(path, authority.trust_domain().clone(), domain.clone()));
+            return Err(ExternalCaError::WrongTrustDomain(
+                path,
+                authority.trust_domain().clone(),
+                domain.clone(),
+            ));
         }
-        tried(&authority, path).map(Some)
+        validate_authority(&authority, path).map(Some)
     }
 }
 
 /// Checks that a proxy of another cluster would accept what this CA signs. Name constraints may forbid it, or the CA's
 /// subject may not be reproducible.
-fn tried(authority: &Authority, path: PathBuf) -> Result<Authority, GivenError> {
+fn validate_authority(
+    authority: &CertificateAuthority,
+    path: PathBuf,
+) -> Result<CertificateAuthority, ExternalCaError> {
     let domain = authority.trust_domain();
-    let refused = |e| GivenError::Authority(path.clone(), Box::new(e), domain.clone());
-    let key = PrivateKey::generate().map_err(|e| GivenError::Key(path.clone(), e))?;
-    let leaf = leaf(SpiffeId::gateway(domain), TRIAL);
+    let refused = |e| ExternalCaError::Authority(path.clone(), Box::new(e), domain.clone());
+    let key = PrivateKey::generate().map_err(|e| ExternalCaError::Key(path.clone(), e))?;
+    let leaf = leaf(SpiffeId::gateway(domain), TEST_CERT_TTL);
     let issued = authority.issue(key.public(), &leaf).map_err(refused)?;
     let bundle = Bundle::new(domain.clone(), authority.chain().to_vec())
-        .map_err(|e| GivenError::Bundle(path.clone(), e))?;
-    verify_chain(&bundle, &issued.chain, clock::now(), Usage::Client, Expiry::Strict)
-        .map_err(|e| GivenError::Useless(path.clone(), Box::new(e)))?;
+        .map_err(|e| ExternalCaError::Bundle(path.clone(), e))?;
+    verify_chain(&bundle, &issued.chain, clock::now(), CertificateUsage::Client, ExpiryPolicy::Strict)
+        .map_err(|e| ExternalCaError::InvalidTestCert(path.clone(), Box::new(e)))?;
     Ok(authority.clone())
 }
 
-impl From<GivenError> for CaError {
-    fn from(error: GivenError) -> Self {
-        CaError::Given(Box::new(error))
+impl From<ExternalCaError> for CaError {
+    fn from(error: ExternalCaError) -> Self {
+        CaError::ExternalCa(Box::new(error))
     }
 }
 

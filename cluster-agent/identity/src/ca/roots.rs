@@ -2,13 +2,13 @@
 //! which is persisted before it takes effect.
 
 use super::CaError;
-use super::rotation_plan::Rest;
-use crate::ca::token_mac::Seal;
+use super::rotation_plan::PreviousRootState;
+use crate::ca::token_mac::TokenSealKey;
 use sealane_core::name::TrustDomain;
 use sealane_core::time::Millis;
 use sealane_trust::CertificateDer;
 use sealane_trust::clock;
-use sealane_trust::issue::{Authority, IssueError, Validity};
+use sealane_trust::issue::{CertificateAuthority, IssueError, Validity};
 use sealane_trust::pem;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -17,39 +17,39 @@ use zeroize::{Zeroize, Zeroizing};
 /// Lifetime of a root that the agent generates.
 const ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The bundle sequence number of a root that carries none, as version 0647be0 created them.
-const FIRST: u64 = 1;
+const DEFAULT_SEQUENCE: u64 = 1;
 /// The certificate lifetime to assume when none was recorded.
-const LONGEST: Duration = Duration::from_secs(86_400);
+const ASSUMED_MAX_SVID_TTL: Duration = Duration::from_secs(86_400);
 
 /// The signing root and the rotation state.
 #[derive(Debug, Clone)]
-pub struct Roots {
-    pub(super) authority: Authority,
+pub struct CaRoots {
+    pub(super) authority: CertificateAuthority,
     /// Incremented on every change of the roots, so that other replicas notice it.
     edition: u64,
     /// The bundle sequence number. It grows with every change of the published roots.
     sequence: u64,
     /// The longest lifetime of any issued certificate.
-    life: Duration,
-    pub(super) former: Option<Former>,
+    max_svid_ttl: Duration,
+    pub(super) previous: Option<PreviousRoot>,
     /// The last completed rotation request.
-    done: Option<Done>,
+    completed: Option<CompletedRotation>,
 }
 
 /// The root that signed before the last rotation.
 #[derive(Debug, Clone)]
-pub(super) struct Former {
+pub(super) struct PreviousRoot {
     certificate: CertificateDer<'static>,
     /// The current root, cross-signed by this one; `None` if this one had expired.
-    pub(super) word: Option<CertificateDer<'static>>,
+    pub(super) cross_cert: Option<CertificateDer<'static>>,
     /// The seal on tokens created under this root.
-    seal: Seal,
-    rest: Rest,
+    seal: TokenSealKey,
+    state: PreviousRootState,
 }
 
 /// A rotation request that the command stores for the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct RotationRequest {
     /// The request ID.
     pub id: String,
     /// Whether to distrust all earlier roots immediately.
@@ -58,7 +58,7 @@ pub struct Request {
 
 /// A completed rotation request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Done {
+pub struct CompletedRotation {
     /// The request ID.
     pub id: String,
     /// Whether all earlier roots were distrusted. Absent in files of older versions.
@@ -76,12 +76,12 @@ struct RootsFile {
     life_ms: u64,
     certificate: String,
     key: String,
-    former: Option<FormerFile>,
-    done: Option<Done>,
+    former: Option<PreviousRootFile>,
+    done: Option<CompletedRotation>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct FormerFile {
+struct PreviousRootFile {
     certificate: String,
     word: Option<String>,
     seal: String,
@@ -90,23 +90,38 @@ struct FormerFile {
     withdrawn_ms: Option<u64>,
 }
 
-impl Roots {
+impl CaRoots {
     /// Generates a root. The servers reject a bundle whose sequence number does not increase, and the last number may be
     /// lost locally, so the current time is used.
-    pub(super) fn make(domain: &TrustDomain) -> Result<Self, IssueError> {
+    pub(super) fn generate(domain: &TrustDomain) -> Result<Self, IssueError> {
         let sequence = clock::now().0;
-        Ok(Roots { sequence, life: Duration::ZERO, ..Roots::of(own_root(domain, sequence)?) })
+        Ok(CaRoots {
+            sequence,
+            max_svid_ttl: Duration::ZERO,
+            ..CaRoots::from_authority(own_root(domain, sequence)?)
+        })
     }
 
     /// Adopts an external CA as the cluster's first root.
-    pub(super) fn given(authority: Authority) -> Self {
-        Roots { sequence: clock::now().0, life: Duration::ZERO, ..Roots::of(authority) }
+    pub(super) fn from_external(authority: CertificateAuthority) -> Self {
+        CaRoots {
+            sequence: clock::now().0,
+            max_svid_ttl: Duration::ZERO,
+            ..CaRoots::from_authority(authority)
+        }
     }
 
     /// Wraps a root that has no other stored state.
-    pub(super) fn of(authority: Authority) -> Self {
-        let sequence = authority.sequence().unwrap_or(FIRST);
-        Roots { authority, edition: 0, sequence, life: LONGEST, former: None, done: None }
+    pub(super) fn from_authority(authority: CertificateAuthority) -> Self {
+        let sequence = authority.sequence().unwrap_or(DEFAULT_SEQUENCE);
+        CaRoots {
+            authority,
+            edition: 0,
+            sequence,
+            max_svid_ttl: ASSUMED_MAX_SVID_TTL,
+            previous: None,
+            completed: None,
+        }
     }
 
     /// The version of the roots, incremented on every change.
@@ -123,18 +138,18 @@ impl Roots {
 
     /// The longest lifetime of any issued certificate.
     #[must_use]
-    pub fn life(&self) -> Duration {
-        self.life
+    pub fn max_svid_ttl(&self) -> Duration {
+        self.max_svid_ttl
     }
 
     /// When the current root expires.
     #[must_use]
-    pub fn end(&self) -> Millis {
+    pub fn not_after(&self) -> Millis {
         self.authority.not_after()
     }
 
     /// Whether the only root's certificate holds all the state that must be stored.
-    pub(crate) fn says_all(&self) -> bool {
+    pub(crate) fn certificate_is_sufficient(&self) -> bool {
         self.authority.sequence() == Some(self.sequence)
     }
 
@@ -152,55 +167,56 @@ impl Roots {
 
     /// The state of the previous root.
     #[must_use]
-    pub fn rest(&self) -> Option<Rest> {
-        self.former.as_ref().map(|former| former.rest)
+    pub fn previous_state(&self) -> Option<PreviousRootState> {
+        self.previous.as_ref().map(|previous| previous.state)
     }
 
     /// The last completed rotation request.
     #[must_use]
-    pub fn done(&self) -> Option<&Done> {
-        self.done.as_ref()
+    pub fn completed(&self) -> Option<&CompletedRotation> {
+        self.completed.as_ref()
     }
 
     /// The roots with which other clusters verify this cluster's proxies.
     pub(super) fn published(&self) -> Vec<CertificateDer<'static>> {
-        let former = self.former.as_ref().filter(|former| matches!(former.rest, Rest::Trusted(_)));
-        self.with(former)
+        let previous =
+            self.previous.as_ref().filter(|previous| matches!(previous.state, PreviousRootState::Trusted(_)));
+        self.with(previous)
     }
 
     /// The roots with which the agent verifies its proxies. Includes a withdrawn root, since proxies may renew an expired
     /// certificate.
     pub(super) fn members(&self) -> Vec<CertificateDer<'static>> {
-        self.with(self.former.as_ref())
+        self.with(self.previous.as_ref())
     }
 
-    fn with(&self, former: Option<&Former>) -> Vec<CertificateDer<'static>> {
-        let present = self.authority.root_certificate().clone();
-        std::iter::once(present).chain(former.map(|former| former.certificate.clone())).collect()
+    fn with(&self, previous: Option<&PreviousRoot>) -> Vec<CertificateDer<'static>> {
+        let current = self.authority.root_certificate().clone();
+        std::iter::once(current).chain(previous.map(|previous| previous.certificate.clone())).collect()
     }
 
     /// The seal for new tokens. Uses the previous seal while a replica may not know the new one.
-    pub(super) fn seal(&self) -> Seal {
-        match &self.former {
-            Some(Former { seal, rest: Rest::Trusted(_), .. }) => seal.clone(),
-            _ => Seal::of_key(&self.authority.key().to_pem()),
+    pub(super) fn seal(&self) -> TokenSealKey {
+        match &self.previous {
+            Some(PreviousRoot { seal, state: PreviousRootState::Trusted(_), .. }) => seal.clone(),
+            _ => TokenSealKey::of_key(&self.authority.key().to_pem()),
         }
     }
 
     /// The seals of acceptable tokens.
-    pub(super) fn seals(&self) -> impl Iterator<Item = Seal> {
-        let former = self.former.as_ref().map(|former| former.seal.clone());
-        std::iter::once(Seal::of_key(&self.authority.key().to_pem())).chain(former)
+    pub(super) fn seals(&self) -> impl Iterator<Item = TokenSealKey> {
+        let previous = self.previous.as_ref().map(|previous| previous.seal.clone());
+        std::iter::once(TokenSealKey::of_key(&self.authority.key().to_pem())).chain(previous)
     }
 
     fn changed(&self) -> Self {
-        Roots { edition: self.edition + 1, ..self.clone() }
+        CaRoots { edition: self.edition + 1, ..self.clone() }
     }
 
     /// Records a longer certificate lifetime; `None` if the recorded one is at least as long.
     #[must_use]
-    pub fn lasting(&self, life: Duration) -> Option<Self> {
-        (life > self.life).then(|| Roots { life, ..self.changed() })
+    pub fn with_svid_ttl(&self, svid_ttl: Duration) -> Option<Self> {
+        (svid_ttl > self.max_svid_ttl).then(|| CaRoots { max_svid_ttl: svid_ttl, ..self.changed() })
     }
 
     /// Rotates to a new root, generated unless an external CA is passed, whose certificates last `svid_ttl`. `lag` is how
@@ -210,39 +226,56 @@ impl Roots {
     /// Fails if the root cannot be generated or cross-signed.
     pub fn replaced(
         &self,
-        given: Option<Authority>,
+        external_ca: Option<CertificateAuthority>,
         now: Millis,
-        life: Duration,
+        svid_ttl: Duration,
         lag: Duration,
     ) -> Result<Self, CaError> {
         let sequence = self.next_sequence(now);
-        let authority = self.next_authority(given, sequence)?;
-        let word = match self.authority.vouch_for(&authority) {
+        let authority = self.next_authority(external_ca, sequence)?;
+        let cross_cert = match self.authority.cross_sign(&authority) {
             // Everything that the previous root signed has expired.
             Err(IssueError::IssuerExpired) => None,
-            word => Some(word?),
+            cross_cert => Some(cross_cert?),
         };
-        let former = Former {
+        let previous = PreviousRoot {
             certificate: self.authority.root_certificate().clone(),
-            word,
-            seal: Seal::of_key(&self.authority.key().to_pem()),
-            rest: Rest::Trusted(now.plus(clock::millis(self.life.max(life).saturating_add(lag)))),
+            cross_cert,
+            seal: TokenSealKey::of_key(&self.authority.key().to_pem()),
+            state: PreviousRootState::Trusted(
+                now.plus(clock::millis(self.max_svid_ttl.max(svid_ttl).saturating_add(lag))),
+            ),
         };
-        Ok(Roots { authority, sequence, life, former: Some(former), ..self.changed() })
+        Ok(CaRoots {
+            authority,
+            sequence,
+            max_svid_ttl: svid_ttl,
+            previous: Some(previous),
+            ..self.changed()
+        })
     }
 
     /// Rotates to a new root and distrusts all earlier ones.
     ///
     /// # Errors
     /// Fails if the root cannot be generated.
-    pub fn dropped(&self, given: Option<Authority>, now: Millis, life: Duration) -> Result<Self, CaError> {
+    pub fn dropped(
+        &self,
+        external_ca: Option<CertificateAuthority>,
+        now: Millis,
+        svid_ttl: Duration,
+    ) -> Result<Self, CaError> {
         let sequence = self.next_sequence(now);
-        let authority = self.next_authority(given, sequence)?;
-        Ok(Roots { authority, sequence, life, former: None, ..self.changed() })
+        let authority = self.next_authority(external_ca, sequence)?;
+        Ok(CaRoots { authority, sequence, max_svid_ttl: svid_ttl, previous: None, ..self.changed() })
     }
 
-    fn next_authority(&self, given: Option<Authority>, sequence: u64) -> Result<Authority, CaError> {
-        match given {
+    fn next_authority(
+        &self,
+        external_ca: Option<CertificateAuthority>,
+        sequence: u64,
+    ) -> Result<CertificateAuthority, CaError> {
+        match external_ca {
             Some(authority) => Ok(authority),
             None => Ok(own_root(self.authority.trust_domain(), sequence)?),
         }
@@ -250,32 +283,35 @@ impl Roots {
 
     /// Keeps the current root and distrusts the previous one.
     #[must_use]
-    pub fn alone(&self, now: Millis) -> Self {
-        Roots { sequence: self.next_sequence(now), former: None, ..self.changed() }
+    pub fn without_previous(&self, now: Millis) -> Self {
+        CaRoots { sequence: self.next_sequence(now), previous: None, ..self.changed() }
     }
 
     /// Removes the previous root from the published bundle.
     #[must_use]
     pub fn withdrawn(&self, now: Millis) -> Self {
-        let former = self.former.clone().map(|former| Former { rest: Rest::Withdrawn(now), ..former });
-        Roots { sequence: self.next_sequence(now), former, ..self.changed() }
+        let previous = self
+            .previous
+            .clone()
+            .map(|previous| PreviousRoot { state: PreviousRootState::Withdrawn(now), ..previous });
+        CaRoots { sequence: self.next_sequence(now), previous, ..self.changed() }
     }
 
     /// Deletes the previous root.
     #[must_use]
     pub fn forgotten(&self) -> Self {
-        Roots { former: None, ..self.changed() }
+        CaRoots { previous: None, ..self.changed() }
     }
 
     /// Records a completed rotation request.
     #[must_use]
-    pub fn answering(self, request: Request, said: Vec<String>) -> Self {
-        Roots { done: Some(Done { id: request.id, now: request.now, said }), ..self }
+    pub fn with_completed_request(self, request: RotationRequest, said: Vec<String>) -> Self {
+        CaRoots { completed: Some(CompletedRotation { id: request.id, now: request.now, said }), ..self }
     }
 
     /// The same roots with the next edition number.
     #[must_use]
-    pub fn renumbered(&self) -> Self {
+    pub fn next_edition(&self) -> Self {
         self.changed()
     }
 
@@ -291,15 +327,15 @@ impl Roots {
     /// Serializes the stored form, including the key.
     pub(crate) fn to_json(&self) -> Zeroizing<Vec<u8>> {
         let certificate = |der: &CertificateDer<'static>| pem::encode_certificates(std::slice::from_ref(der));
-        let former = self.former.as_ref().map(|former| {
-            let (until_ms, withdrawn_ms) = match former.rest {
-                Rest::Trusted(until) => (until.0, None),
-                Rest::Withdrawn(since) => (since.0, Some(since.0)),
+        let previous = self.previous.as_ref().map(|previous| {
+            let (until_ms, withdrawn_ms) = match previous.state {
+                PreviousRootState::Trusted(until) => (until.0, None),
+                PreviousRootState::Withdrawn(since) => (since.0, Some(since.0)),
             };
-            FormerFile {
-                certificate: certificate(&former.certificate),
-                word: former.word.as_ref().map(certificate),
-                seal: former.seal.to_text(),
+            PreviousRootFile {
+                certificate: certificate(&previous.certificate),
+                word: previous.cross_cert.as_ref().map(certificate),
+                seal: previous.seal.to_text(),
                 until_ms,
                 withdrawn_ms,
             }
@@ -308,11 +344,11 @@ impl Roots {
             v: 1,
             edition: self.edition,
             sequence: self.sequence,
-            life_ms: clock::millis(self.life),
+            life_ms: clock::millis(self.max_svid_ttl),
             certificate: self.authority.chain_pem(),
             key: self.authority.key().to_pem().to_string(),
-            former,
-            done: self.done.clone(),
+            former: previous,
+            done: self.completed.clone(),
         };
         // Serializing strings and numbers cannot fail.
         let text = Zeroizing::new(serde_json::to_vec_pretty(&file).unwrap_or_default());
@@ -325,37 +361,37 @@ impl Roots {
     /// # Errors
     /// Fails if the data is corrupt.
     pub(crate) fn from_json(text: &[u8]) -> Result<Self, CaError> {
-        let damaged = |why: &dyn std::fmt::Display| CaError::Kept(why.to_string());
+        let damaged = |why: &dyn std::fmt::Display| CaError::CorruptState(why.to_string());
         let mut file: RootsFile = serde_json::from_slice(text).map_err(|e| damaged(&e))?;
-        let authority = Authority::load(file.certificate.as_bytes(), file.key.as_bytes());
+        let authority = CertificateAuthority::load(file.certificate.as_bytes(), file.key.as_bytes());
         file.key.zeroize();
         let certificate = |text: &str| {
             let mut found = pem::certificates(text.as_bytes()).map_err(|e| damaged(&e))?;
             Ok::<_, CaError>(found.swap_remove(0))
         };
-        let former = file.former.map(|former| {
-            Ok::<_, CaError>(Former {
-                certificate: certificate(&former.certificate)?,
-                word: former.word.as_deref().map(certificate).transpose()?,
-                seal: Seal::from_text(&former.seal).ok_or_else(|| damaged(&"invalid seal"))?,
-                rest: match former.withdrawn_ms {
-                    Some(since) => Rest::Withdrawn(Millis(since)),
-                    None => Rest::Trusted(Millis(former.until_ms)),
+        let previous = file.former.map(|previous| {
+            Ok::<_, CaError>(PreviousRoot {
+                certificate: certificate(&previous.certificate)?,
+                cross_cert: previous.word.as_deref().map(certificate).transpose()?,
+                seal: TokenSealKey::from_text(&previous.seal).ok_or_else(|| damaged(&"invalid seal"))?,
+                state: match previous.withdrawn_ms {
+                    Some(since) => PreviousRootState::Withdrawn(Millis(since)),
+                    None => PreviousRootState::Trusted(Millis(previous.until_ms)),
                 },
             })
         });
-        Ok(Roots {
+        Ok(CaRoots {
             authority: authority.map_err(|e| damaged(&e))?,
             edition: file.edition,
             sequence: file.sequence,
-            life: Duration::from_millis(file.life_ms),
-            former: former.transpose()?,
-            done: file.done,
+            max_svid_ttl: Duration::from_millis(file.life_ms),
+            previous: previous.transpose()?,
+            completed: file.done,
         })
     }
 }
 
-fn own_root(domain: &TrustDomain, sequence: u64) -> Result<Authority, IssueError> {
+fn own_root(domain: &TrustDomain, sequence: u64) -> Result<CertificateAuthority, IssueError> {
     let validity = Validity::starting(clock::now(), ROOT_TTL);
-    Authority::numbered_root(domain, &format!("Sealane root of {domain}"), validity, sequence)
+    CertificateAuthority::numbered_root(domain, &format!("Sealane root of {domain}"), validity, sequence)
 }

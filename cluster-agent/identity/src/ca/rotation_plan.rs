@@ -9,24 +9,24 @@
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
-use sealane_trust::verify::RENEW_GRACE;
+use sealane_trust::verify::RENEWAL_GRACE_PERIOD;
 use std::fmt;
 use std::time::Duration;
 
 /// A server's report of which clusters lack this cluster's published roots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holders {
+pub struct BundleHolders {
     /// The sequence number of the bundle.
     pub sequence: u64,
     /// The clusters with a live lease that do not have it.
     pub missing: Vec<String>,
 }
 
-const MOST: usize = 50;
+const MAX_LISTED_NAMES: usize = 50;
 
 /// The state of the previous root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rest {
+pub enum PreviousRootState {
     /// Published beside the current root. Its last certificate expires at this time.
     Trusted(Millis),
     /// Removed from the bundle at this time.
@@ -35,47 +35,47 @@ pub enum Rest {
 
 /// The kind of rotation requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
+pub enum RotationMode {
     /// Rotate, and keep trusting the previous root for a while.
-    Another,
+    Graceful,
     /// Rotate, and distrust all earlier roots.
-    Now,
+    Immediate,
 }
 
 /// The inputs that determine the next root rotation step.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts<'a> {
+pub struct RotationInputs<'a> {
     /// The current time.
     pub now: Millis,
     /// The bundle sequence number.
     pub sequence: u64,
     /// The state of the previous root.
-    pub rest: Option<Rest>,
+    pub previous_state: Option<PreviousRootState>,
     /// When the current root expires.
-    pub end: Millis,
+    pub not_after: Millis,
     /// The lifetime of issued certificates.
-    pub life: Duration,
+    pub svid_ttl: Duration,
     /// The pending request.
-    pub wish: Option<Wish>,
+    pub requested: Option<RotationMode>,
     /// Whether the external CA differs from the current root.
-    pub is_offered: bool,
+    pub has_new_external_ca: bool,
     /// The clusters that lack the published roots; `None` until a server reports them.
-    pub holders: Option<&'a Holders>,
+    pub holders: Option<&'a BundleHolders>,
 }
 
 /// The next step of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum RotationStep {
     /// Nothing to do.
-    Rest,
+    Idle,
     /// The rotation is blocked.
-    Wait(Awaited),
+    Wait(RotationBlocker),
     /// Start signing with a new root.
     Replace,
     /// Start signing with a new root, and distrust all others.
     Drop,
     /// The requested rotation is already in progress.
-    GoOn,
+    InProgress,
     /// Remove the previous root from the bundle.
     Withdraw,
     /// Delete the previous root.
@@ -84,7 +84,7 @@ pub enum Step {
 
 /// The condition that blocks the next root rotation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Awaited {
+pub enum RotationBlocker {
     /// The previous root's last certificate, which expires at this time.
     Expiry(Millis),
     /// The listed clusters do not have the current root yet.
@@ -93,20 +93,20 @@ pub enum Awaited {
     Servers,
 }
 
-impl fmt::Display for Awaited {
+impl fmt::Display for RotationBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Awaited::Expiry(at) => {
+            RotationBlocker::Expiry(at) => {
                 write!(
                     f,
                     "until {}, when the last certificates of the previous root have expired",
                     rfc3339(*at)
                 )
             }
-            Awaited::Clusters(names) => {
-                write!(f, "until these clusters have the current root: {}", listed(names))
+            RotationBlocker::Clusters(names) => {
+                write!(f, "until these clusters have the current root: {}", truncated_list(names))
             }
-            Awaited::Servers => f.write_str(
+            RotationBlocker::Servers => f.write_str(
                 "until a federation server reports which clusters have the current root; older servers do \
                  not report this",
             ),
@@ -116,39 +116,49 @@ impl fmt::Display for Awaited {
 
 /// Joins the first names and appends how many more there are.
 #[must_use]
-pub fn listed(names: &[String]) -> String {
-    let said = names.iter().take(MOST).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(MOST) {
-        0 => said,
-        more => format!("{said} and {more} more"),
+pub fn truncated_list(names: &[String]) -> String {
+    let shown = names.iter().take(MAX_LISTED_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(MAX_LISTED_NAMES) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
     }
 }
 
 /// Decides the next rotation step.
 #[must_use]
-pub fn next(facts: &Facts<'_>) -> Step {
-    let is_wanted = facts.wish.is_some() || facts.is_offered;
-    match (facts.wish, facts.rest) {
-        (Some(Wish::Now), _) => Step::Drop,
+pub fn next_rotation_step(facts: &RotationInputs<'_>) -> RotationStep {
+    let is_wanted = facts.requested.is_some() || facts.has_new_external_ca;
+    match (facts.requested, facts.previous_state) {
+        (Some(RotationMode::Immediate), _) => RotationStep::Drop,
         // An expiring root is worse than a cluster that knows only the previous one.
-        _ if is_wanted && facts.end <= facts.now.plus(clock::millis(facts.life)) => Step::Replace,
-        (Some(Wish::Another), Some(Rest::Trusted(_))) => Step::GoOn,
-        (None, Some(Rest::Trusted(until))) if facts.now < until => Step::Wait(Awaited::Expiry(until)),
-        (None, Some(Rest::Trusted(_))) => facts.awaited().map_or(Step::Withdraw, Step::Wait),
-        _ if is_wanted => facts.awaited().map_or(Step::Replace, Step::Wait),
-        (_, Some(Rest::Withdrawn(since))) if facts.now >= since.plus(clock::millis(RENEW_GRACE)) => {
-            Step::Forget
+        _ if is_wanted && facts.not_after <= facts.now.plus(clock::millis(facts.svid_ttl)) => {
+            RotationStep::Replace
         }
-        _ => Step::Rest,
+        (Some(RotationMode::Graceful), Some(PreviousRootState::Trusted(_))) => RotationStep::InProgress,
+        (None, Some(PreviousRootState::Trusted(until))) if facts.now < until => {
+            RotationStep::Wait(RotationBlocker::Expiry(until))
+        }
+        (None, Some(PreviousRootState::Trusted(_))) => {
+            facts.blocker().map_or(RotationStep::Withdraw, RotationStep::Wait)
+        }
+        _ if is_wanted => facts.blocker().map_or(RotationStep::Replace, RotationStep::Wait),
+        (_, Some(PreviousRootState::Withdrawn(since)))
+            if facts.now >= since.plus(clock::millis(RENEWAL_GRACE_PERIOD)) =>
+        {
+            RotationStep::Forget
+        }
+        _ => RotationStep::Idle,
     }
 }
 
-impl Facts<'_> {
+impl RotationInputs<'_> {
     /// What to wait for until all live clusters have the published roots.
-    fn awaited(&self) -> Option<Awaited> {
+    fn blocker(&self) -> Option<RotationBlocker> {
         match self.holders.filter(|holders| holders.sequence == self.sequence) {
-            None => Some(Awaited::Servers),
-            Some(holders) if !holders.missing.is_empty() => Some(Awaited::Clusters(holders.missing.clone())),
+            None => Some(RotationBlocker::Servers),
+            Some(holders) if !holders.missing.is_empty() => {
+                Some(RotationBlocker::Clusters(holders.missing.clone()))
+            }
             Some(_) => None,
         }
     }

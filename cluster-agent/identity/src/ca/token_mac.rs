@@ -7,24 +7,24 @@ use data_encoding::HEXLOWER;
 use std::fmt;
 use zeroize::Zeroizing;
 
-const PURPOSE: &[u8] = b"sealane workload token";
-const NONCE: usize = 32;
-const TAG: usize = 32;
+const KEY_DERIVATION_LABEL: &[u8] = b"sealane workload token";
+const NONCE_LEN: usize = 32;
+const TAG_LEN: usize = 32;
 
 /// The HMAC key. It is derived from the root's key, so every replica has it.
 #[derive(Clone)]
-pub(crate) struct Seal(Zeroizing<[u8; 32]>);
+pub(crate) struct TokenSealKey(Zeroizing<[u8; 32]>);
 
-impl fmt::Debug for Seal {
+impl fmt::Debug for TokenSealKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Seal(..)")
     }
 }
 
-impl Seal {
+impl TokenSealKey {
     /// Derives the seal key from a root's key in PEM.
     pub(crate) fn of_key(key: &str) -> Self {
-        Seal(Zeroizing::new(sealane_trust::hmac_sha256(key.as_bytes(), PURPOSE)))
+        TokenSealKey(Zeroizing::new(sealane_trust::hmac_sha256(key.as_bytes(), KEY_DERIVATION_LABEL)))
     }
 
     /// Encodes the key for storage beside the root's key.
@@ -34,35 +34,39 @@ impl Seal {
 
     /// Decodes a stored key.
     pub(crate) fn from_text(text: &str) -> Option<Self> {
-        let key: [u8; TAG] = HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()?;
-        Some(Seal(Zeroizing::new(key)))
+        let key: [u8; TAG_LEN] = HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()?;
+        Some(TokenSealKey(Zeroizing::new(key)))
     }
 
     /// A token's secret: the nonce followed by its HMAC.
-    pub(crate) fn secret(&self, nonce: [u8; NONCE]) -> Vec<u8> {
+    pub(crate) fn secret(&self, nonce: [u8; NONCE_LEN]) -> Vec<u8> {
         [nonce, sealane_trust::hmac_sha256(self.0.as_slice(), &nonce)].concat()
     }
 
-    pub(crate) fn is_on(&self, secret: &[u8]) -> bool {
-        secret.len() == NONCE + TAG
-            && sealane_trust::is_hmac_sha256(self.0.as_slice(), &secret[..NONCE], &secret[NONCE..])
+    pub(crate) fn verify(&self, secret: &[u8]) -> bool {
+        secret.len() == NONCE_LEN + TAG_LEN
+            && sealane_trust::verify_hmac_sha256(
+                self.0.as_slice(),
+                &secret[..NONCE_LEN],
+                &secret[NONCE_LEN..],
+            )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ca::Ca;
+    use crate::ca::ClusterCa;
 
     #[test]
-    fn only_a_clusters_own_seal_is_right() {
-        let seal = |domain: &str| Ca::make(&domain.parse().unwrap(), None).unwrap().seal();
+    fn only_own_clusters_seal_verifies() {
+        let seal = |domain: &str| ClusterCa::generate(&domain.parse().unwrap(), None).unwrap().seal();
         let (east, west) = (seal("east.fed"), seal("west.fed"));
         let secret = east.secret([7; 32]);
-        assert!(east.is_on(&secret) && Seal::from_text(&east.to_text()).unwrap().is_on(&secret));
-        assert!(!west.is_on(&secret) && Seal::from_text("00").is_none());
+        assert!(east.verify(&secret) && TokenSealKey::from_text(&east.to_text()).unwrap().verify(&secret));
+        assert!(!west.verify(&secret) && TokenSealKey::from_text("00").is_none());
         for bad in [&secret[..32], &secret[..63], &[0; 64], b"", &[&secret[..], &[0]].concat()] {
-            assert!(!east.is_on(bad), "{bad:?}");
+            assert!(!east.verify(bad), "{bad:?}");
         }
     }
 }

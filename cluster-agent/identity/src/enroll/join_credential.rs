@@ -15,16 +15,16 @@ use std::path::PathBuf;
 
 /// The credential with which a cluster joins.
 #[derive(Debug, Clone)]
-pub enum Ticket {
+pub enum JoinCredential {
     /// A single-use join token.
     Token(JoinToken),
     /// Projected ServiceAccount tokens from the cluster's own issuer.
-    Projected(Projected),
+    ProjectedTokenConfig(ProjectedTokenConfig),
 }
 
 /// The settings for joining with projected tokens: the values that `sealane cluster add` printed, and the token file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Projected {
+pub struct ProjectedTokenConfig {
     /// The file that always holds an unexpired token.
     pub file: PathBuf,
     /// The cluster name that was given to `sealane cluster add`.
@@ -39,13 +39,13 @@ pub struct Projected {
     pub uid: Option<ClusterUid>,
 }
 
-impl Ticket {
+impl JoinCredential {
     /// The federation that the credential is for.
     #[must_use]
     pub fn federation(&self) -> FederationId {
         match self {
-            Ticket::Token(token) => token.federation,
-            Ticket::Projected(projected) => projected.federation,
+            JoinCredential::Token(token) => token.federation,
+            JoinCredential::ProjectedTokenConfig(projected) => projected.federation,
         }
     }
 
@@ -53,8 +53,8 @@ impl Ticket {
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterName> {
         match self {
-            Ticket::Token(_) => None,
-            Ticket::Projected(projected) => Some(&projected.cluster),
+            JoinCredential::Token(_) => None,
+            JoinCredential::ProjectedTokenConfig(projected) => Some(&projected.cluster),
         }
     }
 
@@ -62,22 +62,22 @@ impl Ticket {
     #[must_use]
     pub fn secret_hash(&self) -> Option<[u8; 32]> {
         match self {
-            Ticket::Token(token) => Some(token.secret_hash()),
-            Ticket::Projected(_) => None,
+            JoinCredential::Token(token) => Some(token.secret_hash()),
+            JoinCredential::ProjectedTokenConfig(_) => None,
         }
     }
 
     pub(super) fn root(&self) -> RootHash {
         match self {
-            Ticket::Token(token) => token.root_hash,
-            Ticket::Projected(projected) => projected.root,
+            JoinCredential::Token(token) => token.root_hash,
+            JoinCredential::ProjectedTokenConfig(projected) => projected.root,
         }
     }
 
     pub(super) fn servers(&self) -> &[String] {
         match self {
-            Ticket::Token(token) => &token.endpoints,
-            Ticket::Projected(projected) => &projected.servers,
+            JoinCredential::Token(token) => &token.endpoints,
+            JoinCredential::ProjectedTokenConfig(projected) => &projected.servers,
         }
     }
 
@@ -85,11 +85,11 @@ impl Ticket {
     pub(super) fn request(&self, csr: &Csr) -> Result<wire::JoinRequest, EnrollError> {
         let csr = csr.der().to_vec();
         Ok(match self {
-            Ticket::Token(token) => {
+            JoinCredential::Token(token) => {
                 wire::JoinRequest { secret: token.secret().to_vec(), csr, projected: None }
             }
-            Ticket::Projected(projected) => {
-                let projected = Some(projected.shown()?);
+            JoinCredential::ProjectedTokenConfig(projected) => {
+                let projected = Some(projected.read_token()?);
                 wire::JoinRequest { secret: Vec::new(), csr, projected }
             }
         })
@@ -98,18 +98,18 @@ impl Ticket {
     /// Whether a retry may succeed. A rejected single-use token stays rejected. Projected tokens rotate, and the cluster may
     /// be added later.
     #[must_use]
-    pub fn may_pass(&self, error: &EnrollError) -> bool {
+    pub fn is_retryable(&self, error: &EnrollError) -> bool {
         match self {
-            Ticket::Token(_) => error.is_transient(),
-            Ticket::Projected(_) => {
+            JoinCredential::Token(_) => error.is_transient(),
+            JoinCredential::ProjectedTokenConfig(_) => {
                 matches!(error, EnrollError::Call(_) | EnrollError::File(_)) || error.is_transient()
             }
         }
     }
 }
 
-impl Projected {
-    fn shown(&self) -> Result<wire::ProjectedToken, EnrollError> {
+impl ProjectedTokenConfig {
+    fn read_token(&self) -> Result<wire::ProjectedToken, EnrollError> {
         let bytes = file::read_projected(&self.file, oidc::MAX_TOKEN as u64)?;
         Ok(wire::ProjectedToken {
             cluster: self.cluster.to_string(),
@@ -129,7 +129,7 @@ mod tests {
     fn a_projected_token_is_read_anew_for_each_request() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("token");
-        let projected = Projected {
+        let projected = ProjectedTokenConfig {
             file: file.clone(),
             cluster: "east".parse().unwrap(),
             federation: FederationId([7; 16]),
@@ -137,9 +137,9 @@ mod tests {
             servers: vec!["127.0.0.1:7443".to_owned()],
             uid: Some("u-1".parse().unwrap()),
         };
-        let ticket = Ticket::Projected(projected.clone());
-        let absent = projected.shown().unwrap_err();
-        assert!(matches!(absent, EnrollError::File(_)) && ticket.may_pass(&absent));
+        let ticket = JoinCredential::ProjectedTokenConfig(projected.clone());
+        let absent = projected.read_token().unwrap_err();
+        assert!(matches!(absent, EnrollError::File(_)) && ticket.is_retryable(&absent));
         for text in ["one", "two\n"] {
             std::fs::write(&file, text).unwrap();
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
@@ -148,24 +148,25 @@ mod tests {
                 token: text.trim().to_owned(),
                 uid: Some("u-1".to_owned()),
             };
-            assert_eq!(projected.shown().unwrap(), expected);
+            assert_eq!(projected.read_token().unwrap(), expected);
         }
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(projected.shown().is_err());
+        assert!(projected.read_token().is_err());
     }
 
     #[test]
-    fn what_is_refused_today_may_be_admitted_tomorrow_only_by_projected_tokens() {
+    fn only_projected_tokens_are_retried_after_rejection() {
         let refused = EnrollError::from(Box::new(tonic::Status::not_found("cluster east was not added")));
         let federation = FederationId([7; 16]);
         let servers = vec!["127.0.0.1:7443".to_owned()];
         let token =
             JoinToken::new(federation, TokenKind::Cluster, RootHash([8; 32]), servers.clone()).unwrap();
-        assert!(!Ticket::Token(token).may_pass(&refused));
+        assert!(!JoinCredential::Token(token).is_retryable(&refused));
         let (file, cluster) = (PathBuf::from("t"), "east".parse().unwrap());
-        let projected = Projected { file, cluster, federation, root: RootHash([8; 32]), servers, uid: None };
-        let ticket = Ticket::Projected(projected);
-        assert!(ticket.may_pass(&refused));
-        assert!(!ticket.may_pass(&EnrollError::Reply("it comes from another federation".to_owned())));
+        let projected =
+            ProjectedTokenConfig { file, cluster, federation, root: RootHash([8; 32]), servers, uid: None };
+        let ticket = JoinCredential::ProjectedTokenConfig(projected);
+        assert!(ticket.is_retryable(&refused));
+        assert!(!ticket.is_retryable(&EnrollError::Reply("it comes from another federation".to_owned())));
     }
 }

@@ -2,36 +2,36 @@
 
 use super::EnrollError;
 use sealane_runtime::file;
-use sealane_trust::join_token::{JoinToken, TokenError, TokenKind};
+use sealane_trust::join_token::{JoinToken, JoinTokenError, TokenKind};
 use sealane_trust::oidc;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-const MAX_TOKEN: u64 = 16 * 1024;
+const MAX_TOKEN_BYTES: u64 = 16 * 1024;
 
 /// The source that `--join-token-file` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum GivenToken {
+pub enum JoinTokenSource {
     /// A token file, whose content may be replaced later.
     File(PathBuf),
     /// A file mounted from a Secret.
     Secret(PathBuf),
     /// Standard input, which is read once.
-    Input(JoinToken),
+    Stdin(JoinToken),
 }
 
-impl GivenToken {
+impl JoinTokenSource {
     /// Reads the current token.
     ///
     /// # Errors
     /// Fails if the token is missing, unreadable, readable by other users, or not a cluster token.
     pub fn read(&self) -> Result<JoinToken, EnrollError> {
         match self {
-            GivenToken::File(path) | GivenToken::Secret(path) => {
-                parse(&file::read_private_text(path, MAX_TOKEN)?)
-                    .map_err(|error| EnrollError::GivenToken { path: path.clone(), error: Box::new(error) })
+            JoinTokenSource::File(path) | JoinTokenSource::Secret(path) => {
+                parse(&file::read_private_text(path, MAX_TOKEN_BYTES)?)
+                    .map_err(|error| EnrollError::TokenFile { path: path.clone(), error: Box::new(error) })
             }
-            GivenToken::Input(token) => Ok(token.clone()),
+            JoinTokenSource::Stdin(token) => Ok(token.clone()),
         }
     }
 
@@ -39,8 +39,8 @@ impl GivenToken {
     ///
     /// # Errors
     /// As [`JoinTokenSource::read`].
-    pub fn from_input() -> Result<Self, EnrollError> {
-        Ok(GivenToken::Input(parse(&file::read_stdin_text(MAX_TOKEN)?)?))
+    pub fn from_stdin() -> Result<Self, EnrollError> {
+        Ok(JoinTokenSource::Stdin(parse(&file::read_stdin_text(MAX_TOKEN_BYTES)?)?))
     }
 
     /// Whether standard input is not a terminal.
@@ -52,32 +52,33 @@ impl GivenToken {
     /// Whether the source can yield a new token later.
     #[must_use]
     pub fn may_change(&self) -> bool {
-        !matches!(self, GivenToken::Input(_))
+        !matches!(self, JoinTokenSource::Stdin(_))
     }
 
     /// Tells the operator where to put a new token.
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
-            GivenToken::File(path) => format!("write it to {}", path.display()),
-            GivenToken::Secret(_) => {
+            JoinTokenSource::File(path) => format!("write it to {}", path.display()),
+            JoinTokenSource::Secret(_) => {
                 "put it into the Secret that the chart's value joinToken.secretName names \
                                       (sealane-join-token by default), under the key `token`"
                     .to_owned()
             }
-            GivenToken::Input(_) => START_WITH_IT.to_owned(),
+            JoinTokenSource::Stdin(_) => RESTART_WITH_TOKEN_ADVICE.to_owned(),
         }
     }
 }
 
 /// The advice when the agent does not watch for a new token.
-pub const START_WITH_IT: &str = "start the agent with it (--join-token-file FILE) and with the same --dir";
+pub const RESTART_WITH_TOKEN_ADVICE: &str =
+    "start the agent with it (--join-token-file FILE) and with the same --dir";
 
 fn parse(text: &str) -> Result<JoinToken, EnrollError> {
     let token = match JoinToken::parse(text) {
         // Users easily confuse a join token with a projected ServiceAccount token.
-        Err(TokenError::NotAToken) if oidc::Token::parse(text).is_ok() => {
-            return Err(EnrollError::Projected);
+        Err(JoinTokenError::NotAToken) if oidc::UnverifiedJwt::parse(text).is_ok() => {
+            return Err(EnrollError::ServiceAccountToken);
         }
         parsed => parsed?,
     };
@@ -89,7 +90,7 @@ fn parse(text: &str) -> Result<JoinToken, EnrollError> {
 
 /// Whether the path is `-`, which means standard input.
 #[must_use]
-pub fn is_input(path: &Path) -> bool {
+pub fn is_stdin(path: &Path) -> bool {
     path == Path::new("-")
 }
 
@@ -97,7 +98,7 @@ pub fn is_input(path: &Path) -> bool {
 mod tests {
     use super::*;
     use sealane_core::identity::FederationId;
-    use sealane_runtime::file::Access;
+    use sealane_runtime::file::FileAccess;
     use sealane_trust::bundle::RootHash;
 
     fn token(kind: TokenKind) -> JoinToken {
@@ -105,17 +106,17 @@ mod tests {
     }
 
     #[test]
-    fn the_token_of_a_file_is_read_anew_each_time_and_what_is_wrong_with_it_names_the_file() {
+    fn token_file_is_reread_and_errors_name_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("token");
-        let given = GivenToken::File(path.clone());
+        let given = JoinTokenSource::File(path.clone());
         assert!(matches!(given.read(), Err(EnrollError::File(error)) if error.is_missing()));
         for _ in 0..2 {
             let token = token(TokenKind::Cluster);
-            file::write(&path, token.to_text().as_bytes(), Access::Private).unwrap();
+            file::write(&path, token.to_text().as_bytes(), FileAccess::Private).unwrap();
             assert_eq!(given.read().unwrap(), token);
         }
-        file::write(&path, token(TokenKind::Server).to_text().as_bytes(), Access::Private).unwrap();
+        file::write(&path, token(TokenKind::Server).to_text().as_bytes(), FileAccess::Private).unwrap();
         let said = given.read().unwrap_err().to_string();
         assert!(said.starts_with(&format!("{}: the join token is for a federation server", path.display())));
         assert!(given.may_change() && given.advice().ends_with("/token"));

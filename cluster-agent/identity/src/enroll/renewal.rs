@@ -1,16 +1,18 @@
 //! Keeps the stored credentials current: renews the certificate, and saves changes of the server list.
 
-use super::readmission::Readmission;
-use super::{EnrollError, GivenToken, Projected, Ticket, admit, ask, load};
-use crate::enroll::certificate_status::{Standing, WayBack};
-use crate::federation_client::Store;
-use crate::key_store::{Credentials, Vault};
-use crate::removal::{Removal, is_removal};
-use crate::removal_notice::heed;
-use crate::state_dir::{Membership, StateDir};
+use super::readmission::ReadmissionState;
+use super::{
+    EnrollError, JoinCredential, JoinTokenSource, ProjectedTokenConfig, load, request_join, request_renewal,
+};
+use crate::enroll::certificate_status::{CertificateStanding, RejoinMethod};
+use crate::federation_client::FederationClient;
+use crate::key_store::{AgentCredentials, AgentKeyStore};
+use crate::removal::{RemovalSignal, is_removal};
+use crate::removal_notice::apply_goodbye;
+use crate::state_dir::{ClusterMembership, StateDir};
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::timestamp::rfc3339;
-use sealane_agent_model::view::Held;
+use sealane_agent_model::view::CachedView;
 use sealane_runtime::backoff::Backoff;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
@@ -22,45 +24,45 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The minimum time between two renewals, however short the certificate's lifetime.
-const AFTER: Duration = Duration::from_millis(500);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a follower checks for the leader's renewed certificate once renewal is due.
-const FOLLOW: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_secs(1);
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after the server list could not be saved.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The state of the renewal loop.
-pub struct Renewal {
+pub struct CredentialRenewer {
     /// Where the credentials are stored.
-    pub vault: Vault,
+    pub key_store: AgentKeyStore,
     /// The stored credentials.
-    pub kept: Credentials,
+    pub stored: AgentCredentials,
     /// The federation client that uses the certificate.
-    pub store: Arc<Store>,
+    pub store: Arc<FederationClient>,
     /// Only the leader renews.
     pub leadership: Leadership,
     /// Whether the servers have removed the cluster.
-    pub removal: Removal,
+    pub removal: RemovalSignal,
     /// The state directory, which records the removal.
     pub state: StateDir,
     /// The view, which is cleared on a proven removal.
-    pub held: watch::Sender<Arc<Held>>,
+    pub cached_view: watch::Sender<Arc<CachedView>>,
     /// The projected token with which the cluster can rejoin if renewal is impossible.
-    pub projected: Option<Projected>,
+    pub projected: Option<ProjectedTokenConfig>,
     /// The source of a join token for readmission.
-    pub given: Option<GivenToken>,
+    pub join_token: Option<JoinTokenSource>,
     /// Publishes whether the servers accept the certificate.
-    pub standing: watch::Sender<Standing>,
+    pub standing: watch::Sender<CertificateStanding>,
 }
 
 /// The outcome of one renewal attempt.
-enum Turn {
+enum RenewalOutcome {
     /// The certificate was renewed.
     Renewed,
     /// Another replica is responsible for renewing the certificate.
-    Followed,
+    NotLeader,
     /// The cluster rejoined as a new member, so the running process has a stale identity.
-    Another(Membership),
+    NewMembership(ClusterMembership),
 }
 
 /// Renews the certificate with a new key at half of its lifetime, and after expiry for as long as the servers allow. The
@@ -68,15 +70,15 @@ enum Turn {
 /// join token created for it or with a projected token. A projected token also works after the cluster was removed.
 ///
 /// Returns when stopped. Stops the process if the cluster became a new member.
-pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
+pub async fn run_renewer(mut renewal: CredentialRenewer, stop: CancellationToken) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
     // All rejoin attempts share one key, because a token is bound to the first key that uses it.
-    let mut joining = None;
-    let mut back = renewal.given.clone().map(Readmission::by);
+    let mut join_key = None;
+    let mut readmission = renewal.join_token.clone().map(ReadmissionState::new);
     let mut next_save = Instant::now();
     loop {
         let left = Duration::from_millis(renewal.store.identity().current().half_life().since(clock::now()));
-        let wait = left.min(LOOK);
+        let wait = left.min(CERT_CHECK_INTERVAL);
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
@@ -87,21 +89,21 @@ pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
             tracing::warn!(%error, "cannot save the addresses of the federation's servers");
             next_save = Instant::now() + SAVE_RETRY_DELAY;
         }
-        let removed = renewal.projected.is_some() && renewal.removal.is_told();
+        let removed = renewal.projected.is_some() && renewal.removal.is_removed();
         if left > wait && !removed {
             continue;
         }
-        let pause = match renewal.turn(removed, &mut joining, back.as_mut()).await {
-            Ok(Turn::Renewed) => {
+        let pause = match renewal.attempt(removed, &mut join_key, readmission.as_mut()).await {
+            Ok(RenewalOutcome::Renewed) => {
                 backoff.reset();
-                renewal.tell(back.as_ref(), None);
-                AFTER
+                renewal.publish_standing(readmission.as_ref(), None);
+                MIN_RENEWAL_INTERVAL
             }
-            Ok(Turn::Followed) => {
-                renewal.tell(back.as_ref(), None);
-                FOLLOW
+            Ok(RenewalOutcome::NotLeader) => {
+                renewal.publish_standing(readmission.as_ref(), None);
+                FOLLOWER_POLL_INTERVAL
             }
-            Ok(Turn::Another(membership)) => {
+            Ok(RenewalOutcome::NewMembership(membership)) => {
                 let id = membership.cluster_id;
                 tracing::warn!(
                     cluster = %membership.cluster, %id,
@@ -111,57 +113,59 @@ pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
                 return;
             }
             Err(error) => {
-                renewal.failed(&error, back.as_ref());
-                backoff.pause()
+                renewal.report_failure(&error, readmission.as_ref());
+                backoff.next_delay()
             }
         };
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
-            () = renewal.new_token(back.as_ref()) => {}
+            () = renewal.wait_for_new_token(readmission.as_ref()) => {}
         }
     }
 }
 
-impl Renewal {
+impl CredentialRenewer {
     /// Publishes the certificate's state as far as it is known without a server.
-    pub fn begin(&self) {
-        self.tell(self.given.clone().map(Readmission::by).as_ref(), None);
+    pub fn publish_initial_standing(&self) {
+        self.publish_standing(self.join_token.clone().map(ReadmissionState::new).as_ref(), None);
     }
 
-    fn tell(&self, back: Option<&Readmission>, failed: Option<&EnrollError>) {
-        let way = match self.projected {
-            Some(_) => WayBack::Issuer {
+    fn publish_standing(&self, readmission: Option<&ReadmissionState>, failed: Option<&EnrollError>) {
+        let rejoin = match self.projected {
+            Some(_) => RejoinMethod::Issuer {
                 problem: failed.filter(|error| !error.is_transient()).map(ToString::to_string),
             },
-            None => WayBack::Token {
-                advice: back.map(Readmission::advice),
-                problem: back.and_then(Readmission::problem).map(str::to_owned),
+            None => RejoinMethod::Token {
+                advice: readmission.map(ReadmissionState::advice),
+                problem: readmission.and_then(ReadmissionState::problem).map(str::to_owned),
             },
         };
-        let (cluster, end) = (&self.kept.membership.cluster, self.store.identity().current().not_after);
-        let standing = Standing::of(cluster, end, clock::now(), &way);
-        if watch_ext::tell(&self.standing, standing.clone())
-            && let Standing::Over(said) = standing
+        let (cluster, end) = (&self.stored.membership.cluster, self.store.identity().current().not_after);
+        let standing = CertificateStanding::of(cluster, end, clock::now(), &rejoin);
+        if watch_ext::send_if_changed(&self.standing, standing.clone())
+            && let CertificateStanding::NeedsOperator(said) = standing
         {
             tracing::error!("{said}");
         }
     }
 
-    fn failed(&self, error: &EnrollError, back: Option<&Readmission>) {
+    fn report_failure(&self, error: &EnrollError, readmission: Option<&ReadmissionState>) {
         if let EnrollError::Call(status) = error
             && is_removal(status.message())
         {
-            self.removal.told(&self.kept.membership.cluster, status.message());
-            heed(status.details(), &self.store, &self.held);
+            self.removal.set_removed(&self.stored.membership.cluster, status.message());
+            apply_goodbye(status.details(), &self.store, &self.cached_view);
             return;
         }
-        self.tell(back, Some(error));
+        self.publish_standing(readmission, Some(error));
         match &*self.standing.borrow() {
             // Already logged. Keep retrying in case the clock is wrong, but do not repeat the error.
-            Standing::Over(_) => tracing::debug!(%error, "cannot renew the agent's certificate"),
-            Standing::Expired(said) => tracing::warn!(%error, "{said}"),
-            Standing::Valid => {
+            CertificateStanding::NeedsOperator(_) => {
+                tracing::debug!(%error, "cannot renew the agent's certificate")
+            }
+            CertificateStanding::Expired(said) => tracing::warn!(%error, "{said}"),
+            CertificateStanding::Valid => {
                 let expires = rfc3339(self.store.identity().current().not_after);
                 tracing::warn!(%error, expires, "cannot renew the agent's certificate");
             }
@@ -171,120 +175,122 @@ impl Renewal {
     /// Saves the server list if it changed, so that a restart finds the current servers. Only the leading replica writes.
     async fn save_servers(&mut self) -> Result<(), EnrollError> {
         let servers = self.store.membership().servers;
-        if servers == self.kept.membership.servers || self.leadership.term().is_none() {
+        if servers == self.stored.membership.servers || self.leadership.term().is_none() {
             return Ok(());
         }
         // Another replica may have renewed the certificate since this one read it.
-        let stored = self.vault.credentials().await?.unwrap_or_else(|| self.kept.clone());
-        let membership = Membership { servers: servers.clone(), ..stored.membership.clone() };
-        self.vault.keep(Some(&stored), Credentials { membership, ..stored.clone() }).await?;
-        self.kept.membership.servers = servers;
+        let stored = self.key_store.credentials().await?.unwrap_or_else(|| self.stored.clone());
+        let membership = ClusterMembership { servers: servers.clone(), ..stored.membership.clone() };
+        self.key_store
+            .save_credentials(Some(&stored), AgentCredentials { membership, ..stored.clone() })
+            .await?;
+        self.stored.membership.servers = servers;
         Ok(())
     }
 
     /// Waits until the agent needs a join token and a new one is available.
-    async fn new_token(&self, back: Option<&Readmission>) {
+    async fn wait_for_new_token(&self, readmission: Option<&ReadmissionState>) {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CERT_CHECK_INTERVAL).await;
             let needs = self.leadership.term().is_some() && self.store.expired().is_some();
-            if needs && back.is_some_and(Readmission::is_due) {
+            if needs && readmission.is_some_and(ReadmissionState::has_new_token) {
                 return;
             }
         }
     }
 
-    async fn turn(
+    async fn attempt(
         &mut self,
         removed: bool,
-        joining: &mut Option<PrivateKey>,
-        back: Option<&mut Readmission>,
-    ) -> Result<Turn, EnrollError> {
-        let found = match &self.vault {
+        join_key: &mut Option<PrivateKey>,
+        readmission: Option<&mut ReadmissionState>,
+    ) -> Result<RenewalOutcome, EnrollError> {
+        let found = match &self.key_store {
             // No other process writes to the directory.
-            Vault::Directory(_) => None,
-            Vault::Secrets(_) => {
-                self.vault.credentials().await?.filter(|found| found.identity != self.kept.identity)
+            AgentKeyStore::Directory(_) => None,
+            AgentKeyStore::Secrets(_) => {
+                self.key_store.credentials().await?.filter(|found| found.identity != self.stored.identity)
             }
         };
         if let Some(found) = found {
-            return self.take(found);
+            return self.activate(found);
         }
         if self.leadership.term().is_none() {
-            return Ok(Turn::Followed);
+            return Ok(RenewalOutcome::NotLeader);
         }
-        let brought = match removed {
-            true => self.join_again(joining).await?,
-            false => self.renew(joining, back).await?,
+        let credentials = match removed {
+            true => self.join_again(join_key).await?,
+            false => self.renew(join_key, readmission).await?,
         };
-        let kept = self.vault.keep(Some(&self.kept), brought).await?;
-        *joining = None;
-        self.take(kept)
+        let kept = self.key_store.save_credentials(Some(&self.stored), credentials).await?;
+        *join_key = None;
+        self.activate(kept)
     }
 
     /// Tries readmission before renewing an expired certificate: an operator who created a token for this member wants its
     /// old keys revoked.
     async fn renew(
         &self,
-        joining: &mut Option<PrivateKey>,
-        back: Option<&mut Readmission>,
-    ) -> Result<Credentials, EnrollError> {
-        let returned = match back.filter(|_| self.store.expired().is_some()) {
-            Some(back) => back.attempt(&self.store, &self.vault).await,
+        join_key: &mut Option<PrivateKey>,
+        readmission: Option<&mut ReadmissionState>,
+    ) -> Result<AgentCredentials, EnrollError> {
+        let readmitted = match readmission.filter(|_| self.store.expired().is_some()) {
+            Some(readmission) => readmission.attempt(&self.store, &self.key_store).await,
             None => Ok(None),
         };
-        let failed = match returned {
-            Ok(Some(brought)) => {
-                tracing::info!(cluster = %brought.membership.cluster, "rejoined with a join token; the previous key is no longer valid");
-                return Ok(brought);
+        let failed = match readmitted {
+            Ok(Some(credentials)) => {
+                tracing::info!(cluster = %credentials.membership.cluster, "rejoined with a join token; the previous key is no longer valid");
+                return Ok(credentials);
             }
             Ok(None) => None,
             Err(error) => Some(error),
         };
-        match ask(&self.store).await {
-            Err(error) if self.is_over(&error) => {
+        match request_renewal(&self.store).await {
+            Err(error) if self.should_rejoin(&error) => {
                 tracing::warn!(error = %error, "cannot renew the agent's certificate: rejoining");
-                self.join_again(joining).await
+                self.join_again(join_key).await
             }
             // Prefer the readmission error: servers give no reason when a certificate is too old.
             Err(error) => Err(failed.unwrap_or(error)),
-            asked => asked,
+            result => result,
         }
     }
 
     /// Whether renewal is impossible but rejoining can work.
-    fn is_over(&self, error: &EnrollError) -> bool {
+    fn should_rejoin(&self, error: &EnrollError) -> bool {
         let expired = self.store.expired().is_some();
         self.projected.is_some()
             && (expired || (matches!(error, EnrollError::Call(_)) && !error.is_transient()))
     }
 
-    async fn join_again(&self, joining: &mut Option<PrivateKey>) -> Result<Credentials, EnrollError> {
+    async fn join_again(&self, join_key: &mut Option<PrivateKey>) -> Result<AgentCredentials, EnrollError> {
         let projected = self.projected.clone().ok_or(EnrollError::NoToken)?;
-        let key = match joining.take() {
+        let key = match join_key.take() {
             Some(key) => key,
             None => PrivateKey::generate()?,
         };
-        let key = joining.insert(key);
-        let brought = admit(&Ticket::Projected(projected), key).await?;
-        tracing::info!(cluster = %brought.membership.cluster, id = %brought.membership.cluster_id, "rejoined the federation");
-        Ok(brought)
+        let key = join_key.insert(key);
+        let credentials = request_join(&JoinCredential::ProjectedTokenConfig(projected), key).await?;
+        tracing::info!(cluster = %credentials.membership.cluster, id = %credentials.membership.cluster_id, "rejoined the federation");
+        Ok(credentials)
     }
 
-    fn take(&mut self, next: Credentials) -> Result<Turn, EnrollError> {
+    fn activate(&mut self, next: AgentCredentials) -> Result<RenewalOutcome, EnrollError> {
         let (renewed, roots) = load(&next)?;
-        let (was, is) = (&self.kept.membership, &next.membership);
+        let (was, is) = (&self.stored.membership, &next.membership);
         if (was.cluster_id, &was.trust_domain) != (is.cluster_id, &is.trust_domain) {
             // The previous member's removal does not apply to the new one.
             if let Err(error) = self.state.set_removed(None) {
                 tracing::warn!(error = %error, "cannot delete the on-disk marker that this cluster was removed");
             }
-            return Ok(Turn::Another(next.membership));
+            return Ok(RenewalOutcome::NewMembership(next.membership));
         }
         self.store.replace(next.membership.clone(), &was.servers, roots);
         self.store.identity().replace(renewed.chain(), &PrivateKey::from_pem(&next.identity)?)?;
-        self.kept = next;
+        self.stored = next;
         let not_after = rfc3339(renewed.current().not_after);
         tracing::info!(not_after, "renewed the agent's certificate");
-        Ok(Turn::Renewed)
+        Ok(RenewalOutcome::Renewed)
     }
 }

@@ -2,16 +2,16 @@
 
 mod grants;
 
-use super::{Credentials, Looked, VaultError};
-use crate::ca::{Ca, CaError, Given, Request, Roots};
-use crate::state_dir::Membership;
+use super::{AgentCredentials, AgentKeyStoreError, RootUpdates};
+use crate::ca::{CaError, CaRoots, ClusterCa, ExternalCaDir, RotationRequest};
+use crate::state_dir::ClusterMembership;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
 use kube::api::{Api, PostParams};
-use sealane_agent_k8s::{REQUEST, is_overtaken};
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_agent_k8s::{API_REQUEST_TIMEOUT, is_conflict};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::name::{Namespace, TrustDomain};
 use sealane_trust::key::PrivateKey;
 use std::collections::BTreeMap;
@@ -20,36 +20,36 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 /// The Secret with the agent's federation key and certificate, its membership and the federation's roots.
-pub const IDENTITY: &str = "sealane-agent-identity";
+pub const IDENTITY_SECRET: &str = "sealane-agent-identity";
 /// The name of the Secret that holds the cluster's root CA.
-pub const CA: &str = "sealane-agent-ca";
+pub const CA_SECRET: &str = "sealane-agent-ca";
 
-const JOINING: &str = "joining.key";
-const AGENT: &str = "agent.pem";
-const ROOTS: &str = "federation.pem";
-const MEMBER: &str = "member.json";
+const JOINING_KEY_ENTRY: &str = "joining.key";
+const AGENT_PEM_ENTRY: &str = "agent.pem";
+const FEDERATION_ROOTS_ENTRY: &str = "federation.pem";
+const MEMBERSHIP_ENTRY: &str = "member.json";
 const CA_KEY: &str = "tls.key";
 const CA_CERTIFICATE: &str = "tls.crt";
 /// The full root state. A Secret from an older version lacks it: then there is only the one root, and its certificates may
 /// last a day.
-const ROOTS_OF_CLUSTER: &str = "roots.json";
+const CLUSTER_ROOTS_ENTRY: &str = "roots.json";
 /// The last rotation request.
-const REQUEST_OF_ROOT: &str = "request.json";
+const ROTATION_REQUEST_ENTRY: &str = "request.json";
 
 /// How often a write is tried when it conflicts with other writers.
-const TRIES: usize = 5;
+const MAX_WRITE_ATTEMPTS: usize = 5;
 
 /// A Secret cannot be used. The error never includes its content.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The API server did not answer in time.
-    #[error("Secret {name}: the API server did not respond within {REQUEST:?}")]
-    Silent {
+    #[error("Secret {name}: the API server did not respond within {API_REQUEST_TIMEOUT:?}")]
+    Timeout {
         /// The name of the Secret.
         name: &'static str,
     },
     /// The API server refused, or could not be reached.
-    #[error("cannot {verb} Secret {name}: {}", sealane_agent_k8s::why(.source))]
+    #[error("cannot {verb} Secret {name}: {}", sealane_agent_k8s::describe_api_error(.source))]
     Call {
         /// The operation.
         verb: &'static str,
@@ -96,83 +96,89 @@ impl SecretError {
 
 /// The key store in the agent's Secrets.
 #[derive(Debug, Clone)]
-pub struct Secrets(Box<Api<Secret>>);
+pub struct SecretKeyStore(Box<Api<Secret>>);
 
-type Contents = BTreeMap<String, ByteString>;
+type KeyStoreSecretData = BTreeMap<String, ByteString>;
 
-impl Secrets {
+impl SecretKeyStore {
     /// Uses the Secrets in `namespace`.
     #[must_use]
     pub fn new(client: Client, namespace: &Namespace) -> Self {
-        Secrets(Box::new(Api::namespaced(client, namespace.as_str())))
+        SecretKeyStore(Box::new(Api::namespaced(client, namespace.as_str())))
     }
 
-    pub(super) async fn joining_key(&self) -> Result<PrivateKey, VaultError> {
+    pub(super) async fn joining_key(&self) -> Result<PrivateKey, AgentKeyStoreError> {
         let contents = self
-            .fill(IDENTITY, "Opaque", |contents| {
-                add_joining_key(contents, || PrivateKey::generate().map_err(VaultError::from))
+            .update(IDENTITY_SECRET, "Opaque", |contents| {
+                add_joining_key(contents, || PrivateKey::generate().map_err(AgentKeyStoreError::from))
             })
             .await?;
-        if contents.contains_key(MEMBER) {
-            return Err(SecretError::Joined { name: IDENTITY }.into());
+        if contents.contains_key(MEMBERSHIP_ENTRY) {
+            return Err(SecretError::Joined { name: IDENTITY_SECRET }.into());
         }
-        Ok(PrivateKey::from_pem(text(IDENTITY, &contents, JOINING)?)?)
+        Ok(PrivateKey::from_pem(text(IDENTITY_SECRET, &contents, JOINING_KEY_ENTRY)?)?)
     }
 
-    pub(super) async fn returning_key(&self) -> Result<PrivateKey, VaultError> {
-        let make = || PrivateKey::generate().map_err(VaultError::from);
-        let contents = self.fill(IDENTITY, "Opaque", |contents| add_key(contents, make)).await?;
-        Ok(PrivateKey::from_pem(text(IDENTITY, &contents, JOINING)?)?)
+    pub(super) async fn readmission_key(&self) -> Result<PrivateKey, AgentKeyStoreError> {
+        let make = || PrivateKey::generate().map_err(AgentKeyStoreError::from);
+        let contents = self.update(IDENTITY_SECRET, "Opaque", |contents| add_key(contents, make)).await?;
+        Ok(PrivateKey::from_pem(text(IDENTITY_SECRET, &contents, JOINING_KEY_ENTRY)?)?)
     }
 
-    pub(super) async fn credentials(&self) -> Result<Option<Credentials>, VaultError> {
-        match self.get(IDENTITY).await? {
-            Some(secret) => Ok(credentials(&held(secret))?),
+    pub(super) async fn credentials(&self) -> Result<Option<AgentCredentials>, AgentKeyStoreError> {
+        match self.get(IDENTITY_SECRET).await? {
+            Some(secret) => Ok(credentials(&data_of(secret))?),
             None => Ok(None),
         }
     }
 
-    pub(super) async fn keep(
+    pub(super) async fn save_credentials(
         &self,
-        before: Option<&Credentials>,
-        brought: Credentials,
-    ) -> Result<Credentials, VaultError> {
+        before: Option<&AgentCredentials>,
+        new_credentials: AgentCredentials,
+    ) -> Result<AgentCredentials, AgentKeyStoreError> {
         let expected = before.map(|c| c.identity.clone());
         let contents = self
-            .fill::<SecretError>(IDENTITY, "Opaque", |contents| {
+            .update::<SecretError>(IDENTITY_SECRET, "Opaque", |contents| {
                 // Keep another replica's credentials. They are as good, and overwriting them would make the replicas
                 // alternate forever.
                 let known = |there: &ByteString| expected.as_ref().is_some_and(|e| e.as_slice() == there.0);
-                if !contents.get(AGENT).is_none_or(known) {
+                if !contents.get(AGENT_PEM_ENTRY).is_none_or(known) {
                     return Ok(false);
                 }
-                contents.remove(JOINING);
-                contents.insert(AGENT.to_owned(), ByteString(brought.identity.to_vec()));
-                contents.insert(ROOTS.to_owned(), ByteString(brought.roots.clone().into_bytes()));
-                contents.insert(MEMBER.to_owned(), ByteString(brought.membership.to_json().into_bytes()));
+                contents.remove(JOINING_KEY_ENTRY);
+                contents.insert(AGENT_PEM_ENTRY.to_owned(), ByteString(new_credentials.identity.to_vec()));
+                contents.insert(
+                    FEDERATION_ROOTS_ENTRY.to_owned(),
+                    ByteString(new_credentials.roots.clone().into_bytes()),
+                );
+                contents.insert(
+                    MEMBERSHIP_ENTRY.to_owned(),
+                    ByteString(new_credentials.membership.to_json().into_bytes()),
+                );
                 Ok(true)
             })
             .await?;
-        let missing = || damaged(IDENTITY, "the data that was just written is missing");
+        let missing = || damaged(IDENTITY_SECRET, "the data that was just written is missing");
         Ok(credentials(&contents)?.ok_or_else(missing)?)
     }
 
     pub(super) async fn ca(
         &self,
         domain: &TrustDomain,
-        given: Option<&Given>,
-        life: Duration,
-    ) -> Result<Ca, VaultError> {
+        external_ca: Option<&ExternalCaDir>,
+        svid_ttl: Duration,
+    ) -> Result<ClusterCa, AgentKeyStoreError> {
         let mut made = false;
         let contents = self
-            .fill(CA, "kubernetes.io/tls", |contents| {
-                made = add_ca(contents, || Ca::make(domain, given))?;
-                let noted = note_life(contents, domain, life)?;
-                Ok::<_, VaultError>(made || noted)
+            .update(CA_SECRET, "kubernetes.io/tls", |contents| {
+                made = add_ca(contents, || ClusterCa::generate(domain, external_ca))?;
+                let noted = record_svid_ttl(contents, domain, svid_ttl)?;
+                Ok::<_, AgentKeyStoreError>(made || noted)
             })
             .await?;
         if made {
-            tracing::info!(trust_domain = %domain, secret = CA, "stored the first root certificate of this cluster");
+            tracing::info!(trust_domain = %domain, secret = CA_SECRET, "stored the first root certificate of this cluster");
         }
         ca(&contents, domain)
     }
@@ -181,34 +187,35 @@ impl Secrets {
     ///
     /// # Errors
     /// Fails if the root is missing, unreadable, or belongs to another cluster.
-    pub async fn kept_ca(&self, domain: &TrustDomain) -> Result<Ca, VaultError> {
-        let contents = self.get(CA).await?.map(held).unwrap_or_default();
+    pub async fn stored_ca(&self, domain: &TrustDomain) -> Result<ClusterCa, AgentKeyStoreError> {
+        let contents = self.get(CA_SECRET).await?.map(data_of).unwrap_or_default();
         ca(&contents, domain)
     }
 
-    pub(super) async fn look(&self, known: &Roots) -> Result<Looked, VaultError> {
-        let contents = self.get(CA).await?.map(held).unwrap_or_default();
+    pub(super) async fn poll_roots(&self, known: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
+        let contents = self.get(CA_SECRET).await?.map(data_of).unwrap_or_default();
         let roots = roots(&contents)?.filter(|roots| roots.edition() != known.edition());
-        let request = contents.get(REQUEST_OF_ROOT).map(|text| serde_json::from_slice(&text.0));
-        let request = request.transpose().map_err(|e| damaged(CA, &format!("{REQUEST_OF_ROOT}: {e}")))?;
-        Ok(Looked { roots, request })
+        let request = contents.get(ROTATION_REQUEST_ENTRY).map(|text| serde_json::from_slice(&text.0));
+        let request =
+            request.transpose().map_err(|e| damaged(CA_SECRET, &format!("{ROTATION_REQUEST_ENTRY}: {e}")))?;
+        Ok(RootUpdates { roots, request })
     }
 
-    pub(super) async fn keep_roots(&self, next: &Roots) -> Result<bool, VaultError> {
-        let mut kept = false;
-        self.fill(CA, "kubernetes.io/tls", |contents| {
-            kept = put_roots(contents, next)?;
-            Ok::<_, VaultError>(kept)
+    pub(super) async fn save_roots(&self, next: &CaRoots) -> Result<bool, AgentKeyStoreError> {
+        let mut saved = false;
+        self.update(CA_SECRET, "kubernetes.io/tls", |contents| {
+            saved = put_roots(contents, next)?;
+            Ok::<_, AgentKeyStoreError>(saved)
         })
         .await?;
-        Ok(kept)
+        Ok(saved)
     }
 
-    pub(super) async fn request_root(&self, request: &Request) -> Result<(), VaultError> {
-        let text = serde_json::to_vec(request).map_err(|e| damaged(CA, &e.to_string()))?;
-        self.fill(CA, "kubernetes.io/tls", |contents| {
-            contents.insert(REQUEST_OF_ROOT.to_owned(), ByteString(text.clone()));
-            Ok::<_, VaultError>(true)
+    pub(super) async fn request_rotation(&self, request: &RotationRequest) -> Result<(), AgentKeyStoreError> {
+        let text = serde_json::to_vec(request).map_err(|e| damaged(CA_SECRET, &e.to_string()))?;
+        self.update(CA_SECRET, "kubernetes.io/tls", |contents| {
+            contents.insert(ROTATION_REQUEST_ENTRY.to_owned(), ByteString(text.clone()));
+            Ok::<_, AgentKeyStoreError>(true)
         })
         .await?;
         Ok(())
@@ -216,13 +223,13 @@ impl Secrets {
 
     /// Updates or creates a Secret by read-modify-write, and retries on conflict. Skips the write if `change` returns false.
     /// Returns the effective content.
-    async fn fill<E: From<SecretError>>(
+    async fn update<E: From<SecretError>>(
         &self,
         name: &'static str,
         kind: &str,
-        mut change: impl FnMut(&mut Contents) -> Result<bool, E>,
-    ) -> Result<Contents, E> {
-        for _ in 0..TRIES {
+        mut change: impl FnMut(&mut KeyStoreSecretData) -> Result<bool, E>,
+    ) -> Result<KeyStoreSecretData, E> {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
             let found = self.get(name).await?;
             let exists = found.is_some();
             let mut secret = found.unwrap_or_else(|| new(name, kind));
@@ -233,12 +240,12 @@ impl Secrets {
             secret.data = Some(contents);
             let params = PostParams::default();
             let written = match exists {
-                true => bounded("update", name, self.0.replace(name, &params, &secret)).await,
-                false => bounded("create", name, self.0.create(&params, &secret)).await,
+                true => with_timeout("update", name, self.0.replace(name, &params, &secret)).await,
+                false => with_timeout("create", name, self.0.create(&params, &secret)).await,
             };
             match written {
-                Ok(secret) => return Ok(held(secret)),
-                Err(SecretError::Call { source, .. }) if is_overtaken(&source) => {}
+                Ok(secret) => return Ok(data_of(secret)),
+                Err(SecretError::Call { source, .. }) if is_conflict(&source) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -246,24 +253,24 @@ impl Secrets {
     }
 
     async fn get(&self, name: &'static str) -> Result<Option<Secret>, SecretError> {
-        bounded("get", name, self.0.get_opt(name)).await
+        with_timeout("get", name, self.0.get_opt(name)).await
     }
 }
 
-async fn bounded<T>(
+async fn with_timeout<T>(
     verb: &'static str,
     name: &'static str,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T, SecretError> {
-    match timeout(REQUEST, request).await {
+    match timeout(API_REQUEST_TIMEOUT, request).await {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(error)) => Err(SecretError::Call { verb, name, source: Box::new(error) }),
-        Err(_) => Err(SecretError::Silent { name }),
+        Err(_) => Err(SecretError::Timeout { name }),
     }
 }
 
 fn new(name: &str, kind: &str) -> Secret {
-    let label = (MANAGED_BY.to_owned(), MANAGER.to_owned());
+    let label = (MANAGED_BY.to_owned(), MANAGER_NAME.to_owned());
     Secret {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),
@@ -275,64 +282,74 @@ fn new(name: &str, kind: &str) -> Secret {
     }
 }
 
-fn held(secret: Secret) -> Contents {
+fn data_of(secret: Secret) -> KeyStoreSecretData {
     secret.data.unwrap_or_default()
 }
 
 /// Adds a joining key, unless there is one or the cluster has joined.
 fn add_joining_key<E>(
-    contents: &mut Contents,
+    contents: &mut KeyStoreSecretData,
     make: impl FnOnce() -> Result<PrivateKey, E>,
 ) -> Result<bool, E> {
-    if contents.contains_key(MEMBER) { Ok(false) } else { add_key(contents, make) }
+    if contents.contains_key(MEMBERSHIP_ENTRY) { Ok(false) } else { add_key(contents, make) }
 }
 
 /// Adds a joining key unless there is one, even if the cluster has joined.
-fn add_key<E>(contents: &mut Contents, make: impl FnOnce() -> Result<PrivateKey, E>) -> Result<bool, E> {
-    if contents.contains_key(JOINING) {
+fn add_key<E>(
+    contents: &mut KeyStoreSecretData,
+    make: impl FnOnce() -> Result<PrivateKey, E>,
+) -> Result<bool, E> {
+    if contents.contains_key(JOINING_KEY_ENTRY) {
         return Ok(false);
     }
-    contents.insert(JOINING.to_owned(), ByteString(make()?.to_pem().as_bytes().to_vec()));
+    contents.insert(JOINING_KEY_ENTRY.to_owned(), ByteString(make()?.to_pem().as_bytes().to_vec()));
     Ok(true)
 }
 
-fn roots(contents: &Contents) -> Result<Option<Roots>, CaError> {
-    contents.get(ROOTS_OF_CLUSTER).map(|text| Roots::from_json(&text.0)).transpose()
+fn roots(contents: &KeyStoreSecretData) -> Result<Option<CaRoots>, CaError> {
+    contents.get(CLUSTER_ROOTS_ENTRY).map(|text| CaRoots::from_json(&text.0)).transpose()
 }
 
-fn ca(contents: &Contents, domain: &TrustDomain) -> Result<Ca, VaultError> {
+fn ca(contents: &KeyStoreSecretData, domain: &TrustDomain) -> Result<ClusterCa, AgentKeyStoreError> {
     if let Some(roots) = roots(contents)? {
-        return Ok(Ca::new(roots, domain)?);
+        return Ok(ClusterCa::new(roots, domain)?);
     }
-    let (certificate, key) = (text(CA, contents, CA_CERTIFICATE)?, text(CA, contents, CA_KEY)?);
-    Ok(Ca::load(certificate, key, domain)?)
+    let (certificate, key) = (text(CA_SECRET, contents, CA_CERTIFICATE)?, text(CA_SECRET, contents, CA_KEY)?);
+    Ok(ClusterCa::load(certificate, key, domain)?)
 }
 
 /// Records the certificate lifetime before any is issued, unless the recorded one is at least as long.
-fn note_life(contents: &mut Contents, domain: &TrustDomain, life: Duration) -> Result<bool, VaultError> {
-    match ca(contents, domain)?.roots().lasting(life) {
+fn record_svid_ttl(
+    contents: &mut KeyStoreSecretData,
+    domain: &TrustDomain,
+    svid_ttl: Duration,
+) -> Result<bool, AgentKeyStoreError> {
+    match ca(contents, domain)?.roots().with_svid_ttl(svid_ttl) {
         Some(next) => Ok(put_roots(contents, &next)?),
         None => Ok(false),
     }
 }
 
 /// Stores roots, but only if they are the next edition after the stored ones.
-fn put_roots(contents: &mut Contents, next: &Roots) -> Result<bool, CaError> {
+fn put_roots(contents: &mut KeyStoreSecretData, next: &CaRoots) -> Result<bool, CaError> {
     let before = roots(contents)?.map_or(0, |roots| roots.edition());
     if before + 1 != next.edition() {
         return Ok(false);
     }
     let (certificate, key) = next.pair();
-    contents.insert(ROOTS_OF_CLUSTER.to_owned(), ByteString(next.to_json().to_vec()));
+    contents.insert(CLUSTER_ROOTS_ENTRY.to_owned(), ByteString(next.to_json().to_vec()));
     contents.insert(CA_KEY.to_owned(), ByteString(key.as_bytes().to_vec()));
     contents.insert(CA_CERTIFICATE.to_owned(), ByteString(certificate.into_bytes()));
     Ok(true)
 }
 
 /// Adds a root if there is none. Half a key pair is an error: replacing it would invalidate all existing certificates.
-fn add_ca(contents: &mut Contents, make: impl FnOnce() -> Result<Ca, CaError>) -> Result<bool, VaultError> {
+fn add_ca(
+    contents: &mut KeyStoreSecretData,
+    make: impl FnOnce() -> Result<ClusterCa, CaError>,
+) -> Result<bool, AgentKeyStoreError> {
     let has = |key| contents.get(key).is_some_and(|b: &ByteString| !b.0.is_empty());
-    if has(ROOTS_OF_CLUSTER) {
+    if has(CLUSTER_ROOTS_ENTRY) {
         return Ok(false);
     }
     match (has(CA_KEY), has(CA_CERTIFICATE)) {
@@ -340,13 +357,13 @@ fn add_ca(contents: &mut Contents, make: impl FnOnce() -> Result<Ca, CaError>) -
         (false, false) => {
             let ca = make()?;
             // The certificate alone does not record the lifetime of issued certificates.
-            contents.insert(ROOTS_OF_CLUSTER.to_owned(), ByteString(ca.roots().to_json().to_vec()));
+            contents.insert(CLUSTER_ROOTS_ENTRY.to_owned(), ByteString(ca.roots().to_json().to_vec()));
             contents.insert(CA_KEY.to_owned(), ByteString(ca.key_pem().as_bytes().to_vec()));
             contents.insert(CA_CERTIFICATE.to_owned(), ByteString(ca.root_pem().into_bytes()));
             Ok(true)
         }
         _ => Err(damaged(
-            CA,
+            CA_SECRET,
             "it holds only one of tls.key and tls.crt: restore it from a backup, or delete it. A new root \
              is then created, and every proxy of this cluster needs a new token",
         )
@@ -354,20 +371,24 @@ fn add_ca(contents: &mut Contents, make: impl FnOnce() -> Result<Ca, CaError>) -
     }
 }
 
-fn credentials(contents: &Contents) -> Result<Option<Credentials>, SecretError> {
-    if !contents.contains_key(MEMBER) {
+fn credentials(contents: &KeyStoreSecretData) -> Result<Option<AgentCredentials>, SecretError> {
+    if !contents.contains_key(MEMBERSHIP_ENTRY) {
         return Ok(None);
     }
-    let member = String::from_utf8_lossy(text(IDENTITY, contents, MEMBER)?);
-    Ok(Some(Credentials {
-        membership: Membership::from_json(&member)
-            .map_err(|e| damaged(IDENTITY, &format!("{MEMBER}: {e}")))?,
-        identity: Zeroizing::new(text(IDENTITY, contents, AGENT)?.to_vec()),
-        roots: String::from_utf8_lossy(text(IDENTITY, contents, ROOTS)?).into_owned(),
+    let member = String::from_utf8_lossy(text(IDENTITY_SECRET, contents, MEMBERSHIP_ENTRY)?);
+    Ok(Some(AgentCredentials {
+        membership: ClusterMembership::from_json(&member)
+            .map_err(|e| damaged(IDENTITY_SECRET, &format!("{MEMBERSHIP_ENTRY}: {e}")))?,
+        identity: Zeroizing::new(text(IDENTITY_SECRET, contents, AGENT_PEM_ENTRY)?.to_vec()),
+        roots: String::from_utf8_lossy(text(IDENTITY_SECRET, contents, FEDERATION_ROOTS_ENTRY)?).into_owned(),
     }))
 }
 
-fn text<'a>(name: &'static str, contents: &'a Contents, key: &str) -> Result<&'a [u8], SecretError> {
+fn text<'a>(
+    name: &'static str,
+    contents: &'a KeyStoreSecretData,
+    key: &str,
+) -> Result<&'a [u8], SecretError> {
     let found = contents.get(key).map(|bytes| bytes.0.as_slice());
     found.ok_or_else(|| damaged(name, &format!("it has no {key}")))
 }
@@ -379,38 +400,38 @@ fn damaged(name: &'static str, reason: &str) -> SecretError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ca::rotation_plan::Rest;
+    use crate::ca::rotation_plan::PreviousRootState;
     use sealane_core::time::Millis;
     use sealane_trust::clock;
-    use sealane_trust::issue::{Authority, Validity};
+    use sealane_trust::issue::{CertificateAuthority, Validity};
 
     fn bytes(text: &str) -> ByteString {
         ByteString(text.as_bytes().to_vec())
     }
 
     #[test]
-    fn no_key_is_made_where_there_is_one() {
-        let never = || -> Result<PrivateKey, VaultError> { panic!("a key was made for nothing") };
-        for kept in [JOINING, MEMBER] {
-            let mut contents = Contents::from([(kept.to_owned(), bytes("kept"))]);
-            assert!(!add_joining_key(&mut contents, never).unwrap(), "{kept}");
-            assert_eq!(contents, Contents::from([(kept.to_owned(), bytes("kept"))]));
+    fn existing_key_is_not_regenerated() {
+        let never = || -> Result<PrivateKey, AgentKeyStoreError> { panic!("a key was made for nothing") };
+        for saved in [JOINING_KEY_ENTRY, MEMBERSHIP_ENTRY] {
+            let mut contents = KeyStoreSecretData::from([(saved.to_owned(), bytes("kept"))]);
+            assert!(!add_joining_key(&mut contents, never).unwrap(), "{saved}");
+            assert_eq!(contents, KeyStoreSecretData::from([(saved.to_owned(), bytes("kept"))]));
         }
-        let mut contents = Contents::new();
+        let mut contents = KeyStoreSecretData::new();
         assert!(add_joining_key(&mut contents, PrivateKey::generate).unwrap());
-        assert!(PrivateKey::from_pem(&contents[JOINING].0).is_ok());
+        assert!(PrivateKey::from_pem(&contents[JOINING_KEY_ENTRY].0).is_ok());
         // A rejoining member needs a key besides its current one.
-        let mut contents = Contents::from([(MEMBER.to_owned(), bytes("kept"))]);
+        let mut contents = KeyStoreSecretData::from([(MEMBERSHIP_ENTRY.to_owned(), bytes("kept"))]);
         assert!(add_key(&mut contents, PrivateKey::generate).unwrap());
         assert!(!add_key(&mut contents, never).unwrap());
         assert_eq!(contents.len(), 2);
     }
 
     #[test]
-    fn roots_are_written_over_those_that_they_follow_and_are_found_whole() {
+    fn roots_replace_only_the_previous_edition_and_round_trip() {
         let (east, now) = (TrustDomain::parse("east.fed").unwrap(), Millis(1));
-        let mut contents = Contents::new();
-        add_ca(&mut contents, || Ca::make(&east, None)).unwrap();
+        let mut contents = KeyStoreSecretData::new();
+        add_ca(&mut contents, || ClusterCa::generate(&east, None)).unwrap();
         let first = ca(&contents, &east).unwrap();
         let second = first.roots().replaced(None, now, Duration::ZERO, Duration::ZERO).unwrap();
         let other = first.roots().replaced(None, now, Duration::ZERO, Duration::ZERO).unwrap();
@@ -419,61 +440,67 @@ mod tests {
         let found = ca(&contents, &east).unwrap();
         assert_eq!(
             (found.record(), found.record().roots.len()),
-            (Ca::new(second, &east).unwrap().record(), 2)
+            (ClusterCa::new(second, &east).unwrap().record(), 2)
         );
         // The entries that an older version reads.
-        let older = Ca::load(&contents[CA_CERTIFICATE].0, &contents[CA_KEY].0, &east).unwrap();
+        let older = ClusterCa::load(&contents[CA_CERTIFICATE].0, &contents[CA_KEY].0, &east).unwrap();
         assert_eq!(older.record().roots[0], found.record().roots[0]);
         assert!(!add_ca(&mut contents, || panic!("a root was made for nothing")).unwrap());
     }
 
     #[test]
-    fn a_former_root_stays_for_as_long_as_certificates_last_and_for_a_day_where_nobody_noted_that() {
+    fn previous_root_is_trusted_for_svid_ttl_or_a_day_if_unrecorded() {
         let (east, now, hour) =
             (TrustDomain::parse("east.fed").unwrap(), clock::now(), Duration::from_secs(3600));
         // An agent that issues one-hour certificates opens the Secret and rotates the root.
-        let kept_for = |contents: &Contents| {
+        let trusted_for = |contents: &KeyStoreSecretData| {
             let mut contents = contents.clone();
             assert!(!add_ca(&mut contents, || panic!("a root was made for nothing")).unwrap());
-            note_life(&mut contents, &east, hour).unwrap();
-            assert!(!note_life(&mut contents, &east, hour).unwrap(), "another replica has nothing to write");
+            record_svid_ttl(&mut contents, &east, hour).unwrap();
+            assert!(
+                !record_svid_ttl(&mut contents, &east, hour).unwrap(),
+                "another replica has nothing to write"
+            );
             let noted = ca(&contents, &east).unwrap().roots();
             let next = noted.replaced(None, now, hour, Duration::ZERO).unwrap();
             assert!(put_roots(&mut contents, &next).unwrap());
-            let Some(Rest::Trusted(until)) = ca(&contents, &east).unwrap().roots().rest() else {
+            let Some(PreviousRootState::Trusted(until)) =
+                ca(&contents, &east).unwrap().roots().previous_state()
+            else {
                 panic!("the former root is not trusted")
             };
             Duration::from_millis(until.since(now))
         };
-        let mut made = Contents::new();
-        add_ca(&mut made, || Ca::make(&east, None)).unwrap();
-        assert_eq!(kept_for(&made), hour);
+        let mut made = KeyStoreSecretData::new();
+        add_ca(&mut made, || ClusterCa::generate(&east, None)).unwrap();
+        assert_eq!(trusted_for(&made), hour);
 
         // Older versions stored only the key pair, and the released one did not number its root.
-        made.remove(ROOTS_OF_CLUSTER);
-        assert_eq!(kept_for(&made), hour * 24);
+        made.remove(CLUSTER_ROOTS_ENTRY);
+        assert_eq!(trusted_for(&made), hour * 24);
         let validity = Validity::starting(now, hour * 48);
-        let released = Authority::root(&east, "Sealane root of east.fed", validity).unwrap();
-        let released = Contents::from([
+        let released = CertificateAuthority::root(&east, "Sealane root of east.fed", validity).unwrap();
+        let released = KeyStoreSecretData::from([
             (CA_KEY.to_owned(), bytes(&released.key().to_pem())),
             (CA_CERTIFICATE.to_owned(), bytes(&released.chain_pem())),
         ]);
-        assert_eq!(kept_for(&released), hour * 24);
+        assert_eq!(trusted_for(&released), hour * 24);
     }
 
     #[test]
-    fn a_root_is_made_where_there_is_none_and_half_of_one_is_refused() {
-        let never = || -> Result<Ca, CaError> { panic!("a root was made for nothing") };
+    fn missing_root_is_generated_and_half_a_pair_is_rejected() {
+        let never = || -> Result<ClusterCa, CaError> { panic!("a root was made for nothing") };
         let east = TrustDomain::parse("east.fed").unwrap();
-        let mut contents = Contents::from([CA_KEY, CA_CERTIFICATE].map(|key| (key.to_owned(), bytes(""))));
-        assert!(add_ca(&mut contents, || Ca::make(&east, None)).unwrap());
+        let mut contents =
+            KeyStoreSecretData::from([CA_KEY, CA_CERTIFICATE].map(|key| (key.to_owned(), bytes(""))));
+        assert!(add_ca(&mut contents, || ClusterCa::generate(&east, None)).unwrap());
         let whole = contents.clone();
         assert!(!add_ca(&mut contents, never).unwrap());
         assert_eq!(contents, whole);
-        assert!(Ca::load(&contents[CA_CERTIFICATE].0, &contents[CA_KEY].0, &east).is_ok());
+        assert!(ClusterCa::load(&contents[CA_CERTIFICATE].0, &contents[CA_KEY].0, &east).is_ok());
         for lost in [CA_KEY, CA_CERTIFICATE] {
             let mut half = whole.clone();
-            half.remove(ROOTS_OF_CLUSTER);
+            half.remove(CLUSTER_ROOTS_ENTRY);
             half.insert(lost.to_owned(), bytes(""));
             assert!(add_ca(&mut half, never).unwrap_err().to_string().contains("only one of"), "{lost}");
         }

@@ -1,10 +1,10 @@
 //! The `rotate-root` command, which asks the agent to rotate the cluster's root.
 
-use super::reconciler::stays;
-use crate::ca::rotation_plan::Rest;
-use crate::ca::{Request, Roots};
-use crate::key_store::{Vault, VaultError};
-use crate::workload::{TokenFileError, vault_of};
+use super::reconciler::describe_previous_trust;
+use crate::ca::rotation_plan::PreviousRootState;
+use crate::ca::{CaRoots, RotationRequest};
+use crate::key_store::{AgentKeyStore, AgentKeyStoreError};
+use crate::workload::{TokenFileError, key_store_of};
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::name::TrustDomain;
 use std::path::Path;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long `rotate-root` waits for the agent to start the rotation.
-const PATIENCE: Duration = Duration::from_secs(25);
-const LOOK: Duration = Duration::from_millis(500);
+const ROTATION_START_TIMEOUT: Duration = Duration::from_secs(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The status of a request that the agent has not picked up.
-const UNBEGUN: &str = "the agent has not started to rotate the root certificate yet: it may be stopped, or waiting for a \
+const NOT_STARTED_MESSAGE: &str = "the agent has not started to rotate the root certificate yet: it may be stopped, or waiting for a \
      federation server (see `root` in its /status)";
 
 /// The root was not rotated.
@@ -26,7 +26,7 @@ pub enum RotateError {
     Agent(#[from] TokenFileError),
     /// The key store cannot be read or written.
     #[error(transparent)]
-    Vault(#[from] VaultError),
+    KeyStore(#[from] AgentKeyStoreError),
     /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] sealane_trust::RandomError),
@@ -36,7 +36,7 @@ pub enum RotateError {
          stopped, or waiting for a federation server (see `root` in its /status). The request stays \
          pending; run the command with --status to see the result"
     )]
-    Waiting,
+    TimedOut,
 }
 
 /// Requests a rotation and returns the agent's messages about it. Reuses a pending request.
@@ -44,33 +44,33 @@ pub enum RotateError {
 /// # Errors
 /// Fails if there is no agent, it does not start in time, or its state is unusable.
 pub async fn rotate(state_path: &Path, now: bool) -> Result<Vec<String>, RotateError> {
-    let (vault, domain) = vault_of(state_path).await?;
-    let roots = vault.kept_ca(&domain).await?.roots();
-    if let (false, Some(Rest::Trusted(until))) = (now, roots.rest()) {
+    let (key_store, domain) = key_store_of(state_path).await?;
+    let roots = key_store.stored_ca(&domain).await?.roots();
+    if let (false, Some(PreviousRootState::Trusted(until))) = (now, roots.previous_state()) {
         return Ok(vec![format!(
             "the root certificate is being rotated already. The previous one stays trusted until at least \
              {}, and until every connected cluster has the new one",
             rfc3339(until)
         )]);
     }
-    let pending = vault.look(&roots).await?.request.filter(|request| request.now == now);
+    let pending = key_store.poll_roots(&roots).await?.request.filter(|request| request.now == now);
     let request = match pending {
         Some(request) => request,
         None => {
             let id = u64::from_be_bytes(sealane_trust::random()?);
-            let request = Request { id: format!("{id:016x}"), now };
-            vault.request_root(&request).await?;
+            let request = RotationRequest { id: format!("{id:016x}"), now };
+            key_store.request_rotation(&request).await?;
             request
         }
     };
-    let end = Instant::now() + PATIENCE;
-    while Instant::now() < end {
-        if let Some(said) = said(&vault, &domain, &request).await? {
-            return Ok(said);
+    let deadline = Instant::now() + ROTATION_START_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(messages) = completion_messages(&key_store, &domain, &request).await? {
+            return Ok(messages);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(RotateError::Waiting)
+    Err(RotateError::TimedOut)
 }
 
 /// Returns the rotation status without changing anything.
@@ -78,29 +78,32 @@ pub async fn rotate(state_path: &Path, now: bool) -> Result<Vec<String>, RotateE
 /// # Errors
 /// Fails if the agent never ran or its state cannot be read.
 pub async fn progress(state_path: &Path) -> Result<String, RotateError> {
-    let (vault, domain) = vault_of(state_path).await?;
-    let roots = vault.kept_ca(&domain).await?.roots();
-    let request = vault.look(&roots).await?.request;
-    Ok(match (request, roots.rest()) {
-        (Some(_), _) => UNBEGUN.to_owned(),
-        (None, Some(Rest::Trusted(_))) => {
-            format!("the root certificate is being rotated. {}", stays(&roots))
+    let (key_store, domain) = key_store_of(state_path).await?;
+    let roots = key_store.stored_ca(&domain).await?.roots();
+    let request = key_store.poll_roots(&roots).await?.request;
+    Ok(match (request, roots.previous_state()) {
+        (Some(_), _) => NOT_STARTED_MESSAGE.to_owned(),
+        (None, Some(PreviousRootState::Trusted(_))) => {
+            format!("the root certificate is being rotated. {}", describe_previous_trust(&roots))
         }
-        (None, Some(Rest::Withdrawn(since))) => format!(
+        (None, Some(PreviousRootState::Withdrawn(since))) => format!(
             "the rotation of the root certificate ended at {}: the previous one is no longer trusted",
             rfc3339(since)
         ),
         (None, None) => {
-            format!("the root certificate is not being rotated. It is valid until {}", rfc3339(roots.end()))
+            format!(
+                "the root certificate is not being rotated. It is valid until {}",
+                rfc3339(roots.not_after())
+            )
         }
     })
 }
 
-async fn said(
-    vault: &Vault,
+async fn completion_messages(
+    key_store: &AgentKeyStore,
     domain: &TrustDomain,
-    request: &Request,
-) -> Result<Option<Vec<String>>, VaultError> {
-    let roots: Roots = vault.kept_ca(domain).await?.roots();
-    Ok(roots.done().filter(|done| done.id == request.id).map(|done| done.said.clone()))
+    request: &RotationRequest,
+) -> Result<Option<Vec<String>>, AgentKeyStoreError> {
+    let roots: CaRoots = key_store.stored_ca(domain).await?.roots();
+    Ok(roots.completed().filter(|done| done.id == request.id).map(|done| done.said.clone()))
 }

@@ -4,21 +4,24 @@
 //! the rotation; all replicas apply it.
 
 use super::impact;
-use crate::ca::rotation_plan::{Awaited, Facts, Holders, Rest, Step, Wish, next};
-use crate::ca::{Ca, CaError, Gate, Given, Request, Roots};
-use crate::key_store::{Vault, VaultError};
+use crate::ca::rotation_plan::{
+    BundleHolders, PreviousRootState, RotationBlocker, RotationInputs, RotationMode, RotationStep,
+    next_rotation_step,
+};
+use crate::ca::{CaError, CaRoots, ClusterCa, ExternalCaDir, ProxyAuthenticator, RotationRequest};
+use crate::key_store::{AgentKeyStore, AgentKeyStoreError};
 use crate::state_dir::StateDir;
-use crate::workload::Pods;
+use crate::workload::PodAttestor;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::timestamp::rfc3339;
-use sealane_agent_model::view::Held;
+use sealane_agent_model::view::CachedView;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::time::Millis;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
-use sealane_trust::issue::Authority;
-use sealane_trust::tls::Identity;
+use sealane_trust::issue::CertificateAuthority;
+use sealane_trust::tls::TlsIdentity;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,22 +31,22 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 /// Poll interval when the key store is a local directory.
-const LOOK: Duration = Duration::from_secs(1);
+const DIRECTORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval when each poll calls the API server.
-const ASK: Duration = Duration::from_secs(5);
+const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reply to a rotation request when the root comes from an external CA.
-const FIXED: &str = "this cluster's root certificate comes from --root-dir: renew it there (with cert-manager: `cmctl \
+const EXTERNAL_CA_MESSAGE: &str = "this cluster's root certificate comes from --root-dir: renew it there (with cert-manager: `cmctl \
      renew`), and the agent rotates it automatically. If the previous one was stolen, run this command \
      with --now afterwards";
 
 /// The roots to publish to the federation servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishedRoots {
     /// The cluster's trust bundle.
     pub bundle: Bundle,
     /// Whether the agent needs to know which clusters have these roots.
-    pub matters: bool,
+    pub track_holders: bool,
 }
 
 /// The roots as `/status` shows them.
@@ -65,52 +68,52 @@ pub struct RootReport {
 }
 
 /// The inputs and outputs of root rotation.
-pub struct Keeping {
+pub struct RootRotator {
     /// The CA that the whole agent shares.
-    pub ca: Arc<Ca>,
+    pub ca: Arc<ClusterCa>,
     /// Where the roots are stored.
-    pub vault: Vault,
+    pub key_store: AgentKeyStore,
     /// The state directory, from which commands read the current root.
     pub state: StateDir,
     /// Only the leader advances the rotation.
     pub leadership: Leadership,
     /// Authenticates proxies.
-    pub gate: Gate,
+    pub authenticator: ProxyAuthenticator,
     /// The serving identity that the agent presents to its proxies.
-    pub serving: Identity,
+    pub serving: TlsIdentity,
     /// The lifetime of issued certificates.
-    pub life: Duration,
+    pub svid_ttl: Duration,
     /// The external CA, if configured.
-    pub given: Option<Given>,
+    pub external_ca: Option<ExternalCaDir>,
     /// The pods of the cluster.
-    pub pods: Pods,
+    pub pods: PodAttestor,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The view, which lists the other clusters.
-    pub held: watch::Receiver<Arc<Held>>,
+    pub cached_view: watch::Receiver<Arc<CachedView>>,
     /// The report of which clusters do not have the published roots yet.
-    pub holders: watch::Receiver<Option<Holders>>,
+    pub holders: watch::Receiver<Option<BundleHolders>>,
     /// Publishes the roots for the servers.
-    pub published: watch::Sender<Published>,
+    pub published: watch::Sender<PublishedRoots>,
     /// Publishes the rotation status.
-    pub told: watch::Sender<RootReport>,
+    pub report: watch::Sender<RootReport>,
 }
 
 /// Runs the rotation loop until stopped.
-pub async fn keep(keeping: Keeping, stop: CancellationToken) {
-    let mut looks = interval(match &keeping.vault {
-        Vault::Directory(_) => LOOK,
-        Vault::Secrets(_) => ASK,
+pub async fn run_root_rotator(rotator: RootRotator, stop: CancellationToken) {
+    let mut ticks = interval(match &rotator.key_store {
+        AgentKeyStore::Directory(_) => DIRECTORY_POLL_INTERVAL,
+        AgentKeyStore::Secrets(_) => SECRET_POLL_INTERVAL,
     });
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut failed = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = looks.tick() => {}
+            _ = ticks.tick() => {}
         }
         // Do not cancel a step: whatever it persists must also take effect here.
-        let error = keeping.turn().await.err().map(|error| error.to_string());
+        let error = rotator.reconcile().await.err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != failed) {
             tracing::warn!(error, "cannot reconcile the root certificates of this cluster");
         }
@@ -118,164 +121,195 @@ pub async fn keep(keeping: Keeping, stop: CancellationToken) {
     }
 }
 
-impl Keeping {
-    async fn turn(&self) -> Result<(), VaultError> {
-        let looked = self.vault.look(&self.ca.roots()).await?;
-        if let Some(roots) = looked.roots {
-            self.take(roots).await?;
+impl RootRotator {
+    async fn reconcile(&self) -> Result<(), AgentKeyStoreError> {
+        let stored = self.key_store.poll_roots(&self.ca.roots()).await?;
+        if let Some(roots) = stored.roots {
+            self.activate(roots).await?;
         }
         let roots = self.ca.roots();
-        let offered = self.offered(&roots);
+        let offered = self.new_external_ca(&roots);
         let is_offered = matches!(offered, Ok(Some(_)));
-        let step = self.next(&roots, looked.request.as_ref(), is_offered);
-        self.tell(&roots, looked.request.is_some() || is_offered, &step, offered.as_ref().err());
+        let step = self.next_step(&roots, stored.request.as_ref(), is_offered);
+        self.publish_status(&roots, stored.request.is_some() || is_offered, &step, offered.as_ref().err());
         if !self.leadership.may_write() {
             return Ok(());
         }
-        let next = self.after(&roots, looked.request, &step, offered.ok().flatten())?;
+        let next = self.apply_step(&roots, stored.request, &step, offered.ok().flatten())?;
         let Some(next) = next else { return Ok(()) };
         // Another replica may have written first; the next poll picks that up.
-        if self.vault.keep_roots(&next).await? {
-            self.take(next).await?;
+        if self.key_store.save_roots(&next).await? {
+            self.activate(next).await?;
         }
         Ok(())
     }
 
     /// The external CA, if it differs from the current root.
-    fn offered(&self, roots: &Roots) -> Result<Option<Authority>, String> {
-        let Some(given) = &self.given else { return Ok(None) };
-        given.read(roots.trust_domain(), Some(roots.certificate())).map_err(|error| error.to_string())
+    fn new_external_ca(&self, roots: &CaRoots) -> Result<Option<CertificateAuthority>, String> {
+        let Some(external_ca) = &self.external_ca else { return Ok(None) };
+        external_ca.read(roots.trust_domain(), Some(roots.certificate())).map_err(|error| error.to_string())
     }
 
-    fn next(&self, roots: &Roots, request: Option<&Request>, is_offered: bool) -> Step {
+    fn next_step(
+        &self,
+        roots: &CaRoots,
+        request: Option<&RotationRequest>,
+        has_new_external_ca: bool,
+    ) -> RotationStep {
         let holders = self.holders.borrow().clone();
-        next(&Facts {
+        next_rotation_step(&RotationInputs {
             now: clock::now(),
             sequence: roots.sequence(),
-            rest: roots.rest(),
-            end: roots.end(),
-            life: roots.life(),
-            wish: request.map(|request| if request.now { Wish::Now } else { Wish::Another }),
-            is_offered,
+            previous_state: roots.previous_state(),
+            not_after: roots.not_after(),
+            svid_ttl: roots.max_svid_ttl(),
+            requested: request
+                .map(|request| if request.now { RotationMode::Immediate } else { RotationMode::Graceful }),
+            has_new_external_ca,
             holders: holders.as_ref(),
         })
     }
 
     /// The roots after `step`; `None` if unchanged.
-    fn after(
+    fn apply_step(
         &self,
-        roots: &Roots,
-        request: Option<Request>,
-        step: &Step,
-        offered: Option<Authority>,
-    ) -> Result<Option<Roots>, CaError> {
-        let (now, lag) = (clock::now(), self.vault.lag());
+        roots: &CaRoots,
+        request: Option<RotationRequest>,
+        step: &RotationStep,
+        offered: Option<CertificateAuthority>,
+    ) -> Result<Option<CaRoots>, CaError> {
+        let (now, lag) = (clock::now(), self.key_store.propagation_delay());
         // The owner of an external CA also renews it.
-        let is_fixed = self.given.is_some() && offered.is_none();
-        let (next, said) = match step {
-            Step::Rest | Step::Wait(_) => return Ok(roots.lasting(self.life)),
-            Step::Drop if is_fixed && roots.rest().is_some() => {
-                (roots.alone(now), impact::by_former(self.missing(roots)))
+        let is_external = self.external_ca.is_some() && offered.is_none();
+        let (next, messages) = match step {
+            RotationStep::Idle | RotationStep::Wait(_) => return Ok(roots.with_svid_ttl(self.svid_ttl)),
+            RotationStep::Drop if is_external && roots.previous_state().is_some() => (
+                roots.without_previous(now),
+                impact::describe_previous_root_drop(self.clusters_missing_roots(roots)),
+            ),
+            RotationStep::Replace | RotationStep::Drop if is_external => {
+                (roots.next_edition(), vec![EXTERNAL_CA_MESSAGE.to_owned()])
             }
-            Step::Replace | Step::Drop if is_fixed => (roots.renumbered(), vec![FIXED.to_owned()]),
-            Step::Replace => {
-                let next = roots.replaced(offered, now, self.life, lag)?;
-                let said = vec![format!("this cluster has a new root certificate. {}", stays(&next))];
-                (next, said)
+            RotationStep::Replace => {
+                let next = roots.replaced(offered, now, self.svid_ttl, lag)?;
+                let messages = vec![format!(
+                    "this cluster has a new root certificate. {}",
+                    describe_previous_trust(&next)
+                )];
+                (next, messages)
             }
-            Step::GoOn => {
-                let said = format!("the root certificate is being rotated already. {}", stays(roots));
-                (roots.renumbered(), vec![said])
+            RotationStep::InProgress => {
+                let messages = format!(
+                    "the root certificate is being rotated already. {}",
+                    describe_previous_trust(roots)
+                );
+                (roots.next_edition(), vec![messages])
             }
-            Step::Drop => (roots.dropped(offered, now, self.life)?, self.cut_off()),
-            Step::Withdraw => {
+            RotationStep::Drop => (roots.dropped(offered, now, self.svid_ttl)?, self.cut_off()),
+            RotationStep::Withdraw => {
                 tracing::info!("the previous root certificate of this cluster is no longer trusted");
                 (roots.withdrawn(now), Vec::new())
             }
-            Step::Forget => (roots.forgotten(), Vec::new()),
+            RotationStep::Forget => (roots.forgotten(), Vec::new()),
         };
-        for sentence in &said {
+        for sentence in &messages {
             tracing::warn!("{sentence}");
         }
         Ok(Some(match request {
-            Some(request) => next.answering(request, said),
+            Some(request) => next.with_completed_request(request, messages),
             None => next,
         }))
     }
 
     /// Describes what is cut off when all earlier roots are dropped.
     fn cut_off(&self) -> Vec<String> {
-        let pods = self.pods.proxied().map_err(|denial| denial.why().to_owned());
-        let held = self.held.borrow().clone();
-        impact::by_all(&self.proxies.borrow(), pods, &held)
+        let pods = self.pods.proxied_pods().map_err(|denial| denial.reason().to_owned());
+        let cached_view = self.cached_view.borrow().clone();
+        impact::describe_full_drop(&self.proxies.borrow(), pods, &cached_view)
     }
 
     /// The clusters that lack the published roots; `None` until a server reports them.
-    fn missing(&self, roots: &Roots) -> Option<Vec<String>> {
+    fn clusters_missing_roots(&self, roots: &CaRoots) -> Option<Vec<String>> {
         let holders = self.holders.borrow();
         let holders = holders.as_ref().filter(|holders| holders.sequence == roots.sequence());
         holders.map(|holders| holders.missing.clone())
     }
 
     /// The clusters that lack the published roots after an emergency rotation; otherwise empty.
-    fn behind(&self, roots: &Roots) -> Option<Vec<String>> {
-        let is_dropped = roots.rest().is_none() && roots.done().is_some_and(|done| done.now);
-        if is_dropped { self.missing(roots) } else { Some(Vec::new()) }
+    fn cut_off_clusters(&self, roots: &CaRoots) -> Option<Vec<String>> {
+        let is_dropped = roots.previous_state().is_none() && roots.completed().is_some_and(|done| done.now);
+        if is_dropped { self.clusters_missing_roots(roots) } else { Some(Vec::new()) }
     }
 
     /// Activates these roots in all components of the agent.
-    async fn take(&self, roots: Roots) -> Result<(), VaultError> {
+    async fn activate(&self, roots: CaRoots) -> Result<(), AgentKeyStoreError> {
         let before = self.ca.root_pem();
         // Forgetting an already withdrawn root changes nothing for other clusters.
-        let is_dropped = roots.rest().is_none() && roots.sequence() != self.ca.roots().sequence();
+        let is_dropped = roots.previous_state().is_none() && roots.sequence() != self.ca.roots().sequence();
         self.ca.replace(roots)?;
-        self.gate.follow(&self.ca);
-        watch_ext::tell(&self.published, Published { bundle: self.ca.record(), matters: true });
+        self.authenticator.update_roots(&self.ca);
+        watch_ext::send_if_changed(
+            &self.published,
+            PublishedRoots { bundle: self.ca.record(), track_holders: true },
+        );
         if self.ca.root_pem() == before && !is_dropped {
             return Ok(());
         }
-        let (issued, key) = self.ca.own(self.life)?;
+        let (issued, key) = self.ca.issue_own(self.svid_ttl)?;
         self.serving.replace(issued.chain, &key).map_err(CaError::from)?;
         if let Some(mut serving) = self.state.serving()? {
             serving.root = self.ca.root_pem();
             self.state.set_serving(&serving)?;
         }
         if is_dropped {
-            self.gate.clear().await;
+            self.authenticator.disconnect_all().await;
         }
         Ok(())
     }
 
-    fn tell(&self, roots: &Roots, is_wished: bool, step: &Step, problem: Option<&String>) {
-        let former_trusted = matches!(roots.rest(), Some(Rest::Trusted(_)));
-        let behind = self.behind(roots);
-        let matters = former_trusted || is_wished || behind.as_ref().is_none_or(|names| !names.is_empty());
-        watch_ext::tell(&self.published, Published { bundle: self.ca.record(), matters });
+    fn publish_status(
+        &self,
+        roots: &CaRoots,
+        is_requested: bool,
+        step: &RotationStep,
+        problem: Option<&String>,
+    ) {
+        let former_trusted = matches!(roots.previous_state(), Some(PreviousRootState::Trusted(_)));
+        let behind = self.cut_off_clusters(roots);
+        let track_holders =
+            former_trusted || is_requested || behind.as_ref().is_none_or(|names| !names.is_empty());
+        watch_ext::send_if_changed(
+            &self.published,
+            PublishedRoots { bundle: self.ca.record(), track_holders },
+        );
         let waits = match step {
-            Step::Wait(awaited) => Some(waits(awaited)),
-            _ => behind.and_then(|names| impact::until_told(&names)),
+            RotationStep::Wait(awaited) => Some(describe_wait(awaited)),
+            _ => behind.and_then(|names| impact::describe_lagging_clusters(&names)),
         };
-        let (sequence, end) = (roots.sequence(), roots.end());
+        let (sequence, end) = (roots.sequence(), roots.not_after());
         let not_after = rfc3339(end);
         let problem = problem.cloned();
-        if let Some(problem) = problem.as_ref().filter(|_| self.told.borrow().problem != problem) {
+        if let Some(problem) = problem.as_ref().filter(|_| self.report.borrow().problem != problem) {
             tracing::error!(
                 problem,
                 "cannot use the root certificate in --root-dir: the agent keeps the current one"
             );
         }
-        watch_ext::tell(&self.told, RootReport { sequence, not_after, end, former_trusted, waits, problem });
+        watch_ext::send_if_changed(
+            &self.report,
+            RootReport { sequence, not_after, end, former_trusted, waits, problem },
+        );
     }
 }
 
-fn waits(awaited: &Awaited) -> String {
+fn describe_wait(awaited: &RotationBlocker) -> String {
     format!("the rotation of this cluster's root certificate is waiting {awaited}")
 }
 
 /// Describes how long the previous root stays trusted.
-pub(crate) fn stays(roots: &Roots) -> String {
-    match roots.rest() {
-        Some(Rest::Trusted(until)) => format!(
+pub(crate) fn describe_previous_trust(roots: &CaRoots) -> String {
+    match roots.previous_state() {
+        Some(PreviousRootState::Trusted(until)) => format!(
             "The previous one stays trusted until at least {}, and until every connected cluster has the new one",
             rfc3339(until)
         ),

@@ -7,14 +7,14 @@ use sealane_trust::oidc::MAX_TOKEN;
 use serde::Deserialize;
 
 /// The prefix of ServiceAccount user names in the API server.
-const USER: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_USER_PREFIX: &str = "system:serviceaccount:";
 /// The keys under which a TokenReview names the token's pod.
-const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
-const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
+const POD_NAME_EXTRA_KEY: &str = "authentication.kubernetes.io/pod-name";
+const POD_UID_EXTRA_KEY: &str = "authentication.kubernetes.io/pod-uid";
 
 /// The pod and ServiceAccount that a token is bound to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Bound {
+pub(crate) struct PodBinding {
     /// The pod's namespace and name.
     pub(crate) pod: PodKey,
     /// The UID, which distinguishes pods of the same name.
@@ -24,40 +24,40 @@ pub(crate) struct Bound {
 }
 
 #[derive(Deserialize)]
-struct Claims {
-    aud: Audience,
+struct ServiceAccountClaims {
+    aud: AudienceClaim,
     #[serde(rename = "kubernetes.io")]
-    kubernetes: Option<Owner>,
+    kubernetes: Option<KubernetesClaim>,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Audience {
+enum AudienceClaim {
     One(String),
     Several(Vec<String>),
 }
 
 #[derive(Deserialize)]
-struct Owner {
+struct KubernetesClaim {
     namespace: String,
-    pod: Option<Named>,
-    serviceaccount: Named,
+    pod: Option<ObjectRefClaim>,
+    serviceaccount: ObjectRefClaim,
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct ObjectRefClaim {
     name: String,
     uid: String,
 }
 
-impl Bound {
+impl PodBinding {
     /// The pod that the token's claims name. The claims are not verified.
-    pub(crate) fn claimed(token: &str, audience: &str) -> Result<Self, String> {
-        let Claims { aud, kubernetes } =
+    pub(crate) fn from_unverified_token(token: &str, audience: &str) -> Result<Self, String> {
+        let ServiceAccountClaims { aud, kubernetes } =
             claims(token).ok_or("this is not a ServiceAccount token issued through the kubelet")?;
         let found = match aud {
-            Audience::One(one) => vec![one],
-            Audience::Several(several) => several,
+            AudienceClaim::One(one) => vec![one],
+            AudienceClaim::Several(several) => several,
         };
         if !found.iter().any(|one| one == audience) {
             let found: String = found.join(", ").chars().take(200).collect();
@@ -66,16 +66,16 @@ impl Bound {
                  of the pod's projected token"
             ));
         }
-        let Some(Owner { namespace, pod: Some(pod), serviceaccount }) = kubernetes else {
+        let Some(KubernetesClaim { namespace, pod: Some(pod), serviceaccount }) = kubernetes else {
             return Err(
                 "the ServiceAccount token belongs to no pod: use a projected token of the pod".to_owned()
             );
         };
-        Bound::named(&namespace, pod.name, &pod.uid, &serviceaccount.name).map_err(|e| e.to_string())
+        PodBinding::new(&namespace, pod.name, &pod.uid, &serviceaccount.name).map_err(|e| e.to_string())
     }
 
     /// The pod according to the API server's TokenReview.
-    pub(crate) fn reviewed(status: &TokenReviewStatus, audience: &str) -> Result<Self, String> {
+    pub(crate) fn from_token_review(status: &TokenReviewStatus, audience: &str) -> Result<Self, String> {
         if status.authenticated != Some(true) {
             let why = status.error.as_deref().unwrap_or("no reason given");
             return Err(format!(
@@ -89,18 +89,21 @@ impl Bound {
             ));
         }
         let user = status.user.as_ref();
-        let account = user.and_then(|user| user.username.as_deref()?.strip_prefix(USER)?.split_once(':'));
+        let account = user.and_then(|user| {
+            user.username.as_deref()?.strip_prefix(SERVICE_ACCOUNT_USER_PREFIX)?.split_once(':')
+        });
         let extra = |name: &str| user.and_then(|user| user.extra.as_ref()?.get(name)?.first());
-        let (Some((namespace, account)), Some(pod), Some(uid)) = (account, extra(POD_NAME), extra(POD_UID))
+        let (Some((namespace, account)), Some(pod), Some(uid)) =
+            (account, extra(POD_NAME_EXTRA_KEY), extra(POD_UID_EXTRA_KEY))
         else {
             return Err(
                 "the API server does not report which pod the ServiceAccount token belongs to".to_owned()
             );
         };
-        Bound::named(namespace, pod.clone(), uid, account).map_err(|e| e.to_string())
+        PodBinding::new(namespace, pod.clone(), uid, account).map_err(|e| e.to_string())
     }
 
-    fn named(namespace: &str, name: String, uid: &str, account: &str) -> Result<Self, NameError> {
+    fn new(namespace: &str, name: String, uid: &str, account: &str) -> Result<Self, NameError> {
         // Validate the name: it appears in messages before it is verified.
         let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
         if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
@@ -108,12 +111,12 @@ impl Bound {
             return Err(NameError { kind: "pod name", input: name.chars().take(80).collect(), rule });
         }
         let pod = PodKey { namespace: Namespace::parse(namespace)?, name };
-        Ok(Bound { pod, uid: PodUid::parse(uid)?, account: ServiceAccount::parse(account)? })
+        Ok(PodBinding { pod, uid: PodUid::parse(uid)?, account: ServiceAccount::parse(account)? })
     }
 }
 
 /// Decodes the claims of a JWT without verifying its signature.
-fn claims(token: &str) -> Option<Claims> {
+fn claims(token: &str) -> Option<ServiceAccountClaims> {
     if token.len() > MAX_TOKEN {
         return None;
     }
@@ -133,8 +136,8 @@ pub(crate) mod tests {
         format!("e30.{}.AA", BASE64URL_NOPAD.encode(claims.to_string().as_bytes()))
     }
 
-    pub(crate) fn cart() -> Bound {
-        Bound::named("shop", "cart-0".to_owned(), "u-1", "cart").unwrap()
+    pub(crate) fn cart() -> PodBinding {
+        PodBinding::new("shop", "cart-0".to_owned(), "u-1", "cart").unwrap()
     }
 
     #[test]
@@ -148,17 +151,23 @@ pub(crate) mod tests {
         };
         let of_none = json!({"namespace": "shop", "serviceaccount": {"name": "cart", "uid": "u-2"}});
         let claimed = |aud: serde_json::Value, of: &serde_json::Value| {
-            Bound::claimed(&unsigned(&json!({"aud": aud, "kubernetes.io": of})), AUDIENCE)
+            PodBinding::from_unverified_token(&unsigned(&json!({"aud": aud, "kubernetes.io": of})), AUDIENCE)
         };
         assert_eq!(claimed(json!([AUDIENCE]), &of_pod), Ok(cart()));
         assert_eq!(claimed(json!(AUDIENCE), &of_pod), Ok(cart()));
         let refused = [
             (claimed(json!(["https://kubernetes.default.svc"]), &of_pod), "state \"sealane.dev/east.fed\""),
             (claimed(json!([AUDIENCE]), &of_none), "belongs to no pod"),
-            (Bound::claimed(&unsigned(&json!({"aud": AUDIENCE})), AUDIENCE), "belongs to no pod"),
-            (Bound::claimed("a.b", AUDIENCE), "is not a ServiceAccount token"),
+            (
+                PodBinding::from_unverified_token(&unsigned(&json!({"aud": AUDIENCE})), AUDIENCE),
+                "belongs to no pod",
+            ),
+            (PodBinding::from_unverified_token("a.b", AUDIENCE), "is not a ServiceAccount token"),
             (claimed(json!(AUDIENCE), &of_pod_called("\u{1b}[2J")), "invalid pod name"),
-            (Bound::claimed(&"a".repeat(MAX_TOKEN + 1), AUDIENCE), "is not a ServiceAccount token"),
+            (
+                PodBinding::from_unverified_token(&"a".repeat(MAX_TOKEN + 1), AUDIENCE),
+                "is not a ServiceAccount token",
+            ),
         ];
         for (refused, expected) in refused {
             let said = refused.unwrap_err();
@@ -167,14 +176,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_api_server_must_know_the_token_its_audience_and_its_pod() {
+    fn token_review_must_confirm_token_audience_and_pod() {
         let status = |change: &[(&str, serde_json::Value)]| {
             let mut status = json!({"authenticated": true, "audiences": [AUDIENCE], "user": {
-                "username": "system:serviceaccount:shop:cart", "extra": {POD_NAME: ["cart-0"], POD_UID: ["u-1"]}}});
+                "username": "system:serviceaccount:shop:cart", "extra": {POD_NAME_EXTRA_KEY: ["cart-0"], POD_UID_EXTRA_KEY: ["u-1"]}}});
             for (path, value) in change {
                 *status.pointer_mut(path).unwrap() = value.clone();
             }
-            Bound::reviewed(&serde_json::from_value(status).unwrap(), AUDIENCE)
+            PodBinding::from_token_review(&serde_json::from_value(status).unwrap(), AUDIENCE)
         };
         assert_eq!(status(&[]), Ok(cart()));
         let refused = [

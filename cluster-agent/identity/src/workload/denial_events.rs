@@ -3,8 +3,8 @@
 //! Any client can present any token, so Events are rate limited: one per hour per reason, with a total cap. The log has
 //! every refusal.
 
-use super::pods::Denial;
-use sealane_agent_k8s::Bell;
+use super::pods::AttestationError;
+use sealane_agent_k8s::AgentEventRecorder;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,73 +12,77 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often the same reason is reported. An API server keeps Events for an hour.
-const AGAIN: Duration = Duration::from_secs(3600);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a retryable refusal must persist before it is reported. The agent sees most new pods within a second.
-const LASTS: Duration = Duration::from_secs(10);
+const TRANSIENT_REFUSAL_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// When an unreported refusal is forgotten. Proxies retry within 10 s.
-const PASSED: Duration = Duration::from_secs(60);
+const UNREPORTED_REFUSAL_TTL: Duration = Duration::from_secs(60);
 /// Also the maximum number of Events per hour.
-const MOST: usize = 64;
+const MAX_TRACKED_REASONS: usize = 64;
 
 /// Reports refusals as Events.
 #[derive(Clone, Default)]
-pub(super) struct Refusals {
+pub(super) struct RefusalReporter {
     /// `None` outside Kubernetes.
-    bell: Option<Bell>,
-    lately: Arc<Mutex<Lately>>,
+    recorder: Option<AgentEventRecorder>,
+    recent: Arc<Mutex<RecentRefusals>>,
 }
 
 /// The recent refusals, by reason.
 #[derive(Debug, Default)]
-struct Lately(BTreeMap<String, Seen>);
+struct RecentRefusals(BTreeMap<String, RefusalEntry>);
 
 #[derive(Debug)]
-struct Seen {
+struct RefusalEntry {
     since: Instant,
-    is_told: bool,
+    is_reported: bool,
 }
 
-impl Refusals {
+impl RefusalReporter {
     /// Records Events on the agent's pod.
-    pub(super) fn by(bell: Option<Bell>) -> Self {
-        Refusals { bell, ..Refusals::default() }
+    pub(super) fn new(recorder: Option<AgentEventRecorder>) -> Self {
+        RefusalReporter { recorder, ..RefusalReporter::default() }
     }
 
     /// Reports a refusal unless it is rate limited.
-    pub(super) fn note(&self, denial: &Denial) {
-        let Some(bell) = self.bell.clone() else { return };
+    pub(super) fn report(&self, denial: &AttestationError) {
+        let Some(recorder) = self.recorder.clone() else { return };
         // Ignore lock poisoning: after a panic, at most one reason is missing.
-        let is_news =
-            self.lately.lock().unwrap_or_else(PoisonError::into_inner).is_news(denial, Instant::now());
-        if is_news {
-            let message = format!("no certificate issued to a pod: {}", denial.why());
+        let should_report =
+            self.recent.lock().unwrap_or_else(PoisonError::into_inner).should_report(denial, Instant::now());
+        if should_report {
+            let message = format!("no certificate issued to a pod: {}", denial.reason());
             // Do not delay the refused request.
-            tokio::spawn(async move { bell.warn("CertificateRefused", &message).await });
+            tokio::spawn(async move { recorder.warn("CertificateRefused", &message).await });
         }
     }
 }
 
-impl fmt::Debug for Refusals {
+impl fmt::Debug for RefusalReporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Refusals").field("lately", &self.lately).finish_non_exhaustive()
+        f.debug_struct("Refusals").field("lately", &self.recent).finish_non_exhaustive()
     }
 }
 
-impl Lately {
+impl RecentRefusals {
     /// Whether to report this refusal now.
-    fn is_news(&mut self, denial: &Denial, now: Instant) -> bool {
-        self.0.retain(|_, seen| {
-            let kept = if seen.is_told { AGAIN } else { PASSED };
-            now - seen.since < kept
+    fn should_report(&mut self, denial: &AttestationError, now: Instant) -> bool {
+        self.0.retain(|_, entry| {
+            let ttl = if entry.is_reported { REPEAT_INTERVAL } else { UNREPORTED_REFUSAL_TTL };
+            now - entry.since < ttl
         });
-        if self.0.len() >= MOST && !self.0.contains_key(denial.why()) {
+        if self.0.len() >= MAX_TRACKED_REASONS && !self.0.contains_key(denial.reason()) {
             return false;
         }
-        let seen = self.0.entry(denial.why().to_owned()).or_insert(Seen { since: now, is_told: false });
-        let counts = matches!(denial, Denial::Refused(_)) || now - seen.since >= LASTS;
-        let is_news = counts && !seen.is_told;
-        seen.is_told |= counts;
-        is_news
+        let entry = self
+            .0
+            .entry(denial.reason().to_owned())
+            .or_insert(RefusalEntry { since: now, is_reported: false });
+        let counts = matches!(denial, AttestationError::Refused(_))
+            || now - entry.since >= TRANSIENT_REFUSAL_GRACE_PERIOD;
+        let should_report = counts && !entry.is_reported;
+        entry.is_reported |= counts;
+        should_report
     }
 }
 
@@ -87,22 +91,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_told_once_an_hour_and_one_that_may_pass_only_if_it_lasts() {
-        let (mut lately, begin) = (Lately::default(), Instant::now());
-        let mut told = |denial: &Denial, seconds: [u64; 4]| {
-            seconds.map(|second| lately.is_news(denial, begin + Duration::from_secs(second)))
+    fn refusal_is_reported_hourly_and_transient_one_only_if_it_persists() {
+        let (mut lately, begin) = (RecentRefusals::default(), Instant::now());
+        let mut told = |denial: &AttestationError, seconds: [u64; 4]| {
+            seconds.map(|second| lately.should_report(denial, begin + Duration::from_secs(second)))
         };
-        let stolen = Denial::Refused("it came from another address".to_owned());
+        let stolen = AttestationError::Refused("it came from another address".to_owned());
         assert_eq!(told(&stolen, [0, 1, 3599, 3600]), [true, false, false, true]);
-        let new = Denial::Later("the agent knows no such pod".to_owned());
+        let new = AttestationError::Unavailable("the agent knows no such pod".to_owned());
         assert_eq!(told(&new, [4000, 4009, 4010, 4020]), [false, false, true, false]);
         assert_eq!(told(&new, [8000, 8060, 8069, 8070]), [false, false, false, true]);
     }
 
     #[test]
-    fn whoever_brings_many_tokens_fills_neither_the_memory_nor_the_cluster_with_events() {
-        let (mut lately, now) = (Lately::default(), Instant::now());
-        let told = (0..2 * MOST).filter(|n| lately.is_news(&Denial::Refused(n.to_string()), now)).count();
-        assert_eq!((told, lately.0.len()), (MOST, MOST));
+    fn many_distinct_refusals_are_bounded_in_memory_and_events() {
+        let (mut lately, now) = (RecentRefusals::default(), Instant::now());
+        let told = (0..2 * MAX_TRACKED_REASONS)
+            .filter(|n| lately.should_report(&AttestationError::Refused(n.to_string()), now))
+            .count();
+        assert_eq!((told, lately.0.len()), (MAX_TRACKED_REASONS, MAX_TRACKED_REASONS));
     }
 }

@@ -4,12 +4,12 @@
 //! list, and the API server accepts it. The list is checked first, so unauthenticated peers cause no API requests. A pod's
 //! certificate is renewed until the pod is known to be gone, even while the API server is down.
 
-use super::bound_token::Bound;
-use super::denial_events::Refusals;
-use sealane_agent_k8s::{Bell, Reviews};
-use sealane_agent_model::index::{Index, Workload};
-use sealane_agent_source::Reading;
-use sealane_agent_source::kubernetes::PODS;
+use super::bound_token::PodBinding;
+use super::denial_events::RefusalReporter;
+use sealane_agent_k8s::{AgentEventRecorder, TokenReviewClient};
+use sealane_agent_model::index::{ClusterIndex, WorkloadIdentity};
+use sealane_agent_source::SourceSyncState;
+use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{PodKey, PodUid, TrustDomain};
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 /// The token audience of the chart's gateways. It is fixed because the chart may not know the cluster's trust domain.
-const GATEWAYS: &str = "sealane.dev/gateway";
+const GATEWAY_AUDIENCE: &str = "sealane.dev/gateway";
 
 /// The token audience of all other pods.
 pub fn audience(trust_domain: &TrustDomain) -> String {
@@ -27,21 +27,21 @@ pub fn audience(trust_domain: &TrustDomain) -> String {
 
 /// Attests pods against the index and the API server.
 #[derive(Debug, Clone)]
-pub struct Pods {
-    index: Arc<RwLock<Index>>,
-    reading: watch::Receiver<Reading>,
+pub struct PodAttestor {
+    index: Arc<RwLock<ClusterIndex>>,
+    sync_state: watch::Receiver<SourceSyncState>,
     /// `None` outside Kubernetes.
-    reviews: Option<Reviews>,
+    reviews: Option<TokenReviewClient>,
     trust_domain: TrustDomain,
     audience: String,
     /// The gateways' workload identity; `None` if they have no ServiceAccount.
-    gateway: Option<Workload>,
-    refusals: Refusals,
+    gateway: Option<WorkloadIdentity>,
+    refusals: RefusalReporter,
 }
 
 /// A pod that has a proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Proxied {
+pub(crate) struct ProxiedPod {
     /// The pod's namespace and name.
     pub(crate) pod: PodKey,
     /// Whether the pod is one of this cluster's gateways; otherwise it has a sidecar.
@@ -52,93 +52,96 @@ pub(crate) struct Proxied {
 
 /// The reason why a pod is denied a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Denial {
+pub(crate) enum AttestationError {
     /// The pod is not entitled to a certificate.
     Refused(String),
     /// The agent cannot decide yet; the client should retry.
-    Later(String),
+    Unavailable(String),
 }
 
-impl Denial {
+impl AttestationError {
     /// The reason for the denial.
-    pub(crate) fn why(&self) -> &str {
+    pub(crate) fn reason(&self) -> &str {
         match self {
-            Denial::Refused(why) | Denial::Later(why) => why,
+            AttestationError::Refused(why) | AttestationError::Unavailable(why) => why,
         }
     }
 }
 
-impl From<Denial> for Status {
-    fn from(denial: Denial) -> Status {
+impl From<AttestationError> for Status {
+    fn from(denial: AttestationError) -> Status {
         match denial {
-            Denial::Refused(why) => Status::permission_denied(why),
-            Denial::Later(why) => Status::unavailable(why),
+            AttestationError::Refused(why) => Status::permission_denied(why),
+            AttestationError::Unavailable(why) => Status::unavailable(why),
         }
     }
 }
 
-impl Pods {
+impl PodAttestor {
     /// Creates an attestor. `reading` reports the sync state of `index`.
     #[must_use]
     pub fn new(
-        index: Arc<RwLock<Index>>,
-        reading: watch::Receiver<Reading>,
-        reviews: Option<Reviews>,
+        index: Arc<RwLock<ClusterIndex>>,
+        sync_state: watch::Receiver<SourceSyncState>,
+        reviews: Option<TokenReviewClient>,
         trust_domain: &TrustDomain,
     ) -> Self {
         let audience = audience(trust_domain);
-        let (trust_domain, refusals) = (trust_domain.clone(), Refusals::default());
-        Pods { index, reading, reviews, trust_domain, audience, gateway: None, refusals }
+        let (trust_domain, refusals) = (trust_domain.clone(), RefusalReporter::default());
+        PodAttestor { index, sync_state, reviews, trust_domain, audience, gateway: None, refusals }
     }
 
     /// Sets the gateways' workload identity.
     #[must_use]
-    pub fn with_gateways(self, gateway: Option<Workload>) -> Self {
-        Pods { gateway, ..self }
+    pub fn with_gateways(self, gateway: Option<WorkloadIdentity>) -> Self {
+        PodAttestor { gateway, ..self }
     }
 
     /// Sets the recorder for Events about refused pods.
     #[must_use]
-    pub fn with_bell(self, bell: Option<Bell>) -> Self {
-        Pods { refusals: Refusals::by(bell), ..self }
+    pub fn with_recorder(self, recorder: Option<AgentEventRecorder>) -> Self {
+        PodAttestor { refusals: RefusalReporter::new(recorder), ..self }
     }
 
     /// Records an Event about a refusal.
-    pub(crate) fn tell(&self, denial: &Denial) {
-        self.refusals.note(denial);
+    pub(crate) fn report_refusal(&self, denial: &AttestationError) {
+        self.refusals.report(denial);
     }
 
     /// The gateway pods, and the pods whose annotation declares a sidecar.
-    pub(crate) fn proxied(&self) -> Result<Vec<Proxied>, Denial> {
-        let index = self.whole()?;
+    pub(crate) fn proxied_pods(&self) -> Result<Vec<ProxiedPod>, AttestationError> {
+        let index = self.synced_index()?;
         let found = index.pods.iter().filter_map(|(key, pod)| {
-            let workload = Workload::of(key, pod);
+            let workload = WorkloadIdentity::of(key, pod);
             let is_gateway = workload.is_some() && workload == self.gateway;
             let has_one = is_gateway || pod.inbound_port.is_some();
-            has_one.then(|| Proxied { pod: key.clone(), is_gateway, ips: pod.ips.clone() })
+            has_one.then(|| ProxiedPod { pod: key.clone(), is_gateway, ips: pod.ips.clone() })
         });
         Ok(found.collect())
     }
 
     /// Whether a pod is one of this cluster's gateways.
-    fn is_gateway(&self, bound: &Bound) -> bool {
-        let workload = (&bound.pod.namespace, &bound.account);
+    fn is_gateway(&self, binding: &PodBinding) -> bool {
+        let workload = (&binding.pod.namespace, &binding.account);
         self.gateway.as_ref().is_some_and(|gateway| (&gateway.namespace, &gateway.account) == workload)
     }
 
     /// The SPIFFE ID of a pod.
-    pub(crate) fn identity(&self, bound: &Bound) -> SpiffeId {
-        if self.is_gateway(bound) {
+    pub(crate) fn identity(&self, binding: &PodBinding) -> SpiffeId {
+        if self.is_gateway(binding) {
             return SpiffeId::gateway(&self.trust_domain);
         }
-        SpiffeId::workload(&self.trust_domain, &bound.pod.namespace, &bound.account)
+        SpiffeId::workload(&self.trust_domain, &binding.pod.namespace, &binding.account)
     }
 
     /// The delegated identity with which a gateway calls for a workload. The workload must have a pod here.
-    pub(crate) fn on_behalf(&self, workload: &Workload) -> Result<SpiffeId, Denial> {
-        if !self.whole()?.has(workload) {
+    pub(crate) fn delegated_identity(
+        &self,
+        workload: &WorkloadIdentity,
+    ) -> Result<SpiffeId, AttestationError> {
+        if !self.synced_index()?.has_workload(workload) {
             // Retryable: another replica may have seen the pod first.
-            return Err(Denial::Later(format!(
+            return Err(AttestationError::Unavailable(format!(
                 "the agent knows no pod of {workload} (namespace and ServiceAccount) for which a gateway \
                  could act: the pod was deleted, has terminated, or was just created"
             )));
@@ -147,106 +150,121 @@ impl Pods {
     }
 
     /// Verifies a ServiceAccount token that came from `from`, and returns its pod.
-    pub(crate) async fn attest(&self, token: &str, from: IpAddr) -> Result<Bound, Denial> {
+    pub(crate) async fn attest(&self, token: &str, from: IpAddr) -> Result<PodBinding, AttestationError> {
         let Some(reviews) = &self.reviews else {
-            return Err(Denial::Refused(
+            return Err(AttestationError::Refused(
                 "this agent reads no API server that could check a ServiceAccount token: use a token from `sealane agent \
                  workload-token`"
                     .to_owned(),
             ));
         };
-        let (claimed, audience) = self.claimed(token)?;
-        self.is_home(&claimed, from)?;
-        let status = reviews.ask(token, audience).await;
+        let (claimed, audience) = self.unverified_binding(token)?;
+        self.check_source_address(&claimed, from)?;
+        let status = reviews.review(token, audience).await;
         let status = status.map_err(|why| {
-            Denial::Later(format!("cannot verify the ServiceAccount token with the API server: {why}"))
+            AttestationError::Unavailable(format!(
+                "cannot verify the ServiceAccount token with the API server: {why}"
+            ))
         })?;
-        let bound = Bound::reviewed(&status, audience).map_err(Denial::Refused)?;
+        let binding = PodBinding::from_token_review(&status, audience).map_err(AttestationError::Refused)?;
         // The claims were unverified so far, including the ServiceAccount that selected the audience.
-        if bound != claimed {
-            return Err(Denial::Refused(
+        if binding != claimed {
+            return Err(AttestationError::Refused(
                 "the API server reports a different pod for the ServiceAccount token than the token's claims"
                     .to_owned(),
             ));
         }
-        self.is_home(&bound, from)?;
-        Ok(bound)
+        self.check_source_address(&binding, from)?;
+        Ok(binding)
     }
 
     /// The pod in the token's unverified claims, and its audience: the cluster's, or the gateways'.
-    fn claimed(&self, token: &str) -> Result<(Bound, &str), Denial> {
-        let of_gateway = Bound::claimed(token, GATEWAYS).ok().filter(|bound| self.is_gateway(bound));
-        if let Some(bound) = of_gateway {
-            return Ok((bound, GATEWAYS));
+    fn unverified_binding(&self, token: &str) -> Result<(PodBinding, &str), AttestationError> {
+        let of_gateway = PodBinding::from_unverified_token(token, GATEWAY_AUDIENCE)
+            .ok()
+            .filter(|binding| self.is_gateway(binding));
+        if let Some(binding) = of_gateway {
+            return Ok((binding, GATEWAY_AUDIENCE));
         }
-        Ok((Bound::claimed(token, &self.audience).map_err(Denial::Refused)?, &self.audience))
+        Ok((
+            PodBinding::from_unverified_token(token, &self.audience).map_err(AttestationError::Refused)?,
+            &self.audience,
+        ))
     }
 
     /// Checks that a certificate bound to a pod may be renewed.
-    pub(crate) fn renews(&self, id: &SpiffeId, uid: &PodUid) -> Result<(), Denial> {
+    pub(crate) fn check_renewal(&self, id: &SpiffeId, uid: &PodUid) -> Result<(), AttestationError> {
         let workload = if *id == SpiffeId::gateway(&self.trust_domain) {
             self.gateway.clone()
         } else {
-            id.caller().map(|(namespace, account)| Workload { namespace, account })
+            id.caller().map(|(namespace, account)| WorkloadIdentity { namespace, account })
         };
-        let index = self.whole()?;
+        let index = self.synced_index()?;
         if workload.is_some_and(|workload| exists(&index, &workload, uid)) {
             return Ok(());
         }
-        Err(Denial::Refused(format!(
+        Err(AttestationError::Refused(format!(
             "the pod that got this certificate (UID {uid}) was deleted or has ended, so {id} is not renewed for it"
         )))
     }
 
-    fn is_home(&self, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
-        let unreadable = self.reading.borrow().unreadable(PODS).map(str::to_owned);
+    fn check_source_address(&self, binding: &PodBinding, from: IpAddr) -> Result<(), AttestationError> {
+        let unreadable = self.sync_state.borrow().unreadable(PODS_RESOURCE).map(str::to_owned);
         if let Some(why) = unreadable {
-            return Err(Denial::Later(format!("the agent cannot map addresses to pods right now: {why}")));
+            return Err(AttestationError::Unavailable(format!(
+                "the agent cannot map addresses to pods right now: {why}"
+            )));
         }
-        is_home(&*self.whole()?, bound, from)
+        check_source_address(&*self.synced_index()?, binding, from)
     }
 
     /// The index, after the initial sync. Pods stay in it during an outage.
-    fn whole(&self) -> Result<RwLockReadGuard<'_, Index>, Denial> {
+    fn synced_index(&self) -> Result<RwLockReadGuard<'_, ClusterIndex>, AttestationError> {
         // Release the borrow before locking: the index's writer updates this channel under its lock.
-        let unfinished = self.reading.borrow().unfinished();
+        let unfinished = self.sync_state.borrow().not_synced_reason();
         match unfinished {
-            Some(unfinished) => Err(Denial::Later(unfinished)),
+            Some(unfinished) => Err(AttestationError::Unavailable(unfinished)),
             None => Ok(self.index.read().unwrap_or_else(PoisonError::into_inner)),
         }
     }
 }
 
 /// Whether the workload has a pod with this UID.
-fn exists(index: &Index, workload: &Workload, uid: &PodUid) -> bool {
-    let found = index.pod_with(&workload.namespace, uid);
+fn exists(index: &ClusterIndex, workload: &WorkloadIdentity, uid: &PodUid) -> bool {
+    let found = index.pod_by_uid(&workload.namespace, uid);
     found.is_some_and(|(_, pod)| pod.account.as_ref() == Some(&workload.account))
 }
 
 /// Checks that `from` is the pod's own address.
-fn is_home(index: &Index, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
-    let Bound { pod: key, uid, account } = bound;
-    let found = index.pod_with(&key.namespace, uid);
+fn check_source_address(
+    index: &ClusterIndex,
+    binding: &PodBinding,
+    from: IpAddr,
+) -> Result<(), AttestationError> {
+    let PodBinding { pod: key, uid, account } = binding;
+    let found = index.pod_by_uid(&key.namespace, uid);
     let found = found.filter(|&(name, pod)| name == key && pod.account.as_ref() == Some(account));
     let Some((_, pod)) = found else {
         // Retryable: the kubelet may have learned of the pod before the agent.
-        return Err(Denial::Later(format!(
+        return Err(AttestationError::Unavailable(format!(
             "the agent knows no pod {key} with the UID {uid} and the ServiceAccount {account}: it was \
              deleted, has terminated, or was just created"
         )));
     };
-    if pod.on_host {
-        return Err(Denial::Refused(format!(
+    if pod.host_network {
+        return Err(AttestationError::Refused(format!(
             "the pod {key} shares its node's address (hostNetwork), so the address cannot identify it: \
              give its proxy a token from `sealane agent workload-token`"
         )));
     }
     if pod.ips.is_empty() {
-        return Err(Denial::Later(format!("the agent does not know the address of the pod {key} yet")));
+        return Err(AttestationError::Unavailable(format!(
+            "the agent does not know the address of the pod {key} yet"
+        )));
     }
     if !pod.ips.contains(&from) {
         let known: Vec<String> = pod.ips.iter().map(ToString::to_string).collect();
-        return Err(Denial::Refused(format!(
+        return Err(AttestationError::Refused(format!(
             "the ServiceAccount token of the pod {key} came from {from}, but the pod has the address {}. The proxy must reach the \
              agent without address translation",
             known.join(" and ")
@@ -259,20 +277,20 @@ fn is_home(index: &Index, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
 mod tests {
     use super::*;
     use crate::workload::bound_token::tests::{cart, unsigned};
-    use sealane_agent_model::index::{Change, Part, PartKey, Pod};
-    use sealane_agent_source::{Failures, Findings};
+    use sealane_agent_model::index::{IndexChange, IndexedObject, IndexedObjectKey, PodInfo};
+    use sealane_agent_source::{SourceStatusPublisher, UnreadableKinds};
     use serde_json::json;
 
-    fn pod(change: impl FnOnce(&mut Pod)) -> Change {
-        let mut pod = Pod {
+    fn pod(change: impl FnOnce(&mut PodInfo)) -> IndexChange {
+        let mut pod = PodInfo {
             uid: Some("u-1".to_owned()),
             account: Some("cart".parse().unwrap()),
             ips: vec!["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
-            on_host: false,
+            host_network: false,
             ready: false,
             node: None,
             inbound_port: None,
-            past_sidecar: Default::default(),
+            bypass: Default::default(),
             injection: Default::default(),
             network: None,
             labels: Default::default(),
@@ -280,7 +298,7 @@ mod tests {
             notes: vec![],
         };
         change(&mut pod);
-        Change::Put(Part::Pod(key(), pod))
+        IndexChange::Put(IndexedObject::Pod(key(), pod))
     }
 
     fn key() -> PodKey {
@@ -292,84 +310,91 @@ mod tests {
     }
 
     #[test]
-    fn a_token_counts_from_its_own_pod_alone() {
-        let from = |address: &str, change: fn(&mut Pod)| {
-            let mut index = Index::default();
+    fn token_is_accepted_only_from_its_own_pod() {
+        let from = |address: &str, change: fn(&mut PodInfo)| {
+            let mut index = ClusterIndex::default();
             index.apply(pod(change));
-            is_home(&index, &cart(), address.parse().unwrap())
+            check_source_address(&index, &cart(), address.parse().unwrap())
         };
-        let refused = |said: Result<(), Denial>| matches!(said, Err(Denial::Refused(_)));
-        let later = |said: Result<(), Denial>| matches!(said, Err(Denial::Later(_)));
+        let refused = |said: Result<(), AttestationError>| matches!(said, Err(AttestationError::Refused(_)));
+        let later =
+            |said: Result<(), AttestationError>| matches!(said, Err(AttestationError::Unavailable(_)));
         assert_eq!(from("10.0.0.1", |_| ()), Ok(()));
         assert_eq!(from("fd00::1", |_| ()), Ok(()));
         assert!(refused(from("10.0.0.2", |_| ())));
-        assert!(refused(from("10.0.0.1", |pod| pod.on_host = true)));
+        assert!(refused(from("10.0.0.1", |pod| pod.host_network = true)));
         assert!(later(from("10.0.0.1", |pod| pod.ips.clear())), "the kubelet has not told it yet");
         assert!(later(from("10.0.0.1", |pod| pod.uid = Some("u-9".to_owned()))), "another pod of its name");
         assert!(later(from("10.0.0.1", |pod| pod.account = Some("other".parse().unwrap()))));
     }
 
     #[test]
-    fn an_audience_of_their_own_is_for_gateways_beside_the_agent_alone() {
-        let (index, reading) = (Arc::new(RwLock::new(Index::default())), Findings::default().reading());
-        let pods = Pods::new(index, reading, None, &"east.fed".parse().unwrap());
+    fn gateway_audience_is_only_for_gateways_in_agent_namespace() {
+        let (index, sync_state) =
+            (Arc::new(RwLock::new(ClusterIndex::default())), SourceStatusPublisher::default().sync_state());
+        let pods = PodAttestor::new(index, sync_state, None, &"east.fed".parse().unwrap());
         let of = |audience: &str, namespace: &str, account: &str| {
             let owner = json!({"namespace": namespace, "pod": {"name": "a", "uid": "u-1"},
                 "serviceaccount": {"name": account, "uid": "u-2"}});
             unsigned(&json!({"aud": [audience], "kubernetes.io": owner}))
         };
-        let gateway = of(GATEWAYS, "sealane-system", "sealane-gateway");
-        assert!(pods.claimed(&gateway).is_err(), "this agent has no gateways beside it");
-        let pods = pods.with_gateways(Some(Workload {
+        let gateway = of(GATEWAY_AUDIENCE, "sealane-system", "sealane-gateway");
+        assert!(pods.unverified_binding(&gateway).is_err(), "this agent has no gateways beside it");
+        let pods = pods.with_gateways(Some(WorkloadIdentity {
             namespace: "sealane-system".parse().unwrap(),
             account: "sealane-gateway".parse().unwrap(),
         }));
-        let audience = |token: &str| pods.claimed(token).map(|(_, audience)| audience.to_owned());
-        assert_eq!(audience(&gateway), Ok(GATEWAYS.to_owned()));
+        let audience = |token: &str| pods.unverified_binding(token).map(|(_, audience)| audience.to_owned());
+        assert_eq!(audience(&gateway), Ok(GATEWAY_AUDIENCE.to_owned()));
         let usual = "sealane.dev/east.fed";
         assert_eq!(audience(&of(usual, "sealane-system", "sealane-gateway")), Ok(usual.to_owned()));
         assert_eq!(audience(&of(usual, "shop", "cart")), Ok(usual.to_owned()));
         for (namespace, account) in [("shop", "sealane-gateway"), ("sealane-system", "cart")] {
-            assert!(audience(&of(GATEWAYS, namespace, account)).is_err(), "{namespace}/{account}");
+            assert!(audience(&of(GATEWAY_AUDIENCE, namespace, account)).is_err(), "{namespace}/{account}");
         }
     }
 
     #[test]
-    fn the_pods_of_gateways_have_the_identity_of_gateways_and_call_for_workloads_that_live_here() {
-        let (index, findings) = (Arc::new(RwLock::new(Index::default())), Findings::default());
-        let workload = |account: &str| Workload {
+    fn gateway_pods_get_gateway_identity_and_delegate_for_local_workloads() {
+        let (index, findings) =
+            (Arc::new(RwLock::new(ClusterIndex::default())), SourceStatusPublisher::default());
+        let workload = |account: &str| WorkloadIdentity {
             namespace: "shop".parse().unwrap(),
             account: account.parse().unwrap(),
         };
-        let pods = Pods::new(index.clone(), findings.reading(), None, &"east.fed".parse().unwrap());
+        let pods = PodAttestor::new(index.clone(), findings.sync_state(), None, &"east.fed".parse().unwrap());
         assert_eq!(pods.identity(&cart()), id("cart"));
         let pods = pods.with_gateways(Some(workload("cart")));
         let gateway = SpiffeId::gateway(&"east.fed".parse().unwrap());
         assert_eq!(pods.identity(&cart()), gateway);
 
         index.write().unwrap().apply(pod(|_| ()));
-        assert!(matches!(pods.on_behalf(&workload("cart")), Err(Denial::Later(_))), "not all is read");
+        assert!(
+            matches!(pods.delegated_identity(&workload("cart")), Err(AttestationError::Unavailable(_))),
+            "not all is read"
+        );
         findings.ready();
-        assert_eq!(pods.renews(&gateway, &cart().uid), Ok(()));
+        assert_eq!(pods.check_renewal(&gateway, &cart().uid), Ok(()));
         let behalf = SpiffeId::parse("spiffe://east.fed/sealane/gateway/ns/shop/sa/cart").unwrap();
-        assert_eq!(pods.on_behalf(&workload("cart")), Ok(behalf));
-        assert!(matches!(pods.on_behalf(&workload("other")), Err(Denial::Later(_))));
-        index.write().unwrap().apply(Change::Remove(PartKey::Pod(key())));
-        assert!(matches!(pods.renews(&gateway, &cart().uid), Err(Denial::Refused(_))));
+        assert_eq!(pods.delegated_identity(&workload("cart")), Ok(behalf));
+        assert!(matches!(pods.delegated_identity(&workload("other")), Err(AttestationError::Unavailable(_))));
+        index.write().unwrap().apply(IndexChange::Remove(IndexedObjectKey::Pod(key())));
+        assert!(matches!(pods.check_renewal(&gateway, &cart().uid), Err(AttestationError::Refused(_))));
     }
 
     #[test]
-    fn pods_with_a_proxy_are_those_that_say_so_and_the_gateways() {
-        let (index, findings) = (Arc::new(RwLock::new(Index::default())), Findings::default());
-        let pods = Pods::new(index.clone(), findings.reading(), None, &"east.fed".parse().unwrap());
-        assert!(matches!(pods.proxied(), Err(Denial::Later(_))), "not all is read");
+    fn proxied_pods_are_annotated_pods_and_gateways() {
+        let (index, findings) =
+            (Arc::new(RwLock::new(ClusterIndex::default())), SourceStatusPublisher::default());
+        let pods = PodAttestor::new(index.clone(), findings.sync_state(), None, &"east.fed".parse().unwrap());
+        assert!(matches!(pods.proxied_pods(), Err(AttestationError::Unavailable(_))), "not all is read");
         index.write().unwrap().apply(pod(|_| ()));
         findings.ready();
-        assert_eq!(pods.proxied(), Ok(vec![]));
-        let found = |pods: &Pods| -> Vec<(PodKey, bool)> {
-            pods.proxied().unwrap().into_iter().map(|found| (found.pod, found.is_gateway)).collect()
+        assert_eq!(pods.proxied_pods(), Ok(vec![]));
+        let found = |pods: &PodAttestor| -> Vec<(PodKey, bool)> {
+            pods.proxied_pods().unwrap().into_iter().map(|found| (found.pod, found.is_gateway)).collect()
         };
-        let gateway = Workload { namespace: key().namespace, account: "cart".parse().unwrap() };
+        let gateway = WorkloadIdentity { namespace: key().namespace, account: "cart".parse().unwrap() };
         assert_eq!(found(&pods.clone().with_gateways(Some(gateway))), [(key(), true)]);
         index.write().unwrap().apply(pod(|pod| pod.inbound_port = Some(15_008)));
         assert_eq!(found(&pods), [(key(), false)]);
@@ -377,24 +402,33 @@ mod tests {
 
     #[test]
     fn a_pods_certificate_is_renewed_until_the_pod_is_known_to_be_gone() {
-        let (index, findings) = (Arc::new(RwLock::new(Index::default())), Findings::default());
-        let pods = Pods::new(index.clone(), findings.reading(), None, &"east.fed".parse().unwrap());
+        let (index, findings) =
+            (Arc::new(RwLock::new(ClusterIndex::default())), SourceStatusPublisher::default());
+        let pods = PodAttestor::new(index.clone(), findings.sync_state(), None, &"east.fed".parse().unwrap());
         let uid = cart().uid;
-        assert!(matches!(pods.renews(&id("cart"), &uid), Err(Denial::Later(_))), "the list is not complete");
+        assert!(
+            matches!(pods.check_renewal(&id("cart"), &uid), Err(AttestationError::Unavailable(_))),
+            "the list is not complete"
+        );
         index.write().unwrap().apply(pod(|_| ()));
         findings.ready();
-        assert_eq!(pods.renews(&id("cart"), &uid), Ok(()));
-        assert!(matches!(pods.renews(&id("other"), &uid), Err(Denial::Refused(_))));
+        assert_eq!(pods.check_renewal(&id("cart"), &uid), Ok(()));
+        assert!(matches!(pods.check_renewal(&id("other"), &uid), Err(AttestationError::Refused(_))));
 
         // While the pod watch is down, known pods still renew, but addresses cannot be verified.
-        findings.unavailable(Failures::from([(PODS, "away".to_owned())]));
-        assert_eq!(pods.renews(&id("cart"), &uid), Ok(()));
-        assert!(matches!(pods.is_home(&cart(), "10.0.0.1".parse().unwrap()), Err(Denial::Later(_))));
-        findings.unavailable(Failures::new());
-        assert_eq!(pods.is_home(&cart(), "10.0.0.1".parse().unwrap()), Ok(()));
+        findings.unavailable(UnreadableKinds::from([(PODS_RESOURCE, "away".to_owned())]));
+        assert_eq!(pods.check_renewal(&id("cart"), &uid), Ok(()));
+        assert!(matches!(
+            pods.check_source_address(&cart(), "10.0.0.1".parse().unwrap()),
+            Err(AttestationError::Unavailable(_))
+        ));
+        findings.unavailable(UnreadableKinds::new());
+        assert_eq!(pods.check_source_address(&cart(), "10.0.0.1".parse().unwrap()), Ok(()));
 
-        index.write().unwrap().apply(Change::Remove(PartKey::Pod(key())));
-        let Err(Denial::Refused(said)) = pods.renews(&id("cart"), &uid) else { panic!("it is renewed") };
+        index.write().unwrap().apply(IndexChange::Remove(IndexedObjectKey::Pod(key())));
+        let Err(AttestationError::Refused(said)) = pods.check_renewal(&id("cart"), &uid) else {
+            panic!("it is renewed")
+        };
         assert!(said.contains("was deleted or has ended"), "{said}");
     }
 }

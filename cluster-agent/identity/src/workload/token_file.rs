@@ -5,14 +5,14 @@
 //! by all replicas, so that a proxy may dial any of them.
 
 use super::grant_store::grant_path;
-use crate::key_store::{Secrets, Vault, VaultError};
-use crate::state_dir::{ApiServer, Serving, StateDir, StateError};
-use crate::token_grant::{Claim, Grant};
+use crate::key_store::{AgentKeyStore, AgentKeyStoreError, SecretKeyStore};
+use crate::state_dir::{ApiServerAccess, ServingInfo, StateDir, StateError};
+use crate::token_grant::{TokenSubject, WorkloadTokenRecord};
 use data_encoding::BASE64URL_NOPAD;
 use sealane_agent_k8s;
-use sealane_agent_k8s::{ClientError, Kubernetes};
+use sealane_agent_k8s::{KubeClientError, Kubernetes};
 use sealane_core::name::{NameError, TrustDomain};
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_trust::{RandomError, clock};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -20,9 +20,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long the command waits for the agent to start, and after how long it logs that it is waiting.
-const PATIENCE: Duration = Duration::from_secs(10);
-const SAY: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(50);
+const AGENT_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+const WAIT_LOG_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Serialize)]
 struct TokenFile<'a> {
@@ -56,10 +56,10 @@ pub enum TokenFileError {
     Random(#[from] RandomError),
     /// No client could be created for the agent's API server.
     #[error(transparent)]
-    Client(#[from] ClientError),
+    Client(#[from] KubeClientError),
     /// The Secrets that the replicas share can not be used.
     #[error(transparent)]
-    Vault(#[from] VaultError),
+    KeyStore(#[from] AgentKeyStoreError),
     /// The agent's state contains an invalid name.
     #[error("the state written by the running agent is corrupt: {0}")]
     Name(#[from] NameError),
@@ -72,15 +72,15 @@ pub enum TokenFileError {
 pub async fn await_agent(state_path: &Path) -> Result<(), TokenFileError> {
     let state = StateDir::at(state_path);
     let began = Instant::now();
-    let mut said = false;
+    let mut logged = false;
     // An agent creates its directory first, so wait only briefly if there is none.
-    let patience = || if state_path.exists() { PATIENCE } else { SAY };
-    while state.serving()?.is_none() && began.elapsed() < patience() {
-        if !said && began.elapsed() >= SAY {
+    let timeout = || if state_path.exists() { AGENT_STARTUP_TIMEOUT } else { WAIT_LOG_DELAY };
+    while state.serving()?.is_none() && began.elapsed() < timeout() {
+        if !logged && began.elapsed() >= WAIT_LOG_DELAY {
             tracing::info!(dir = %state_path.display(), "waiting for the agent to start");
-            said = true;
+            logged = true;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -91,14 +91,14 @@ pub async fn await_agent(state_path: &Path) -> Result<(), TokenFileError> {
 /// Fails if the agent never ran or a file cannot be written.
 pub async fn write_workload_token(
     state_path: &Path,
-    claim: Claim,
+    claim: TokenSubject,
     ttl: Duration,
     out: &Path,
 ) -> Result<(), TokenFileError> {
     if out.exists() {
         return Err(TokenFileError::Exists(out.to_owned()));
     }
-    Ok(file::write(out, &make_workload_token(state_path, claim, ttl).await?, Access::Private)?)
+    Ok(file::write(out, &make_workload_token(state_path, claim, ttl).await?, FileAccess::Private)?)
 }
 
 /// Creates a token and returns the content of its file. The agent's record is stored first, so that every token can be
@@ -108,18 +108,19 @@ pub async fn write_workload_token(
 /// Fails if the agent never ran or the record cannot be stored.
 pub async fn make_workload_token(
     state_path: &Path,
-    claim: Claim,
+    claim: TokenSubject,
     ttl: Duration,
 ) -> Result<Vec<u8>, TokenFileError> {
     let state = StateDir::at(state_path);
     let serving = state.serving()?.ok_or_else(|| TokenFileError::NoAgent(state_path.to_owned()))?;
-    let (nonce, grant): ([u8; 32], _) = (sealane_trust::random()?, Grant::new(claim, clock::now(), ttl));
+    let (nonce, grant): ([u8; 32], _) =
+        (sealane_trust::random()?, WorkloadTokenRecord::new(claim, clock::now(), ttl));
     let secret = match &serving.api_server {
         None => {
-            file::write(&grant_path(&state, &nonce), &grant.to_json()?, Access::Private)?;
+            file::write(&grant_path(&state, &nonce), &grant.to_json()?, FileAccess::Private)?;
             nonce.to_vec()
         }
-        Some(place) => share(place, &serving, nonce, &grant).await?,
+        Some(api_server) => store_in_secret(api_server, &serving, nonce, &grant).await?,
     };
     let token = TokenFile {
         v: 1,
@@ -135,47 +136,47 @@ pub async fn make_workload_token(
 ///
 /// # Errors
 /// Fails if the agent never ran or no client can be created for its API server.
-pub(crate) async fn vault_of(path: &Path) -> Result<(Vault, TrustDomain), TokenFileError> {
+pub(crate) async fn key_store_of(path: &Path) -> Result<(AgentKeyStore, TrustDomain), TokenFileError> {
     let state = StateDir::at(path);
     let serving = state.serving()?.ok_or_else(|| TokenFileError::NoAgent(path.to_owned()))?;
-    let vault = match &serving.api_server {
-        None => Vault::Directory(state),
-        Some(place) => Vault::Secrets(secrets(place).await?),
+    let key_store = match &serving.api_server {
+        None => AgentKeyStore::Directory(state),
+        Some(api_server) => AgentKeyStore::Secrets(secrets(api_server).await?),
     };
-    Ok((vault, TrustDomain::parse(&serving.trust_domain)?))
+    Ok((key_store, TrustDomain::parse(&serving.trust_domain)?))
 }
 
-async fn secrets(place: &ApiServer) -> Result<Secrets, TokenFileError> {
-    let ApiServer { kubeconfig, context, namespace } = place.clone();
+async fn secrets(api_server: &ApiServerAccess) -> Result<SecretKeyStore, TokenFileError> {
+    let ApiServerAccess { kubeconfig, context, namespace } = api_server.clone();
     let args = Kubernetes { kubeconfig, context, namespace: namespace.parse()?, replica: String::new() };
-    Ok(Secrets::new(sealane_agent_k8s::client(&args).await?, &args.namespace))
+    Ok(SecretKeyStore::new(sealane_agent_k8s::client(&args).await?, &args.namespace))
 }
 
 /// Stores the token's record in the shared Secret. Returns the token's secret.
-async fn share(
-    place: &ApiServer,
-    serving: &Serving,
+async fn store_in_secret(
+    api_server: &ApiServerAccess,
+    serving: &ServingInfo,
     nonce: [u8; 32],
-    grant: &Grant,
+    grant: &WorkloadTokenRecord,
 ) -> Result<Vec<u8>, TokenFileError> {
-    let secrets = secrets(place).await?;
-    let secret = secrets.kept_ca(&TrustDomain::parse(&serving.trust_domain)?).await?.seal().secret(nonce);
-    secrets.grant(&secret, grant, clock::now()).await.map_err(VaultError::from)?;
+    let secrets = secrets(api_server).await?;
+    let secret = secrets.stored_ca(&TrustDomain::parse(&serving.trust_domain)?).await?.seal().secret(nonce);
+    secrets.add_token(&secret, grant, clock::now()).await.map_err(AgentKeyStoreError::from)?;
     Ok(secret)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::token_grant::{Checked, Redeemed};
-    use crate::workload::grant_store::Grants;
+    use crate::token_grant::{RedeemOutcome, ValidatedSubject};
+    use crate::workload::grant_store::WorkloadTokenStore;
     use sealane_core::time::Millis;
 
     fn agent(directory: &Path) -> StateDir {
         let state = StateDir::create(directory).unwrap();
         let trust_domain = "east.fed".to_owned();
         let (agent, root) = (vec!["127.0.0.1:1".to_owned()], "the root".to_owned());
-        state.set_serving(&Serving { agent, trust_domain, root, api_server: None }).unwrap();
+        state.set_serving(&ServingInfo { agent, trust_domain, root, api_server: None }).unwrap();
         state
     }
 
@@ -187,28 +188,33 @@ mod tests {
     #[tokio::test]
     async fn a_token_is_good_for_one_key() {
         let directory = tempfile::tempdir().unwrap();
-        let grants = Grants::new(agent(directory.path()));
+        let grants = WorkloadTokenStore::new(agent(directory.path()));
         let out = directory.path().join("token");
-        let claim = Claim::workload(&"shop".parse().unwrap(), &"cart".parse().unwrap());
+        let claim = TokenSubject::workload(&"shop".parse().unwrap(), &"cart".parse().unwrap());
         write_workload_token(directory.path(), claim, Duration::from_secs(60), &out).await.unwrap();
         let again =
-            write_workload_token(directory.path(), Claim::Gateway, Duration::from_secs(60), &out).await;
+            write_workload_token(directory.path(), TokenSubject::Gateway, Duration::from_secs(60), &out)
+                .await;
         assert!(matches!(again, Err(TokenFileError::Exists(_))));
         let secret = secret(&out);
-        let granted = Redeemed::Granted(Checked::Workload("shop".parse().unwrap(), "cart".parse().unwrap()));
+        let granted = RedeemOutcome::Granted(ValidatedSubject::Workload(
+            "shop".parse().unwrap(),
+            "cart".parse().unwrap(),
+        ));
         assert_eq!(grants.redeem(&secret, [1; 32]).await, granted);
         assert_eq!(grants.redeem(&secret, [1; 32]).await, granted);
-        assert!(matches!(grants.redeem(&secret, [2; 32]).await, Redeemed::Refused(_)));
-        assert!(matches!(grants.redeem(&[0; 32], [1; 32]).await, Redeemed::Refused(_)));
-        assert!(matches!(grants.redeem(b"../../x", [1; 32]).await, Redeemed::Refused(_)));
+        assert!(matches!(grants.redeem(&secret, [2; 32]).await, RedeemOutcome::Refused(_)));
+        assert!(matches!(grants.redeem(&[0; 32], [1; 32]).await, RedeemOutcome::Refused(_)));
+        assert!(matches!(grants.redeem(b"../../x", [1; 32]).await, RedeemOutcome::Refused(_)));
     }
 
     #[tokio::test]
-    async fn a_token_says_all_that_a_proxy_needs_whose_agent_keeps_its_root_elsewhere() {
+    async fn token_file_is_complete_when_root_is_stored_elsewhere() {
         let directory = tempfile::tempdir().unwrap();
         agent(directory.path());
-        let token =
-            make_workload_token(directory.path(), Claim::Gateway, Duration::from_secs(60)).await.unwrap();
+        let token = make_workload_token(directory.path(), TokenSubject::Gateway, Duration::from_secs(60))
+            .await
+            .unwrap();
         let token: serde_json::Value = serde_json::from_slice(&token).unwrap();
         let expected = serde_json::json!({
             "v": 1,
@@ -224,11 +230,11 @@ mod tests {
     async fn an_expired_token_is_refused_and_swept() {
         let directory = tempfile::tempdir().unwrap();
         let state = agent(directory.path());
-        let grants = Grants::new(state.clone());
-        let grant = Grant::new(Claim::Gateway, Millis(0), Duration::from_millis(1));
+        let grants = WorkloadTokenStore::new(state.clone());
+        let grant = WorkloadTokenRecord::new(TokenSubject::Gateway, Millis(0), Duration::from_millis(1));
         let path = grant_path(&state, &[9; 32]);
-        file::write(&path, &serde_json::to_vec(&grant).unwrap(), Access::Private).unwrap();
-        assert!(matches!(grants.redeem(&[9; 32], [1; 32]).await, Redeemed::Refused(_)));
+        file::write(&path, &serde_json::to_vec(&grant).unwrap(), FileAccess::Private).unwrap();
+        assert!(matches!(grants.redeem(&[9; 32], [1; 32]).await, RedeemOutcome::Refused(_)));
         grants.sweep().unwrap();
         assert!(!path.exists());
     }
@@ -246,7 +252,7 @@ mod tests {
         agent(&directory);
         waiting.await.unwrap().unwrap();
         let out = parent.path().join("token");
-        write_workload_token(&directory, Claim::Gateway, Duration::from_secs(60), &out).await.unwrap();
+        write_workload_token(&directory, TokenSubject::Gateway, Duration::from_secs(60), &out).await.unwrap();
     }
 
     #[tokio::test]
@@ -254,7 +260,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let out = directory.path().join("token");
         let made =
-            write_workload_token(directory.path(), Claim::Gateway, Duration::from_secs(60), &out).await;
+            write_workload_token(directory.path(), TokenSubject::Gateway, Duration::from_secs(60), &out)
+                .await;
         assert!(matches!(made, Err(TokenFileError::NoAgent(_))));
         assert!(!out.exists());
     }

@@ -1,23 +1,26 @@
 use super::*;
-use crate::reinvocation::complete;
-use crate::resources::Resources;
+use crate::reinvocation::reinvocation_patch;
+use crate::resources::SidecarResources;
 
-fn settings() -> Settings {
-    Settings {
+fn settings() -> SidecarSettings {
+    SidecarSettings {
         image: "sealane:1".to_owned(),
         pull_policy: None,
         agent: "sealane-agent.sealane-system.svc:7450".to_owned(),
         audience: "sealane.dev/east.test".to_owned(),
-        resources: Resources::default(),
+        resources: SidecarResources::default(),
     }
 }
 
-fn wish() -> Wish {
-    Wish {
+fn inject_options() -> InjectOptions {
+    InjectOptions {
         excluded_ports: vec!["3306".parse().unwrap()],
         excluded_ranges: vec!["10.96.7.0/24".parse().unwrap()],
-        resources: Resources { requests: "cpu=10m".parse().unwrap(), limits: "memory=64Mi".parse().unwrap() },
-        ..Wish::default()
+        resources: SidecarResources {
+            requests: "cpu=10m".parse().unwrap(),
+            limits: "memory=64Mi".parse().unwrap(),
+        },
+        ..InjectOptions::default()
     }
 }
 
@@ -31,30 +34,34 @@ fn names(pod: &Value, list: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_sidecar_is_before_all_other_containers_and_the_rules_before_it() {
+fn rules_container_and_sidecar_come_first() {
     let ranges = ["10.96.0.0/12".parse().unwrap()];
     let bare = json!({"metadata": {}, "spec": {"containers": [{"name": "app"}]}});
     let full = json!({"metadata": {"annotations": {"a": "b"}}, "spec": {"containers": [{"name": "app"}],
         "initContainers": [{"name": "first"}], "volumes": [{"name": "data"}]}});
     for (pod, first, data) in [(bare, None, None), (full, Some("first"), Some("data"))] {
-        let done =
-            patched(&pod, &inject(&pod, &wish(), (Capture::Redirect(&ranges, None), None), &settings()));
-        let containers: Vec<&str> = [RULES, PROXY].into_iter().chain(first).collect();
+        let done = patched(
+            &pod,
+            &inject(&pod, &inject_options(), (CapturePlan::Redirect(&ranges, None), None), &settings()),
+        );
+        let containers: Vec<&str> = [CAPTURE_CONTAINER, PROXY_CONTAINER].into_iter().chain(first).collect();
         assert_eq!(names(&done, "initContainers"), containers);
-        let volumes: Vec<&str> = [VOLUME, STATE].into_iter().chain(data).collect();
+        let volumes: Vec<&str> = [IDENTITY_VOLUME, STATE_VOLUME].into_iter().chain(data).collect();
         assert_eq!(names(&done, "volumes"), volumes);
         assert_eq!(done["metadata"]["annotations"][INBOUND_PORT], "15008");
         assert_eq!(done["metadata"]["annotations"][INBOUND_CAPTURE], "false");
-        assert_eq!(done["metadata"]["annotations"][STATUS], "injected");
+        assert_eq!(done["metadata"]["annotations"][STATUS_ANNOTATION], "injected");
         assert_eq!(done["metadata"]["annotations"]["a"], pod["metadata"]["annotations"]["a"]);
-        assert!(is_done(&done) && !is_done(&pod));
+        assert!(has_sidecar(&done) && !has_sidecar(&pod));
     }
 }
 
 #[test]
-fn the_rules_leave_out_what_the_pod_excludes_and_the_sidecar_itself() {
+fn rules_exclude_pod_exclusions_and_the_sidecar() {
     let ranges = ["10.96.0.0/12".parse().unwrap(), "fd00:1::/108".parse().unwrap()];
-    let [rules, proxy] = &containers(&wish(), Capture::Redirect(&ranges, None), &settings())[..] else {
+    let [rules, proxy] =
+        &containers(&inject_options(), CapturePlan::Redirect(&ranges, None), &settings())[..]
+    else {
         panic!("not two containers");
     };
     let expected = [
@@ -75,17 +82,20 @@ fn the_rules_leave_out_what_the_pod_excludes_and_the_sidecar_itself() {
 }
 
 #[test]
-fn where_a_policy_minds_open_ports_the_sidecar_stands_before_them_and_answers_the_kubelet() {
+fn mtls_policy_enables_inbound_capture_and_probe_rewrite() {
     let ranges = ["10.96.0.0/12".parse().unwrap()];
     let pod = json!({"metadata": {}, "spec": {"initContainers": [{"name": "first"}], "containers": [
         {"name": "app", "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 5}}]}});
-    let wish = Wish { open_ports: vec!["9090".parse().unwrap(), "9091".parse().unwrap()], ..wish() };
-    let inbound = Inbound::of(&pod, &wish.open_ports).unwrap();
-    let capture = Capture::Redirect(&ranges, Some(&inbound));
-    let done = patched(&pod, &inject(&pod, &wish, (capture, None), &settings()));
+    let options = InjectOptions {
+        open_ports: vec!["9090".parse().unwrap(), "9091".parse().unwrap()],
+        ..inject_options()
+    };
+    let inbound = InboundCapturePlan::of(&pod, &options.open_ports).unwrap();
+    let capture = CapturePlan::Redirect(&ranges, Some(&inbound));
+    let done = patched(&pod, &inject(&pod, &options, (capture, None), &settings()));
     assert_eq!(done["metadata"]["annotations"][INBOUND_CAPTURE], "true");
     assert_eq!(done["metadata"]["annotations"][OPEN_PORTS], "9090,9091");
-    assert_eq!(names(&done, "initContainers"), [RULES, PROXY, "first"]);
+    assert_eq!(names(&done, "initContainers"), [CAPTURE_CONTAINER, PROXY_CONTAINER, "first"]);
     let probe = json!({"httpGet": {"path": "/app-health/app/readiness", "port": 15021}, "periodSeconds": 5});
     assert_eq!(done["spec"]["containers"][0], json!({"name": "app", "readinessProbe": probe}));
     assert!(args(&done, 0).contains(&"--inbound-to-port=15006"));
@@ -97,9 +107,12 @@ fn captured() -> Value {
     let ranges = ["10.96.0.0/12".parse().unwrap()];
     let pod = json!({"metadata": {}, "spec": {"containers": [
         {"name": "app", "readinessProbe": {"tcpSocket": {"port": 80}}, "livenessProbe": {"httpGet": {"port": 9090}}}]}});
-    let wish = Wish { open_ports: vec!["9090".parse().unwrap()], ..wish() };
-    let inbound = Inbound::of(&pod, &wish.open_ports).unwrap();
-    patched(&pod, &inject(&pod, &wish, (Capture::Redirect(&ranges, Some(&inbound)), None), &settings()))
+    let options = InjectOptions { open_ports: vec!["9090".parse().unwrap()], ..inject_options() };
+    let inbound = InboundCapturePlan::of(&pod, &options.open_ports).unwrap();
+    patched(
+        &pod,
+        &inject(&pod, &options, (CapturePlan::Redirect(&ranges, Some(&inbound)), None), &settings()),
+    )
 }
 
 /// The arguments of the init container at this index.
@@ -109,9 +122,9 @@ fn args(pod: &Value, at: usize) -> Vec<&str> {
 }
 
 #[test]
-fn the_sidecar_also_answers_the_probes_of_containers_that_another_webhook_adds_later() {
+fn reinvocation_rewrites_probes_of_added_containers() {
     let first = captured();
-    assert_eq!(complete(&first), (vec![], None), "what is done stays");
+    assert_eq!(reinvocation_patch(&first), (vec![], None), "what is done stays");
     let mut later = first.clone();
     let containers = later["spec"]["containers"].as_array_mut().unwrap();
     containers[0]["readinessProbe"] = json!({"tcpSocket": {"port": 81}});
@@ -120,13 +133,13 @@ fn the_sidecar_also_answers_the_probes_of_containers_that_another_webhook_adds_l
     let added = json!({"name": "early", "restartPolicy": "Always", "startupProbe": {"grpc": {"port": 83}}});
     later["spec"]["initContainers"].as_array_mut().unwrap().insert(0, added);
 
-    let (changes, note) = complete(&later);
+    let (changes, note) = reinvocation_patch(&later);
     let done = patched(&later, &changes);
-    assert_eq!((complete(&done), note), ((vec![], None), None));
+    assert_eq!((reinvocation_patch(&done), note), ((vec![], None), None));
     let led = |name: &str| json!({"httpGet": {"path": format!("/app-health/{name}"), "port": 15021}});
     assert_eq!(
         names(&done, "initContainers"),
-        [RULES, PROXY, "early"],
+        [CAPTURE_CONTAINER, PROXY_CONTAINER, "early"],
         "it would wait for the sidecar for ever"
     );
     assert_eq!(done["spec"]["initContainers"][2]["startupProbe"], led("early/startup"));
@@ -146,31 +159,37 @@ fn the_sidecar_also_answers_the_probes_of_containers_that_another_webhook_adds_l
 }
 
 #[test]
-fn where_the_kubelet_has_to_reach_a_container_that_is_added_later_the_ports_are_open_and_the_pod_says_so() {
+fn reinvocation_disables_capture_if_kubelet_must_reach_added_container() {
     let mut later = captured();
     let hook = json!({"name": "added", "lifecycle": {"preStop": {"httpGet": {"port": 82}}}});
     later["spec"]["containers"].as_array_mut().unwrap().push(hook);
-    let (changes, note) = complete(&later);
+    let (changes, note) = reinvocation_patch(&later);
     let done = patched(&later, &changes);
     assert!(note.unwrap().contains("the hook preStop of the container added"));
     assert_eq!(done["metadata"]["annotations"][INBOUND_CAPTURE], "false");
     assert!(
-        done["metadata"]["annotations"][STATUS].as_str().unwrap().contains("whatever its AccessPolicy says")
+        done["metadata"]["annotations"][STATUS_ANNOTATION]
+            .as_str()
+            .unwrap()
+            .contains("whatever its AccessPolicy says")
     );
     let told = done["spec"]["initContainers"].to_string();
     assert!(!told.contains("inbound-") && !told.contains("--capture-inbound"), "{told}");
     assert_eq!(args(&done, 1).last(), args(&later, 1).last(), "the sidecar answers the probes that it has");
-    assert_eq!(complete(&done), (vec![], None));
+    assert_eq!(reinvocation_patch(&done), (vec![], None));
 
     let ranges = ["10.96.0.0/12".parse().unwrap()];
     let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app"}]}});
-    let open = patched(&pod, &inject(&pod, &wish(), (Capture::Redirect(&ranges, None), None), &settings()));
-    assert_eq!(complete(&open), (vec![], None), "nothing was captured");
+    let open = patched(
+        &pod,
+        &inject(&pod, &inject_options(), (CapturePlan::Redirect(&ranges, None), None), &settings()),
+    );
+    assert_eq!(reinvocation_patch(&open), (vec![], None), "nothing was captured");
 }
 
 #[test]
-fn without_capture_nothing_in_the_pod_has_a_right() {
-    let [proxy] = &containers(&wish(), Capture::Explicit, &settings())[..] else {
+fn no_capabilities_without_capture() {
+    let [proxy] = &containers(&inject_options(), CapturePlan::Explicit, &settings())[..] else {
         panic!("not one container")
     };
     let expected = [
@@ -190,21 +209,24 @@ fn without_capture_nothing_in_the_pod_has_a_right() {
 }
 
 #[test]
-fn what_the_sidecar_keeps_is_in_the_pods_memory_and_mounted_by_nobody_else() {
+fn state_volume_is_in_memory_and_private_to_the_sidecar() {
     let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app"}]}});
     let ranges = ["10.96.0.0/12".parse().unwrap()];
-    let done = patched(&pod, &inject(&pod, &wish(), (Capture::Redirect(&ranges, None), None), &settings()));
+    let done = patched(
+        &pod,
+        &inject(&pod, &inject_options(), (CapturePlan::Redirect(&ranges, None), None), &settings()),
+    );
     assert_eq!(done["spec"]["volumes"][1]["emptyDir"], json!({"medium": "Memory", "sizeLimit": "64Mi"}));
     let containers = ["initContainers", "containers"].map(|list| done["spec"][list].as_array().unwrap());
-    let mounts = |container: &&Value| container["volumeMounts"].to_string().contains(STATE);
+    let mounts = |container: &&Value| container["volumeMounts"].to_string().contains(STATE_VOLUME);
     let who: Vec<&Value> = containers.into_iter().flatten().filter(mounts).map(|c| &c["name"]).collect();
-    assert_eq!(who, [PROXY]);
+    assert_eq!(who, [PROXY_CONTAINER]);
 }
 
 #[test]
-fn a_pod_that_is_left_alone_says_why_and_is_changed_in_nothing_else() {
+fn skipped_pod_gets_only_a_status_annotation() {
     let pod = json!({"metadata": {"name": "web"}, "spec": {"hostNetwork": true}});
-    let expected = json!({"metadata": {"name": "web", "annotations": {STATUS: "not injected: so"}},
+    let expected = json!({"metadata": {"name": "web", "annotations": {STATUS_ANNOTATION: "not injected: so"}},
         "spec": {"hostNetwork": true}});
     assert_eq!(patched(&pod, &refuse(&pod, "so")), expected);
 }

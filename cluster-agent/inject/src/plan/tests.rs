@@ -1,14 +1,14 @@
 use super::*;
-use crate::resources::Resources;
-use sealane_core::labels::{PROXY, RULES};
+use crate::resources::SidecarResources;
+use sealane_core::labels::{CAPTURE_CONTAINER, PROXY_CONTAINER};
 
-pub(crate) fn settings(cluster: &str) -> Arc<Settings> {
-    Arc::new(Settings {
+pub(crate) fn settings(cluster: &str) -> Arc<SidecarSettings> {
+    Arc::new(SidecarSettings {
         image: "sealane:1".to_owned(),
         pull_policy: None,
         agent: "a:1".to_owned(),
         audience: format!("sealane.dev/{cluster}.test"),
-        resources: Resources::default(),
+        resources: SidecarResources::default(),
     })
 }
 
@@ -32,30 +32,33 @@ fn app(container: Value) -> Value {
     json!({"metadata": {"annotations": {"a": "b"}}, "spec": {"containers": [container]}})
 }
 
-fn admitted(review: &PodReview, verdict: &Verdict) -> Value {
-    patch::apply(&review.pod, &review.outcome(&Wish::default(), verdict).changes).unwrap()
+fn admitted(review: &PodReview, verdict: &InjectionVerdict) -> Value {
+    patch::apply(&review.pod, &review.outcome(&InjectOptions::default(), verdict).changes).unwrap()
 }
 
 #[test]
 fn each_verdict_gives_its_sidecar_and_its_reason() {
     let review = review(app(json!({"name": "app", "securityContext": {"runAsUser": 1000}})));
     let table = [
-        (Verdict::Requested, (true, json!(5678)), None),
-        (Verdict::Explicit("baseline".to_owned()), (false, json!(5678)), Some("outbound: baseline")),
-        (Verdict::PodUid("range".to_owned()), (false, json!(1000)), Some("outbound: range")),
+        (InjectionVerdict::Requested, (true, json!(5678)), None),
+        (InjectionVerdict::Explicit("baseline".to_owned()), (false, json!(5678)), Some("outbound: baseline")),
+        (InjectionVerdict::PodUid("range".to_owned()), (false, json!(1000)), Some("outbound: range")),
         (
-            Verdict::NoSidecar("quota".to_owned()),
+            InjectionVerdict::NoSidecar("quota".to_owned()),
             (false, Value::Null),
             Some("the pod gets no sidecar: quota"),
         ),
-        (Verdict::PodRefused("invalid".to_owned()), (false, Value::Null), None),
+        (InjectionVerdict::PodRefused("invalid".to_owned()), (false, Value::Null), None),
     ];
     for (verdict, expected, end) in table {
         let pod = admitted(&review, &verdict);
-        let uid =
-            patch::init_container(&pod, PROXY).map(|proxy| proxy["securityContext"]["runAsUser"].clone());
-        assert_eq!((patch::init_container(&pod, RULES).is_some(), uid.unwrap_or_default()), expected);
-        let warning = review.outcome(&Wish::default(), &verdict).warning;
+        let uid = patch::init_container(&pod, PROXY_CONTAINER)
+            .map(|proxy| proxy["securityContext"]["runAsUser"].clone());
+        assert_eq!(
+            (patch::init_container(&pod, CAPTURE_CONTAINER).is_some(), uid.unwrap_or_default()),
+            expected
+        );
+        let warning = review.outcome(&InjectOptions::default(), &verdict).warning;
         assert_eq!(warning.is_some(), end.is_some(), "{verdict:?}");
         assert!(warning.unwrap_or_default().ends_with(end.unwrap_or_default()), "{verdict:?}");
     }
@@ -66,18 +69,18 @@ fn a_refusal_is_blamed_on_the_sidecar_only_if_the_bare_pod_passes() {
     let text = str::to_owned;
     let quota = ["exceeded quota: q, requested: cpu=110m", "exceeded quota: q, requested: cpu=100m"];
     let table = [
-        ("caps", ["", "", ""], Verdict::Explicit(text("caps"))),
-        ("caps", ["uid", "", ""], Verdict::PodUid(text("caps"))),
-        ("caps", ["image", "image", ""], Verdict::NoSidecar(text("image"))),
-        ("label", ["label", "label", "label"], Verdict::Requested),
-        (quota[0], [quota[0], quota[0], quota[1]], Verdict::Requested),
-        ("caps", ["label", "label", "label"], Verdict::Explicit(text("caps"))),
-        ("init[2]", ["init[1]", "init[1]", "init[0]"], Verdict::Requested),
-        ("name a", ["name b", "name c", "name d"], Verdict::PodRefused(text("name d"))),
+        ("caps", ["", "", ""], InjectionVerdict::Explicit(text("caps"))),
+        ("caps", ["uid", "", ""], InjectionVerdict::PodUid(text("caps"))),
+        ("caps", ["image", "image", ""], InjectionVerdict::NoSidecar(text("image"))),
+        ("label", ["label", "label", "label"], InjectionVerdict::Requested),
+        (quota[0], [quota[0], quota[0], quota[1]], InjectionVerdict::Requested),
+        ("caps", ["label", "label", "label"], InjectionVerdict::Explicit(text("caps"))),
+        ("init[2]", ["init[1]", "init[1]", "init[0]"], InjectionVerdict::Requested),
+        ("name a", ["name b", "name c", "name d"], InjectionVerdict::PodRefused(text("name d"))),
     ];
     for (requested, others, expected) in table {
         let others = others.map(|reason| (!reason.is_empty()).then(|| text(reason)));
-        assert_eq!(Verdict::fallback(text(requested), others), expected);
+        assert_eq!(InjectionVerdict::fallback(text(requested), others), expected);
     }
 }
 
@@ -85,26 +88,35 @@ fn a_refusal_is_blamed_on_the_sidecar_only_if_the_bare_pod_passes() {
 fn a_fargate_pod_gets_no_net_admin_container() {
     let labelled = json!({"metadata": {"labels": {"eks.amazonaws.com/fargate-profile": "a"}}, "spec": {}});
     for pod in [labelled, json!({"metadata": {}, "spec": {"schedulerName": "fargate-scheduler"}})] {
-        let pod = admitted(&review(pod), &Verdict::Requested);
-        assert!(patch::is_done(&pod) && patch::init_container(&pod, RULES).is_none(), "{pod}");
-        assert!(pod["metadata"]["annotations"][STATUS].as_str().unwrap().ends_with(FARGATE));
+        let pod = admitted(&review(pod), &InjectionVerdict::Requested);
+        assert!(
+            patch::has_sidecar(&pod) && patch::init_container(&pod, CAPTURE_CONTAINER).is_none(),
+            "{pod}"
+        );
+        assert!(
+            pod["metadata"]["annotations"][STATUS_ANNOTATION].as_str().unwrap().ends_with(FARGATE_REASON)
+        );
     }
 }
 
 #[test]
-fn where_a_policy_can_not_hold_the_pod_gets_its_sidecar_and_says_why() {
-    let said = |probe: Value, mode: Mode| {
+fn unenforceable_policy_still_injects_and_warns() {
+    let said = |probe: Value, mode: SidecarCaptureMode| {
         let review = strict(app(json!({"name": "app", "livenessProbe": {"httpGet": probe}})));
-        let outcome = review.outcome(&Wish { mode, ..Wish::default() }, &Verdict::Requested);
+        let outcome =
+            review.outcome(&InjectOptions { mode, ..InjectOptions::default() }, &InjectionVerdict::Requested);
         let is_captured = json!(outcome.changes).to_string().contains("--capture-inbound=");
         (is_captured, outcome.warning.map(|warning| warning.split_once(": ").unwrap().1.to_owned()))
     };
-    assert_eq!(said(json!({"port": 80}), Mode::Redirect), (true, None));
+    assert_eq!(said(json!({"port": 80}), SidecarCaptureMode::Redirect), (true, None));
     let reason = "the probe app/liveness names a host: leave it out, or name its port in \
                   sealane.dev/exclude-inbound-ports";
-    assert_eq!(said(json!({"port": 80, "host": "a.test"}), Mode::Redirect), (false, Some(reason.to_owned())));
+    assert_eq!(
+        said(json!({"port": 80, "host": "a.test"}), SidecarCaptureMode::Redirect),
+        (false, Some(reason.to_owned()))
+    );
     let reason = "no connection of the pod is captured".to_owned();
-    assert_eq!(said(json!({"port": 80}), Mode::Explicit), (false, Some(reason)));
+    assert_eq!(said(json!({"port": 80}), SidecarCaptureMode::Explicit), (false, Some(reason)));
 }
 
 #[test]
@@ -117,7 +129,7 @@ fn a_saved_pod_gets_the_same_sidecar_as_a_new_pod_of_the_other_cluster() {
     pod["spec"]["volumes"] = json!([{"name": "data"}]);
     pod["spec"]["serviceAccountName"] = json!("web");
     let east = strict(pod.clone());
-    let saved = admitted(&east, &Verdict::Requested);
+    let saved = admitted(&east, &InjectionVerdict::Requested);
     let is_foreign_in = |cluster| {
         has_foreign_sidecar(&saved, &fingerprint(&settings(cluster), &east.namespace, &east.ranges))
     };
@@ -126,8 +138,8 @@ fn a_saved_pod_gets_the_same_sidecar_as_a_new_pod_of_the_other_cluster() {
     let west = |pod| PodReview { settings: settings("west"), ..review(pod) };
     let restored = west(saved.clone()).without_sidecar().unwrap();
     assert_eq!(restored.pod, pod);
-    let changes = restored.outcome(&Wish::default(), &Verdict::Requested).changes;
-    assert_eq!(patch::apply(&saved, &changes).unwrap(), admitted(&west(pod), &Verdict::Requested));
-    let handwritten = json!({"spec": {"initContainers": [{"name": PROXY}]}});
+    let changes = restored.outcome(&InjectOptions::default(), &InjectionVerdict::Requested).changes;
+    assert_eq!(patch::apply(&saved, &changes).unwrap(), admitted(&west(pod), &InjectionVerdict::Requested));
+    let handwritten = json!({"spec": {"initContainers": [{"name": PROXY_CONTAINER}]}});
     assert!(!has_foreign_sidecar(&handwritten, "1"));
 }

@@ -1,14 +1,16 @@
 use super::*;
 use serde_json::json;
 
-fn resources(requests: &str, limits: &str) -> Resources {
-    Resources { requests: requests.parse().unwrap(), limits: limits.parse().unwrap() }
+fn resources(requests: &str, limits: &str) -> SidecarResources {
+    SidecarResources { requests: requests.parse().unwrap(), limits: limits.parse().unwrap() }
 }
 
 /// Fits the chart's default sidecar resources to a pod.
-fn fitted(spec: &Value, limit_range: Value, quota: Value) -> Result<Resources, String> {
-    let constraints =
-        Constraints { limit_ranges: vec![json!({"spec": {"limits": [limit_range]}})], quotas: vec![quota] };
+fn fitted(spec: &Value, limit_range: Value, quota: Value) -> Result<SidecarResources, String> {
+    let constraints = NamespaceConstraints {
+        limit_ranges: vec![json!({"spec": {"limits": [limit_range]}})],
+        quotas: vec![quota],
+    };
     fit(&resources("cpu=10m,memory=24Mi", "memory=256Mi"), &json!({"spec": spec}), &constraints)
 }
 
@@ -108,7 +110,7 @@ fn the_sidecar_fits_the_quotas_that_count_its_pod() {
         assert_eq!(fitted(&burstable(), Value::Null, quota), Ok(resources(requests, limits)), "{spec}");
     }
     let scoped = json!({"spec": {"hard": {"cpu": "9"}, "scopes": ["NotBestEffort"]}});
-    assert_eq!(fitted(&json!({"containers": [{}]}), Value::Null, scoped), Ok(Resources::default()));
+    assert_eq!(fitted(&json!({"containers": [{}]}), Value::Null, scoped), Ok(SidecarResources::default()));
 }
 
 proptest::proptest! {
@@ -118,12 +120,12 @@ proptest::proptest! {
         ratios in proptest::collection::vec((1_000u128..9_000, 0u128..50), 0..3),
         (request, limit, is_guaranteed) in (1u128..300, 300u128..600, proptest::bool::ANY),
     ) {
-        let bounds = Bounds { min, max_request: Some(max_request), max_limit: Some(max_limit), ratios, ..Bounds::default() };
-        let solved = bounds.solve(&KINDS[0], Pair { request: Some(request), limit: Some(limit) }, is_guaranteed);
-        if max_request.min(max_limit) >= KINDS[0].min_limit {
+        let bounds = ResourceBounds { min, max_request: Some(max_request), max_limit: Some(max_limit), ratios, ..ResourceBounds::default() };
+        let solved = bounds.solve(&RESOURCE_KINDS[0], RequestLimitPair { request: Some(request), limit: Some(limit) }, is_guaranteed);
+        if max_request.min(max_limit) >= RESOURCE_KINDS[0].min_limit {
             assert_eq!(solved.is_some(), min <= max_request.min(max_limit));
         }
-        if let Some(Pair { request: Some(request), limit: Some(limit) }) = solved {
+        if let Some(RequestLimitPair { request: Some(request), limit: Some(limit) }) = solved {
             assert!(min <= request && request <= max_request.min(limit) && limit <= max_limit);
             assert!(bounds.ratios.iter().all(|(ratio, slack)| limit <= scale(request, *ratio) + slack));
             assert!(!is_guaranteed || request == limit);

@@ -1,12 +1,15 @@
 //! The leader election loop. It sends one request at a time to the API server.
 
-use super::{DURATION, Election, Name, RENEW, Record, Standing, Step, WRITE};
-use crate::{Break, History, Restored, is_overtaken};
+use super::{
+    ElectionStep, HolderIdentity, KubeLeaseRecord, LEADER_WRITE_TIMEOUT, LEASE_RENEW_INTERVAL, LEASE_TTL,
+    LeaderElection, ReplicaRole,
+};
+use crate::{RelistReason, RelistSignal, RestoreDetector, is_conflict};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Client;
 use kube::api::{Api, PostParams};
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::name::Namespace;
 use sealane_runtime::watch_ext;
 use serde::Serialize;
@@ -17,22 +20,22 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// How soon the Lease is reread after a write conflict.
-const AGAIN: Duration = Duration::from_millis(100);
-const NAME: &str = "sealane-agent";
+const CONFLICT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const LEASE_NAME: &str = "sealane-agent";
 
 /// The inputs and outputs of the election loop.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct LeaderElector {
     /// This process's holder identity.
-    pub name: Name,
+    pub name: HolderIdentity,
     /// Publishes this replica's role.
-    pub standing: watch::Sender<Standing>,
+    pub role: watch::Sender<ReplicaRole>,
     /// Publishes the Lease's state for `/status`.
-    pub told: watch::Sender<Option<LeaseStatus>>,
+    pub status: watch::Sender<Option<LeaseStatus>>,
     /// The tasks that write under the Lease. It is released only after they have ended.
     pub writers: TaskTracker,
     /// Signals that the API server may have been restored from a backup.
-    pub restored: Restored,
+    pub relist: RelistSignal,
 }
 
 /// The Lease as `/status` shows it.
@@ -51,75 +54,80 @@ pub struct LeaseStatus {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum RequestError {
-    #[error("the API server did not respond within {WRITE:?}")]
-    Silent,
-    #[error("{}", crate::why(.0))]
+enum LeaseRequestError {
+    #[error("the API server did not respond within {LEADER_WRITE_TIMEOUT:?}")]
+    Timeout,
+    #[error("{}", crate::describe_api_error(.0))]
     Call(#[from] kube::Error),
     #[error("the Lease has no UID and resourceVersion")]
     Unversioned,
 }
 
 /// Runs the election until stopped, then releases the Lease if it is held.
-pub async fn keep(client: Client, namespace: Namespace, keeper: Keeper, stop: CancellationToken) {
+pub async fn run_leader_election(
+    client: Client,
+    namespace: Namespace,
+    elector: LeaderElector,
+    stop: CancellationToken,
+) {
     let leases: Api<Lease> = Api::namespaced(client, namespace.as_str());
-    let mut election = Election::new(keeper.name.clone());
-    let mut history = History::default();
+    let mut election = LeaderElection::new(elector.name.clone());
+    let mut restore_detector = RestoreDetector::default();
     let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
             () = stop.cancelled() => break,
             () = tokio::time::sleep(pause) => {}
         }
-        let before = election.standing();
-        let acted = act(&leases, &mut election, &keeper.name.own).await;
-        if acted.is_ok()
-            && let Some(why) = history.heard(Instant::now(), election.version())
+        let before = election.role();
+        let result = act(&leases, &mut election, &elector.name.own).await;
+        if result.is_ok()
+            && let Some(why) = restore_detector.observe(Instant::now(), election.version())
         {
-            keeper.tell_restored(why);
+            elector.signal_relist(why);
         }
-        pause = match &acted {
+        pause = match &result {
             // A read may allow acquiring the Lease immediately.
             Ok(()) => match election.step(Instant::now()) {
-                Step::Write { .. } if term(election.standing()).is_none() => Duration::ZERO,
+                ElectionStep::Write { .. } if term(election.role()).is_none() => Duration::ZERO,
                 // A write conflicted, or its response was lost.
-                Step::Look if election.is_blind() => AGAIN,
-                _ => RENEW,
+                ElectionStep::Read if election.needs_read() => CONFLICT_RETRY_DELAY,
+                _ => LEASE_RENEW_INTERVAL,
             },
-            Err(_) => RENEW.mul_f64(rand::random_range(0.5..1.0)),
+            Err(_) => LEASE_RENEW_INTERVAL.mul_f64(rand::random_range(0.5..1.0)),
         };
-        keeper.tell(&election, before, acted.err());
+        elector.publish(&election, before, result.err());
     }
-    keeper.standing.send_replace(Standing::Follower);
+    elector.role.send_replace(ReplicaRole::Follower);
     // The same token stops the writers, and any write ends within this timeout.
-    if timeout(WRITE, keeper.writers.wait()).await.is_ok() {
-        give_back(&leases, &election, &keeper.name.own).await;
+    if timeout(LEADER_WRITE_TIMEOUT, elector.writers.wait()).await.is_ok() {
+        release(&leases, &election, &elector.name.own).await;
     }
 }
 
-fn term(standing: Standing) -> Option<u32> {
+fn term(standing: ReplicaRole) -> Option<u32> {
     match standing {
-        Standing::Follower => None,
-        Standing::Leader { term, .. } => Some(term),
+        ReplicaRole::Follower => None,
+        ReplicaRole::Leader { term, .. } => Some(term),
     }
 }
 
-impl Keeper {
-    fn tell_restored(&self, why: Break) {
+impl LeaderElector {
+    fn signal_relist(&self, why: RelistReason) {
         match why {
-            Break::Earlier => tracing::warn!(
+            RelistReason::VersionWentBack => tracing::warn!(
                 "the API server is back at an earlier state, as after a restore from a backup: relisting everything"
             ),
-            Break::Away => {
+            RelistReason::Outage => {
                 tracing::info!("the API server did not answer for a while: relisting everything")
             }
         }
-        self.restored.send_modify(|times| *times += 1);
+        self.relist.send_modify(|times| *times += 1);
     }
 
-    fn tell(&self, election: &Election, before: Standing, error: Option<RequestError>) {
-        let now = election.standing();
-        self.standing.send_replace(now);
+    fn publish(&self, election: &LeaderElection, before: ReplicaRole, error: Option<LeaseRequestError>) {
+        let now = election.role();
+        self.role.send_replace(now);
         match (term(before), term(now)) {
             (before, Some(term)) if before != Some(term) => {
                 tracing::info!(replica = self.name.own, term, "this replica is now the leader");
@@ -133,7 +141,7 @@ impl Keeper {
         let error = error.map(|e| e.to_string());
         // The same error is logged only once.
         if let Some(error) = &error
-            && self.told.borrow().as_ref().and_then(|told| told.error.as_ref()) != Some(error)
+            && self.status.borrow().as_ref().and_then(|told| told.error.as_ref()) != Some(error)
         {
             tracing::warn!(error, "cannot read or write the Lease");
         }
@@ -144,29 +152,29 @@ impl Keeper {
             transitions: election.transitions(),
             error,
         };
-        watch_ext::tell(&self.told, Some(status));
+        watch_ext::send_if_changed(&self.status, Some(status));
     }
 }
 
-async fn act(leases: &Api<Lease>, election: &mut Election, me: &str) -> Result<(), RequestError> {
+async fn act(leases: &Api<Lease>, election: &mut LeaderElection, me: &str) -> Result<(), LeaseRequestError> {
     let began = Instant::now();
     match election.step(began) {
-        Step::Look => {
-            let found = bounded(leases.get_opt(NAME)).await?;
-            election.saw(Instant::now(), found.map(record).transpose()?);
+        ElectionStep::Read => {
+            let found = with_timeout(leases.get_opt(LEASE_NAME)).await?;
+            election.on_read(Instant::now(), found.map(record).transpose()?);
         }
-        Step::Write { term, over, acquired } => {
+        ElectionStep::Write { term, over, acquired } => {
             let lease = lease(Some(me), term, acquired, over.clone());
             let written = match over {
-                Some(_) => bounded(leases.replace(NAME, &by_us(), &lease)).await,
-                None => bounded(leases.create(&by_us(), &lease)).await,
+                Some(_) => with_timeout(leases.replace(LEASE_NAME, &post_params(), &lease)).await,
+                None => with_timeout(leases.create(&post_params(), &lease)).await,
             };
             match written {
-                Ok(lease) => election.wrote(began, record(lease)?),
-                Err(RequestError::Call(error)) if is_overtaken(&error) => election.refused(),
+                Ok(lease) => election.on_written(began, record(lease)?),
+                Err(LeaseRequestError::Call(error)) if is_conflict(&error) => election.on_conflict(),
                 Err(error) => {
                     // The write may or may not have been applied, so reread.
-                    election.refused();
+                    election.on_conflict();
                     return Err(error);
                 }
             }
@@ -175,9 +183,9 @@ async fn act(leases: &Api<Lease>, election: &mut Election, me: &str) -> Result<(
     Ok(())
 }
 
-async fn give_back(leases: &Api<Lease>, election: &Election, me: &str) {
-    let (Step::Write { over: Some(over), .. }, Some(term), Some(holder)) =
-        (election.step(Instant::now()), term(election.standing()), election.holder())
+async fn release(leases: &Api<Lease>, election: &LeaderElection, me: &str) {
+    let (ElectionStep::Write { over: Some(over), .. }, Some(term), Some(holder)) =
+        (election.step(Instant::now()), term(election.role()), election.holder())
     else {
         return;
     };
@@ -185,7 +193,7 @@ async fn give_back(leases: &Api<Lease>, election: &Election, me: &str) {
         return;
     }
     let lease = lease(None, term, None, Some(over));
-    if let Err(error) = bounded(leases.replace(NAME, &by_us(), &lease)).await {
+    if let Err(error) = with_timeout(leases.replace(LEASE_NAME, &post_params(), &lease)).await {
         tracing::info!(
             %error,
             "cannot release the Lease: another replica takes over when it expires"
@@ -193,12 +201,12 @@ async fn give_back(leases: &Api<Lease>, election: &Election, me: &str) {
     }
 }
 
-async fn bounded<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, RequestError> {
-    Ok(timeout(WRITE, request).await.map_err(|_| RequestError::Silent)??)
+async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, LeaseRequestError> {
+    Ok(timeout(LEADER_WRITE_TIMEOUT, request).await.map_err(|_| LeaseRequestError::Timeout)??)
 }
 
-fn by_us() -> PostParams {
-    PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }
+fn post_params() -> PostParams {
+    PostParams { field_manager: Some(MANAGER_NAME.to_owned()), ..PostParams::default() }
 }
 
 /// Builds a Lease with the conventional fields. `acquired` is the start of the term, and defaults to now.
@@ -211,14 +219,14 @@ fn lease(
     let now = jiff::Timestamp::now();
     Lease {
         metadata: ObjectMeta {
-            name: Some(NAME.to_owned()),
-            labels: Some([(MANAGED_BY.to_owned(), MANAGER.to_owned())].into()),
+            name: Some(LEASE_NAME.to_owned()),
+            labels: Some([(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned())].into()),
             resource_version: version,
             ..ObjectMeta::default()
         },
         spec: Some(LeaseSpec {
             holder_identity: Some(holder.unwrap_or_default().to_owned()),
-            lease_duration_seconds: i32::try_from(DURATION.as_secs()).ok(),
+            lease_duration_seconds: i32::try_from(LEASE_TTL.as_secs()).ok(),
             lease_transitions: i32::try_from(term).ok(),
             acquire_time: Some(MicroTime(acquired.unwrap_or(now))),
             renew_time: Some(MicroTime(now)),
@@ -227,16 +235,16 @@ fn lease(
     }
 }
 
-fn record(lease: Lease) -> Result<Record, RequestError> {
+fn record(lease: Lease) -> Result<KubeLeaseRecord, LeaseRequestError> {
     let spec = lease.spec.unwrap_or_default();
     let seconds = spec.lease_duration_seconds.and_then(|s| u64::try_from(s).ok());
-    Ok(Record {
-        uid: lease.metadata.uid.ok_or(RequestError::Unversioned)?,
+    Ok(KubeLeaseRecord {
+        uid: lease.metadata.uid.ok_or(LeaseRequestError::Unversioned)?,
         holder: spec.holder_identity.filter(|h| !h.is_empty()),
-        duration: seconds.map_or(DURATION, Duration::from_secs),
+        duration: seconds.map_or(LEASE_TTL, Duration::from_secs),
         transitions: spec.lease_transitions.and_then(|t| u32::try_from(t).ok()).unwrap_or(0),
         acquired: spec.acquire_time.map(|time| time.0),
-        version: lease.metadata.resource_version.ok_or(RequestError::Unversioned)?,
+        version: lease.metadata.resource_version.ok_or(LeaseRequestError::Unversioned)?,
     })
 }
 
@@ -245,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewed_lease_says_when_it_was_taken_and_how_often() {
+    fn renewed_lease_keeps_acquire_time_and_transitions() {
         let micros = |text: &str| MicroTime(text.parse().unwrap());
         let taken = "2026-11-21T10:00:00.123456Z";
         let spec = |lease: &Lease| lease.spec.clone().unwrap();

@@ -1,10 +1,10 @@
 //! The endpoints of a service: its slices joined with pods and nodes.
 
-use super::{Own, Told};
-use crate::index::policy::Access;
-use crate::index::{Index, Node, Pod, Slice, SliceEndpoint, SliceKey};
+use super::{ExportDiagnostics, LocalCluster};
+use crate::index::policy::PolicyRules;
+use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey};
 use sealane_core::identity::SpiffeId;
-use sealane_core::model::endpoint::{Endpoint, Locality, is_of_machine};
+use sealane_core::model::endpoint::{Endpoint, Locality, is_host_local};
 use sealane_core::model::service::{ExportSpec, IpFamily, Protocol, ServiceType};
 use sealane_core::name::{EndpointId, NetworkName, PodKey, PortName, ServiceKey, TopologyName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// An endpoint with its pod, node and access policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backend {
+pub struct ExportBackend {
     /// The endpoint as it is published to other clusters.
     pub endpoint: Endpoint,
     /// The pod behind the endpoint, if any.
@@ -21,7 +21,7 @@ pub struct Backend {
     /// The node name, if known. It is not published.
     pub node: Option<String>,
     /// The access policies that apply.
-    pub access: Vec<Arc<Access>>,
+    pub access: Vec<Arc<PolicyRules>>,
 }
 
 /// Derives an endpoint ID from its seed.
@@ -33,84 +33,89 @@ pub fn endpoint_id(seed: &str) -> EndpointId {
 }
 
 pub(super) fn join(
-    index: &Index,
-    own: &Own,
+    index: &ClusterIndex,
+    own: &LocalCluster,
     key: &ServiceKey,
     spec: &ExportSpec,
-    told: &mut Told,
-) -> BTreeMap<EndpointId, Backend> {
-    let mut backends: BTreeMap<EndpointId, Backend> = BTreeMap::new();
+    diagnostics: &mut ExportDiagnostics,
+) -> BTreeMap<EndpointId, ExportBackend> {
+    let mut backends: BTreeMap<EndpointId, ExportBackend> = BTreeMap::new();
     for (slice_key, slice) in index.slices_of(key) {
         let ports = target_ports(slice, spec);
         if ports.is_empty() && !slice.endpoints.is_empty() {
-            let misnamed = misnamed(slice, spec);
-            told.mistakes.extend(misnamed.map(|said| format!("EndpointSlice {}: {said}", slice_key.name)));
+            let misnamed = port_name_mismatch(slice, spec);
+            diagnostics
+                .errors
+                .extend(misnamed.map(|mismatch| format!("EndpointSlice {}: {mismatch}", slice_key.name)));
         }
-        for given in &slice.endpoints {
-            if own.on_kubernetes && is_of_machine(given.address) {
-                let (slice, address) = (&slice_key.name, given.address);
-                told.mistakes.push(format!(
+        for slice_endpoint in &slice.endpoints {
+            if own.on_kubernetes && is_host_local(slice_endpoint.address) {
+                let (slice, address) = (&slice_key.name, slice_endpoint.address);
+                diagnostics.errors.push(format!(
                     "EndpointSlice {slice}: {address} is left out, because it is a host-local address"
                 ));
                 continue;
             }
-            let pod = index.pod_of(&slice_key.namespace, given);
-            match (&given.pod, pod) {
+            let pod = index.pod_of(&slice_key.namespace, slice_endpoint);
+            match (&slice_endpoint.pod, pod) {
                 (Some(named), None) => {
-                    let pod = short(&named.key, key);
-                    told.notes.push(format!(
+                    let pod = pod_display_name(&named.key, key);
+                    diagnostics.notes.push(format!(
                         "EndpointSlice {}: Pod {pod} is not running in this cluster",
                         slice_key.name
                     ));
                 }
-                (_, Some((pod, Pod { notes, .. }))) => {
-                    let notes = notes.iter().map(|note| format!("Pod {}: {note}", short(pod, key)));
+                (_, Some((pod, PodInfo { notes, .. }))) => {
+                    let notes =
+                        notes.iter().map(|note| format!("Pod {}: {note}", pod_display_name(pod, key)));
                     // A pod may have several endpoints; report each note once.
-                    let news: Vec<String> = notes.filter(|note| !told.mistakes.contains(note)).collect();
-                    told.mistakes.extend(news);
+                    let new_notes: Vec<String> =
+                        notes.filter(|note| !diagnostics.errors.contains(note)).collect();
+                    diagnostics.errors.extend(new_notes);
                 }
                 (None, None) => {}
             }
-            let seed = seed(slice_key, slice, given, pod);
-            let mut endpoint = endpoint(index, own, given, pod, endpoint_id(&seed), ports.clone());
+            let seed = endpoint_id_seed(slice_key, slice, slice_endpoint, pod);
+            let mut endpoint = endpoint(index, own, slice_endpoint, pod, endpoint_id(&seed), ports.clone());
             // Only the owner of a pod's namespace decides who may call it through its sidecar.
             if pod.is_some_and(|(pod, _)| pod.namespace != key.namespace) {
                 endpoint.inbound_port = None;
             }
-            endpoint.stray = !is_of_pod(given.address, key, pod) && !own.allows(given.address);
-            let node = node_name(given, pod).cloned();
+            endpoint.stray =
+                !is_of_pod(slice_endpoint.address, key, pod) && !own.allows(slice_endpoint.address);
+            let node = node_name(slice_endpoint, pod).cloned();
             // The pod's namespace decides its access policies, whatever service it backs.
             let namespace = pod.map_or(&key.namespace, |(pod, _)| &pod.namespace);
             let access = index.access_to(namespace, pod.map(|(_, facts)| facts));
             let pod = pod.map(|(key, _)| key.clone());
-            add(&mut backends, &seed, Backend { endpoint, pod, node, access });
+            add(&mut backends, &seed, ExportBackend { endpoint, pod, node, access });
         }
     }
     backends
 }
 
 /// Truncates to `limit` backends, keeping ready ones first.
-pub(super) fn shorten(backends: &mut BTreeMap<EndpointId, Backend>, most: usize) {
-    let mut surplus = backends.len().saturating_sub(most);
+pub(super) fn truncate_backends(backends: &mut BTreeMap<EndpointId, ExportBackend>, limit: usize) {
+    let mut surplus = backends.len().saturating_sub(limit);
     for ready in [false, true] {
         let mut others = surplus;
         backends.retain(|_, backend| {
-            let goes = others > 0 && backend.endpoint.ready == ready;
-            others -= usize::from(goes);
-            !goes
+            let remove = others > 0 && backend.endpoint.ready == ready;
+            others -= usize::from(remove);
+            !remove
         });
         surplus = others;
     }
 }
 
 /// The pod's name, qualified with its namespace if that differs from the service's.
-fn short(pod: &PodKey, service: &ServiceKey) -> String {
+fn pod_display_name(pod: &PodKey, service: &ServiceKey) -> String {
     if pod.namespace == service.namespace { pod.name.clone() } else { pod.to_string() }
 }
 
 /// Adds a backend. An endpoint that appears in two slices gets the ports of both. Each address of a pod with several in one
 /// family becomes its own endpoint.
-fn add(backends: &mut BTreeMap<EndpointId, Backend>, seed: &str, mut backend: Backend) {
+fn add(backends: &mut BTreeMap<EndpointId, ExportBackend>, seed: &str, mut backend: ExportBackend) {
     if let Some(other) = backends.get_mut(&backend.endpoint.id) {
         if other.endpoint.address == backend.endpoint.address {
             other.endpoint.ready |= backend.endpoint.ready;
@@ -125,11 +130,16 @@ fn add(backends: &mut BTreeMap<EndpointId, Backend>, seed: &str, mut backend: Ba
 }
 
 /// The seed of an endpoint ID. It is stable for the life of the pod, or without a pod, of the address in its slice.
-fn seed(key: &SliceKey, slice: &Slice, given: &SliceEndpoint, pod: Option<(&PodKey, &Pod)>) -> String {
+fn endpoint_id_seed(
+    key: &SliceKey,
+    slice: &SliceInfo,
+    slice_endpoint: &SliceEndpoint,
+    pod: Option<(&PodKey, &PodInfo)>,
+) -> String {
     let base = match pod {
-        Some((_, Pod { uid: Some(uid), .. })) => uid.clone(),
+        Some((_, PodInfo { uid: Some(uid), .. })) => uid.clone(),
         Some((pod, _)) => format!("pod/{pod}"),
-        None => return format!("{}/{}/{}", key.namespace, key.name, given.address),
+        None => return format!("{}/{}/{}", key.namespace, key.name, slice_endpoint.address),
     };
     match slice.family {
         IpFamily::V4 => base,
@@ -138,63 +148,74 @@ fn seed(key: &SliceKey, slice: &Slice, given: &SliceEndpoint, pod: Option<(&PodK
 }
 
 fn endpoint(
-    index: &Index,
-    own: &Own,
-    given: &SliceEndpoint,
-    pod: Option<(&PodKey, &Pod)>,
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    slice_endpoint: &SliceEndpoint,
+    pod: Option<(&PodKey, &PodInfo)>,
     id: EndpointId,
     ports: BTreeMap<PortName, u16>,
 ) -> Endpoint {
-    let identity = |(key, pod): (&PodKey, &Pod)| {
+    let identity = |(key, pod): (&PodKey, &PodInfo)| {
         Some(SpiffeId::workload(&own.trust_domain, &key.namespace, pod.account.as_ref()?))
     };
-    let ready = index.is_ready(given, pod);
+    let ready = index.is_ready(slice_endpoint, pod);
     Endpoint {
         id,
-        address: given.address,
+        address: slice_endpoint.address,
         ports,
         ready,
-        draining: !ready && given.draining,
-        locality: locality(own, node(index, given, pod), given.zone.as_ref()),
+        draining: !ready && slice_endpoint.draining,
+        locality: locality(own, node(index, slice_endpoint, pod), slice_endpoint.zone.as_ref()),
         spiffe_id: pod.and_then(identity),
         inbound_port: pod.and_then(|(_, pod)| pod.inbound_port),
-        hostname: given.hostname.clone(),
-        network: network(index, given, pod),
+        hostname: slice_endpoint.hostname.clone(),
+        network: network(index, slice_endpoint, pod),
         stray: false,
     }
 }
 
 /// Whether the pod's status lists `address`. A host-network pod counts only for services of its own namespace, because the
 /// node and its other programs share the address.
-fn is_of_pod(address: IpAddr, service: &ServiceKey, pod: Option<(&PodKey, &Pod)>) -> bool {
+fn is_of_pod(address: IpAddr, service: &ServiceKey, pod: Option<(&PodKey, &PodInfo)>) -> bool {
     pod.is_some_and(|(key, pod)| {
-        pod.ips.contains(&address) && (!pod.on_host || key.namespace == service.namespace)
+        pod.ips.contains(&address) && (!pod.host_network || key.namespace == service.namespace)
     })
 }
 
 /// The pod's network, else the node's; `None` means the cluster's.
-fn network(index: &Index, given: &SliceEndpoint, pod: Option<(&PodKey, &Pod)>) -> Option<NetworkName> {
+fn network(
+    index: &ClusterIndex,
+    slice_endpoint: &SliceEndpoint,
+    pod: Option<(&PodKey, &PodInfo)>,
+) -> Option<NetworkName> {
     let of_pod = pod.and_then(|(_, pod)| pod.network.clone());
-    of_pod.or_else(|| node(index, given, pod).and_then(|node| node.network.clone()))
+    of_pod.or_else(|| node(index, slice_endpoint, pod).and_then(|node| node.network.clone()))
 }
 
-fn node<'a>(index: &'a Index, given: &SliceEndpoint, pod: Option<(&PodKey, &Pod)>) -> Option<&'a Node> {
-    node_name(given, pod).and_then(|name| index.nodes.get(name))
+fn node<'a>(
+    index: &'a ClusterIndex,
+    slice_endpoint: &SliceEndpoint,
+    pod: Option<(&PodKey, &PodInfo)>,
+) -> Option<&'a NodeInfo> {
+    node_name(slice_endpoint, pod).and_then(|name| index.nodes.get(name))
 }
 
-fn node_name<'a>(given: &'a SliceEndpoint, pod: Option<(&PodKey, &'a Pod)>) -> Option<&'a String> {
-    given.node.as_ref().or(pod.and_then(|(_, pod)| pod.node.as_ref()))
+fn node_name<'a>(
+    slice_endpoint: &'a SliceEndpoint,
+    pod: Option<(&PodKey, &'a PodInfo)>,
+) -> Option<&'a String> {
+    slice_endpoint.node.as_ref().or(pod.and_then(|(_, pod)| pod.node.as_ref()))
 }
 
 /// A pod's locality: its node's, else the cluster's default; `None` for an unknown pod.
 #[must_use]
-pub fn locality_of(index: &Index, own: &Own, pod: &PodKey) -> Option<Locality> {
+pub fn locality_of(index: &ClusterIndex, own: &LocalCluster, pod: &PodKey) -> Option<Locality> {
     let node = index.pods.get(pod)?.node.as_ref();
     Some(locality(own, node.and_then(|node| index.nodes.get(node)), None))
 }
 
 /// The zones that the cluster's nodes are in.
-pub(super) fn zones(index: &Index, own: &Own) -> BTreeSet<Locality> {
+pub(super) fn zones(index: &ClusterIndex, own: &LocalCluster) -> BTreeSet<Locality> {
     let zoned = index.nodes.values().filter(|node| node.zone.is_some());
     zoned.map(|node| locality(own, Some(node), None)).collect()
 }
@@ -202,7 +223,7 @@ pub(super) fn zones(index: &Index, own: &Own) -> BTreeSet<Locality> {
 /// The locality from the node's labels, else the slice's zone, else the cluster's default. Region and zone come from one
 /// source, because a zone belongs to its region. A zone without a region gets the cluster's region only if the cluster's
 /// default zone is equal or unset.
-fn locality(own: &Own, node: Option<&Node>, of_slice: Option<&TopologyName>) -> Locality {
+fn locality(own: &LocalCluster, node: Option<&NodeInfo>, of_slice: Option<&TopologyName>) -> Locality {
     let region = node.and_then(|n| n.region.clone());
     let zone = node.and_then(|n| n.zone.clone());
     match (region, zone.or_else(|| of_slice.cloned().filter(|_| node.is_none_or(|n| n.region.is_none())))) {
@@ -216,7 +237,7 @@ fn locality(own: &Own, node: Option<&Node>, of_slice: Option<&TopologyName>) -> 
 }
 
 /// Maps each Service port to its target port in the slice. Ports match by name and protocol.
-fn target_ports(slice: &Slice, spec: &ExportSpec) -> BTreeMap<PortName, u16> {
+fn target_ports(slice: &SliceInfo, spec: &ExportSpec) -> BTreeMap<PortName, u16> {
     let serves = |p: &&crate::index::SlicePort| {
         spec.ports.iter().any(|s| (&s.name, s.protocol) == (&p.name, p.protocol))
     };
@@ -224,13 +245,14 @@ fn target_ports(slice: &Slice, spec: &ExportSpec) -> BTreeMap<PortName, u16> {
 }
 
 /// Describes a slice whose port names match none of its Service's. This happens only in user-written slices.
-fn misnamed(slice: &Slice, spec: &ExportSpec) -> Option<String> {
-    let called = |name: &PortName, protocol: Protocol| match name.as_str() {
+fn port_name_mismatch(slice: &SliceInfo, spec: &ExportSpec) -> Option<String> {
+    let describe_port = |name: &PortName, protocol: Protocol| match name.as_str() {
         "" => format!("{protocol} without a name"),
         name => format!("{protocol} \"{name}\""),
     };
-    let serves: Vec<String> = slice.ports.iter().map(|port| called(&port.name, port.protocol)).collect();
-    let has: Vec<String> = spec.ports.iter().map(|port| called(&port.name, port.protocol)).collect();
+    let serves: Vec<String> =
+        slice.ports.iter().map(|port| describe_port(&port.name, port.protocol)).collect();
+    let has: Vec<String> = spec.ports.iter().map(|port| describe_port(&port.name, port.protocol)).collect();
     // A headless service resolves to its endpoints regardless of ports.
     let is_needed = !serves.is_empty() && !has.is_empty() && spec.service_type != ServiceType::Headless;
     is_needed.then(|| {

@@ -1,21 +1,21 @@
 //! Filters the labels and annotations that may be exported to other clusters.
 
-use super::Told;
+use super::ExportDiagnostics;
 use std::collections::BTreeMap;
 
 /// The maximum length of a key's name (without its prefix) and of a label value.
-const LONGEST: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 /// The maximum length of a label or annotation key's prefix.
-const LONGEST_PREFIX: usize = 253;
+const MAX_PREFIX_LEN: usize = 253;
 
 /// The servers' byte limit for the labels and annotations of one export, including Sealane's own annotations.
-pub(super) const ROOM: usize = 64 * 1024;
+pub(super) const MAX_METADATA_BYTES: usize = 64 * 1024;
 /// The bytes reserved for Sealane's own annotations.
-pub(super) const OURS: usize = 64;
+pub(super) const RESERVED_METADATA_BYTES: usize = 64;
 
 /// Which metadata map of an export is meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Field {
+pub(super) enum MetadataField {
     /// The ServiceExport's `spec.exportedLabels`.
     Labels,
     /// The ServiceExport's `spec.exportedAnnotations`.
@@ -25,66 +25,66 @@ pub(super) enum Field {
 /// Drops and reports keys that are not exportable, entries that an API server would reject, and entries beyond the size
 /// limit. One such label would otherwise break the whole ServiceImport in every importer. `bytes_left` is the remaining
 /// budget.
-pub(super) fn keep(
-    field: Field,
+pub(super) fn filter_exported(
+    field: MetadataField,
     given: &BTreeMap<String, String>,
-    room: &mut usize,
-    told: &mut Told,
+    bytes_left: &mut usize,
+    diagnostics: &mut ExportDiagnostics,
 ) -> BTreeMap<String, String> {
     let name = match field {
-        Field::Labels => "exportedLabels",
-        Field::Annotations => "exportedAnnotations",
+        MetadataField::Labels => "exportedLabels",
+        MetadataField::Annotations => "exportedAnnotations",
     };
     let mut kept = BTreeMap::new();
     for (key, value) in given {
-        match flaw(field, key, value) {
-            None => match room.checked_sub(key.len() + value.len()) {
+        match metadata_error(field, key, value) {
+            None => match bytes_left.checked_sub(key.len() + value.len()) {
                 Some(rest) => {
-                    *room = rest;
+                    *bytes_left = rest;
                     kept.insert(key.clone(), value.clone());
                 }
-                None => told.mistakes.push(format!(
+                None => diagnostics.errors.push(format!(
                     "spec.{name}: {key} is left out, because all exported labels and annotations together may have only \
                      {} KiB",
-                    ROOM >> 10
+                    MAX_METADATA_BYTES >> 10
                 )),
             },
             // Helm charts put these labels everywhere, so this is a note and not an error.
-            Some(OWNED) => told.notes.push(format!("spec.{name}: {key} {OWNED}, so it is left out")),
-            Some(flaw) => told.mistakes.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
+            Some(OWNERSHIP_KEY_MESSAGE) => diagnostics.notes.push(format!("spec.{name}: {key} {OWNERSHIP_KEY_MESSAGE}, so it is left out")),
+            Some(flaw) => diagnostics.errors.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
         }
     }
     kept
 }
 
 /// Why this label may not be set on a managed object; `None` if it may.
-pub fn flaw_of_label(key: &str, value: &str) -> Option<&'static str> {
-    flaw(Field::Labels, key, value)
+pub fn label_error(key: &str, value: &str) -> Option<&'static str> {
+    metadata_error(MetadataField::Labels, key, value)
 }
 
 /// Why this annotation may not be set on a managed object; `None` if it may.
-pub fn flaw_of_annotation(key: &str, value: &str) -> Option<&'static str> {
-    flaw(Field::Annotations, key, value)
+pub fn annotation_error(key: &str, value: &str) -> Option<&'static str> {
+    metadata_error(MetadataField::Annotations, key, value)
 }
 
-fn flaw(field: Field, key: &str, value: &str) -> Option<&'static str> {
-    if is_owner(key) {
-        return Some(OWNED);
+fn metadata_error(field: MetadataField, key: &str, value: &str) -> Option<&'static str> {
+    if is_ownership_key(key) {
+        return Some(OWNERSHIP_KEY_MESSAGE);
     }
     if is_reserved(key) {
         return Some("is reserved");
     }
     let well_named = match field {
-        Field::Labels => is_key(key),
+        MetadataField::Labels => is_key(key),
         // The API server accepts uppercase prefixes in annotation keys.
-        Field::Annotations => is_key(&key.to_lowercase()),
+        MetadataField::Annotations => is_key(&key.to_lowercase()),
     };
     match field {
         _ if !well_named => Some("is not a valid key"),
-        Field::Labels if !value.is_empty() && !is_word(value) => {
+        MetadataField::Labels if !value.is_empty() && !is_name_segment(value) => {
             Some("has a value that is not valid for a label")
         }
-        Field::Labels | Field::Annotations => None,
+        MetadataField::Labels | MetadataField::Annotations => None,
     }
 }
 
@@ -96,20 +96,20 @@ pub(crate) fn is_protocol(text: &str) -> bool {
 /// Whether `key` is a valid label or annotation key: `NAME` or `PREFIX/NAME`, where the prefix is a DNS name.
 fn is_key(key: &str) -> bool {
     match key.split_once('/') {
-        None => is_word(key),
+        None => is_name_segment(key),
         Some((prefix, name)) => {
-            prefix.len() <= LONGEST_PREFIX && prefix.split('.').all(is_label) && is_word(name)
+            prefix.len() <= MAX_PREFIX_LEN && prefix.split('.').all(is_dns_label) && is_name_segment(name)
         }
     }
 }
 
 /// Whether `part` is a DNS label. Only the whole prefix has a length limit.
-fn is_label(part: &str) -> bool {
+fn is_dns_label(part: &str) -> bool {
     is_framed(part, |byte| byte.is_ascii_lowercase() || byte.is_ascii_digit(), |byte| byte == b'-')
 }
 
-fn is_word(text: &str) -> bool {
-    text.len() <= LONGEST
+fn is_name_segment(text: &str) -> bool {
+    text.len() <= MAX_NAME_LEN
         && is_framed(text, |byte| byte.is_ascii_alphanumeric(), |byte| b"-_.".contains(&byte))
 }
 
@@ -121,10 +121,10 @@ fn is_framed(text: &str, ends: impl Fn(u8) -> bool, others: impl Fn(u8) -> bool)
 }
 
 /// The message for a key with which a tool tracks its objects.
-const OWNED: &str = "is an ownership marker of a tool in this cluster";
+const OWNERSHIP_KEY_MESSAGE: &str = "is an ownership marker of a tool in this cluster";
 
 /// The domains of keys with which tools track their objects. Kustomize's are under `kubernetes.io`.
-const TOOLS: [&str; 20] = [
+const TOOL_DOMAINS: [&str; 20] = [
     // Key domains of Argo CD, Flux, Helm and kapp.
     "argoproj.io",
     "fluxcd.io",
@@ -154,21 +154,21 @@ const TOOLS: [&str; 20] = [
 ];
 
 /// The prefix of the Operator Lifecycle Manager's keys that have no domain.
-const OLM: &str = "olm.";
+const OLM_PREFIX: &str = "olm.";
 
 /// The recommended `app.kubernetes.io` labels are exportable, except these two: tools use them to track and prune their
 /// objects.
-const OWNERS: [&str; 2] = ["app.kubernetes.io/managed-by", "app.kubernetes.io/instance"];
+const OWNERSHIP_LABELS: [&str; 2] = ["app.kubernetes.io/managed-by", "app.kubernetes.io/instance"];
 
 /// Whether a key is safe to import: no local controller or tool acts on it. Older agents export some keys that this rejects.
 #[must_use]
-pub fn crosses(key: &str) -> bool {
-    !is_owner(key) && !is_reserved(key)
+pub fn is_exportable(key: &str) -> bool {
+    !is_ownership_key(key) && !is_reserved(key)
 }
 
-fn is_owner(key: &str) -> bool {
-    let is_olm = key.starts_with(OLM) && !key.contains('/');
-    is_olm || OWNERS.contains(&key) || TOOLS.iter().any(|domain| is_within(key, domain))
+fn is_ownership_key(key: &str) -> bool {
+    let is_olm = key.starts_with(OLM_PREFIX) && !key.contains('/');
+    is_olm || OWNERSHIP_LABELS.contains(&key) || TOOL_DOMAINS.iter().any(|domain| is_within(key, domain))
 }
 
 /// Keys that controllers act on: an exporter must not steer an importer's controllers.
@@ -187,11 +187,11 @@ mod tests {
     use super::*;
 
     /// The diagnostic for a key and its value.
-    fn noted(field: Field, key: &str, value: &str) -> Option<String> {
-        let mut told = Told::default();
+    fn diagnostic_for(field: MetadataField, key: &str, value: &str) -> Option<String> {
+        let mut diagnostics = ExportDiagnostics::default();
         let given = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-        let kept = keep(field, &given, &mut { ROOM }, &mut told);
-        let said = told.mistakes.pop().or(told.notes.pop());
+        let kept = filter_exported(field, &given, &mut { MAX_METADATA_BYTES }, &mut diagnostics);
+        let said = diagnostics.errors.pop().or(diagnostics.notes.pop());
         assert_eq!(kept == given, said.is_none(), "{key}={value}");
         said
     }
@@ -231,27 +231,27 @@ mod tests {
             ("sealane.dev/importers", false),
         ];
         for (key, expected) in keys {
-            for field in [Field::Labels, Field::Annotations] {
-                assert_eq!(noted(field, key, "v").is_none(), expected, "{key}");
-                assert_eq!(crosses(key), expected, "{key}");
+            for field in [MetadataField::Labels, MetadataField::Annotations] {
+                assert_eq!(diagnostic_for(field, key, "v").is_none(), expected, "{key}");
+                assert_eq!(is_exportable(key), expected, "{key}");
             }
         }
     }
 
     #[test]
-    fn what_the_store_has_no_room_for_takes_nothing_else_with_it() {
+    fn oversized_metadata_is_dropped_without_affecting_the_rest() {
         let given: BTreeMap<String, String> =
             [("a", 10), ("b", 90), ("c", 20)].map(|(key, size)| (key.to_owned(), "x".repeat(size))).into();
-        let (mut told, mut room) = (Told::default(), 40);
-        let kept = keep(Field::Annotations, &given, &mut room, &mut told);
-        assert!(kept.keys().eq(["a", "c"]) && room == 8, "{kept:?}");
+        let (mut diagnostics, mut bytes_left) = (ExportDiagnostics::default(), 40);
+        let kept = filter_exported(MetadataField::Annotations, &given, &mut bytes_left, &mut diagnostics);
+        assert!(kept.keys().eq(["a", "c"]) && bytes_left == 8, "{kept:?}");
         let reason = "because all exported labels and annotations together may have only 64 KiB";
-        assert_eq!(told.mistakes, [format!("spec.exportedAnnotations: b is left out, {reason}")]);
-        assert_eq!(sealane_core::state::Limits::default().label_bytes as usize, ROOM);
+        assert_eq!(diagnostics.errors, [format!("spec.exportedAnnotations: b is left out, {reason}")]);
+        assert_eq!(sealane_core::state::CatalogLimits::default().label_bytes as usize, MAX_METADATA_BYTES);
     }
 
     #[test]
-    fn what_no_api_server_takes_is_dropped_and_named() {
+    fn invalid_metadata_is_dropped_and_reported() {
         let long = "a".repeat(64);
         let labels = [
             ("team", "", true),
@@ -270,14 +270,23 @@ mod tests {
             ("ex_ample.com/team", "a", false),
         ];
         for (key, value, expected) in labels {
-            assert_eq!(noted(Field::Labels, key, value).is_none(), expected, "{key}={value}");
+            assert_eq!(
+                diagnostic_for(MetadataField::Labels, key, value).is_none(),
+                expected,
+                "{key}={value}"
+            );
         }
         for (key, value, expected) in
             [("Example.com/team", "a b", true), ("a b", "a", false), ("a", &long, true)]
         {
-            assert_eq!(noted(Field::Annotations, key, value).is_none(), expected, "{key}={value}");
+            assert_eq!(
+                diagnostic_for(MetadataField::Annotations, key, value).is_none(),
+                expected,
+                "{key}={value}"
+            );
         }
-        let told = "spec.exportedLabels: team has a value that is not valid for a label, so it is left out";
-        assert_eq!(noted(Field::Labels, "team", "a b").as_deref(), Some(told));
+        let diagnostics =
+            "spec.exportedLabels: team has a value that is not valid for a label, so it is left out";
+        assert_eq!(diagnostic_for(MetadataField::Labels, "team", "a b").as_deref(), Some(diagnostics));
     }
 }

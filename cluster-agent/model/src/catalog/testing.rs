@@ -2,15 +2,15 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use super::*;
-use crate::index::{Part, Pod, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort};
+use crate::index::{IndexedObject, PodInfo, PodRef, SliceEndpoint, SliceInfo, SliceKey, SlicePort};
 use sealane_core::model::service::{
-    InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
+    InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, TrafficPolicy,
 };
 use sealane_core::name::{PodKey, PortName, ServiceAccount, ServiceName, TopologyName};
 use sealane_core::time::Millis;
 
-pub fn own() -> Own {
-    Own {
+pub fn own() -> LocalCluster {
+    LocalCluster {
         cluster: "east".parse().unwrap(),
         trust_domain: "east.fed".parse().unwrap(),
         network: "east".parse().unwrap(),
@@ -18,8 +18,8 @@ pub fn own() -> Own {
         gateways: vec![],
         allowed: vec![],
         on_kubernetes: false,
-        traffic: Traffic::Local,
-        selector: Selector::default(),
+        traffic: TrafficPolicy::Local,
+        selector: NamespaceSelector::default(),
         bundle: Bundle {
             trust_domain: "east.fed".parse().unwrap(),
             sequence: 1,
@@ -33,7 +33,7 @@ pub fn key() -> ServiceKey {
     ServiceKey::parse("shop/web").unwrap()
 }
 
-pub fn facts(kind: ServiceKind) -> Part {
+pub fn facts(kind: ServiceKind) -> IndexedObject {
     let port = |name: &str, port| Port {
         name: PortName::parse(name).unwrap(),
         protocol: Protocol::Tcp,
@@ -49,19 +49,19 @@ pub fn facts(kind: ServiceKind) -> Part {
         traffic_distribution: None,
         ip_families: vec![],
     };
-    Part::Service(key(), facts)
+    IndexedObject::Service(key(), facts)
 }
 
-pub fn slice(endpoints: Vec<SliceEndpoint>) -> Part {
+pub fn slice(endpoints: Vec<SliceEndpoint>) -> IndexedObject {
     let port =
         |name: &str, port| SlicePort { name: PortName::parse(name).unwrap(), protocol: Protocol::Tcp, port };
-    let slice = Slice {
+    let slice = SliceInfo {
         service: ServiceName::parse("web").unwrap(),
         family: IpFamily::V4,
         ports: vec![port("http", 8080), port("strange", 9)],
         endpoints,
     };
-    Part::Slice(SliceKey { namespace: key().namespace, name: "web-1".to_owned() }, slice)
+    IndexedObject::Slice(SliceKey { namespace: key().namespace, name: "web-1".to_owned() }, slice)
 }
 
 pub fn endpoint(address: &str, pod: Option<&str>) -> SliceEndpoint {
@@ -77,29 +77,29 @@ pub fn endpoint(address: &str, pod: Option<&str>) -> SliceEndpoint {
     }
 }
 
-pub fn pod(uid: Option<&str>) -> Part {
-    let pod = Pod {
+pub fn pod(uid: Option<&str>) -> IndexedObject {
+    let pod = PodInfo {
         uid: uid.map(str::to_owned),
         account: Some(ServiceAccount::parse("cart").unwrap()),
         ips: vec!["10.1.0.1".parse().unwrap()],
-        on_host: false,
+        host_network: false,
         ready: true,
         node: Some("n1".to_owned()),
         inbound_port: Some(15008),
-        past_sidecar: Default::default(),
+        bypass: Default::default(),
         injection: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),
         notes: vec![],
     };
-    Part::Pod(PodKey { namespace: key().namespace, name: "web-0".to_owned() }, pod)
+    IndexedObject::Pod(PodKey { namespace: key().namespace, name: "web-0".to_owned() }, pod)
 }
 
-pub fn export() -> Part {
+pub fn export() -> IndexedObject {
     let labels =
         BTreeMap::from([("team".to_owned(), "a".to_owned()), ("sealane.dev/x".to_owned(), "b".to_owned())]);
-    Part::Export(key(), ServiceExport { labels, created: Millis(7), ..ServiceExport::default() })
+    IndexedObject::Export(key(), ServiceExport { labels, created: Millis(7), ..ServiceExport::default() })
 }
 
 pub(super) fn topology(name: &str) -> Option<TopologyName> {

@@ -1,36 +1,36 @@
 use super::testing::*;
 use super::*;
-use crate::index::{Change, NamespacePart, Node, Part, Pod, PodRef, SliceEndpoint};
+use crate::index::{IndexChange, IndexedObject, NamespacePart, NodeInfo, PodInfo, PodRef, SliceEndpoint};
 use sealane_core::model::service::{Port, ServiceKind};
 use sealane_core::name::{PodKey, PortName, ServiceAccount};
 use sealane_core::time::Millis;
 
-struct Cluster {
-    index: Index,
-    catalog: Catalog,
+struct CatalogTestCluster {
+    index: ClusterIndex,
+    catalog: LocalCatalog,
 }
 
-impl Cluster {
+impl CatalogTestCluster {
     fn new() -> Self {
-        Cluster { index: Index::default(), catalog: Catalog::default() }
+        CatalogTestCluster { index: ClusterIndex::default(), catalog: LocalCatalog::default() }
     }
 
-    fn put(&mut self, part: Part) -> bool {
-        let touched = self.index.apply(Change::Put(part));
+    fn put(&mut self, part: IndexedObject) -> bool {
+        let touched = self.index.apply(IndexChange::Put(part));
         self.catalog.update(&self.index, &own(), &touched)
     }
 }
 
 #[test]
 fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
-    let mut cluster = Cluster::new();
+    let mut cluster = CatalogTestCluster::new();
     assert!(!cluster.put(facts(ServiceKind::ClusterIp)), "a service alone exports nothing");
     assert!(cluster.put(export()));
     assert!(cluster.put(slice(vec![endpoint("10.1.0.1", Some("web-0")), endpoint("10.1.0.2", None)])));
     assert!(cluster.put(pod(Some("6b1f"))));
-    let node = Node { region: topology("r1"), zone: topology("z1"), ..Node::default() };
-    assert!(cluster.put(Part::Node("n1".to_owned(), node.clone())));
-    assert!(!cluster.put(Part::Node("n1".to_owned(), node)));
+    let node = NodeInfo { region: topology("r1"), zone: topology("z1"), ..NodeInfo::default() };
+    assert!(cluster.put(IndexedObject::Node("n1".to_owned(), node.clone())));
+    assert!(!cluster.put(IndexedObject::Node("n1".to_owned(), node)));
     let zone = Locality { region: topology("r1"), zone: topology("z1") };
     assert_eq!(*cluster.catalog.zones, BTreeSet::from([zone]));
 
@@ -73,14 +73,14 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
 
 /// Otherwise importers could not create the Service at all.
 #[test]
-fn an_application_protocol_that_no_api_server_takes_is_left_out_and_told() {
-    let Part::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };
+fn invalid_app_protocol_is_dropped_and_reported() {
+    let IndexedObject::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };
     for (port, protocol) in web.ports.iter_mut().zip(["kubernetes.io/h2c", "my protocol"]) {
         port.app_protocol = Some(protocol.to_owned());
     }
-    let mut cluster = Cluster::new();
-    cluster.put(Part::Service(key.clone(), web));
-    cluster.put(Part::Export(key.clone(), ServiceExport::default()));
+    let mut cluster = CatalogTestCluster::new();
+    cluster.put(IndexedObject::Service(key.clone(), web));
+    cluster.put(IndexedObject::Export(key.clone(), ServiceExport::default()));
     let shard = &cluster.catalog.shards[&key];
     let ports = &shard.export.spec.as_ref().unwrap().ports;
     let said: Vec<_> = ports.iter().map(|port| port.app_protocol.as_deref()).collect();
@@ -90,26 +90,26 @@ fn an_application_protocol_that_no_api_server_takes_is_left_out_and_told() {
 }
 
 #[test]
-fn what_was_not_understood_of_an_export_is_noted_where_its_author_looks() {
-    let mut cluster = Cluster::new();
+fn invalid_export_fields_are_noted() {
+    let mut cluster = CatalogTestCluster::new();
     cluster.put(facts(ServiceKind::ClusterIp));
     let (importers, notes) = (Some(BTreeSet::new()), vec!["it admits nobody".to_owned()]);
     let export =
         ServiceExport { importers: importers.clone(), notes: notes.clone(), ..ServiceExport::default() };
-    cluster.put(Part::Export(key(), export));
+    cluster.put(IndexedObject::Export(key(), export));
     let shard = &cluster.catalog.shards[&key()];
     assert_eq!((&shard.export.importers, &shard.notes), (&importers, &notes));
 }
 
 #[test]
-fn what_is_wrong_with_the_objects_of_a_service_is_told_with_its_export() {
-    let mut cluster = Cluster::new();
+fn errors_in_service_objects_are_reported_with_the_export() {
+    let mut cluster = CatalogTestCluster::new();
     cluster.put(facts(ServiceKind::ClusterIp));
     let marks = [("helm.sh/chart", "web-1"), ("sealane.dev/x", "b")];
     let labels = marks.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    cluster.put(Part::Export(key(), ServiceExport { labels, ..ServiceExport::default() }));
-    let tell = |cluster: &mut Cluster, said: &[(ServiceKey, String)]| {
-        let touched = cluster.index.set_mistakes(said.iter().cloned().collect());
+    cluster.put(IndexedObject::Export(key(), ServiceExport { labels, ..ServiceExport::default() }));
+    let tell = |cluster: &mut CatalogTestCluster, said: &[(ServiceKey, String)]| {
+        let touched = cluster.index.set_service_errors(said.iter().cloned().collect());
         cluster.catalog.update(&cluster.index, &own(), &touched)
     };
     let bad = [(key(), "an address is none".to_owned())];
@@ -117,23 +117,23 @@ fn what_is_wrong_with_the_objects_of_a_service_is_told_with_its_export() {
     let reserved = "spec.exportedLabels: sealane.dev/x is reserved, so it is left out";
     let owned = "spec.exportedLabels: helm.sh/chart is an ownership marker of a tool in this cluster, so it is left out";
     assert_eq!(cluster.catalog.shards[&key()].notes, ["an address is none", reserved, owned]);
-    assert_eq!(cluster.catalog.mistakes[&key()], format!("an address is none; {reserved}"));
+    assert_eq!(cluster.catalog.errors[&key()], format!("an address is none; {reserved}"));
     assert!(tell(&mut cluster, &[]));
-    assert_eq!(cluster.catalog.mistakes[&key()], reserved);
+    assert_eq!(cluster.catalog.errors[&key()], reserved);
 }
 
 #[test]
 fn an_invalid_export_says_why_and_has_no_endpoints() {
-    let mut cluster = Cluster::new();
+    let mut cluster = CatalogTestCluster::new();
     cluster.put(export());
     cluster.put(slice(vec![endpoint("10.1.0.1", None)]));
-    assert_eq!(validity(&cluster.catalog.shards[&key()]), Err(Invalid::NoService));
+    assert_eq!(validity(&cluster.catalog.shards[&key()]), Err(InvalidExportReason::NoService));
     cluster.put(facts(ServiceKind::ExternalName));
     let shard = cluster.catalog.shards[&key()].clone();
-    assert_eq!((validity(&shard), shard.backends.len()), (Err(Invalid::InvalidServiceType), 0));
+    assert_eq!((validity(&shard), shard.backends.len()), (Err(InvalidExportReason::InvalidServiceType), 0));
     cluster.put(facts(ServiceKind::Headless));
     assert_eq!(cluster.catalog.shards[&key()].backends.len(), 1);
-    let touched = cluster.index.apply(Change::Remove(crate::index::PartKey::Export(key())));
+    let touched = cluster.index.apply(IndexChange::Remove(crate::index::IndexedObjectKey::Export(key())));
     assert!(cluster.catalog.update(&cluster.index, &own(), &touched));
     assert!(cluster.catalog.shards.is_empty());
 }
@@ -141,7 +141,7 @@ fn an_invalid_export_says_why_and_has_no_endpoints() {
 #[test]
 fn an_endpoint_keeps_its_id_for_the_life_of_its_pod() {
     let id = |uid: Option<&str>, address: &str| {
-        let mut cluster = Cluster::new();
+        let mut cluster = CatalogTestCluster::new();
         cluster.put(facts(ServiceKind::ClusterIp));
         cluster.put(export());
         cluster.put(pod(uid));
@@ -154,18 +154,18 @@ fn an_endpoint_keeps_its_id_for_the_life_of_its_pod() {
 }
 
 /// Builds a pod with its own ServiceAccount at the endpoint's address.
-fn named_pod(name: &str, change: impl Fn(&mut Pod)) -> Part {
-    let Part::Pod(mut at, mut facts) = pod(Some(name)) else { unreachable!() };
+fn named_pod(name: &str, change: impl Fn(&mut PodInfo)) -> IndexedObject {
+    let IndexedObject::Pod(mut at, mut facts) = pod(Some(name)) else { unreachable!() };
     at.name = name.to_owned();
     facts.account = Some(ServiceAccount::parse(name).unwrap());
     change(&mut facts);
-    Part::Pod(at, facts)
+    IndexedObject::Pod(at, facts)
 }
 
 #[test]
-fn an_endpoint_has_the_identity_of_the_pod_that_it_names_or_that_runs_at_its_address_now() {
-    let identity = |named: Option<&str>, pods: Vec<Part>, ended: &[&str]| {
-        let mut cluster = Cluster::new();
+fn endpoint_identity_comes_from_named_pod_or_pod_at_its_address() {
+    let identity = |named: Option<&str>, pods: Vec<IndexedObject>, ended: &[&str]| {
+        let mut cluster = CatalogTestCluster::new();
         for part in [facts(ServiceKind::ClusterIp), export(), slice(vec![endpoint("10.1.0.1", named)])] {
             cluster.put(part);
         }
@@ -174,7 +174,7 @@ fn an_endpoint_has_the_identity_of_the_pod_that_it_names_or_that_runs_at_its_add
         }
         for name in ended {
             let pod = PodKey { namespace: key().namespace, name: (*name).to_owned() };
-            let touched = cluster.index.apply(Change::Remove(crate::index::PartKey::Pod(pod)));
+            let touched = cluster.index.apply(IndexChange::Remove(crate::index::IndexedObjectKey::Pod(pod)));
             cluster.catalog.update(&cluster.index, &own(), &touched);
         }
         let shard = &cluster.catalog.shards[&key()];
@@ -183,7 +183,7 @@ fn an_endpoint_has_the_identity_of_the_pod_that_it_names_or_that_runs_at_its_add
     };
     let lives = |name| named_pod(name, |_| {});
     let finishes = |name| named_pod(name, |pod| pod.ready = false);
-    let on_host = |name| named_pod(name, |pod| pod.on_host = true);
+    let on_host = |name| named_pod(name, |pod| pod.host_network = true);
     let is = |name: &str| Some(name.to_owned());
     assert_eq!(identity(None, vec![lives("a")], &[]), is("a"));
     assert_eq!(identity(None, vec![lives("a"), finishes("b")], &[]), is("a"), "whichever came last");
@@ -197,19 +197,20 @@ fn an_endpoint_has_the_identity_of_the_pod_that_it_names_or_that_runs_at_its_add
 
 #[test]
 fn an_endpoint_is_stray_unless_a_pod_states_its_address_or_the_operator_allowed_it() {
-    let is_stray = |endpoint: SliceEndpoint, pod: Option<Part>, allowed: &[&str]| {
+    let is_stray = |endpoint: SliceEndpoint, pod: Option<IndexedObject>, allowed: &[&str]| {
         let allowed = allowed.iter().map(|range| range.parse().unwrap()).collect();
-        let own = Own { allowed, ..own() };
-        let (mut index, mut catalog) = (Index::default(), Catalog::default());
+        let own = LocalCluster { allowed, ..own() };
+        let (mut index, mut catalog) = (ClusterIndex::default(), LocalCatalog::default());
         let parts = [facts(ServiceKind::ClusterIp), export(), slice(vec![endpoint])];
         for part in parts.into_iter().chain(pod) {
-            let touched = index.apply(Change::Put(part));
+            let touched = index.apply(IndexChange::Put(part));
             catalog.update(&index, &own, &touched);
         }
         catalog.shards[&key()].endpoints().all(|endpoint| endpoint.stray)
     };
     let at = |address: &'static str, on_host| {
-        let change = move |pod: &mut Pod| (pod.ips, pod.on_host) = (vec![address.parse().unwrap()], on_host);
+        let change =
+            move |pod: &mut PodInfo| (pod.ips, pod.host_network) = (vec![address.parse().unwrap()], on_host);
         Some(named_pod("a", change))
     };
     assert!(!is_stray(endpoint("10.1.0.1", None), at("10.1.0.1", false), &[]));
@@ -221,31 +222,34 @@ fn an_endpoint_is_stray_unless_a_pod_states_its_address_or_the_operator_allowed_
     // A loopback endpoint is allowed only if a Pod states that address.
     assert!(is_stray(endpoint("127.0.0.1", None), None, &["0.0.0.0/0"]));
     assert!(!is_stray(endpoint("127.0.0.1", None), at("127.0.0.1", false), &[]));
-    let Some(Part::Pod(_, host)) = at("10.1.0.1", true) else { unreachable!() };
+    let Some(IndexedObject::Pod(_, host)) = at("10.1.0.1", true) else { unreachable!() };
     let theirs = PodKey { namespace: Namespace::parse("kube-system").unwrap(), name: "a".to_owned() };
     let naming = PodRef { key: theirs.clone(), uid: None };
     let naming = SliceEndpoint { pod: Some(naming), ..endpoint("10.1.0.1", None) };
-    assert!(is_stray(naming, Some(Part::Pod(theirs, host)), &[]), "the node's other programs are there too");
+    assert!(
+        is_stray(naming, Some(IndexedObject::Pod(theirs, host)), &[]),
+        "the node's other programs are there too"
+    );
 }
 
 #[test]
-fn a_kubernetes_cluster_exports_no_address_of_its_machines() {
+fn kubernetes_cluster_exports_no_host_local_address() {
     let exported = |on_kubernetes: bool| {
-        let own = Own { on_kubernetes, ..own() };
-        let (mut index, mut catalog) = (Index::default(), Catalog::default());
+        let own = LocalCluster { on_kubernetes, ..own() };
+        let (mut index, mut catalog) = (ClusterIndex::default(), LocalCatalog::default());
         let both = slice(vec![endpoint("127.0.0.1", None), endpoint("10.1.0.1", None)]);
         for part in [facts(ServiceKind::ClusterIp), export(), both] {
-            let touched = index.apply(Change::Put(part));
+            let touched = index.apply(IndexChange::Put(part));
             catalog.update(&index, &own, &touched);
         }
-        (catalog.shards[&key()].backends.len(), catalog.mistakes[&key()].contains("127.0.0.1 is left out"))
+        (catalog.shards[&key()].backends.len(), catalog.errors[&key()].contains("127.0.0.1 is left out"))
     };
     assert_eq!((exported(false), exported(true)), ((2, false), (1, true)));
 }
 
 /// The identities of the endpoints of a service with these pods, without their trust domain.
-fn identities(named: Vec<SliceEndpoint>, pods: Vec<Part>) -> Vec<Option<String>> {
-    let mut cluster = Cluster::new();
+fn identities(named: Vec<SliceEndpoint>, pods: Vec<IndexedObject>) -> Vec<Option<String>> {
+    let mut cluster = CatalogTestCluster::new();
     for part in [facts(ServiceKind::ClusterIp), export(), slice(named)].into_iter().chain(pods) {
         cluster.put(part);
     }
@@ -254,10 +258,13 @@ fn identities(named: Vec<SliceEndpoint>, pods: Vec<Part>) -> Vec<Option<String>>
 }
 
 #[test]
-fn a_pod_of_another_namespace_has_its_own_identity_and_its_namesake_here_is_another_pod() {
+fn pod_in_another_namespace_keeps_its_own_identity() {
     let elsewhere = |name: &str| {
-        let Part::Pod(_, pod) = named_pod(name, |_| {}) else { unreachable!() };
-        Part::Pod(PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() }, pod)
+        let IndexedObject::Pod(_, pod) = named_pod(name, |_| {}) else { unreachable!() };
+        IndexedObject::Pod(
+            PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() },
+            pod,
+        )
     };
     let here = || named_pod("web-0", |pod| pod.ips = vec![]);
     let at = PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() };
@@ -269,7 +276,7 @@ fn a_pod_of_another_namespace_has_its_own_identity_and_its_namesake_here_is_anot
 }
 
 #[test]
-fn of_pods_that_had_an_address_one_after_the_other_the_last_has_it() {
+fn reused_address_belongs_to_the_newest_pod() {
     let since = |name, started| named_pod(name, |pod| pod.started = Millis(started));
     let unnamed = || vec![endpoint("10.1.0.1", None)];
     for pods in [vec![since("a", 2), since("b", 1)], vec![since("b", 1), since("a", 2)]] {
@@ -285,25 +292,27 @@ fn of_pods_that_had_an_address_one_after_the_other_the_last_has_it() {
 }
 
 #[test]
-fn what_was_not_understood_of_a_pod_is_told_with_its_services() {
-    let mut cluster = Cluster::new();
+fn pod_errors_are_reported_with_its_services() {
+    let mut cluster = CatalogTestCluster::new();
     let both = vec![endpoint("10.1.0.1", Some("a")), endpoint("10.1.0.2", Some("a"))];
     let bad = named_pod("a", |pod| pod.notes = vec!["its port is none".to_owned()]);
     for part in [facts(ServiceKind::ClusterIp), export(), slice(both), bad] {
         cluster.put(part);
     }
-    assert!(cluster.catalog.mistakes[&key()].ends_with("; Pod a: its port is none"));
-    assert_eq!(cluster.catalog.mistakes[&key()].matches("Pod a").count(), 1);
+    assert!(cluster.catalog.errors[&key()].ends_with("; Pod a: its port is none"));
+    assert_eq!(cluster.catalog.errors[&key()].matches("Pod a").count(), 1);
 }
 
 #[test]
-fn a_port_that_a_slice_calls_otherwise_than_its_service_is_told_by_both_names() {
+fn port_name_mismatch_reports_both_names() {
     let told = |name: &str, kind| {
-        let Part::Slice(at, mut slice) = slice(vec![endpoint("10.1.0.1", None)]) else { unreachable!() };
+        let IndexedObject::Slice(at, mut slice) = slice(vec![endpoint("10.1.0.1", None)]) else {
+            unreachable!()
+        };
         slice.ports.truncate(1);
         slice.ports[0].name = PortName::parse(name).unwrap();
-        let mut cluster = Cluster::new();
-        for part in [facts(kind), export(), Part::Slice(at, slice)] {
+        let mut cluster = CatalogTestCluster::new();
+        for part in [facts(kind), export(), IndexedObject::Slice(at, slice)] {
             cluster.put(part);
         }
         let notes = cluster.catalog.shards[&key()].notes.clone();
@@ -317,15 +326,15 @@ fn a_port_that_a_slice_calls_otherwise_than_its_service_is_told_by_both_names() 
 }
 
 #[test]
-fn of_more_than_the_store_takes_what_it_takes_is_exported() {
-    let mut cluster = Cluster::new();
-    let Part::Service(_, mut many) = facts(ServiceKind::ClusterIp) else { unreachable!() };
+fn export_is_truncated_to_server_limits() {
+    let mut cluster = CatalogTestCluster::new();
+    let IndexedObject::Service(_, mut many) = facts(ServiceKind::ClusterIp) else { unreachable!() };
     let port =
         |number| Port { name: format!("p{number}").parse().unwrap(), port: number, ..many.ports[0].clone() };
     many.ports = (1..=102).map(port).collect();
     let address = |n: u32| std::net::Ipv4Addr::from_bits((10 << 24) + n).to_string();
     let unready = |n| SliceEndpoint { ready: n > 5, ..endpoint(&address(n), None) };
-    for part in [Part::Service(key(), many), export(), slice((1..=1003).map(unready).collect())] {
+    for part in [IndexedObject::Service(key(), many), export(), slice((1..=1003).map(unready).collect())] {
         cluster.put(part);
     }
     let shard = &cluster.catalog.shards[&key()];
@@ -342,37 +351,39 @@ fn of_more_than_the_store_takes_what_it_takes_is_exported() {
 
 #[test]
 fn the_interest_is_the_namespaces_that_exist() {
-    let mut cluster = Cluster::new();
-    let namespace = |n: &str| Part::Namespace(Namespace::parse(n).unwrap(), NamespacePart::default());
+    let mut cluster = CatalogTestCluster::new();
+    let namespace =
+        |n: &str| IndexedObject::Namespace(Namespace::parse(n).unwrap(), NamespacePart::default());
     assert!(cluster.put(namespace("shop")));
     assert!(!cluster.put(namespace("shop")));
     assert_eq!(*cluster.catalog.interest, BTreeSet::from([Namespace::parse("shop").unwrap()]));
 }
 
 /// The endpoint of pod `web-0`, which is on node `n1`.
-fn placed(cluster: &Cluster) -> Endpoint {
+fn web_endpoint(cluster: &CatalogTestCluster) -> Endpoint {
     cluster.catalog.shards[&key()].backends[&endpoint_id("6b1f")].endpoint.clone()
 }
 
 #[test]
 fn a_pods_network_is_its_annotations_else_its_nodes_else_its_clusters() {
-    let mut cluster = Cluster::new();
+    let mut cluster = CatalogTestCluster::new();
     for part in [facts(ServiceKind::ClusterIp), export(), slice(vec![endpoint("10.1.0.1", Some("web-0"))])] {
         cluster.put(part);
     }
     cluster.put(pod(Some("6b1f")));
-    assert_eq!(placed(&cluster).network, None);
+    assert_eq!(web_endpoint(&cluster).network, None);
     let lan: Option<NetworkName> = Some("lan".parse().unwrap());
-    cluster.put(Part::Node("n1".to_owned(), Node { network: lan.clone(), ..Node::default() }));
-    assert_eq!(placed(&cluster).network, lan);
-    let Part::Pod(at, facts) = pod(Some("6b1f")) else { unreachable!() };
+    cluster
+        .put(IndexedObject::Node("n1".to_owned(), NodeInfo { network: lan.clone(), ..NodeInfo::default() }));
+    assert_eq!(web_endpoint(&cluster).network, lan);
+    let IndexedObject::Pod(at, facts) = pod(Some("6b1f")) else { unreachable!() };
     let vpn: Option<NetworkName> = Some("vpn".parse().unwrap());
-    cluster.put(Part::Pod(at, Pod { network: vpn.clone(), ..facts }));
-    assert_eq!(placed(&cluster).network, vpn);
+    cluster.put(IndexedObject::Pod(at, PodInfo { network: vpn.clone(), ..facts }));
+    assert_eq!(web_endpoint(&cluster).network, vpn);
 }
 
 #[test]
-fn a_zone_is_never_joined_with_the_region_of_something_else() {
+fn zone_and_region_come_from_the_same_source() {
     // Columns: the node's region and zone, the slice's zone, the cluster's default, the result.
     let table = [
         (("r1", "z1"), "zs", ("r0", "z0"), ("r1", "z1")),
@@ -386,40 +397,41 @@ fn a_zone_is_never_joined_with_the_region_of_something_else() {
     let name = |text: &str| (!text.is_empty()).then(|| text.parse().unwrap());
     let locality = |(region, zone): (&str, &str)| Locality { region: name(region), zone: name(zone) };
     for (node, zone, own_place, expected) in table {
-        let mut index = Index::default();
+        let mut index = ClusterIndex::default();
         let given = SliceEndpoint { zone: name(zone), ..endpoint("10.1.0.1", Some("web-0")) };
-        let node = Node { region: name(node.0), zone: name(node.1), ..Node::default() };
-        let own = Own { locality: locality(own_place), ..own() };
+        let node = NodeInfo { region: name(node.0), zone: name(node.1), ..NodeInfo::default() };
+        let own = LocalCluster { locality: locality(own_place), ..own() };
         let parts = [
             facts(ServiceKind::ClusterIp),
             export(),
             slice(vec![given]),
             pod(Some("6b1f")),
-            Part::Node("n1".to_owned(), node.clone()),
+            IndexedObject::Node("n1".to_owned(), node.clone()),
         ];
-        let mut catalog = Catalog::default();
+        let mut catalog = LocalCatalog::default();
         for part in parts {
-            let touched = index.apply(Change::Put(part));
+            let touched = index.apply(IndexChange::Put(part));
             catalog.update(&index, &own, &touched);
         }
-        let found = placed(&Cluster { index, catalog }).locality;
+        let found = web_endpoint(&CatalogTestCluster { index, catalog }).locality;
         assert_eq!(found, locality(expected), "{node:?} {zone} {own_place:?}");
     }
 }
 
 #[test]
 fn an_endpoint_has_the_policies_of_its_pod_as_they_are() {
-    let mut cluster = Cluster::new();
+    let mut cluster = CatalogTestCluster::new();
     for part in [facts(ServiceKind::ClusterIp), export(), pod(None)] {
         cluster.put(part);
     }
     assert!(cluster.put(slice(vec![endpoint("10.1.0.1", Some("web-0"))])));
     let policy = |spec: serde_json::Value| {
         let object = serde_json::json!({ "metadata": { "name": "all", "namespace": "shop" }, "spec": spec });
-        let (key, policy) = Policy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
-        Part::Policy(key, policy)
+        let (key, policy) =
+            IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
+        IndexedObject::Policy(key, policy)
     };
-    let clusters = |cluster: &Cluster| -> Vec<Vec<String>> {
+    let clusters = |cluster: &CatalogTestCluster| -> Vec<Vec<String>> {
         let backends = cluster.catalog.shards[&key()].backends.values();
         backends.flat_map(|b| &b.access).map(|access| access.rules[0].clusters.clone()).collect()
     };

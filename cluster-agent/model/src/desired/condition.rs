@@ -27,7 +27,7 @@ pub struct Condition {
 
 /// A condition without its transition time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Draft {
+pub struct ConditionDraft {
     /// The condition type.
     pub kind: &'static str,
     /// The condition's status: `True`, `False` or `Unknown`.
@@ -38,11 +38,11 @@ pub struct Draft {
     pub message: String,
 }
 
-impl Draft {
+impl ConditionDraft {
     /// Creates a draft.
     #[must_use]
     pub fn new(kind: &'static str, status: &'static str, reason: &str, message: String) -> Self {
-        Draft { kind, status, reason: reason.to_owned(), message }
+        ConditionDraft { kind, status, reason: reason.to_owned(), message }
     }
 
     /// Completes the condition. Keeps the previous transition time if the status is unchanged, and uses `now` otherwise.
@@ -73,9 +73,9 @@ pub fn with_notes(mut message: String, notes: &[String]) -> String {
 
 /// Truncates a condition message. The Kubernetes API accepts up to 32768 bytes.
 pub fn shorten(mut message: String) -> String {
-    const MOST: usize = 4096;
-    if message.len() > MOST {
-        message.truncate(message.floor_char_boundary(MOST));
+    const MAX_MESSAGE_BYTES: usize = 4096;
+    if message.len() > MAX_MESSAGE_BYTES {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
         message.push('…');
     }
     message
@@ -86,9 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_has_nothing_that_a_terminal_obeys() {
-        let draft =
-            Draft::new("Conflict", "True", "PortConflict", "appProtocol a\u{1b}]0;\u{202e}b".to_owned());
+    fn condition_message_has_no_control_characters() {
+        let draft = ConditionDraft::new(
+            "Conflict",
+            "True",
+            "PortConflict",
+            "appProtocol a\u{1b}]0;\u{202e}b".to_owned(),
+        );
         let condition = draft.stamp(&[], None, Millis(0));
         assert_eq!(condition.message, "appProtocol a\\u001b]0;\\u202eb");
     }

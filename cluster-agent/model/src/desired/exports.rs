@@ -1,22 +1,22 @@
 //! The conditions of ServiceExports. The agent never writes their spec.
 
-use super::Sources;
-use super::condition::{Condition, Draft, with_notes};
-use crate::catalog::{Shard, validity};
-use sealane_core::diagnostics::problem::REFUSED;
-use sealane_core::model::service::{Invalid, Protocol};
+use super::DesiredInputs;
+use super::condition::{Condition, ConditionDraft, with_notes};
+use crate::catalog::{ExportShard, validity};
+use sealane_core::diagnostics::problem::EXPORT_REFUSED_PREFIX;
+use sealane_core::model::service::{InvalidExportReason, Protocol};
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::RefusalCode;
 use sealane_core::view::{Conflict, ExportStatus, ViewItem, ViewKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-const TOLD: usize = 10;
+const MAX_LISTED_ADDRESSES: usize = 10;
 
 /// The condition message for an export that the servers rejected.
 #[must_use]
 pub fn refusal(why: &str) -> String {
-    format!("{REFUSED}{why}")
+    format!("{EXPORT_REFUSED_PREFIX}{why}")
 }
 
 /// The conditions of an export, each with its observed generation: `Valid`, `Ready` and, once the servers have evaluated it,
@@ -26,11 +26,11 @@ pub fn refusal(why: &str) -> String {
 /// its previous observed generation; without one, the status is unknown.
 #[must_use]
 pub fn conditions(
-    sources: &Sources,
+    sources: &DesiredInputs,
     service: &ServiceKey,
-    shard: &Shard,
+    shard: &ExportShard,
     before: &[Condition],
-) -> Vec<(Draft, Option<i64>)> {
+) -> Vec<(ConditionDraft, Option<i64>)> {
     let status = match sources.exports.get(&ViewKey::Export(service.clone())) {
         Some(ViewItem::Export(status)) => Some(status.as_ref()),
         _ => None,
@@ -39,7 +39,7 @@ pub fn conditions(
     let current = !is_valid || sources.confirms(service, shard);
     let about = |kind: &str| match before.iter().find(|c| c.kind == kind && c.status != "Unknown") {
         _ if current => Some(shard.generation),
-        former => former.map(|former| former.observed_generation),
+        previous => previous.map(|previous| previous.observed_generation),
     };
     let ready = ready(sources, service, shard, status);
     let ready = match about("Ready").filter(|_| ready.status != "Unknown") {
@@ -56,71 +56,77 @@ pub fn conditions(
 
 /// All possible `Valid` conditions of an export. Each message names the service.
 #[must_use]
-pub fn validities(service: &ServiceKey) -> [Draft; 3] {
-    [Ok(()), Err(Invalid::NoService), Err(Invalid::InvalidServiceType)].map(|found| valid(service, found))
+pub fn validities(service: &ServiceKey) -> [ConditionDraft; 3] {
+    [Ok(()), Err(InvalidExportReason::NoService), Err(InvalidExportReason::InvalidServiceType)]
+        .map(|found| valid(service, found))
 }
 
 /// Builds the `Valid` condition. Never change these texts: if a status names no field manager, the agent uses them to
 /// recognize that a released agent wrote it.
-fn valid(service: &ServiceKey, validity: Result<(), Invalid>) -> Draft {
+fn valid(service: &ServiceKey, validity: Result<(), InvalidExportReason>) -> ConditionDraft {
     match validity {
-        Ok(()) => Draft::new("Valid", "True", "Valid", format!("Service {service} can be exported")),
-        Err(Invalid::NoService) => {
-            Draft::new("Valid", "False", "NoService", format!("there is no Service {service}"))
+        Ok(()) => ConditionDraft::new("Valid", "True", "Valid", format!("Service {service} can be exported")),
+        Err(InvalidExportReason::NoService) => {
+            ConditionDraft::new("Valid", "False", "NoService", format!("there is no Service {service}"))
         }
-        Err(Invalid::InvalidServiceType) => {
+        Err(InvalidExportReason::InvalidServiceType) => {
             let message = format!("Service {service} is of a type that can not be exported");
-            Draft::new("Valid", "False", "InvalidServiceType", message)
+            ConditionDraft::new("Valid", "False", "InvalidServiceType", message)
         }
     }
 }
 
-fn ready(sources: &Sources, service: &ServiceKey, shard: &Shard, status: Option<&ExportStatus>) -> Draft {
+fn ready(
+    sources: &DesiredInputs,
+    service: &ServiceKey,
+    shard: &ExportShard,
+    status: Option<&ExportStatus>,
+) -> ConditionDraft {
     // Append the notes: a configuration error may be the cause.
     let noted = |message: String| with_notes(message, &shard.notes);
     if validity(shard).is_err() {
-        return Draft::new("Ready", "False", "Pending", noted("the export is not valid".to_owned()));
+        return ConditionDraft::new("Ready", "False", "Pending", noted("the export is not valid".to_owned()));
     }
     if let Some(refusal) = sources.refused.get(service) {
-        return Draft::new("Ready", "False", "Failed", noted(refusal.message.clone()));
+        return ConditionDraft::new("Ready", "False", "Failed", noted(refusal.message.clone()));
     }
     match status.map(|s| &s.ready) {
         Some(Ok(())) => {
             let importers = status.map_or(0, |s| s.importers.len());
             let mut message = format!("other clusters that import it: {importers}");
             if status.is_some_and(|status| status.strict) {
-                message.extend(kept_away(sources, shard));
+                message.extend(stray_endpoints_note(sources, shard));
             }
-            message.extend(uncarried(shard));
-            Draft::new("Ready", "True", "Exported", noted(message))
+            message.extend(non_tcp_ports_note(shard));
+            ConditionDraft::new("Ready", "True", "Exported", noted(message))
         }
         // The servers still have an older, invalid Service; the update is in flight.
         Some(Err(refusal)) if refusal.code == RefusalCode::Invalid => pending(),
-        Some(Err(refusal)) => Draft::new("Ready", "False", "Failed", refusal.message.clone()),
+        Some(Err(refusal)) => ConditionDraft::new("Ready", "False", "Failed", refusal.message.clone()),
         None => pending(),
     }
 }
 
 /// A note that lists the addresses to which gateways do not connect, and the fix.
-fn kept_away(sources: &Sources, shard: &Shard) -> Option<String> {
+fn stray_endpoints_note(sources: &DesiredInputs, shard: &ExportShard) -> Option<String> {
     let stray: BTreeSet<IpAddr> = shard.endpoints().filter(|e| e.stray).map(|e| e.address).collect();
     let mut peers = sources.common.peers.values();
     if stray.is_empty() || !peers.any(|peer| peer.own && !peer.probes.is_empty()) {
         return None;
     }
-    let mut told: Vec<String> = stray.iter().take(TOLD).map(ToString::to_string).collect();
-    if stray.len() > TOLD {
-        told.push(format!("and {} more", stray.len() - TOLD));
+    let mut listed: Vec<String> = stray.iter().take(MAX_LISTED_ADDRESSES).map(ToString::to_string).collect();
+    if stray.len() > MAX_LISTED_ADDRESSES {
+        listed.push(format!("and {} more", stray.len() - MAX_LISTED_ADDRESSES));
     }
     Some(format!(
         "; the gateways do not connect to {}: no pod here has such an address, and the agent's option --allow-endpoints does not \
          allow it",
-        told.join(", ")
+        listed.join(", ")
     ))
 }
 
 /// A note that lists the ports that other networks cannot reach, because gateways carry only TCP.
-fn uncarried(shard: &Shard) -> Option<String> {
+fn non_tcp_ports_note(shard: &ExportShard) -> Option<String> {
     let ports = shard.export.spec.as_ref().ok()?.ports.iter().filter(|port| port.protocol != Protocol::Tcp);
     let named = ports.map(|port| match port.name.as_str() {
         "" => format!("{} port {}", port.protocol, port.port),
@@ -131,13 +137,13 @@ fn uncarried(shard: &Shard) -> Option<String> {
     (!named.is_empty()).then(|| format!("; {} {are} not carried to other networks", named.join(", ")))
 }
 
-fn pending() -> Draft {
-    Draft::new("Ready", "Unknown", "Pending", "the federation has not confirmed it yet".to_owned())
+fn pending() -> ConditionDraft {
+    ConditionDraft::new("Ready", "Unknown", "Pending", "the federation has not confirmed it yet".to_owned())
 }
 
-fn conflict(conflicts: &[Conflict]) -> Draft {
+fn conflict(conflicts: &[Conflict]) -> ConditionDraft {
     if conflicts.is_empty() {
-        return Draft::new(
+        return ConditionDraft::new(
             "Conflict",
             "False",
             "NoConflicts",
@@ -147,44 +153,45 @@ fn conflict(conflicts: &[Conflict]) -> Draft {
     let mut reasons: Vec<&str> = conflicts.iter().map(|c| c.field.reason()).collect();
     reasons.dedup();
     let messages: Vec<&str> = conflicts.iter().map(|c| c.message.as_str()).collect();
-    Draft::new("Conflict", "True", &reasons.join(","), messages.join(" "))
+    ConditionDraft::new("Conflict", "True", &reasons.join(","), messages.join(" "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proxy_config::{Common, TrustedPeer, testing};
+    use crate::proxy_config::{SharedProxyConfig, TrustedPeer, testing};
     use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
     use sealane_core::model::service::Port;
     use std::sync::Arc;
 
     #[test]
-    fn whoever_exports_is_told_where_gateways_do_not_connect_to() {
-        let told = |strict: bool, gateway: bool| {
+    fn export_status_lists_stray_endpoints() {
+        let listed = |strict: bool, gateway: bool| {
             let mut shard = testing::shard(&["cart-0", "cart-1"]);
             shard.backends.values_mut().for_each(|backend| backend.endpoint.stray = true);
             let ViewItem::Export(mut status) = testing::exported("shop/cart", &["west"]) else { panic!() };
             Arc::make_mut(&mut status).strict = strict;
             let held = testing::held(1, vec![ViewItem::Export(status.clone())]);
-            let mut world = testing::World::new(held, testing::catalog(&[("shop/cart", shard.clone())]));
-            let mut common = world.make(&Common::default());
+            let mut world =
+                testing::ConfigTestState::new(held, testing::catalog(&[("shop/cart", shard.clone())]));
+            let mut common = world.build(&SharedProxyConfig::default());
             let mut own = TrustedPeer::clone(&common.peers[&testing::own().cluster]);
             let address = GatewayAddress { host: GatewayHost::Ip([10, 9, 0, 1].into()), port: 15443 };
             own.probes.extend(gateway.then_some(address));
             common.peers.insert(own.name.clone(), Arc::new(own));
-            let sources = Sources { common: Arc::new(common), ..Sources::default() };
+            let sources = DesiredInputs { common: Arc::new(common), ..DesiredInputs::default() };
             ready(&sources, &testing::name("shop/cart"), &shard, Some(&status)).message
         };
         let usual = "other clusters that import it: 1";
-        assert_eq!([told(false, true), told(true, false)], [usual, usual]);
+        assert_eq!([listed(false, true), listed(true, false)], [usual, usual]);
         let expected =
             format!("{usual}; the gateways do not connect to 10.1.0.1: no pod here has such an address, ");
-        assert!(told(true, true).starts_with(&expected), "{}", told(true, true));
+        assert!(listed(true, true).starts_with(&expected), "{}", listed(true, true));
     }
 
     #[test]
-    fn whoever_exports_is_told_which_ports_other_networks_do_not_get() {
-        let told = |extra: &[(&str, Protocol)]| {
+    fn export_status_lists_non_tcp_ports() {
+        let listed = |extra: &[(&str, Protocol)]| {
             let mut shard = testing::shard(&["cart-0"]);
             let ports = extra.iter().map(|(name, protocol)| Port {
                 name: testing::name(name),
@@ -194,13 +201,13 @@ mod tests {
             });
             shard.export.spec.as_mut().unwrap().ports.extend(ports);
             let ViewItem::Export(status) = testing::exported("shop/cart", &["west"]) else { panic!() };
-            ready(&Sources::default(), &testing::name("shop/cart"), &shard, Some(&status)).message
+            ready(&DesiredInputs::default(), &testing::name("shop/cart"), &shard, Some(&status)).message
         };
         let usual = "other clusters that import it: 1";
-        assert_eq!(told(&[("dns-tcp", Protocol::Tcp)]), usual);
+        assert_eq!(listed(&[("dns-tcp", Protocol::Tcp)]), usual);
         let one = format!("{usual}; UDP port 53 (dns) is not carried to other networks");
-        assert_eq!(told(&[("dns", Protocol::Udp)]), one);
+        assert_eq!(listed(&[("dns", Protocol::Udp)]), one);
         let two = format!("{usual}; UDP port 53 (dns), SCTP port 53 (x) are not carried to other networks");
-        assert_eq!(told(&[("dns", Protocol::Udp), ("x", Protocol::Sctp)]), two);
+        assert_eq!(listed(&[("dns", Protocol::Udp), ("x", Protocol::Sctp)]), two);
     }
 }

@@ -1,8 +1,8 @@
 //! The spec and status of ServiceImports (`multicluster.x-k8s.io/v1beta1`).
 
 use super::condition::Condition;
-use crate::catalog::crosses;
-use sealane_core::model::service::{IpFamily, Port, ServiceType, SessionAffinity, TRAFFIC};
+use crate::catalog::is_exportable;
+use sealane_core::model::service::{IpFamily, Port, ServiceType, SessionAffinity, TRAFFIC_POLICY_ANNOTATION};
 use sealane_core::name::ClusterName;
 use sealane_core::view::Import;
 use serde::Serialize;
@@ -96,8 +96,8 @@ impl ImportStatus {
 /// Filters exported labels or annotations for the ServiceImport. Keeps the traffic annotation, which the exporting agent
 /// sets and users cannot.
 #[must_use]
-pub fn crossing(exported: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let crossing = exported.iter().filter(|(key, _)| crosses(key) || *key == TRAFFIC);
+pub fn importable_metadata(exported: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let crossing = exported.iter().filter(|(key, _)| is_exportable(key) || *key == TRAFFIC_POLICY_ANNOTATION);
     crossing.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
@@ -121,11 +121,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_older_agent_let_cross_does_not_arrive() {
-        let exported =
-            ["team", "app.kubernetes.io/name", "app.kubernetes.io/instance", "helm.sh/chart", TRAFFIC];
+    fn reserved_metadata_from_older_agents_is_dropped() {
+        let exported = [
+            "team",
+            "app.kubernetes.io/name",
+            "app.kubernetes.io/instance",
+            "helm.sh/chart",
+            TRAFFIC_POLICY_ANNOTATION,
+        ];
         let exported = exported.map(|key| (key.to_owned(), "x".to_owned())).into();
-        let kept = crossing(&exported);
-        assert_eq!(kept.keys().collect::<Vec<_>>(), ["app.kubernetes.io/name", TRAFFIC, "team"]);
+        let kept = importable_metadata(&exported);
+        assert_eq!(
+            kept.keys().collect::<Vec<_>>(),
+            ["app.kubernetes.io/name", TRAFFIC_POLICY_ANNOTATION, "team"]
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Tracks which generation of each export the view reflects. The view's status applies to the current generation only after
 //! the servers acknowledged it and the view reached that revision.
 
-use crate::catalog::Shard;
-use crate::shared_map::{self, Shared};
+use crate::catalog::ExportShard;
+use crate::shared_map::{self, SharedMap};
 use imbl::OrdMap;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::{Millis, Revision};
@@ -10,67 +10,67 @@ use std::collections::BTreeMap;
 
 /// One generation of one ServiceExport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Edition {
+pub struct ExportVersion {
     generation: Option<i64>,
     /// The creation time. A recreated export restarts its generation count.
     created: Millis,
 }
 
 /// The version of each export.
-pub type Editions = OrdMap<ServiceKey, Edition>;
+pub type ExportVersions = OrdMap<ServiceKey, ExportVersion>;
 
-impl Edition {
+impl ExportVersion {
     /// The current version of an export.
     #[must_use]
-    pub fn of(shard: &Shard) -> Self {
-        Edition { generation: shard.generation, created: shard.export.created }
+    pub fn of(shard: &ExportShard) -> Self {
+        ExportVersion { generation: shard.generation, created: shard.export.created }
     }
 
     /// The current versions of all exports.
     #[must_use]
-    pub fn all(shards: &Shared<ServiceKey, Shard>) -> Editions {
-        shards.iter().map(|(service, shard)| (service.clone(), Edition::of(shard))).collect()
+    pub fn all(shards: &SharedMap<ServiceKey, ExportShard>) -> ExportVersions {
+        shards.iter().map(|(service, shard)| (service.clone(), ExportVersion::of(shard))).collect()
     }
 }
 
 /// The export versions that the servers acknowledged (accepted or rejected), and at which revision.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Acknowledged {
-    shards: Shared<ServiceKey, Shard>,
-    editions: OrdMap<ServiceKey, (Edition, Revision)>,
+pub struct AcknowledgedExports {
+    shards: SharedMap<ServiceKey, ExportShard>,
+    editions: OrdMap<ServiceKey, (ExportVersion, Revision)>,
 }
 
-impl Acknowledged {
+impl AcknowledgedExports {
     /// Records that the servers have `shards` at `revision`. Returns whether any version changed.
-    pub fn follow(&mut self, shards: &Shared<ServiceKey, Shard>, revision: Revision) -> bool {
-        let mut news = false;
+    pub fn update(&mut self, shards: &SharedMap<ServiceKey, ExportShard>, revision: Revision) -> bool {
+        let mut changed = false;
         for service in shared_map::changed(&self.shards, shards) {
-            let edition = shards.get(service).map(|shard| Edition::of(shard));
+            let edition = shards.get(service).map(|shard| ExportVersion::of(shard));
             if self.editions.get(service).map(|(known, _)| *known) != edition {
                 match edition {
                     Some(edition) => self.editions.insert(service.clone(), (edition, revision)),
                     None => self.editions.remove(service),
                 };
-                news = true;
+                changed = true;
             }
         }
         self.shards = shards.clone();
-        news
+        changed
     }
 }
 
 /// The export versions that the view reflects, updated from acknowledgements and views.
 #[derive(Debug, Default)]
-pub struct Confirmed {
-    acknowledged: OrdMap<ServiceKey, (Edition, Revision)>,
+pub struct ConfirmedExports {
+    acknowledged: OrdMap<ServiceKey, (ExportVersion, Revision)>,
     /// Exports that the servers acknowledged at a revision that the view has not reached yet.
-    waiting: BTreeMap<ServiceKey, (Edition, Revision)>,
-    editions: Editions,
+    waiting: BTreeMap<ServiceKey, (ExportVersion, Revision)>,
+    editions: ExportVersions,
 }
 
-impl Confirmed {
+impl ConfirmedExports {
     /// The export versions that a view of this revision reflects.
-    pub fn follow(&mut self, acknowledged: &Acknowledged, view: Revision) -> Editions {
+    pub fn update(&mut self, acknowledged: &AcknowledgedExports, view: Revision) -> ExportVersions {
         for service in shared_map::changed(&self.acknowledged, &acknowledged.editions) {
             self.editions.remove(service);
             match acknowledged.editions.get(service) {
@@ -101,27 +101,31 @@ mod tests {
     }
 
     #[test]
-    fn an_edition_is_confirmed_once_it_was_acknowledged_and_the_view_is_as_far() {
+    fn version_is_confirmed_once_acknowledged_and_view_catches_up() {
         let (web, cart): (ServiceKey, ServiceKey) = (name("shop/web"), name("shop/cart"));
         let first = catalog(&[("shop/web", shard(&["web-0"])), ("shop/cart", shard(&["cart-0"]))]);
-        let (mut said, mut confirmed) = (Acknowledged::default(), Confirmed::default());
-        assert!(said.follow(&first.shards, at(7)));
-        assert_eq!(confirmed.follow(&said, at(6)), Editions::new());
-        assert_eq!(confirmed.follow(&said, at(7)), Edition::all(&first.shards));
+        let (mut said, mut confirmed) = (AcknowledgedExports::default(), ConfirmedExports::default());
+        assert!(said.update(&first.shards, at(7)));
+        assert_eq!(confirmed.update(&said, at(6)), ExportVersions::new());
+        assert_eq!(confirmed.update(&said, at(7)), ExportVersion::all(&first.shards));
 
         let mut second = first.shards.clone();
         shared_map::set(&mut second, &web, Some(shard(&["web-1"])));
-        assert!(!said.follow(&second, at(8)), "endpoints are no edition");
-        shared_map::set(&mut second, &web, Some(Shard { generation: Some(4), ..shard(&["web-1"]) }));
-        assert!(said.follow(&second, at(9)) && !said.follow(&second, at(10)));
-        let mut rest = Edition::all(&first.shards);
+        assert!(!said.update(&second, at(8)), "endpoints are no edition");
+        shared_map::set(&mut second, &web, Some(ExportShard { generation: Some(4), ..shard(&["web-1"]) }));
+        assert!(said.update(&second, at(9)) && !said.update(&second, at(10)));
+        let mut rest = ExportVersion::all(&first.shards);
         rest.remove(&web);
-        assert_eq!(confirmed.follow(&said, at(8)), rest, "the other one's is not put in doubt");
-        assert_eq!(confirmed.follow(&said, at(9)), Edition::all(&second));
+        assert_eq!(confirmed.update(&said, at(8)), rest, "the other one's is not put in doubt");
+        assert_eq!(confirmed.update(&said, at(9)), ExportVersion::all(&second));
 
         let mut third = second.clone();
         third.remove(&cart);
-        said.follow(&third, at(11));
-        assert_eq!(confirmed.follow(&said, at(9)), Edition::all(&third), "what is gone is not waited for");
+        said.update(&third, at(11));
+        assert_eq!(
+            confirmed.update(&said, at(9)),
+            ExportVersion::all(&third),
+            "what is gone is not waited for"
+        );
     }
 }

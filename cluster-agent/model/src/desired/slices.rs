@@ -3,19 +3,19 @@
 use super::imports::family_of;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::labels::{MANAGER, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
+use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use sealane_core::model::endpoint::{GatewayHost, Locality};
 use sealane_core::model::service::Port;
 use sealane_core::name::{ClusterName, PortName, ServiceKey};
-use sealane_core::view::{Import, Path};
+use sealane_core::view::{CandidateRoute, Import};
 use std::collections::BTreeMap;
 
 /// The API's limit.
-const CHUNK: usize = 1_000;
+const MAX_ENDPOINTS_PER_SLICE: usize = 1_000;
 
 /// The grouping key shared by all endpoints of one EndpointSlice.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Group {
+struct SliceGroup {
     cluster: ClusterName,
     /// The slice's address type: `IPv4`, `IPv6` or `FQDN`.
     addresses: &'static str,
@@ -27,25 +27,29 @@ struct Group {
 /// Builds the EndpointSlices of an import for file output.
 #[must_use]
 pub fn slices(import: &Import) -> Vec<EndpointSlice> {
-    let mut groups: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
+    let mut groups: BTreeMap<SliceGroup, Vec<Endpoint>> = BTreeMap::new();
     for candidate in &import.candidates {
-        let (group, endpoint) = place(import, &candidate.cluster, &candidate.path);
+        let (group, endpoint) = group_and_endpoint(import, &candidate.cluster, &candidate.path);
         let endpoint = Endpoint { conditions: Some(endpoint_conditions(candidate.draining)), ..endpoint };
         groups.entry(group).or_default().push(endpoint);
     }
     let mut out = Vec::new();
     for (group, endpoints) in groups {
-        for (number, chunk) in endpoints.chunks(CHUNK).enumerate() {
+        for (number, chunk) in endpoints.chunks(MAX_ENDPOINTS_PER_SLICE).enumerate() {
             out.push(slice(import, &group, number, chunk.to_vec()));
         }
     }
     out
 }
 
-fn place(import: &Import, cluster: &ClusterName, path: &Path) -> (Group, Endpoint) {
+fn group_and_endpoint(
+    import: &Import,
+    cluster: &ClusterName,
+    path: &CandidateRoute,
+) -> (SliceGroup, Endpoint) {
     match path {
-        Path::Direct { address, ports, locality, hostname, .. } => {
-            let group = Group {
+        CandidateRoute::Direct { address, ports, locality, hostname, .. } => {
+            let group = SliceGroup {
                 cluster: cluster.clone(),
                 addresses: family_of(*address).as_str(),
                 path: "direct",
@@ -54,7 +58,7 @@ fn place(import: &Import, cluster: &ClusterName, path: &Path) -> (Group, Endpoin
             let hostname = hostname.as_ref().map(ToString::to_string);
             (group, endpoint(address.to_string(), locality, hostname))
         }
-        Path::Gateway { address, locality, weights, .. } => {
+        CandidateRoute::Gateway { address, locality, weights, .. } => {
             let addresses = match &address.host {
                 GatewayHost::Ip(ip) => family_of(*ip).as_str(),
                 GatewayHost::Dns(_) => "FQDN",
@@ -62,7 +66,7 @@ fn place(import: &Import, cluster: &ClusterName, path: &Path) -> (Group, Endpoin
             // All ports map to the gateway's single port; the gateway routes by SNI.
             let names = import.ports.iter().map(|p| &p.name).filter(|name| weights.contains_key(*name));
             let ports = names.map(|name| (name.clone(), address.port)).collect();
-            let group = Group { cluster: cluster.clone(), addresses, path: "gateway", ports };
+            let group = SliceGroup { cluster: cluster.clone(), addresses, path: "gateway", ports };
             (group, endpoint(address.host.to_string(), locality, None))
         }
     }
@@ -86,12 +90,12 @@ fn endpoint(address: String, locality: &Locality, hostname: Option<String>) -> E
     }
 }
 
-fn slice(import: &Import, group: &Group, number: usize, endpoints: Vec<Endpoint>) -> EndpointSlice {
+fn slice(import: &Import, group: &SliceGroup, number: usize, endpoints: Vec<Endpoint>) -> EndpointSlice {
     let label = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let labels = BTreeMap::from([
         label(SLICE_SERVICE, import.service.name.as_str()),
         label(SLICE_SOURCE, group.cluster.as_str()),
-        label(SLICE_MANAGER, MANAGER),
+        label(SLICE_MANAGER, MANAGER_NAME),
     ]);
     let metadata = ObjectMeta {
         name: Some(name(import, group, number)),
@@ -123,16 +127,16 @@ pub fn slice_ports(ports: &[Port], targets: &BTreeMap<PortName, u16>) -> Vec<End
     made.collect()
 }
 
-fn name(import: &Import, group: &Group, number: usize) -> String {
+fn name(import: &Import, group: &SliceGroup, number: usize) -> String {
     let ports: Vec<String> = group.ports.iter().map(|(name, port)| format!("{name}={port}")).collect();
-    let apart = [group.addresses, group.path, &ports.join(","), &number.to_string()].join("/");
-    slice_name(&import.service, &group.cluster, &apart)
+    let discriminator = [group.addresses, group.path, &ports.join(","), &number.to_string()].join("/");
+    slice_name(&import.service, &group.cluster, &discriminator)
 }
 
 /// A readable slice name, made unique by a hash of `discriminator`.
 #[must_use]
-pub fn slice_name(service: &ServiceKey, cluster: &ClusterName, apart: &str) -> String {
-    let hash = sealane_trust::sha256(format!("{service}/{cluster}/{apart}").as_bytes());
+pub fn slice_name(service: &ServiceKey, cluster: &ClusterName, discriminator: &str) -> String {
+    let hash = sealane_trust::sha256(format!("{service}/{cluster}/{discriminator}").as_bytes());
     let hash = data_encoding::BASE32_NOPAD.encode(&hash).to_ascii_lowercase();
     format!("{}-{cluster}-{}", service.name, &hash[..10])
 }

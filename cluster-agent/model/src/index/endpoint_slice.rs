@@ -1,6 +1,6 @@
 //! The indexed form of EndpointSlices.
 
-use super::{FieldError, Flaws, good_ones, name_of, namespace_of, port_number, protocol};
+use super::{FieldError, FieldErrors, collect_valid, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
 use sealane_core::model::service::{IpFamily, Protocol};
@@ -26,14 +26,14 @@ pub struct SliceKey {
 impl SliceKey {
     /// The key of the service that the slice belongs to.
     #[must_use]
-    pub fn service(&self, slice: &Slice) -> ServiceKey {
+    pub fn service(&self, slice: &SliceInfo) -> ServiceKey {
         ServiceKey { namespace: self.namespace.clone(), name: slice.service.clone() }
     }
 }
 
 /// The fields of an EndpointSlice that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Slice {
+pub struct SliceInfo {
     /// The name of the slice's Service.
     pub service: ServiceName,
     /// The IP family of the slice's addresses.
@@ -85,7 +85,7 @@ pub struct PodRef {
     pub uid: Option<String>,
 }
 
-impl Slice {
+impl SliceInfo {
     /// Reduces a slice and drops invalid endpoints and ports. `None` for a slice without a Service, or one that an agent
     /// wrote.
     ///
@@ -93,7 +93,7 @@ impl Slice {
     /// Fails if a field violates the API's rules or the federation's naming rules.
     pub fn reduce(
         object: discovery_v1::EndpointSlice,
-        flaws: &mut Flaws,
+        field_errors: &mut FieldErrors,
     ) -> Result<Option<(SliceKey, Self)>, FieldError> {
         let key = SliceKey {
             namespace: namespace_of(&object.metadata)?,
@@ -123,11 +123,12 @@ impl Slice {
                 return Err(FieldError::new("addressType", reason));
             }
         };
-        let ports = good_ones(object.ports.unwrap_or_default(), flaws, |at, p, _| port(at, p))?;
+        let ports = collect_valid(object.ports.unwrap_or_default(), field_errors, |at, p, _| port(at, p))?;
         let endpoints = object.endpoints.unwrap_or_default();
-        let endpoints =
-            good_ones(endpoints, flaws, |at, e, flaws| endpoint(at, e, (&key.namespace, family), flaws))?;
-        let slice = Slice { service, family, ports: ports.into_iter().flatten().collect(), endpoints };
+        let endpoints = collect_valid(endpoints, field_errors, |at, e, field_errors| {
+            endpoint(at, e, (&key.namespace, family), field_errors)
+        })?;
+        let slice = SliceInfo { service, family, ports: ports.into_iter().flatten().collect(), endpoints };
         Ok(Some((key, slice)))
     }
 }
@@ -154,24 +155,26 @@ fn endpoint(
     at: usize,
     given: discovery_v1::Endpoint,
     (namespace, family): (&Namespace, IpFamily),
-    flaws: &mut Flaws,
+    field_errors: &mut FieldErrors,
 ) -> Result<SliceEndpoint, FieldError> {
     let field = |f: &str| format!("endpoints[{at}].{f}");
-    let addresses = good_ones(given.addresses, flaws, |place, text, _| {
+    let addresses = collect_valid(given.addresses, field_errors, |position, text, _| {
         address(&text, family)
-            .map_err(|reason| FieldError::new(field(&format!("addresses[{place}]")), reason))
+            .map_err(|reason| FieldError::new(field(&format!("addresses[{position}]")), reason))
     });
     let address = addresses?.into_iter().next();
     let address = address.ok_or_else(|| FieldError::new(field("addresses"), "is empty"))?;
     // These errors do not make the endpoint unreachable, so keep it.
-    let mut told = |name: &str, flaw: NameError| flaws.push(FieldError::new(field(name), flaw));
+    let mut record_error =
+        |name: &str, flaw: NameError| field_errors.push(FieldError::new(field(name), flaw));
     let pod = given
         .target_ref
-        .and_then(|named| pod(namespace, named).map_err(|e| told("targetRef.namespace", e)).ok()?);
+        .and_then(|named| pod(namespace, named).map_err(|e| record_error("targetRef.namespace", e)).ok()?);
     let hostname = given.hostname.filter(|text| !text.is_empty());
-    let hostname = hostname.and_then(|text| Hostname::parse(&text).map_err(|e| told("hostname", e)).ok());
+    let hostname =
+        hostname.and_then(|text| Hostname::parse(&text).map_err(|e| record_error("hostname", e)).ok());
     let zone = given.zone.filter(|text| !text.is_empty());
-    let zone = zone.and_then(|text| TopologyName::parse(&text).map_err(|e| told("zone", e)).ok());
+    let zone = zone.and_then(|text| TopologyName::parse(&text).map_err(|e| record_error("zone", e)).ok());
     let conditions = given.conditions.unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
     let terminating = conditions.terminating == Some(true);
@@ -193,9 +196,12 @@ fn pod(namespace: &Namespace, named: ObjectReference) -> Result<Option<PodRef>, 
 
 fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
     let address: IpAddr = text.parse().map_err(|_| {
-        let is_filled = |part: &str| part.len() > 1 && part.starts_with('0');
-        let why =
-            if text.split('.').any(is_filled) { ": write its numbers without leading zeros" } else { "" };
+        let has_leading_zero = |part: &str| part.len() > 1 && part.starts_with('0');
+        let why = if text.split('.').any(has_leading_zero) {
+            ": write its numbers without leading zeros"
+        } else {
+            ""
+        };
         format!("{text:?} is not an IP address{why}")
     })?;
     if address.is_ipv4() != (family == IpFamily::V4) {
@@ -209,12 +215,12 @@ fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
     }
     // The servers reject unspecified and multicast addresses, and the whole export with them. An API server also rejects
     // link-local ones. Canonicalize first, so that IPv4-mapped forms are caught.
-    let meant = address.to_canonical();
-    let is_of_link = match meant {
+    let canonical = address.to_canonical();
+    let is_link_scoped = match canonical {
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
-    if meant.is_unspecified() || meant.is_multicast() || is_of_link {
+    if canonical.is_unspecified() || canonical.is_multicast() || is_link_scoped {
         return Err(format!("{address} is not a routable endpoint address"));
     }
     Ok(address)
@@ -234,21 +240,22 @@ mod tests {
             "metadata": { "name": "web-1", "labels": { SERVICE_LABEL: "web" } },
             "addressType": "IPv4", "ports": ports, "endpoints": endpoints,
         });
-        let mut flaws = Flaws::new();
-        let (_, slice) = Slice::reduce(serde_json::from_value(object).unwrap(), &mut flaws).unwrap().unwrap();
+        let mut field_errors = FieldErrors::new();
+        let (_, slice) =
+            SliceInfo::reduce(serde_json::from_value(object).unwrap(), &mut field_errors).unwrap().unwrap();
         let addresses = slice.endpoints.iter().map(|endpoint| endpoint.address.to_string()).collect();
         let ports = slice.ports.iter().map(|port| port.port).collect();
-        (addresses, ports, flaws.into_iter().map(|flaw| flaw.field).collect())
+        (addresses, ports, field_errors.into_iter().map(|flaw| flaw.field).collect())
     }
 
     #[test]
-    fn a_slice_whose_label_is_misspelt_is_told_and_one_of_no_service_is_not() {
+    fn misspelled_service_label_is_reported_and_missing_one_is_not() {
         let reduced = |label: &str| {
             let object = json!({
                 "metadata": { "name": "web-1", "namespace": "shop", "labels": { label: "web" } },
                 "addressType": "IPv4", "endpoints": [],
             });
-            Slice::reduce(serde_json::from_value(object).unwrap(), &mut Flaws::new())
+            SliceInfo::reduce(serde_json::from_value(object).unwrap(), &mut FieldErrors::new())
         };
         for label in ["kubernetes.io/service_name", "kubernetes.io/serviceName"] {
             let said = reduced(label).unwrap_err().to_string();
@@ -274,11 +281,13 @@ mod tests {
                 "metadata": { "name": "web-1", "namespace": "shop", "labels": { SERVICE_LABEL: "web" } },
                 "addressType": "IPv4", "endpoints": [{ "addresses": ["10.0.0.1"], "targetRef": reference }],
             });
-            let mut flaws = Flaws::new();
-            let slice =
-                Slice::reduce(serde_json::from_value(object).unwrap(), &mut flaws).unwrap().unwrap().1;
+            let mut field_errors = FieldErrors::new();
+            let slice = SliceInfo::reduce(serde_json::from_value(object).unwrap(), &mut field_errors)
+                .unwrap()
+                .unwrap()
+                .1;
             let pod = slice.endpoints[0].pod.clone().map(|pod| (pod.key.to_string(), pod.uid));
-            (pod, flaws.len())
+            (pod, field_errors.len())
         };
         let pod = |key: &str, uid: Option<&str>| Some((key.to_owned(), uid.map(str::to_owned)));
         assert_eq!(named(json!({ "kind": "Pod", "name": "a", "uid": "u1" })), (pod("shop/a", Some("u1")), 0));
@@ -290,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_drains_that_ends_and_still_serves() {
+    fn terminating_and_serving_endpoint_is_draining() {
         let shop = Namespace::parse("shop").unwrap();
         let conditions = [
             (json!({}), [true, false]),
@@ -303,13 +312,13 @@ mod tests {
         for (conditions, expected) in conditions {
             let given = json!({ "addresses": ["10.0.0.1"], "conditions": conditions });
             let given = serde_json::from_value(given).unwrap();
-            let found = endpoint(0, given, (&shop, IpFamily::V4), &mut Flaws::new()).unwrap();
+            let found = endpoint(0, given, (&shop, IpFamily::V4), &mut FieldErrors::new()).unwrap();
             assert_eq!([found.ready, found.draining], expected, "{conditions}");
         }
     }
 
     #[test]
-    fn an_address_that_nobody_can_dial_is_refused_however_it_is_written() {
+    fn undialable_address_is_rejected_in_any_notation() {
         let takes = |text: &str| address(text, IpFamily::V6).is_ok();
         for bad in ["::", "ff02::1", "fe80::1", "::ffff:0.0.0.0", "::ffff:10.0.0.1", "::ffff:169.254.0.1"] {
             assert!(!takes(bad), "{bad}");
@@ -318,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_item_of_a_slice_takes_no_other_with_it() {
+    fn invalid_slice_item_does_not_drop_others() {
         let ports = json!([{ "name": "http", "port": 80 }, { "name": "Admin", "port": 81 }, { "name": "x", "port": 0 }]);
         let endpoints = json!([
             { "addresses": ["10.0.0.1"] },
@@ -329,7 +338,7 @@ mod tests {
             { "addresses": [] },
             { "addresses": ["10.0.0.4"], "hostname": "Web_0", "zone": "a b" },
         ]);
-        let told = [
+        let record_error = [
             "ports[1].name",
             "ports[2].port",
             "endpoints[1].addresses[0]",
@@ -341,6 +350,9 @@ mod tests {
             "endpoints[6].zone",
         ];
         let addresses = ["10.0.0.1", "10.0.0.3", "10.0.0.4"].map(str::to_owned).to_vec();
-        assert_eq!(reduced(&ports, &endpoints), (addresses, vec![80], told.map(str::to_owned).to_vec()));
+        assert_eq!(
+            reduced(&ports, &endpoints),
+            (addresses, vec![80], record_error.map(str::to_owned).to_vec())
+        );
     }
 }

@@ -2,25 +2,25 @@
 
 use super::{FieldError, millis, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::model::service::{TRAFFIC, Traffic};
+use sealane_core::model::service::{TRAFFIC_POLICY_ANNOTATION, TrafficPolicy};
 use sealane_core::name::{ClusterName, ServiceKey, ServiceName};
 use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The annotation that names the clusters allowed to import, comma-separated; without it every cluster may.
-pub const IMPORTERS: &str = "sealane.dev/importers";
+pub const IMPORTERS_ANNOTATION: &str = "sealane.dev/importers";
 
 /// The annotation that disables proxy sessions for a service, so that each connection has its own TLS connection.
-const SESSIONS: &str = "sealane.dev/sessions";
+const SESSIONS_ANNOTATION: &str = "sealane.dev/sessions";
 
 /// The prefix of Sealane's annotations.
-const OURS: &str = "sealane.dev/";
+const ANNOTATION_PREFIX: &str = "sealane.dev/";
 /// An unknown annotation with this prefix is taken as a misspelling of [`IMPORTERS_ANNOTATION`].
-const MEANT: &str = "sealane.dev/import";
+const IMPORTERS_TYPO_PREFIX: &str = "sealane.dev/import";
 
 /// The clusters that may import a service; `None` allows every cluster.
-pub type Importers = Option<BTreeSet<ClusterName>>;
+pub type AllowedImporters = Option<BTreeSet<ClusterName>>;
 
 /// A ServiceExport as its author writes it. The agent owns its status and does not read it here.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -54,9 +54,9 @@ pub struct ServiceExport {
     /// The annotations to export to importing clusters.
     pub annotations: BTreeMap<String, String>,
     /// The clusters that may import it.
-    pub importers: Importers,
+    pub importers: AllowedImporters,
     /// The traffic policy, if the owner set one.
-    pub traffic: Option<Traffic>,
+    pub traffic: Option<TrafficPolicy>,
     /// Whether proxy sessions are disabled.
     pub without_sessions: bool,
     /// Messages for the author about invalid annotations.
@@ -79,15 +79,17 @@ impl ServiceExport {
         let spec = object.spec.unwrap_or_default();
         let annotations = meta.annotations.unwrap_or_default();
         let mut notes = Vec::new();
-        let mut importers = annotations.get(IMPORTERS).map(|text| clusters(text, &mut notes));
-        let traffic = annotations.get(TRAFFIC).and_then(|text| traffic(text, &mut notes));
-        let without_sessions = annotations.get(SESSIONS).is_some_and(|text| is_off(text, &mut notes));
-        let known = [IMPORTERS, TRAFFIC, SESSIONS];
-        for name in
-            annotations.keys().filter(|name| name.starts_with(OURS) && !known.contains(&name.as_str()))
+        let mut importers = annotations.get(IMPORTERS_ANNOTATION).map(|text| clusters(text, &mut notes));
+        let traffic = annotations.get(TRAFFIC_POLICY_ANNOTATION).and_then(|text| traffic(text, &mut notes));
+        let without_sessions =
+            annotations.get(SESSIONS_ANNOTATION).is_some_and(|text| is_off(text, &mut notes));
+        let known = [IMPORTERS_ANNOTATION, TRAFFIC_POLICY_ANNOTATION, SESSIONS_ANNOTATION];
+        for name in annotations
+            .keys()
+            .filter(|name| name.starts_with(ANNOTATION_PREFIX) && !known.contains(&name.as_str()))
         {
             let mut note = format!("metadata.annotations[{name}]: Sealane does not know this annotation");
-            if importers.is_none() && name.starts_with(MEANT) {
+            if importers.is_none() && name.starts_with(IMPORTERS_TYPO_PREFIX) {
                 importers = Some(BTreeSet::new());
                 note.push_str("; no cluster may import the service until sealane.dev/importers lists the allowed clusters");
             }
@@ -108,12 +110,12 @@ impl ServiceExport {
 }
 
 /// Parses the traffic annotation. An invalid value adds a note.
-fn traffic(text: &str, notes: &mut Vec<String>) -> Option<Traffic> {
-    let traffic = Traffic::parse(text.trim());
+fn traffic(text: &str, notes: &mut Vec<String>) -> Option<TrafficPolicy> {
+    let traffic = TrafficPolicy::parse(text.trim());
     if traffic.is_none() {
         let text: String = text.chars().take(80).collect();
         notes.push(format!(
-            "metadata.annotations[{TRAFFIC}]: {text:?} is not local, spread or zone: callers use their own \
+            "metadata.annotations[{TRAFFIC_POLICY_ANNOTATION}]: {text:?} is not local, spread or zone: callers use their own \
              cluster's setting"
         ));
     }
@@ -126,7 +128,7 @@ fn is_off(text: &str, notes: &mut Vec<String>) -> bool {
     if !matches!(text, "on" | "off") {
         let text: String = text.chars().take(80).collect();
         notes.push(format!(
-            "metadata.annotations[{SESSIONS}]: {text:?} is not on or off: callers keep sessions"
+            "metadata.annotations[{SESSIONS_ANNOTATION}]: {text:?} is not on or off: callers keep sessions"
         ));
     }
     text == "off"
@@ -148,7 +150,7 @@ fn clusters(text: &str, notes: &mut Vec<String>) -> BTreeSet<ClusterName> {
             several => format!(" (and {} more)", several - 1),
         };
         notes.push(format!(
-            "metadata.annotations[{IMPORTERS}]: {first}{more}; such a name matches no cluster"
+            "metadata.annotations[{IMPORTERS_ANNOTATION}]: {first}{more}; such a name matches no cluster"
         ));
     }
     admitted
@@ -160,7 +162,7 @@ mod tests {
     use serde_json::json;
 
     fn importers(text: Option<&str>) -> (Option<Vec<String>>, Vec<String>) {
-        let annotations = text.map(|text| json!({ IMPORTERS: text }));
+        let annotations = text.map(|text| json!({ IMPORTERS_ANNOTATION: text }));
         let object =
             json!({ "metadata": { "name": "cart", "namespace": "shop", "annotations": annotations } });
         let (_, export) = ServiceExport::reduce(serde_json::from_value(object).unwrap()).unwrap();
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_the_name_of_the_annotation_opens_nothing_either() {
+    fn misspelled_importers_annotation_fails_closed() {
         let reduced = |name: &str| {
             let object = json!({ "metadata": { "name": "cart", "annotations": { name: "west" } } });
             let (_, export) = ServiceExport::reduce(serde_json::from_value(object).unwrap()).unwrap();
@@ -181,13 +183,14 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_chooses_where_callers_go_first() {
+    fn traffic_annotation_sets_the_policy() {
         let reduced = |text: &str| {
-            let object = json!({ "metadata": { "name": "cart", "annotations": { TRAFFIC: text } } });
+            let object =
+                json!({ "metadata": { "name": "cart", "annotations": { TRAFFIC_POLICY_ANNOTATION: text } } });
             let (_, export) = ServiceExport::reduce(serde_json::from_value(object).unwrap()).unwrap();
             (export.traffic, export.notes)
         };
-        assert_eq!(reduced("spread"), (Some(Traffic::Spread), vec![]));
+        assert_eq!(reduced("spread"), (Some(TrafficPolicy::Spread), vec![]));
         let note = "metadata.annotations[sealane.dev/traffic]: \"everywhere\" is not local, spread or zone: \
              callers use their own cluster's setting";
         assert_eq!(reduced("everywhere"), (None, vec![note.to_owned()]));
@@ -196,7 +199,8 @@ mod tests {
     #[test]
     fn the_owner_turns_sessions_off() {
         let reduced = |text: &str| {
-            let object = json!({ "metadata": { "name": "cart", "annotations": { SESSIONS: text } } });
+            let object =
+                json!({ "metadata": { "name": "cart", "annotations": { SESSIONS_ANNOTATION: text } } });
             let (_, export) = ServiceExport::reduce(serde_json::from_value(object).unwrap()).unwrap();
             (export.without_sessions, export.notes)
         };
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn only_clusters_that_are_named_may_import_and_a_typo_opens_nothing() {
+    fn only_listed_clusters_may_import_and_typos_fail_closed() {
         let named = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>());
         assert_eq!(importers(None), (None, vec![]));
         assert_eq!(importers(Some(" west, east,")), (named(&["east", "west"]), vec![]));

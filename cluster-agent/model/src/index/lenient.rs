@@ -4,10 +4,10 @@
 
 use super::policy::AccessPolicyObject;
 use super::{
-    FieldError, Flaws, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodStatus,
+    FieldError, FieldErrors, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodStatus,
     ServiceExportObject, ServiceExportSpec,
 };
-use crate::index::mistake;
+use crate::index::describe_parse_error;
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -16,7 +16,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The Service fields that affect its export, and so must not be dropped.
-const SERVICE: [&str; 8] = [
+const REQUIRED_SERVICE_FIELDS: [&str; 8] = [
     "type",
     "clusterIP",
     "ports",
@@ -29,143 +29,154 @@ const SERVICE: [&str; 8] = [
 
 /// The fields dropped from an object.
 #[derive(Debug, Default)]
-pub struct Sifted {
-    flaws: Flaws,
+pub struct DroppedFields {
+    errors: FieldErrors,
     /// For each list that lost items, the original indices of the remaining ones.
-    places: BTreeMap<String, Vec<usize>>,
+    original_indices: BTreeMap<String, Vec<usize>>,
 }
 
-impl Sifted {
+impl DroppedFields {
     /// Combines the drop errors with `found`, whose indices are mapped back to the original object.
-    pub fn with(self, found: Flaws) -> Flaws {
-        let placed: Flaws = found
+    pub fn merge_errors(self, found: FieldErrors) -> FieldErrors {
+        let remapped: FieldErrors = found
             .into_iter()
-            .map(|flaw| FieldError { field: self.placed(&flaw.field), reason: flaw.reason })
+            .map(|flaw| FieldError { field: self.original_path(&flaw.field), reason: flaw.reason })
             .collect();
-        [self.flaws, placed].concat()
+        [self.errors, remapped].concat()
     }
 
-    fn placed(&self, field: &str) -> String {
-        let mut placed = String::new();
+    fn original_path(&self, field: &str) -> String {
+        let mut remapped = String::new();
         for (at, part) in field.split('[').enumerate() {
-            let (place, rest) = part.split_once(']').unwrap_or((part, ""));
-            match self.places.get(&placed).zip(place.parse::<usize>().ok()).filter(|_| at > 0) {
+            let (position, rest) = part.split_once(']').unwrap_or((part, ""));
+            match self.original_indices.get(&remapped).zip(position.parse::<usize>().ok()).filter(|_| at > 0)
+            {
                 Some((before, now)) => {
                     let before = before.get(now).copied().unwrap_or(now);
-                    placed.push_str(&format!("[{before}]{rest}"));
+                    remapped.push_str(&format!("[{before}]{rest}"));
                 }
-                None if at > 0 => placed.push_str(&format!("[{part}")),
-                None => placed.push_str(part),
+                None if at > 0 => remapped.push_str(&format!("[{part}")),
+                None => remapped.push_str(part),
             }
         }
-        placed
+        remapped
     }
 }
 
 /// An object that can be parsed with its wrongly typed items dropped.
-pub trait Sift: DeserializeOwned {
+pub trait LenientDeserialize: DeserializeOwned {
     /// Drops and records the wrongly typed items.
-    fn sift(object: &mut Value, sifted: &mut Sifted);
+    fn drop_invalid(object: &mut Value, sifted: &mut DroppedFields);
 
     /// Parses the rest of an object, and returns what was dropped. `None` if the rest does not parse.
-    fn sifted(mut object: Value) -> Option<(Self, Sifted)> {
-        let mut sifted = Sifted::default();
-        Self::sift(&mut object, &mut sifted);
+    fn deserialize_lenient(mut object: Value) -> Option<(Self, DroppedFields)> {
+        let mut dropped = DroppedFields::default();
+        Self::drop_invalid(&mut object, &mut dropped);
         // Deserialize by reference, as everywhere here, to avoid another monomorphization per type.
-        Some((Self::deserialize(&object).ok()?, sifted))
+        Some((Self::deserialize(&object).ok()?, dropped))
     }
 }
 
-impl Sift for core_v1::Service {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
-        items::<core_v1::ServicePort>(object, "/spec/ports", sifted);
-        texts(object, "/spec/selector", sifted);
-        fields::<core_v1::ServiceSpec>(object, "/spec", &SERVICE, sifted);
-        fields::<Self>(object, "", &["metadata", "spec"], sifted);
+impl LenientDeserialize for core_v1::Service {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
+        drop_invalid_items::<core_v1::ServicePort>(object, "/spec/ports", dropped);
+        coerce_string_map(object, "/spec/selector", dropped);
+        drop_invalid_fields::<core_v1::ServiceSpec>(object, "/spec", &REQUIRED_SERVICE_FIELDS, dropped);
+        drop_invalid_fields::<Self>(object, "", &["metadata", "spec"], dropped);
     }
 }
 
-impl Sift for NamespaceObject {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
+impl LenientDeserialize for NamespaceObject {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
     }
 }
 
-impl Sift for NodeObject {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
-        items::<core_v1::NodeCondition>(object, "/status/conditions", sifted);
-        items::<core_v1::NodeAddress>(object, "/status/addresses", sifted);
-        fields::<NodeSpec>(object, "/spec", &[], sifted);
-        fields::<NodeStatus>(object, "/status", &[], sifted);
-        fields::<Self>(object, "", &["metadata"], sifted);
+impl LenientDeserialize for NodeObject {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
+        drop_invalid_items::<core_v1::NodeCondition>(object, "/status/conditions", dropped);
+        drop_invalid_items::<core_v1::NodeAddress>(object, "/status/addresses", dropped);
+        drop_invalid_fields::<NodeSpec>(object, "/spec", &[], dropped);
+        drop_invalid_fields::<NodeStatus>(object, "/status", &[], dropped);
+        drop_invalid_fields::<Self>(object, "", &["metadata"], dropped);
     }
 }
 
-impl Sift for PodObject {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
-        items::<core_v1::PodCondition>(object, "/status/conditions", sifted);
-        items::<core_v1::PodIP>(object, "/status/podIPs", sifted);
-        switches(object, "/spec");
-        fields::<PodStatus>(object, "/status", &["phase"], sifted);
+impl LenientDeserialize for PodObject {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
+        drop_invalid_items::<core_v1::PodCondition>(object, "/status/conditions", dropped);
+        drop_invalid_items::<core_v1::PodIP>(object, "/status/podIPs", dropped);
+        coerce_booleans(object, "/spec");
+        drop_invalid_fields::<PodStatus>(object, "/status", &["phase"], dropped);
     }
 }
 
-impl Sift for discovery_v1::EndpointSlice {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
-        items::<discovery_v1::EndpointPort>(object, "/ports", sifted);
+impl LenientDeserialize for discovery_v1::EndpointSlice {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
+        drop_invalid_items::<discovery_v1::EndpointPort>(object, "/ports", dropped);
         for at in 0..count(object, "/endpoints") {
-            items::<String>(object, &format!("/endpoints/{at}/addresses"), sifted);
-            switches(object, &format!("/endpoints/{at}/conditions"));
+            drop_invalid_items::<String>(object, &format!("/endpoints/{at}/addresses"), dropped);
+            coerce_booleans(object, &format!("/endpoints/{at}/conditions"));
             let needed = ["addresses", "conditions"];
-            fields::<discovery_v1::Endpoint>(object, &format!("/endpoints/{at}"), &needed, sifted);
+            drop_invalid_fields::<discovery_v1::Endpoint>(
+                object,
+                &format!("/endpoints/{at}"),
+                &needed,
+                dropped,
+            );
         }
-        items::<discovery_v1::Endpoint>(object, "/endpoints", sifted);
+        drop_invalid_items::<discovery_v1::Endpoint>(object, "/endpoints", dropped);
     }
 }
 
-impl Sift for core_v1::Endpoints {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
+impl LenientDeserialize for core_v1::Endpoints {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
         for at in 0..count(object, "/subsets") {
             for list in ["addresses", "notReadyAddresses"].map(|list| format!("/subsets/{at}/{list}")) {
                 for address in 0..count(object, &list) {
-                    fields::<core_v1::EndpointAddress>(object, &format!("{list}/{address}"), &["ip"], sifted);
+                    drop_invalid_fields::<core_v1::EndpointAddress>(
+                        object,
+                        &format!("{list}/{address}"),
+                        &["ip"],
+                        dropped,
+                    );
                 }
-                items::<core_v1::EndpointAddress>(object, &list, sifted);
+                drop_invalid_items::<core_v1::EndpointAddress>(object, &list, dropped);
             }
-            items::<core_v1::EndpointPort>(object, &format!("/subsets/{at}/ports"), sifted);
+            drop_invalid_items::<core_v1::EndpointPort>(object, &format!("/subsets/{at}/ports"), dropped);
         }
-        items::<core_v1::EndpointSubset>(object, "/subsets", sifted);
+        drop_invalid_items::<core_v1::EndpointSubset>(object, "/subsets", dropped);
     }
 }
 
-impl Sift for ServiceExportObject {
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
+impl LenientDeserialize for ServiceExportObject {
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
         for map in ["/spec/exportedLabels", "/spec/exportedAnnotations"] {
-            texts(object, map, sifted);
+            coerce_string_map(object, map, dropped);
         }
-        fields::<ServiceExportSpec>(object, "/spec", &[], sifted);
-        fields::<Self>(object, "", &["metadata"], sifted);
+        drop_invalid_fields::<ServiceExportSpec>(object, "/spec", &[], dropped);
+        drop_invalid_fields::<Self>(object, "", &["metadata"], dropped);
     }
 }
 
-impl Sift for AccessPolicyObject {
+impl LenientDeserialize for AccessPolicyObject {
     /// Leaves the spec alone: an error there denies callers.
-    fn sift(object: &mut Value, sifted: &mut Sifted) {
-        metadata(object, sifted);
+    fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
+        metadata(object, dropped);
     }
 }
 
-fn metadata(object: &mut Value, sifted: &mut Sifted) {
+fn metadata(object: &mut Value, dropped: &mut DroppedFields) {
     for map in ["/metadata/labels", "/metadata/annotations"] {
-        texts(object, map, sifted);
+        coerce_string_map(object, map, dropped);
     }
-    fields::<ObjectMeta>(object, "/metadata", &["name", "namespace"], sifted);
+    drop_invalid_fields::<ObjectMeta>(object, "/metadata", &["name", "namespace"], dropped);
 }
 
 fn count(object: &Value, list: &str) -> usize {
@@ -173,40 +184,41 @@ fn count(object: &Value, list: &str) -> usize {
 }
 
 /// Drops the wrongly typed items of a list. If all are wrong the list stays, so that the object is rejected.
-fn items<T: DeserializeOwned>(object: &mut Value, list: &str, sifted: &mut Sifted) {
+fn drop_invalid_items<T: DeserializeOwned>(object: &mut Value, list: &str, dropped: &mut DroppedFields) {
     let Some(Value::Array(items)) = object.pointer_mut(list) else { return };
-    let told: Vec<Option<FieldError>> = (0..)
+    let item_errors: Vec<Option<FieldError>> = (0..)
         .zip(&*items)
         .map(|(at, item)| {
             let error = T::deserialize(item).err()?;
-            let place = format!("{}[{at}]{}", field(list), misfit::<T>(item, &|item| item));
-            Some(FieldError::new(place, mistake(&error)))
+            let position = format!("{}[{at}]{}", field(list), invalid_field_path::<T>(item, &|item| item));
+            Some(FieldError::new(position, describe_parse_error(&error)))
         })
         .collect();
-    if told.iter().any(Option::is_none) {
-        let mut kept = told.iter().map(Option::is_none);
+    if item_errors.iter().any(Option::is_none) {
+        let mut kept = item_errors.iter().map(Option::is_none);
         items.retain(|_| kept.next().unwrap_or(true));
-        let places = told.iter().enumerate().filter(|(_, told)| told.is_none()).map(|(at, _)| at);
-        sifted.places.insert(field(list), places.collect());
-        sifted.flaws.extend(told.into_iter().flatten());
+        let indices =
+            item_errors.iter().enumerate().filter(|(_, item_errors)| item_errors.is_none()).map(|(at, _)| at);
+        dropped.original_indices.insert(field(list), indices.collect());
+        dropped.errors.extend(item_errors.into_iter().flatten());
     }
 }
 
 /// The deepest path of a wrongly typed value, such as `.spec.ports[1].port`. These types have no required fields, so each
 /// field is tried alone. `around` wraps a value back into the whole object.
-pub fn misfit<T: DeserializeOwned>(value: &Value, around: &dyn Fn(Value) -> Value) -> String {
+pub fn invalid_field_path<T: DeserializeOwned>(value: &Value, around: &dyn Fn(Value) -> Value) -> String {
     let fits = |value: Value| T::deserialize(&around(value)).is_ok();
     match value {
         Value::Object(entries) if fits(Value::Object(serde_json::Map::new())) => {
             let misfits = |(key, value): &(&String, &Value)| !fits(entry(key, value));
             entries.iter().find(misfits).map_or_else(String::new, |(key, value)| {
-                format!(".{key}{}", misfit::<T>(value, &|value| around(entry(key, &value))))
+                format!(".{key}{}", invalid_field_path::<T>(value, &|value| around(entry(key, &value))))
             })
         }
         Value::Array(items) if fits(Value::Array(Vec::new())) => {
             let misfits = |(_, item): &(usize, &Value)| !fits(Value::Array(vec![Value::clone(item)]));
             items.iter().enumerate().find(misfits).map_or_else(String::new, |(at, item)| {
-                format!("[{at}]{}", misfit::<T>(item, &|item| around(Value::Array(vec![item]))))
+                format!("[{at}]{}", invalid_field_path::<T>(item, &|item| around(Value::Array(vec![item]))))
             })
         }
         _ => String::new(),
@@ -219,7 +231,12 @@ fn entry(key: &str, value: &Value) -> Value {
 }
 
 /// Drops wrongly typed fields, except the `needed` ones, whose absence would change the meaning.
-fn fields<T: DeserializeOwned>(object: &mut Value, of: &str, needed: &[&str], sifted: &mut Sifted) {
+fn drop_invalid_fields<T: DeserializeOwned>(
+    object: &mut Value,
+    of: &str,
+    needed: &[&str],
+    dropped: &mut DroppedFields,
+) {
     let Some(Value::Object(entries)) = object.pointer_mut(of) else { return };
     entries.retain(|key, value| {
         if needed.contains(&key.as_str()) {
@@ -232,21 +249,21 @@ fn fields<T: DeserializeOwned>(object: &mut Value, of: &str, needed: &[&str], si
             *value = text;
             return true;
         }
-        sifted.flaws.push(FieldError::new(field(&format!("{of}/{key}")), error));
+        dropped.errors.push(FieldError::new(field(&format!("{of}/{key}")), error));
         false
     });
 }
 
 /// Coerces the values of a string map, and drops those that cannot be. Manifests often omit the quotes around a number.
-fn texts(object: &mut Value, map: &str, sifted: &mut Sifted) {
+fn coerce_string_map(object: &mut Value, map: &str, dropped: &mut DroppedFields) {
     let Some(Value::Object(entries)) = object.pointer_mut(map) else { return };
     entries.retain(|key, value| {
         if let Some(text) = unquoted(value) {
             *value = text;
         }
         if !value.is_string() {
-            sifted
-                .flaws
+            dropped
+                .errors
                 .push(FieldError::new(format!("{}[{key}]", field(map)), "is not a string: put it in quotes"));
         }
         value.is_string()
@@ -254,7 +271,7 @@ fn texts(object: &mut Value, map: &str, sifted: &mut Sifted) {
 }
 
 /// Converts YAML 1.1 booleans in boolean fields. Scalars are parsed as written, so that `no` stays a string elsewhere.
-fn switches(object: &mut Value, of: &str) {
+fn coerce_booleans(object: &mut Value, of: &str) {
     let Some(Value::Object(entries)) = object.pointer_mut(of) else { return };
     for (key, value) in entries {
         if !["ready", "serving", "terminating", "hostNetwork"].contains(&key.as_str()) {
@@ -293,19 +310,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn items_that_are_not_of_their_type_are_left_out_and_told() {
+    fn wrongly_typed_items_are_dropped_and_reported() {
         let slice = json!({
             "metadata": { "name": "web-1", "labels": { "kubernetes.io/service-name": "web", "build": 7, "x": null } },
             "addressType": "IPv4",
             "ports": [{ "port": "lots" }, { "port": 80 }],
             "endpoints": [{ "addresses": ["10.0.0.1", { "ip": "10.0.0.2" }] }, 5, { "addresses": "10.0.0.3" }],
         });
-        let (left, sifted) = discovery_v1::EndpointSlice::sifted(slice).unwrap();
-        let flaws = sifted.with(Flaws::new());
+        let (left, dropped) = discovery_v1::EndpointSlice::deserialize_lenient(slice).unwrap();
+        let field_errors = dropped.merge_errors(FieldErrors::new());
         assert_eq!(left.ports.unwrap().len(), 1);
         assert_eq!(left.endpoints.unwrap().len(), 1);
         assert_eq!(left.metadata.labels.unwrap().get("build").map(String::as_str), Some("7"));
-        let fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+        let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         let expected = [
             "metadata.labels[x]",
             "ports[0].port",
@@ -317,22 +334,22 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_not_of_its_type_takes_its_object_not_with_it() {
+    fn wrongly_typed_field_keeps_its_object() {
         let slice = json!({
             "metadata": { "name": "web-1", "creationTimestamp": "yesterday", "finalizers": 5 },
             "addressType": "IPv4",
             "endpoints": [{ "addresses": ["10.0.0.1"], "hostname": 5, "nodeName": ["a"], "zone": [] }],
         });
-        let (left, sifted) = discovery_v1::EndpointSlice::sifted(slice).unwrap();
-        let mut flaws = sifted.with(Flaws::new());
+        let (left, dropped) = discovery_v1::EndpointSlice::deserialize_lenient(slice).unwrap();
+        let mut field_errors = dropped.merge_errors(FieldErrors::new());
         let endpoint = left.endpoints.unwrap().remove(0);
         assert_eq!((endpoint.hostname.as_deref(), endpoint.zone), (Some("5"), None));
         let service = json!({ "metadata": { "name": "web" },
             "spec": { "selector": "web", "ports": [{ "port": 80 }] }, "status": "good" });
-        let (left, sifted) = core_v1::Service::sifted(service).unwrap();
-        flaws.extend(sifted.with(Flaws::new()));
+        let (left, dropped) = core_v1::Service::deserialize_lenient(service).unwrap();
+        field_errors.extend(dropped.merge_errors(FieldErrors::new()));
         assert_eq!(left.spec.unwrap().ports.unwrap().len(), 1);
-        let mut fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+        let mut fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         fields.sort_unstable();
         let expected = [
             "endpoints[0].nodeName",
@@ -346,24 +363,24 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_is_bad_as_a_whole_stays_so() {
+    fn wholly_invalid_object_stays_invalid() {
         let service =
             json!({ "metadata": { "name": "web" }, "spec": { "ports": [{ "port": "a" }], "type": [] } });
-        assert!(core_v1::Service::sifted(service).is_none());
-        assert!(core_v1::Service::sifted(json!({ "metadata": 1 })).is_none());
+        assert!(core_v1::Service::deserialize_lenient(service).is_none());
+        assert!(core_v1::Service::deserialize_lenient(json!({ "metadata": 1 })).is_none());
     }
 
     #[test]
-    fn what_is_wrong_with_the_rest_is_told_by_the_places_in_the_whole() {
+    fn later_errors_use_original_indices() {
         let slice = json!({ "metadata": { "name": "web-1" }, "addressType": "IPv4",
             "endpoints": [7, { "addresses": [8, "10.0.0.1", "x"] }, { "addresses": ["10.0.0.2"] }] });
-        let (_, sifted) = discovery_v1::EndpointSlice::sifted(slice).unwrap();
+        let (_, dropped) = discovery_v1::EndpointSlice::deserialize_lenient(slice).unwrap();
         let fields =
             ["endpoints[0].addresses[1]", "endpoints[1].zone", "ports[3].name", "metadata.labels[a]"];
         let found = fields.map(|field| FieldError::new(field, "is bad")).to_vec();
-        let flaws = sifted.with(found).into_iter().skip(2).map(|flaw| flaw.field);
+        let field_errors = dropped.merge_errors(found).into_iter().skip(2).map(|flaw| flaw.field);
         let expected =
             ["endpoints[1].addresses[2]", "endpoints[2].zone", "ports[3].name", "metadata.labels[a]"];
-        assert_eq!(flaws.collect::<Vec<_>>(), expected);
+        assert_eq!(field_errors.collect::<Vec<_>>(), expected);
     }
 }

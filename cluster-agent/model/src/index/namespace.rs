@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 /// The label that opts a namespace out of imports: `sealane.dev/import: disabled`.
-const IMPORT: &str = "sealane.dev/import";
+const IMPORT_LABEL: &str = "sealane.dev/import";
 
 /// The fields of a Namespace that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -14,7 +14,7 @@ pub struct NamespacePart {
     /// The namespace's labels, for the interest selector.
     pub labels: BTreeMap<String, String>,
     /// Whether it is being deleted, so that no object can be created in it.
-    pub ending: bool,
+    pub terminating: bool,
 }
 
 impl NamespacePart {
@@ -25,22 +25,22 @@ impl NamespacePart {
     pub fn reduce(object: NamespaceObject) -> Result<(Namespace, Self), FieldError> {
         let name =
             Namespace::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
-        let ending = object.metadata.deletion_timestamp.is_some();
-        Ok((name, NamespacePart { labels: object.metadata.labels.unwrap_or_default(), ending }))
+        let terminating = object.metadata.deletion_timestamp.is_some();
+        Ok((name, NamespacePart { labels: object.metadata.labels.unwrap_or_default(), terminating }))
     }
 
     /// Whether the namespace accepts imports: it is not terminating and has not opted out.
     #[must_use]
     pub fn imports(&self) -> bool {
-        !self.ending && self.labels.get(IMPORT).is_none_or(|said| said != "disabled")
+        !self.terminating && self.labels.get(IMPORT_LABEL).is_none_or(|value| value != "disabled")
     }
 }
 
 /// A label selector for the namespaces that the cluster imports into. An empty selector matches all.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Selector(Vec<(String, Option<String>)>);
+pub struct NamespaceSelector(Vec<(String, Option<String>)>);
 
-impl Selector {
+impl NamespaceSelector {
     /// Whether the namespace's labels match the selector.
     #[must_use]
     pub fn selects(&self, namespace: &NamespacePart) -> bool {
@@ -52,7 +52,7 @@ impl Selector {
     }
 }
 
-impl FromStr for Selector {
+impl FromStr for NamespaceSelector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -70,7 +70,7 @@ impl FromStr for Selector {
             .filter(|t| !t.is_empty())
             .map(term)
             .collect::<Result<_, _>>()
-            .map(Selector)
+            .map(NamespaceSelector)
     }
 }
 
@@ -99,19 +99,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_imports_unless_it_says_that_it_does_not() {
+    fn namespace_imports_unless_it_opts_out() {
         let labelled = |value: &str| NamespacePart {
-            labels: BTreeMap::from([(IMPORT.to_owned(), value.to_owned())]),
-            ending: false,
+            labels: BTreeMap::from([(IMPORT_LABEL.to_owned(), value.to_owned())]),
+            terminating: false,
         };
         assert!(NamespacePart::default().imports() && labelled("enabled").imports());
         assert!(!labelled("disabled").imports());
-        assert!(!NamespacePart { ending: true, ..labelled("enabled") }.imports());
+        assert!(!NamespacePart { terminating: true, ..labelled("enabled") }.imports());
     }
 
     #[test]
-    fn a_selector_that_no_label_could_meet_is_refused() {
-        let parse = |text: &str| text.parse::<Selector>();
+    fn selector_with_invalid_label_is_rejected() {
+        let parse = |text: &str| text.parse::<NamespaceSelector>();
         for good in ["", "team=a", "team = a, mesh", "example.org/team=a", "a=", "A_b.c=D-9"] {
             assert!(parse(good).is_ok(), "{good}");
         }

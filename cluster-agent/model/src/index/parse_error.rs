@@ -3,11 +3,11 @@
 use std::fmt::Display;
 
 /// Rewrites a serde error about a wrong type or a missing field.
-pub fn mistake(error: &impl Display) -> String {
+pub fn describe_parse_error(error: &impl Display) -> String {
     let text = error.to_string();
     let unexpected = text.strip_prefix("invalid type: ").or_else(|| text.strip_prefix("invalid value: "));
     if let Some((found, expected)) = unexpected.and_then(|rest| rest.rsplit_once(", expected ")) {
-        return other_type(found, expected);
+        return type_mismatch(found, expected);
     }
     match text.strip_prefix("missing field ") {
         Some(name) => format!("lacks the field {name}"),
@@ -16,12 +16,12 @@ pub fn mistake(error: &impl Display) -> String {
 }
 
 /// The message for a value of the wrong type.
-pub fn other_type(found: &str, expected: &str) -> String {
-    format!("must be {}, and is {}", wanted(expected), given(found))
+pub fn type_mismatch(found: &str, expected: &str) -> String {
+    format!("must be {}, and is {}", describe_expected(expected), describe_found(found))
 }
 
 /// Translates a parser's name for the expected type.
-pub fn wanted(expected: &str) -> String {
+pub fn describe_expected(expected: &str) -> String {
     let bare = expected.strip_prefix("struct ").unwrap_or(expected);
     let bare = ["a ", "an "].iter().find_map(|article| bare.strip_prefix(article)).unwrap_or(bare);
     match bare {
@@ -44,7 +44,7 @@ pub fn wanted(expected: &str) -> String {
 }
 
 /// Translates serde's description of the actual value.
-fn given(found: &str) -> String {
+fn describe_found(found: &str) -> String {
     let value = |kind: &str| found.strip_prefix(kind).map(|value| value.trim_matches([' ', '`']).to_owned());
     if let Some(text) = value("string ") {
         return format!("the text {text}");
@@ -67,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_value_of_another_type_is_told_without_the_names_of_rust() {
+    fn type_mismatch_is_described_without_rust_names() {
         let table = [
             (json!({"port": "lots"}), "must be a whole number, and is the text \"lots\""),
             (json!({"port": 80, "name": 7}), "must be text, and is the number 7"),
@@ -75,7 +75,7 @@ mod tests {
             (json!("80"), "must be an object with fields (ServicePort), and is the text \"80\""),
         ];
         for (port, said) in table {
-            assert_eq!(mistake(&serde_json::from_value::<ServicePort>(port).unwrap_err()), said);
+            assert_eq!(describe_parse_error(&serde_json::from_value::<ServicePort>(port).unwrap_err()), said);
         }
     }
 }

@@ -1,7 +1,10 @@
 //! The indexed form of Pods.
 
 use super::policy::PodLabels;
-use super::{FieldError, Flaws, Injection, PodObject, PodStatus, good_ones, millis, name_of, namespace_of};
+use super::{
+    FieldError, FieldErrors, PodInjectionState, PodObject, PodStatus, collect_valid, millis, name_of,
+    namespace_of,
+};
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::PodKey;
@@ -18,14 +21,14 @@ pub const OPEN_PORTS: &str = "sealane.dev/exclude-inbound-ports";
 pub const INBOUND_CAPTURE: &str = "sealane.dev/inbound-capture";
 
 /// The annotation on a pod or a node that overrides the cluster's default network.
-pub(super) const NETWORK: &str = "sealane.dev/network";
+pub(super) const NETWORK_ANNOTATION: &str = "sealane.dev/network";
 
 /// The longest dot-separated segment of a ServiceAccount name in an identity.
-const LONGEST_PART: usize = 63;
+const MAX_ACCOUNT_SEGMENT_LEN: usize = 63;
 
 /// Which application ports callers can reach without passing the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum PastSidecar {
+pub enum SidecarBypass {
     /// None according to the annotations. The sidecar may report otherwise.
     #[default]
     Nothing,
@@ -35,22 +38,22 @@ pub enum PastSidecar {
     Everything,
 }
 
-impl PastSidecar {
+impl SidecarBypass {
     fn of(metadata: &ObjectMeta) -> Self {
-        let said = |name: &str| metadata.annotations.as_ref()?.get(name).map(|text| text.trim());
-        if said(INBOUND_CAPTURE) == Some("false") {
-            return PastSidecar::Everything;
+        let annotation_value = |name: &str| metadata.annotations.as_ref()?.get(name).map(|text| text.trim());
+        if annotation_value(INBOUND_CAPTURE) == Some("false") {
+            return SidecarBypass::Everything;
         }
-        match said(OPEN_PORTS) {
-            None | Some("") => PastSidecar::Nothing,
-            Some(_) => PastSidecar::SomePorts,
+        match annotation_value(OPEN_PORTS) {
+            None | Some("") => SidecarBypass::Nothing,
+            Some(_) => SidecarBypass::SomePorts,
         }
     }
 }
 
 /// The fields of a pod that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pod {
+pub struct PodInfo {
     /// Its UID. User-written manifests often have none.
     pub uid: Option<String>,
     /// Its ServiceAccount; `None` if the name is too long for an identity.
@@ -58,7 +61,7 @@ pub struct Pod {
     /// The pod's IP addresses.
     pub ips: Vec<IpAddr>,
     /// Whether it uses the host network, so that it shares its addresses with the node and other pods.
-    pub on_host: bool,
+    pub host_network: bool,
     /// Whether its kubelet last reported it as ready. Ignores what the node controller wrote.
     pub ready: bool,
     /// The name of the pod's node.
@@ -66,9 +69,9 @@ pub struct Pod {
     /// The port of the pod's inbound proxy.
     pub inbound_port: Option<u16>,
     /// The ports that bypass the sidecar, according to its annotations.
-    pub past_sidecar: PastSidecar,
+    pub bypass: SidecarBypass,
     /// Whether the pod has an injected sidecar.
-    pub injection: Injection,
+    pub injection: PodInjectionState,
     /// The pod's network, if the pod is annotated with one.
     pub network: Option<NetworkName>,
     /// The pod's labels, which policy selectors match.
@@ -79,13 +82,16 @@ pub struct Pod {
     pub notes: Vec<String>,
 }
 
-impl Pod {
+impl PodInfo {
     /// Reduces a pod and drops invalid addresses and annotations. Returns `None` for a terminated pod, whose addresses may
     /// be reused.
     ///
     /// # Errors
     /// Fails if a field violates the API's rules or the federation's naming rules.
-    pub fn reduce(object: PodObject, flaws: &mut Flaws) -> Result<Option<(PodKey, Self)>, FieldError> {
+    pub fn reduce(
+        object: PodObject,
+        field_errors: &mut FieldErrors,
+    ) -> Result<Option<(PodKey, Self)>, FieldError> {
         let key = PodKey {
             namespace: namespace_of(&object.metadata)?,
             name: name_of(&object.metadata)?.to_owned(),
@@ -96,16 +102,16 @@ impl Pod {
             return Ok(None);
         }
         let spec = object.spec.unwrap_or_default();
-        let injection = Injection::of(&object.metadata, &spec, &status);
+        let injection = PodInjectionState::of(&object.metadata, &spec, &status);
         let account = spec.service_account_name.or(spec.service_account).filter(|a| !a.is_empty());
-        let mut found = Flaws::new();
+        let mut found = FieldErrors::new();
         let name = account.as_deref().unwrap_or("default");
         let account = match ServiceAccount::parse(name) {
             Ok(account) => Some(account),
             Err(flaw) => {
                 let flaw = FieldError::new("spec.serviceAccountName", flaw);
                 // The API server allows longer segments than identities do. The pod still serves, without an identity.
-                if name.split('.').all(|part| part.len() <= LONGEST_PART) {
+                if name.split('.').all(|part| part.len() <= MAX_ACCOUNT_SEGMENT_LEN) {
                     return Err(flaw);
                 }
                 found.push(flaw);
@@ -114,27 +120,28 @@ impl Pod {
         };
         // Peers cannot authenticate a proxy without an identity.
         let inbound_port = inbound_port(&object.metadata, &mut found).filter(|_| account.is_some());
-        let past_sidecar = PastSidecar::of(&object.metadata);
+        let bypass = SidecarBypass::of(&object.metadata);
         let network = network(&object.metadata, &mut found);
         let notes = found.iter().map(ToString::to_string).collect();
-        flaws.append(&mut found);
+        field_errors.append(&mut found);
         let ready = object.metadata.deletion_timestamp.is_none()
             && is_ready(status.conditions.as_deref().unwrap_or_default());
         let started = millis(status.start_time.clone().or(object.metadata.creation_timestamp));
-        let ips = ips(status, flaws)?;
-        let (uid, node, on_host) = (object.metadata.uid, spec.node_name, spec.host_network == Some(true));
+        let ips = ips(status, field_errors)?;
+        let (uid, node, host_network) =
+            (object.metadata.uid, spec.node_name, spec.host_network == Some(true));
         let labels = object.metadata.labels.unwrap_or_default().into();
         Ok(Some((
             key,
-            Pod {
+            PodInfo {
                 uid,
                 account,
                 ips,
-                on_host,
+                host_network,
                 ready,
                 node,
                 inbound_port,
-                past_sidecar,
+                bypass,
                 injection,
                 network,
                 labels,
@@ -151,17 +158,19 @@ impl Pod {
 fn is_ready(conditions: &[core_v1::PodCondition]) -> bool {
     let condition = |name: &str| conditions.iter().find(|c| c.type_ == name);
     let unexplained = |c: &core_v1::PodCondition| c.reason.as_deref().is_none_or(str::is_empty);
-    let contained = || condition("ContainersReady").is_some_and(|c| c.status == "True");
-    condition("Ready").is_some_and(|c| c.status == "True" || (unexplained(c) && contained()))
+    let containers_ready = || condition("ContainersReady").is_some_and(|c| c.status == "True");
+    condition("Ready").is_some_and(|c| c.status == "True" || (unexplained(c) && containers_ready()))
 }
 
 /// Parses the network annotation of a pod or a node.
-pub(super) fn network(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<NetworkName> {
-    annotation(metadata, NETWORK, flaws, |text| NetworkName::parse(text).map_err(|e| e.to_string()))
+pub(super) fn network(metadata: &ObjectMeta, field_errors: &mut FieldErrors) -> Option<NetworkName> {
+    annotation(metadata, NETWORK_ANNOTATION, field_errors, |text| {
+        NetworkName::parse(text).map_err(|e| e.to_string())
+    })
 }
 
-fn inbound_port(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<u16> {
-    annotation(metadata, INBOUND_PORT, flaws, |text| match text.parse::<u16>() {
+fn inbound_port(metadata: &ObjectMeta, field_errors: &mut FieldErrors) -> Option<u16> {
+    annotation(metadata, INBOUND_PORT, field_errors, |text| match text.parse::<u16>() {
         Ok(port) if port != 0 => Ok(port),
         _ => Err(format!("{text:?} is not a port (1 to 65535)")),
     })
@@ -171,18 +180,19 @@ fn inbound_port(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<u16> {
 fn annotation<T>(
     metadata: &ObjectMeta,
     name: &str,
-    flaws: &mut Flaws,
+    field_errors: &mut FieldErrors,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Option<T> {
     let text = metadata.annotations.as_ref()?.get(name)?;
-    let told = |reason| flaws.push(FieldError::new(format!("metadata.annotations[{name}]"), reason));
-    parse(text).map_err(told).ok()
+    let record_error =
+        |reason| field_errors.push(FieldError::new(format!("metadata.annotations[{name}]"), reason));
+    parse(text).map_err(record_error).ok()
 }
 
-fn ips(status: PodStatus, flaws: &mut Flaws) -> Result<Vec<IpAddr>, FieldError> {
+fn ips(status: PodStatus, field_errors: &mut FieldErrors) -> Result<Vec<IpAddr>, FieldError> {
     let several = status.pod_ips.unwrap_or_default().into_iter().map(|p| p.ip);
     let given = status.pod_ip.into_iter().chain(several).filter(|text| !text.is_empty());
-    let mut ips = good_ones(given, flaws, |_, text, _| {
+    let mut ips = collect_valid(given, field_errors, |_, text, _| {
         text.parse().map_err(|_| FieldError::new("status.podIP", format!("{text:?} is not an IP address")))
     })?;
     // The first address appears in both `podIP` and `podIPs`.
@@ -197,43 +207,45 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_service_account_with_a_longer_name_than_identities_have_costs_the_identity_alone() {
+    fn overlong_service_account_loses_only_the_identity() {
         let long = "a".repeat(64);
         let annotations = json!({ INBOUND_PORT: "15008" });
         let pod = json!({ "metadata": { "name": "web-0", "annotations": annotations },
             "spec": { "serviceAccountName": long }, "status": { "podIP": "10.0.0.1" } });
-        let mut flaws = Flaws::new();
-        let (_, pod) = Pod::reduce(serde_json::from_value(pod).unwrap(), &mut flaws).unwrap().unwrap();
+        let mut field_errors = FieldErrors::new();
+        let (_, pod) =
+            PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut field_errors).unwrap().unwrap();
         assert_eq!((pod.account, pod.inbound_port, pod.ips.len()), (None, None, 1));
         assert!(pod.notes[0].contains("at most 63"), "{:?}", pod.notes);
         let slip = json!({ "metadata": { "name": "web-0" }, "spec": { "serviceAccountName": "a b" } });
-        assert!(Pod::reduce(serde_json::from_value(slip).unwrap(), &mut flaws).is_err());
+        assert!(PodInfo::reduce(serde_json::from_value(slip).unwrap(), &mut field_errors).is_err());
     }
 
     #[test]
-    fn a_pod_says_what_callers_reach_past_its_sidecar() {
+    fn annotations_determine_sidecar_bypass() {
         let table = [
-            (json!({}), PastSidecar::Nothing),
-            (json!({ OPEN_PORTS: " " }), PastSidecar::Nothing),
-            (json!({ OPEN_PORTS: "9090", INBOUND_CAPTURE: "true" }), PastSidecar::SomePorts),
-            (json!({ OPEN_PORTS: "9090", INBOUND_CAPTURE: "false" }), PastSidecar::Everything),
+            (json!({}), SidecarBypass::Nothing),
+            (json!({ OPEN_PORTS: " " }), SidecarBypass::Nothing),
+            (json!({ OPEN_PORTS: "9090", INBOUND_CAPTURE: "true" }), SidecarBypass::SomePorts),
+            (json!({ OPEN_PORTS: "9090", INBOUND_CAPTURE: "false" }), SidecarBypass::Everything),
         ];
         for (annotations, expected) in table {
             let metadata = serde_json::from_value(json!({ "annotations": annotations })).unwrap();
-            assert_eq!(PastSidecar::of(&metadata), expected);
+            assert_eq!(SidecarBypass::of(&metadata), expected);
         }
     }
 
     #[test]
-    fn a_bad_annotation_takes_neither_the_other_nor_the_identity_with_it() {
+    fn invalid_annotation_keeps_other_annotation_and_identity() {
         let reduced = |port: &str, network: &str| {
-            let annotations = json!({ INBOUND_PORT: port, NETWORK: network });
+            let annotations = json!({ INBOUND_PORT: port, NETWORK_ANNOTATION: network });
             let pod = json!({ "metadata": { "name": "web-0", "annotations": annotations },
                 "spec": { "serviceAccountName": "web" } });
-            let mut flaws = Flaws::new();
-            let (_, pod) = Pod::reduce(serde_json::from_value(pod).unwrap(), &mut flaws).unwrap().unwrap();
+            let mut field_errors = FieldErrors::new();
+            let (_, pod) =
+                PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut field_errors).unwrap().unwrap();
             let account = pod.account.map(|account| account.to_string());
-            assert_eq!((account.as_deref(), pod.notes.len()), (Some("web"), flaws.len()));
+            assert_eq!((account.as_deref(), pod.notes.len()), (Some("web"), field_errors.len()));
             (pod.inbound_port, pod.network.map(|name| name.to_string()), pod.notes)
         };
         let lan = || Some("lan".to_owned());

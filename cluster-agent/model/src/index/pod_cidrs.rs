@@ -2,16 +2,16 @@
 //!
 //! Not every network plugin uses the CIDRs that nodes state, so a range counts only if it contains a pod.
 
-use super::{Index, Node};
+use super::{ClusterIndex, NodeInfo};
 use sealane_core::name::NetworkName;
 use sealane_core::net::cidr::{self, Cidr};
 
-impl Index {
+impl ClusterIndex {
     /// The pod CIDRs in the cluster's own network. Empty if nodes state none or pods use other addresses.
     #[must_use]
     pub fn pod_ranges(&self, own: &NetworkName) -> Vec<Cidr> {
-        let is_own = |node: &&Node| node.network.as_ref().is_none_or(|network| network == own);
-        let stated = self.nodes.values().filter(is_own).flat_map(|node| &node.pods);
+        let is_own = |node: &&NodeInfo| node.network.as_ref().is_none_or(|network| network == own);
+        let stated = self.nodes.values().filter(is_own).flat_map(|node| &node.pod_cidrs);
         let mut ranges = cidr::merge(stated.copied());
         ranges.retain(|range| self.has_pod_in(range));
         ranges
@@ -27,21 +27,22 @@ impl Index {
 mod tests {
     use super::*;
     use crate::index::tests::pod;
-    use crate::index::{Change, Flaws, NodeObject, Part};
+    use crate::index::{FieldErrors, IndexChange, IndexedObject, NodeObject};
     use serde_json::json;
 
     #[test]
-    fn ranges_of_nodes_count_where_pods_of_the_own_network_are() {
+    fn node_cidrs_count_only_if_they_contain_local_pods() {
         let own = NetworkName::parse("flat").unwrap();
-        let mut index = Index::default();
+        let mut index = ClusterIndex::default();
         let mut node = |name: &str, network: Option<&str>, ranges: &[&str]| {
             let annotations = network.map(|network| json!({ "sealane.dev/network": network }));
             let node = json!({ "metadata": { "name": name, "annotations": annotations }, "spec": { "podCIDRs": ranges } });
-            let mut flaws = Flaws::new();
+            let mut field_errors = FieldErrors::new();
             let (name, node) =
-                Node::reduce(serde_json::from_value::<NodeObject>(node).unwrap(), &mut flaws).unwrap();
-            index.apply(Change::Put(Part::Node(name, node)));
-            flaws.into_iter().map(|flaw| flaw.field).collect::<Vec<_>>()
+                NodeInfo::reduce(serde_json::from_value::<NodeObject>(node).unwrap(), &mut field_errors)
+                    .unwrap();
+            index.apply(IndexChange::Put(IndexedObject::Node(name, node)));
+            field_errors.into_iter().map(|flaw| flaw.field).collect::<Vec<_>>()
         };
         assert!(node("n1", None, &["10.244.0.0/24", "fd00:1::/64"]).is_empty());
         assert!(node("n2", Some("flat"), &["10.244.1.0/24"]).is_empty());
@@ -53,7 +54,7 @@ mod tests {
         for (name, ip, node) in
             [("a", "10.244.1.7", "n2"), ("b", "10.244.2.7", "n3"), ("c", "192.0.2.1", "n4")]
         {
-            index.apply(Change::Put(pod(name, ip, node)));
+            index.apply(IndexChange::Put(pod(name, ip, node)));
         }
         assert_eq!(index.pod_ranges(&own), ["10.244.0.0/23".parse::<Cidr>().unwrap()]);
     }

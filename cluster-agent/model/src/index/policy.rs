@@ -6,23 +6,23 @@ mod header;
 mod raw;
 mod selector;
 
-pub use header::header_flaws;
+pub use header::header_errors;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
 
-use super::{FieldError, Index, Pod, Touched};
+use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};
 use sealane_core::name::{Namespace, ServiceKey};
 use std::fmt;
 use std::sync::Arc;
 
 /// The agent's namespace, whose policies apply to the whole cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct System(pub(super) Namespace);
+pub(super) struct SystemNamespace(pub(super) Namespace);
 
 /// The default system namespace, for an agent outside Kubernetes.
-impl Default for System {
+impl Default for SystemNamespace {
     fn default() -> Self {
-        System(Namespace::parse("sealane-system").expect("a valid namespace name"))
+        SystemNamespace(Namespace::parse("sealane-system").expect("a valid namespace name"))
     }
 }
 
@@ -43,7 +43,7 @@ impl fmt::Display for PolicyKey {
 
 /// How a policy treats a caller that matches no rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mode {
+pub enum AccessPolicyMode {
     /// Deny the caller.
     Enforce,
     /// Allow and report the caller.
@@ -52,7 +52,7 @@ pub enum Mode {
 
 /// How plaintext callers are treated. Ordered from least to most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mtls {
+pub enum PodMtlsMode {
     /// Allow plaintext callers.
     Permissive,
     /// Allow and report plaintext callers.
@@ -63,7 +63,7 @@ pub enum Mtls {
 
 /// A set of allowed callers. One entry of each list must match; an empty list matches all.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Rule {
+pub struct AllowRule {
     /// The allowed callers' SPIFFE IDs, in which `*` matches any sequence of characters.
     pub identities: Vec<String>,
     /// The callers' clusters.
@@ -76,31 +76,31 @@ pub struct Rule {
 
 /// The part of a policy that is sent to proxies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Access {
+pub struct PolicyRules {
     /// The policy's name, as `namespace/name`.
     pub name: String,
     /// How callers that match no rule are treated.
-    pub mode: Mode,
+    pub mode: AccessPolicyMode,
     /// The allowed callers. Without rules, all are allowed.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<AllowRule>,
 }
 
 /// The fields of an AccessPolicy that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Policy {
+pub struct IndexedPolicy {
     /// Selects the pods that the policy applies to, in its namespace or in the whole cluster.
     pub selector: PodSelector,
     /// The rules that allow callers of the selected pods.
-    pub access: Arc<Access>,
+    pub access: Arc<PolicyRules>,
     /// The mTLS mode, if the policy sets one.
-    pub mtls: Option<Mtls>,
+    pub mtls: Option<PodMtlsMode>,
     /// Validation errors, for the policy's author.
-    pub flaws: Vec<String>,
+    pub errors: Vec<String>,
     /// The policy's generation, if it has one.
     pub generation: Option<i64>,
 }
 
-impl Policy {
+impl IndexedPolicy {
     /// Whether the policy has neither rules nor `mtls`. That is valid, but a truncated policy looks the same.
     #[must_use]
     pub fn is_noop(&self) -> bool {
@@ -110,7 +110,7 @@ impl Policy {
     /// The field that this update emptied. An empty value is valid in a new policy. In an update it is more likely an unset
     /// template variable, and can widen access.
     #[must_use]
-    pub fn emptied_field(&self, previous: &Policy) -> Option<FieldError> {
+    pub fn emptied_field(&self, previous: &IndexedPolicy) -> Option<FieldError> {
         if self.is_noop() && !previous.is_noop() {
             return Some(FieldError::new(
                 "spec",
@@ -128,7 +128,7 @@ impl Policy {
     }
 }
 
-impl Index {
+impl ClusterIndex {
     /// Whether the policies of a namespace apply to pods of every namespace.
     #[must_use]
     pub fn is_system(&self, namespace: &str) -> bool {
@@ -137,29 +137,40 @@ impl Index {
 
     /// The policies that apply to a pod in `namespace`, or to an endpoint without a pod whose service is there.
     #[must_use]
-    pub fn policies_of(&self, namespace: &Namespace, pod: Option<&Pod>) -> Vec<(&PolicyKey, &Policy)> {
+    pub fn policies_of(
+        &self,
+        namespace: &Namespace,
+        pod: Option<&PodInfo>,
+    ) -> Vec<(&PolicyKey, &IndexedPolicy)> {
         self.selecting(namespace, pod.map(|pod| &pod.labels))
     }
 
-    fn selecting(&self, namespace: &Namespace, labels: Option<&PodLabels>) -> Vec<(&PolicyKey, &Policy)> {
+    fn selecting(
+        &self,
+        namespace: &Namespace,
+        labels: Option<&PodLabels>,
+    ) -> Vec<(&PolicyKey, &IndexedPolicy)> {
         // Fast path: most clusters have no policies, and this runs for every endpoint.
         if self.policies.is_empty() {
             return Vec::new();
         }
         let system = Some(&self.system.0).filter(|system| *system != namespace);
-        let places = [Some(namespace), system].into_iter().flatten();
-        let policies = places.flat_map(|place| self.policies_in(place));
+        let namespaces = [Some(namespace), system].into_iter().flatten();
+        let policies = namespaces.flat_map(|scope| self.policies_in(scope));
         policies.filter(|(_, policy)| policy.selects(labels)).collect()
     }
 
-    fn policies_in<'a>(&'a self, namespace: &Namespace) -> impl Iterator<Item = (&'a PolicyKey, &'a Policy)> {
+    fn policies_in<'a>(
+        &'a self,
+        namespace: &Namespace,
+    ) -> impl Iterator<Item = (&'a PolicyKey, &'a IndexedPolicy)> {
         let first = PolicyKey { namespace: namespace.clone(), name: String::new() };
         self.policies.range(first..).take_while(move |(key, _)| key.namespace == *namespace)
     }
 
     /// The rules of each policy that restricts a pod's callers.
     #[must_use]
-    pub fn access_to(&self, namespace: &Namespace, pod: Option<&Pod>) -> Vec<Arc<Access>> {
+    pub fn access_to(&self, namespace: &Namespace, pod: Option<&PodInfo>) -> Vec<Arc<PolicyRules>> {
         let policies = self.policies_of(namespace, pod).into_iter();
         policies.filter(|(_, p)| !p.access.rules.is_empty()).map(|(_, p)| p.access.clone()).collect()
     }
@@ -167,51 +178,55 @@ impl Index {
     /// A pod's mTLS mode and the policy that sets it. Precedence: an invalid policy (its error may hide its selector), then
     /// the pod's namespace over the cluster, then a policy with a selector over one without, then the stricter mode.
     #[must_use]
-    pub fn mtls_of(&self, namespace: &Namespace, pod: &Pod) -> Option<(&PolicyKey, Mtls)> {
-        self.mtls_by(namespace, &pod.labels)
+    pub fn mtls_of(&self, namespace: &Namespace, pod: &PodInfo) -> Option<(&PolicyKey, PodMtlsMode)> {
+        self.mtls_for_labels(namespace, &pod.labels)
     }
 
     /// The mTLS mode of a pod that is about to be created with these labels.
     #[must_use]
-    pub fn mtls_by(&self, namespace: &Namespace, labels: &PodLabels) -> Option<(&PolicyKey, Mtls)> {
+    pub fn mtls_for_labels(
+        &self,
+        namespace: &Namespace,
+        labels: &PodLabels,
+    ) -> Option<(&PolicyKey, PodMtlsMode)> {
         let policies = self.selecting(namespace, Some(labels)).into_iter();
-        let said = policies.filter_map(|(key, policy)| Some((key, policy, policy.mtls?)));
-        let counts = said.max_by_key(|(key, policy, mtls)| {
+        let with_mtls = policies.filter_map(|(key, policy)| Some((key, policy, policy.mtls?)));
+        let winner = with_mtls.max_by_key(|(key, policy, mtls)| {
             (
-                !policy.flaws.is_empty(),
+                !policy.errors.is_empty(),
                 !self.is_system(key.namespace.as_str()),
                 !policy.selector.is_empty(),
                 *mtls,
             )
         });
-        counts.map(|(key, _, mtls)| (key, mtls))
+        winner.map(|(key, _, mtls)| (key, mtls))
     }
 
-    pub(super) fn put_policy(&mut self, key: PolicyKey, policy: Policy) -> Touched {
+    pub(super) fn put_policy(&mut self, key: PolicyKey, policy: IndexedPolicy) -> AffectedKeys {
         if self.policies.get(&key) == Some(&policy) {
-            return Touched::default();
+            return AffectedKeys::default();
         }
-        let touched = self.on_policy(&key);
+        let touched = self.affected_by_policy(&key);
         self.policies.insert(key, policy);
         touched
     }
 
-    pub(super) fn remove_policy(&mut self, key: &PolicyKey) -> Touched {
+    pub(super) fn remove_policy(&mut self, key: &PolicyKey) -> AffectedKeys {
         if self.policies.remove(key).is_none() {
-            return Touched::default();
+            return AffectedKeys::default();
         }
-        self.on_policy(key)
+        self.affected_by_policy(key)
     }
 
     /// The services whose endpoints a policy may affect. A full scan is fine, because policies rarely change.
-    fn on_policy(&self, policy: &PolicyKey) -> Touched {
+    fn affected_by_policy(&self, policy: &PolicyKey) -> AffectedKeys {
         let is_of_cluster = self.is_system(policy.namespace.as_str());
         let reaches = |namespace: &Namespace| is_of_cluster || policy.namespace == *namespace;
         let pods = self.pods.iter().filter(|(pod, _)| reaches(&pod.namespace));
         let of_pods = pods.flat_map(|(pod, facts)| self.backing.of_pod(pod, &facts.ips));
         let is_there = |service: &&ServiceKey| reaches(&service.namespace);
         let services = self.slices_of.keys().filter(is_there).chain(of_pods).cloned().collect();
-        Touched { services, policies: true, ..Touched::default() }
+        AffectedKeys { services, policies: true, ..AffectedKeys::default() }
     }
 }
 

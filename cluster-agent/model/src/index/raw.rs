@@ -128,12 +128,12 @@ where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    deserializer.deserialize_option(Fields(PhantomData))
+    deserializer.deserialize_option(StructVisitor(PhantomData))
 }
 
-struct Fields<T>(PhantomData<T>);
+struct StructVisitor<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Fields<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for StructVisitor<T> {
     type Value = Option<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -159,7 +159,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn what_is_not_read_is_not_checked_and_a_list_is_no_object() {
+    fn unread_fields_are_not_validated_and_list_is_not_an_object() {
         let read = |spec: Value| {
             let pod = json!({ "metadata": { "name": "web-0" }, "spec": spec, "status": null });
             serde_json::from_value::<PodObject>(pod).map_err(|error| error.to_string())

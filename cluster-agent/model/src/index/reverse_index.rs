@@ -1,44 +1,44 @@
 //! A reverse index from pods, addresses and nodes to services, so that a change to one of them needs no scan of all slices.
 
-use super::endpoint_slice::Slice;
+use super::endpoint_slice::SliceInfo;
 use sealane_core::name::PodKey;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The number of endpoints per service.
-type Counts = BTreeMap<ServiceKey, u32>;
+type EndpointCounts = BTreeMap<ServiceKey, u32>;
 
 /// Services by the pods, addresses and nodes of their endpoints.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct Backing {
-    by_pod: BTreeMap<PodKey, Counts>,
+pub(super) struct ServiceReverseIndex {
+    by_pod: BTreeMap<PodKey, EndpointCounts>,
     /// The services of endpoints without a pod reference, by IP address.
-    by_address: BTreeMap<IpAddr, Counts>,
+    by_address: BTreeMap<IpAddr, EndpointCounts>,
     /// Endpoints by node; `None` for those without one.
-    by_node: BTreeMap<Option<String>, Counts>,
+    by_node: BTreeMap<Option<String>, EndpointCounts>,
 }
 
-impl Backing {
+impl ServiceReverseIndex {
     /// Adds the endpoints of a service's slice to the reverse index.
-    pub(super) fn add(&mut self, service: &ServiceKey, slice: &Slice) {
+    pub(super) fn add(&mut self, service: &ServiceKey, slice: &SliceInfo) {
         for endpoint in &slice.endpoints {
             match &endpoint.pod {
-                Some(pod) => count(&mut self.by_pod, pod.key.clone(), service),
-                None => count(&mut self.by_address, endpoint.address, service),
+                Some(pod) => increment(&mut self.by_pod, pod.key.clone(), service),
+                None => increment(&mut self.by_address, endpoint.address, service),
             }
-            count(&mut self.by_node, endpoint.node.clone(), service);
+            increment(&mut self.by_node, endpoint.node.clone(), service);
         }
     }
 
     /// Removes a slice of a service.
-    pub(super) fn remove(&mut self, service: &ServiceKey, slice: &Slice) {
+    pub(super) fn remove(&mut self, service: &ServiceKey, slice: &SliceInfo) {
         for endpoint in &slice.endpoints {
             match &endpoint.pod {
-                Some(pod) => uncount(&mut self.by_pod, &pod.key, service),
-                None => uncount(&mut self.by_address, &endpoint.address, service),
+                Some(pod) => decrement(&mut self.by_pod, &pod.key, service),
+                None => decrement(&mut self.by_address, &endpoint.address, service),
             }
-            uncount(&mut self.by_node, &endpoint.node, service);
+            decrement(&mut self.by_node, &endpoint.node, service);
         }
     }
 
@@ -59,11 +59,11 @@ impl Backing {
     }
 }
 
-fn count<K: Ord>(map: &mut BTreeMap<K, Counts>, key: K, service: &ServiceKey) {
+fn increment<K: Ord>(map: &mut BTreeMap<K, EndpointCounts>, key: K, service: &ServiceKey) {
     *map.entry(key).or_default().entry(service.clone()).or_default() += 1;
 }
 
-fn uncount<K: Ord>(map: &mut BTreeMap<K, Counts>, key: &K, service: &ServiceKey) {
+fn decrement<K: Ord>(map: &mut BTreeMap<K, EndpointCounts>, key: &K, service: &ServiceKey) {
     let Some(counts) = map.get_mut(key) else { return };
     if let Some(number) = counts.get_mut(service) {
         *number -= 1;

@@ -1,6 +1,8 @@
 //! The indexed form of Services.
 
-use super::{FieldError, Flaws, filled, good_ones, name_of, namespace_of, port_number, protocol};
+use super::{
+    FieldError, FieldErrors, collect_valid, name_of, namespace_of, non_empty, port_number, protocol,
+};
 use k8s_openapi::api::core::v1 as core_v1;
 use sealane_core::model::service::{
     InternalTrafficPolicy, IpFamily, Port, ServiceFacts, ServiceKind, SessionAffinity,
@@ -9,21 +11,24 @@ use sealane_core::name::{PortName, ServiceKey, ServiceName};
 use std::ops::RangeInclusive;
 
 /// The maximum length of an `appProtocol` or `trafficDistribution` value.
-const LONGEST: usize = 253;
+const MAX_TEXT_BYTES: usize = 253;
 
 /// The session affinity timeouts, in seconds, that an API server accepts.
-pub const AFFINITY_S: RangeInclusive<u32> = 1..=86_400;
+pub const AFFINITY_TIMEOUT_RANGE_S: RangeInclusive<u32> = 1..=86_400;
 
 /// Reduces a Service to the fields that an export carries, and drops invalid ports and IP families.
 ///
 /// # Errors
 /// Fails if a field violates the API's rules or the federation's naming rules.
-pub fn reduce(object: core_v1::Service, flaws: &mut Flaws) -> Result<(ServiceKey, ServiceFacts), FieldError> {
+pub fn reduce(
+    object: core_v1::Service,
+    field_errors: &mut FieldErrors,
+) -> Result<(ServiceKey, ServiceFacts), FieldError> {
     let name =
         ServiceName::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
     let key = ServiceKey { namespace: namespace_of(&object.metadata)?, name };
     let spec = object.spec.ok_or_else(|| FieldError::new("spec", "is missing"))?;
-    let affinity = match filled(spec.session_affinity.as_deref()) {
+    let affinity = match non_empty(spec.session_affinity.as_deref()) {
         None | Some("None") => SessionAffinity::None,
         Some("ClientIP") => SessionAffinity::ClientIp,
         Some(other) => return Err(unknown("spec.sessionAffinity", other, "None or ClientIP")),
@@ -35,15 +40,15 @@ pub fn reduce(object: core_v1::Service, flaws: &mut Flaws) -> Result<(ServiceKey
     };
     let timeout = spec.session_affinity_config.as_ref().and_then(|c| c.client_ip.as_ref()?.timeout_seconds);
     let timeout = timeout.and_then(|seconds| {
-        let good = u32::try_from(seconds).ok().filter(|seconds| AFFINITY_S.contains(seconds));
+        let good = u32::try_from(seconds).ok().filter(|seconds| AFFINITY_TIMEOUT_RANGE_S.contains(seconds));
         if good.is_none() {
             let field = "spec.sessionAffinityConfig.clientIP.timeoutSeconds";
-            flaws.push(FieldError::new(field, format!("{seconds} is not a number from 1 to 86400")));
+            field_errors.push(FieldError::new(field, format!("{seconds} is not a number from 1 to 86400")));
         }
         good
     });
-    let kind = ServiceKind::of(filled(spec.type_.as_deref()), spec.cluster_ip.as_deref());
-    let ports = ports(spec.ports.unwrap_or_default(), flaws)?;
+    let kind = ServiceKind::of(non_empty(spec.type_.as_deref()), spec.cluster_ip.as_deref());
+    let ports = ports(spec.ports.unwrap_or_default(), field_errors)?;
     // An API server rejects this too.
     if kind == ServiceKind::ClusterIp && ports.is_empty() {
         return Err(FieldError::new("spec.ports", "is missing"));
@@ -54,16 +59,20 @@ pub fn reduce(object: core_v1::Service, flaws: &mut Flaws) -> Result<(ServiceKey
         session_affinity: affinity,
         session_affinity_timeout_s: timeout,
         internal_traffic_policy: policy,
-        traffic_distribution: short("spec.trafficDistribution", spec.traffic_distribution, flaws),
-        ip_families: families(&spec.ip_families.unwrap_or_default(), flaws)?,
+        traffic_distribution: bounded_text(
+            "spec.trafficDistribution",
+            spec.traffic_distribution,
+            field_errors,
+        ),
+        ip_families: families(&spec.ip_families.unwrap_or_default(), field_errors)?,
     };
     Ok((key, service))
 }
 
-fn ports(given: Vec<core_v1::ServicePort>, flaws: &mut Flaws) -> Result<Vec<Port>, FieldError> {
+fn ports(given: Vec<core_v1::ServicePort>, field_errors: &mut FieldErrors) -> Result<Vec<Port>, FieldError> {
     let mut ports: Vec<Port> = Vec::with_capacity(given.len());
     let several = given.len() > 1;
-    good_ones(given, flaws, |at, port, flaws| {
+    collect_valid(given, field_errors, |at, port, field_errors| {
         let field = |f: &str| format!("spec.ports[{at}].{f}");
         let name = PortName::parse(port.name.as_deref().unwrap_or_default())
             .map_err(|e| FieldError::new(field("name"), e))?;
@@ -74,7 +83,7 @@ fn ports(given: Vec<core_v1::ServicePort>, flaws: &mut Flaws) -> Result<Vec<Port
             name,
             protocol: protocol(|| field("protocol"), port.protocol.as_deref())?,
             port: port_number(|| field("port"), port.port)?,
-            app_protocol: short(&field("appProtocol"), port.app_protocol, flaws),
+            app_protocol: bounded_text(&field("appProtocol"), port.app_protocol, field_errors),
         };
         if ports.iter().any(|p| p.name == made.name) {
             return Err(FieldError::new(field("name"), "duplicates the name of another port"));
@@ -88,9 +97,9 @@ fn ports(given: Vec<core_v1::ServicePort>, flaws: &mut Flaws) -> Result<Vec<Port
     Ok(ports)
 }
 
-fn families(names: &[String], flaws: &mut Flaws) -> Result<Vec<IpFamily>, FieldError> {
+fn families(names: &[String], field_errors: &mut FieldErrors) -> Result<Vec<IpFamily>, FieldError> {
     let mut families = Vec::new();
-    good_ones(names, flaws, |_, name, _| {
+    collect_valid(names, field_errors, |_, name, _| {
         let family = match name.as_str() {
             "IPv4" => IpFamily::V4,
             "IPv6" => IpFamily::V6,
@@ -106,10 +115,13 @@ fn families(names: &[String], flaws: &mut Flaws) -> Result<Vec<IpFamily>, FieldE
 }
 
 /// Returns `text`, or drops it if it exceeds the servers' limit.
-fn short(field: &str, text: Option<String>, flaws: &mut Flaws) -> Option<String> {
+fn bounded_text(field: &str, text: Option<String>, field_errors: &mut FieldErrors) -> Option<String> {
     let length = text.as_ref().map_or(0, String::len);
-    if length > LONGEST {
-        flaws.push(FieldError::new(field, format!("has {length} bytes; at most {LONGEST} are allowed")));
+    if length > MAX_TEXT_BYTES {
+        field_errors.push(FieldError::new(
+            field,
+            format!("has {length} bytes; at most {MAX_TEXT_BYTES} are allowed"),
+        ));
         return None;
     }
     text
@@ -125,14 +137,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_timeout_that_no_api_server_takes_takes_its_service_not_with_it() {
+    fn invalid_affinity_timeout_keeps_the_service() {
         let timeout = |seconds: i32| {
             let affinity = json!({ "clientIP": { "timeoutSeconds": seconds } });
             let spec = json!({ "ports": [{ "port": 80 }], "sessionAffinity": "ClientIP", "sessionAffinityConfig": affinity });
             let service = json!({ "metadata": { "name": "web" }, "spec": spec });
-            let mut flaws = Flaws::new();
-            let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut flaws).unwrap();
-            (facts.session_affinity_timeout_s, flaws.len())
+            let mut field_errors = FieldErrors::new();
+            let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
+            (facts.session_affinity_timeout_s, field_errors.len())
         };
         assert_eq!([1, 86_400].map(timeout), [(Some(1), 0), (Some(86_400), 0)]);
         assert_eq!([-1, 0, 86_401].map(timeout), [(None, 1); 3]);
@@ -145,9 +157,9 @@ mod tests {
             let spec =
                 json!({ "type": empty, "clusterIP": empty, "sessionAffinity": empty, "ports": [port] });
             let service = json!({ "metadata": { "name": "web", "namespace": empty }, "spec": spec });
-            let mut flaws = Flaws::new();
-            let read = reduce(serde_json::from_value(service).unwrap(), &mut flaws).unwrap();
-            assert_eq!(flaws, []);
+            let mut field_errors = FieldErrors::new();
+            let read = reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
+            assert_eq!(field_errors, []);
             read
         };
         let (key, facts) = read(json!(""));
@@ -156,16 +168,16 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_too_long_takes_neither_its_port_nor_others_with_it() {
-        let long = "x".repeat(LONGEST + 1);
+    fn overlong_text_keeps_its_port_and_other_ports() {
+        let long = "x".repeat(MAX_TEXT_BYTES + 1);
         let ports = json!([{ "name": "a", "port": 80, "appProtocol": long }, { "name": "b", "port": 81, "appProtocol": "h2c" }]);
         let service =
             json!({ "metadata": { "name": "web" }, "spec": { "trafficDistribution": long, "ports": ports } });
-        let mut flaws = Flaws::new();
-        let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut flaws).unwrap();
+        let mut field_errors = FieldErrors::new();
+        let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
         let said: Vec<_> = facts.ports.iter().map(|port| port.app_protocol.as_deref()).collect();
         assert_eq!((said, facts.traffic_distribution), (vec![None, Some("h2c")], None));
-        let fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+        let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         assert_eq!(fields, ["spec.ports[0].appProtocol", "spec.trafficDistribution"]);
     }
 }

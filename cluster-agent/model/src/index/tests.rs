@@ -6,7 +6,7 @@ fn namespace() -> Namespace {
     Namespace::parse("shop").unwrap()
 }
 
-pub(super) fn slice(service: &str, address: &str, pod: Option<&str>) -> Part {
+pub(super) fn slice(service: &str, address: &str, pod: Option<&str>) -> IndexedObject {
     let endpoint = SliceEndpoint {
         address: address.parse().unwrap(),
         ready: true,
@@ -19,69 +19,72 @@ pub(super) fn slice(service: &str, address: &str, pod: Option<&str>) -> Part {
             .map(|name| PodRef { key: PodKey { namespace: namespace(), name: name.to_owned() }, uid: None }),
     };
     let port = SlicePort { name: PortName::parse("").unwrap(), protocol: Protocol::Tcp, port: 8080 };
-    let slice = Slice {
+    let slice = SliceInfo {
         service: ServiceName::parse(service).unwrap(),
         family: IpFamily::V4,
         ports: vec![port],
         endpoints: vec![endpoint],
     };
-    Part::Slice(SliceKey { namespace: namespace(), name: format!("{service}-1") }, slice)
+    IndexedObject::Slice(SliceKey { namespace: namespace(), name: format!("{service}-1") }, slice)
 }
 
-pub(super) fn pod(name: &str, ip: &str, node: &str) -> Part {
-    let pod = Pod {
+pub(super) fn pod(name: &str, ip: &str, node: &str) -> IndexedObject {
+    let pod = PodInfo {
         uid: None,
         account: Some(ServiceAccount::parse("default").unwrap()),
         ips: vec![ip.parse().unwrap()],
-        on_host: false,
+        host_network: false,
         ready: true,
         node: Some(node.to_owned()),
         inbound_port: None,
-        past_sidecar: Default::default(),
+        bypass: Default::default(),
         injection: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),
         notes: vec![],
     };
-    Part::Pod(PodKey { namespace: namespace(), name: name.to_owned() }, pod)
+    IndexedObject::Pod(PodKey { namespace: namespace(), name: name.to_owned() }, pod)
 }
 
-pub(super) fn services(names: &[&str]) -> Touched {
+pub(super) fn services(names: &[&str]) -> AffectedKeys {
     let services = names.iter().map(|n| ServiceKey::parse(&format!("shop/{n}")).unwrap()).collect();
-    Touched { services, ..Touched::default() }
+    AffectedKeys { services, ..AffectedKeys::default() }
 }
 
-fn nodes_and(names: &[&str]) -> Touched {
-    Touched { nodes: true, ..services(names) }
+fn nodes_and(names: &[&str]) -> AffectedKeys {
+    AffectedKeys { nodes: true, ..services(names) }
 }
 
 #[test]
-fn a_change_touches_what_it_can_affect_and_the_same_again_nothing() {
-    let mut index = Index::default();
-    assert_eq!(index.apply(Change::Put(slice("a", "10.0.0.1", None))), services(&["a"]));
-    assert_eq!(index.apply(Change::Put(slice("b", "10.0.0.2", Some("pod-b")))), services(&["b"]));
-    assert_eq!(index.apply(Change::Put(slice("b", "10.0.0.2", Some("pod-b")))), services(&[]));
-    assert_eq!(index.apply(Change::Put(pod("pod-a", "10.0.0.1", "n1"))), services(&["a"]), "by address");
-    assert_eq!(index.apply(Change::Put(pod("pod-b", "10.0.0.9", "n1"))), services(&["b"]), "by name");
-    assert_eq!(index.apply(Change::Put(pod("pod-b", "10.0.0.9", "n1"))), services(&[]));
-    assert_eq!(index.apply(Change::Put(pod("other", "10.0.0.3", "n1"))), services(&[]));
-    let node = || Part::Node("n1".to_owned(), Node::default());
-    assert_eq!(index.apply(Change::Put(node())), nodes_and(&["a", "b"]));
-    assert_eq!(index.apply(Change::Put(node())), services(&[]));
+fn change_reports_affected_services_and_repeat_is_noop() {
+    let mut index = ClusterIndex::default();
+    assert_eq!(index.apply(IndexChange::Put(slice("a", "10.0.0.1", None))), services(&["a"]));
+    assert_eq!(index.apply(IndexChange::Put(slice("b", "10.0.0.2", Some("pod-b")))), services(&["b"]));
+    assert_eq!(index.apply(IndexChange::Put(slice("b", "10.0.0.2", Some("pod-b")))), services(&[]));
+    assert_eq!(index.apply(IndexChange::Put(pod("pod-a", "10.0.0.1", "n1"))), services(&["a"]), "by address");
+    assert_eq!(index.apply(IndexChange::Put(pod("pod-b", "10.0.0.9", "n1"))), services(&["b"]), "by name");
+    assert_eq!(index.apply(IndexChange::Put(pod("pod-b", "10.0.0.9", "n1"))), services(&[]));
+    assert_eq!(index.apply(IndexChange::Put(pod("other", "10.0.0.3", "n1"))), services(&[]));
+    let node = || IndexedObject::Node("n1".to_owned(), NodeInfo::default());
+    assert_eq!(index.apply(IndexChange::Put(node())), nodes_and(&["a", "b"]));
+    assert_eq!(index.apply(IndexChange::Put(node())), services(&[]));
     let mut placed = slice("c", "10.0.0.4", None);
-    if let Part::Slice(_, slice) = &mut placed {
+    if let IndexedObject::Slice(_, slice) = &mut placed {
         slice.endpoints[0].node = Some("n2".to_owned());
     }
-    assert_eq!(index.apply(Change::Put(placed)), services(&["c"]));
+    assert_eq!(index.apply(IndexChange::Put(placed)), services(&["c"]));
     assert_eq!(
-        index.apply(Change::Put(Part::Node("n2".to_owned(), Node::default()))),
+        index.apply(IndexChange::Put(IndexedObject::Node("n2".to_owned(), NodeInfo::default()))),
         nodes_and(&["c"]),
         "the endpoint says where it is"
     );
-    let moved = index.apply(Change::Put(pod("pod-a", "10.0.0.7", "n1")));
+    let moved = index.apply(IndexChange::Put(pod("pod-a", "10.0.0.7", "n1")));
     assert_eq!(moved, services(&["a"]), "it left the address of a's endpoint");
-    let gone = Change::Remove(PartKey::Slice(SliceKey { namespace: namespace(), name: "a-1".to_owned() }));
+    let gone = IndexChange::Remove(IndexedObjectKey::Slice(SliceKey {
+        namespace: namespace(),
+        name: "a-1".to_owned(),
+    }));
     assert_eq!(index.apply(gone.clone()), services(&["a"]));
     assert_eq!(index.apply(gone), services(&[]));
     assert_eq!(index.slices_of(&ServiceKey::parse("shop/a").unwrap()).count(), 0);
@@ -91,12 +94,12 @@ fn a_change_touches_what_it_can_affect_and_the_same_again_nothing() {
 fn a_selector_selects_by_labels() {
     let part = |labels: &[(&str, &str)]| NamespacePart {
         labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
-        ending: false,
+        terminating: false,
     };
-    let selector: Selector = "team=a, mesh".parse().unwrap();
+    let selector: NamespaceSelector = "team=a, mesh".parse().unwrap();
     assert!(selector.selects(&part(&[("team", "a"), ("mesh", "")])));
     assert!(!selector.selects(&part(&[("team", "b"), ("mesh", "")])));
     assert!(!selector.selects(&part(&[("team", "a")])));
-    assert!(Selector::default().selects(&part(&[])));
-    assert!("a!=b".parse::<Selector>().is_err());
+    assert!(NamespaceSelector::default().selects(&part(&[])));
+    assert!("a!=b".parse::<NamespaceSelector>().is_err());
 }

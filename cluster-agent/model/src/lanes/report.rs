@@ -1,6 +1,6 @@
 //! A lane as `/status` shows it.
 
-use super::Lane;
+use super::LaneHealth;
 use crate::timestamp::rfc3339;
 use sealane_core::state::LaneVerdict;
 use serde::Serialize;
@@ -21,7 +21,7 @@ pub struct LaneReport {
 impl LaneReport {
     /// Builds the status report of a lane.
     #[must_use]
-    pub fn of(lane: &Lane) -> Self {
+    pub fn of(lane: &LaneHealth) -> Self {
         LaneReport {
             verdict: match lane.verdict {
                 None => "unknown",

@@ -3,8 +3,8 @@
 //! Invariant: no proxy ignores an enforced policy. A proxy without policy support sees such a service as having no
 //! importers. An audit-mode policy never denies a call, whatever the proxy supports.
 
-use super::{Inbound, InboundTarget};
-use crate::index::policy::{Access, Mode, Mtls, Rule};
+use super::{InboundService, InboundTarget};
+use crate::index::policy::{AccessPolicyMode, AllowRule, PodMtlsMode, PolicyRules};
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
@@ -13,25 +13,26 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The protocol's limit on callers in one report.
-const MOST: usize = 64;
+const MAX_REPORTED_CALLERS: usize = 64;
 /// Fits an identity with the longest trust domain, namespace and ServiceAccount.
-const LONGEST: usize = 640;
+const MAX_REPORTED_NAME_LEN: usize = 640;
 
 /// The distinct policies of a service.
-pub(super) struct Policies<'a>(Vec<&'a Access>);
+pub(super) struct ServicePolicyTable<'a>(Vec<&'a PolicyRules>);
 
-impl<'a> Policies<'a> {
-    pub(super) fn of(inbound: &'a Inbound) -> Self {
+impl<'a> ServicePolicyTable<'a> {
+    pub(super) fn of(inbound: &'a InboundService) -> Self {
         let targets = inbound.ports.iter().flat_map(|port| &port.targets);
-        let all: BTreeSet<&Access> = targets.flat_map(|target| &target.access).map(AsRef::as_ref).collect();
-        Policies(all.into_iter().collect())
+        let all: BTreeSet<&PolicyRules> =
+            targets.flat_map(|target| &target.access).map(AsRef::as_ref).collect();
+        ServicePolicyTable(all.into_iter().collect())
     }
 
     /// The indices of the policies that apply to `target`.
-    pub(super) fn places(&self, target: &InboundTarget) -> Vec<u32> {
-        let place = |access: &Access| self.0.binary_search(&access).ok();
-        let places = target.access.iter().filter_map(|access| place(access));
-        places.filter_map(|place| u32::try_from(place).ok()).collect()
+    pub(super) fn indices(&self, target: &InboundTarget) -> Vec<u32> {
+        let position = |access: &PolicyRules| self.0.binary_search(&access).ok();
+        let positions = target.access.iter().filter_map(|access| position(access));
+        positions.filter_map(|position| u32::try_from(position).ok()).collect()
     }
 
     pub(super) fn to_wire(&self) -> Vec<wire::AccessPolicy> {
@@ -39,12 +40,12 @@ impl<'a> Policies<'a> {
     }
 }
 
-fn policy(access: &Access) -> wire::AccessPolicy {
+fn policy(access: &PolicyRules) -> wire::AccessPolicy {
     let mode = match access.mode {
-        Mode::Enforce => wire::AccessMode::Enforce,
-        Mode::Audit => wire::AccessMode::Audit,
+        AccessPolicyMode::Enforce => wire::AccessMode::Enforce,
+        AccessPolicyMode::Audit => wire::AccessMode::Audit,
     };
-    let rule = |rule: &Rule| wire::AccessRule {
+    let rule = |rule: &AllowRule| wire::AccessRule {
         identities: rule.identities.clone(),
         clusters: rule.clusters.clone(),
         namespaces: rule.namespaces.clone(),
@@ -61,8 +62,8 @@ fn policy(access: &Access) -> wire::AccessPolicy {
 pub fn without_policies(delta: &mut wire::ProxyDelta) {
     for item in &mut delta.upserts {
         let Some(Kind::Inbound(inbound)) = &mut item.kind else { continue };
-        let is_tried = |policy: &wire::AccessPolicy| policy.mode == i32::from(wire::AccessMode::Audit);
-        if !inbound.access.iter().all(is_tried) {
+        let is_audit = |policy: &wire::AccessPolicy| policy.mode == i32::from(wire::AccessMode::Audit);
+        if !inbound.access.iter().all(is_audit) {
             inbound.importers.clear();
         }
         inbound.access.clear();
@@ -71,18 +72,18 @@ pub fn without_policies(delta: &mut wire::ProxyDelta) {
 }
 
 /// The wire form of a pod's mTLS mode, which governs plaintext callers.
-pub fn mtls(said: Option<Mtls>) -> wire::Mtls {
-    match said {
+pub fn mtls(mode: Option<PodMtlsMode>) -> wire::Mtls {
+    match mode {
         None => wire::Mtls::Unspecified,
-        Some(Mtls::Permissive) => wire::Mtls::Permissive,
-        Some(Mtls::Audit) => wire::Mtls::Audit,
-        Some(Mtls::Strict) => wire::Mtls::Strict,
+        Some(PodMtlsMode::Permissive) => wire::Mtls::Permissive,
+        Some(PodMtlsMode::Audit) => wire::Mtls::Audit,
+        Some(PodMtlsMode::Strict) => wire::Mtls::Strict,
     }
 }
 
 /// One caller's calls since the proxy started that a policy denied or would deny, or that a gateway did not forward.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Judged {
+pub struct DeniedCalls {
     /// The target service, if the caller named one.
     pub service: Option<String>,
     /// The caller's identity, or the address of a plaintext caller.
@@ -102,20 +103,24 @@ pub struct Judged {
 
 /// Parses and bounds a proxy's report. `policy` resolves the policy name, and returns `None` if the proxy may not report on
 /// it.
-pub fn judged(calls: Vec<wire::JudgedCalls>, policy: impl Fn(&str) -> Option<String>) -> Vec<Judged> {
+pub fn parse_denied_calls(
+    calls: Vec<wire::JudgedCalls>,
+    policy: impl Fn(&str) -> Option<String>,
+) -> Vec<DeniedCalls> {
     let reduce = |calls: wire::JudgedCalls| {
         let service: Option<ServiceKey> = field::optional(calls.service, "judged.service").ok()?;
-        Some(Judged {
+        Some(DeniedCalls {
             service: service.map(|service| service.to_string()),
-            caller: calls.caller.chars().take(LONGEST).collect(),
+            caller: calls.caller.chars().take(MAX_REPORTED_NAME_LEN).collect(),
             policy: policy(&calls.policy)?,
             passed: calls.passed,
             calls: calls.calls,
             last_ms: calls.last_ms,
-            reason: (!calls.reason.is_empty()).then(|| calls.reason.chars().take(LONGEST).collect()),
+            reason: (!calls.reason.is_empty())
+                .then(|| calls.reason.chars().take(MAX_REPORTED_NAME_LEN).collect()),
         })
     };
-    calls.into_iter().take(MOST).filter_map(reduce).collect()
+    calls.into_iter().take(MAX_REPORTED_CALLERS).filter_map(reduce).collect()
 }
 
 #[cfg(test)]
@@ -125,14 +130,14 @@ mod tests {
     use crate::proxy_config::testing::name;
     use std::sync::Arc;
 
-    fn access(name: &str, identities: &[&str]) -> Arc<Access> {
+    fn access(name: &str, identities: &[&str]) -> Arc<PolicyRules> {
         let identities = identities.iter().map(|&identity| identity.to_owned()).collect();
-        let rules = vec![Rule { identities, ports: vec![8080], ..Rule::default() }];
-        Arc::new(Access { name: name.to_owned(), mode: Mode::Enforce, rules })
+        let rules = vec![AllowRule { identities, ports: vec![8080], ..AllowRule::default() }];
+        Arc::new(PolicyRules { name: name.to_owned(), mode: AccessPolicyMode::Enforce, rules })
     }
 
-    fn service(access: &[&[Arc<Access>]]) -> Inbound {
-        let target = |access: &&[Arc<Access>]| InboundTarget {
+    fn service(access: &[&[Arc<PolicyRules>]]) -> InboundService {
+        let target = |access: &&[Arc<PolicyRules>]| InboundTarget {
             endpoint: crate::catalog::endpoint_id("a"),
             address: "10.0.0.1".parse().unwrap(),
             app_port: 8080,
@@ -144,16 +149,17 @@ mod tests {
         let targets = access.iter().map(target).collect();
         let ports = vec![InboundPort { port: 80, name: name("http"), targets }];
         let importers = [name("east")].into();
-        Inbound { service: name("shop/cart"), ports, importers, without_sessions: false }
+        InboundService { service: name("shop/cart"), ports, importers, without_sessions: false }
     }
 
     #[test]
-    fn each_policy_is_told_once_and_targets_name_it_by_its_place() {
+    fn each_policy_is_sent_once_and_referenced_by_index() {
         let (a, b) = (access("shop/a", &["*"]), access("shop/b", &["*/sa/web"]));
         let inbound = service(&[std::slice::from_ref(&b), &[], &[b.clone(), a]]);
-        let policies = Policies::of(&inbound);
-        let places: Vec<_> = inbound.ports[0].targets.iter().map(|target| policies.places(target)).collect();
-        assert_eq!(places, [vec![1], vec![], vec![1, 0]]);
+        let policies = ServicePolicyTable::of(&inbound);
+        let positions: Vec<_> =
+            inbound.ports[0].targets.iter().map(|target| policies.indices(target)).collect();
+        assert_eq!(positions, [vec![1], vec![], vec![1, 0]]);
         let told = policies.to_wire();
         let rule = |identity: &str| wire::AccessRule {
             identities: vec![identity.to_owned()],
@@ -169,18 +175,23 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_that_knows_no_policies_lets_nobody_in_where_one_is_enforced() {
-        let tried =
-            |name: &str| Arc::new(Access { mode: Mode::Audit, ..Access::clone(&access(name, &["*"])) });
-        let told = |access: &[&[Arc<Access>]]| {
-            let item = super::super::wire::item(&super::super::Item::Inbound(Arc::new(service(access))));
+    fn proxy_without_policy_support_denies_all_where_enforced() {
+        let tried = |name: &str| {
+            Arc::new(PolicyRules {
+                mode: AccessPolicyMode::Audit,
+                ..PolicyRules::clone(&access(name, &["*"]))
+            })
+        };
+        let told = |access: &[&[Arc<PolicyRules>]]| {
+            let item =
+                super::super::wire::item(&super::super::ProxyConfigItem::Inbound(Arc::new(service(access))));
             let mut delta = wire::ProxyDelta { upserts: vec![item], ..Default::default() };
             without_policies(&mut delta);
             match delta.upserts.remove(0).kind {
                 Some(Kind::Inbound(inbound)) => {
                     let targets = inbound.ports.iter().flat_map(|port| &port.targets);
-                    let places = targets.map(|target| target.access.len()).sum::<usize>();
-                    (inbound.importers, inbound.access.len() + places)
+                    let positions = targets.map(|target| target.access.len()).sum::<usize>();
+                    (inbound.importers, inbound.access.len() + positions)
                 }
                 other => panic!("{other:?}"),
             }
@@ -193,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_reports_only_of_policies_that_it_may_speak_of() {
+    fn proxy_reports_only_on_permitted_policies() {
         let calls = |policy: &str| wire::JudgedCalls {
             caller: "spiffe://east.fed/ns/shop/sa/web".to_owned(),
             policy: policy.to_owned(),
@@ -202,7 +213,7 @@ mod tests {
             ..Default::default()
         };
         let own = |policy: &str| (policy == "shop/a").then(|| policy.to_owned());
-        let expected = Judged {
+        let expected = DeniedCalls {
             service: None,
             caller: "spiffe://east.fed/ns/shop/sa/web".to_owned(),
             policy: "shop/a".to_owned(),
@@ -211,9 +222,12 @@ mod tests {
             last_ms: 7,
             reason: None,
         };
-        assert_eq!(judged(vec![calls("other/a"), calls("shop/a")], own), [expected]);
-        assert_eq!(judged(vec![calls("shop/a"); MOST + 1], own).len(), MOST);
-        let long = wire::JudgedCalls { reason: "é".repeat(LONGEST + 1), ..calls("shop/a") };
-        assert_eq!(judged(vec![long], own)[0].reason, Some("é".repeat(LONGEST)));
+        assert_eq!(parse_denied_calls(vec![calls("other/a"), calls("shop/a")], own), [expected]);
+        assert_eq!(
+            parse_denied_calls(vec![calls("shop/a"); MAX_REPORTED_CALLERS + 1], own).len(),
+            MAX_REPORTED_CALLERS
+        );
+        let long = wire::JudgedCalls { reason: "é".repeat(MAX_REPORTED_NAME_LEN + 1), ..calls("shop/a") };
+        assert_eq!(parse_denied_calls(vec![long], own)[0].reason, Some("é".repeat(MAX_REPORTED_NAME_LEN)));
     }
 }

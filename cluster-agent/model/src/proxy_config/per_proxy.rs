@@ -1,15 +1,18 @@
 //! Computes one proxy's part of the shared configuration, and its deltas. Pure.
 
-use super::{Common, Entrance, Inbound, InboundPort, InboundTarget, Outbound, TrustedPeer, is_strict};
-use crate::catalog::{Backend, Shard};
-use crate::shared_map::{self, Shared};
+use super::{
+    GatewayImport, InboundPort, InboundService, InboundTarget, OutboundService, SharedProxyConfig,
+    TrustedPeer, is_strict,
+};
+use crate::catalog::{ExportBackend, ExportShard};
+use crate::shared_map::{self, SharedMap};
 use sealane_core::name::{ClusterName, PodKey, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The key of a configuration item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ItemKey {
+pub enum ProxyConfigItemKey {
     /// The key of an import's outbound configuration.
     Outbound(ServiceKey),
     /// An inbound service.
@@ -20,20 +23,20 @@ pub enum ItemKey {
 
 /// A configuration item.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Item {
+pub enum ProxyConfigItem {
     /// The outbound configuration of an import.
-    Outbound(Arc<Outbound>),
+    Outbound(Arc<OutboundService>),
     /// An import that a gateway forwards calls to. Its key is `Outbound`.
-    Entrance(Arc<Entrance>),
+    GatewayImport(Arc<GatewayImport>),
     /// An inbound service.
-    Inbound(Arc<Inbound>),
+    Inbound(Arc<InboundService>),
     /// A trusted peer cluster.
     Peer(Arc<TrustedPeer>),
 }
 
 /// A proxy's role, which selects its part of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Role {
+pub enum ProxyConfigRole {
     /// Serves every export, with every endpoint.
     Gateway,
     /// Dials every import, and serves the exports that its pod backs, if it has a pod.
@@ -42,60 +45,85 @@ pub enum Role {
 
 /// The configuration sent to one proxy so far: its role's part of [`SharedProxyConfig`].
 #[derive(Debug, Clone, Default)]
-pub struct Told {
+pub struct SentProxyConfig {
     /// Whether the proxy is a gateway that pods without a proxy may call.
-    has_doors: bool,
-    common: Arc<Common>,
+    supports_gateway_ports: bool,
+    common: Arc<SharedProxyConfig>,
     /// A sidecar's inbound services, each restricted to its own pod.
-    own: BTreeMap<ServiceKey, Inbound>,
+    pod_services: BTreeMap<ServiceKey, InboundService>,
 }
 
-impl Told {
+impl SentProxyConfig {
     /// The empty state for a gateway that supports gateway ports.
     #[must_use]
-    pub fn with_doors() -> Self {
-        Told { has_doors: true, ..Told::default() }
+    pub fn with_gateway_ports() -> Self {
+        SentProxyConfig { supports_gateway_ports: true, ..SentProxyConfig::default() }
     }
 
     /// Returns the upserts and deletes that bring the proxy up to date, in key order.
-    pub fn tell(&mut self, role: &Role, now: &Arc<Common>) -> (Vec<Item>, Vec<ItemKey>) {
+    pub fn next_delta(
+        &mut self,
+        role: &ProxyConfigRole,
+        now: &Arc<SharedProxyConfig>,
+    ) -> (Vec<ProxyConfigItem>, Vec<ProxyConfigItemKey>) {
         let before = std::mem::replace(&mut self.common, now.clone());
-        let mut delta = Delta::default();
+        let mut delta = ProxyConfigDiff::default();
         match role {
-            Role::Gateway => {
-                if self.has_doors {
-                    let (before, now) = (before.entrances.all(), now.entrances.all());
-                    delta.shared(before, now, ItemKey::Outbound, Item::Entrance);
+            ProxyConfigRole::Gateway => {
+                if self.supports_gateway_ports {
+                    let (before, now) = (before.gateway_imports.all(), now.gateway_imports.all());
+                    delta.diff_shared(
+                        before,
+                        now,
+                        ProxyConfigItemKey::Outbound,
+                        ProxyConfigItem::GatewayImport,
+                    );
                 }
-                delta.shared(&before.inbound, &now.inbound, ItemKey::Inbound, Item::Inbound);
+                delta.diff_shared(
+                    &before.inbound,
+                    &now.inbound,
+                    ProxyConfigItemKey::Inbound,
+                    ProxyConfigItem::Inbound,
+                );
             }
-            Role::Sidecar(pod) => {
-                delta.shared(&before.outbound, &now.outbound, ItemKey::Outbound, Item::Outbound);
+            ProxyConfigRole::Sidecar(pod) => {
+                delta.diff_shared(
+                    &before.outbound,
+                    &now.outbound,
+                    ProxyConfigItemKey::Outbound,
+                    ProxyConfigItem::Outbound,
+                );
                 if let Some(pod) = pod {
-                    self.serve(pod, &before, now, &mut delta);
+                    self.diff_pod_services(pod, &before, now, &mut delta);
                 }
             }
         }
-        delta.shared(&before.peers, &now.peers, ItemKey::Peer, Item::Peer);
+        delta.diff_shared(&before.peers, &now.peers, ProxyConfigItemKey::Peer, ProxyConfigItem::Peer);
         (delta.upserts, delta.deletes)
     }
 
-    fn serve(&mut self, pod: &PodKey, before: &Common, now: &Common, delta: &mut Delta) {
+    fn diff_pod_services(
+        &mut self,
+        pod: &PodKey,
+        before: &SharedProxyConfig,
+        now: &SharedProxyConfig,
+        delta: &mut ProxyConfigDiff,
+    ) {
         let exports = shared_map::changed(&before.inbound, &now.inbound);
         let shards = shared_map::changed(&before.catalog.shards, &now.catalog.shards);
         let changed: BTreeSet<&ServiceKey> = exports.chain(shards).collect();
         for service in changed {
-            let made = backed(now, service, pod);
-            let told = self.own.get(service);
+            let made = inbound_for_pod(now, service, pod);
+            let sent = self.pod_services.get(service);
             match made {
-                Some(made) if told == Some(&made) => {}
+                Some(made) if sent == Some(&made) => {}
                 Some(made) => {
-                    delta.upserts.push(Item::Inbound(Arc::new(made.clone())));
-                    self.own.insert(service.clone(), made);
+                    delta.upserts.push(ProxyConfigItem::Inbound(Arc::new(made.clone())));
+                    self.pod_services.insert(service.clone(), made);
                 }
                 None => {
-                    if self.own.remove(service).is_some() {
-                        delta.deletes.push(ItemKey::Inbound(service.clone()));
+                    if self.pod_services.remove(service).is_some() {
+                        delta.deletes.push(ProxyConfigItemKey::Inbound(service.clone()));
                     }
                 }
             }
@@ -105,14 +133,14 @@ impl Told {
 
 /// The part of a service that a pod's sidecar serves. `None` if the pod does not back it or is in another namespace: only
 /// the owner of a pod's namespace decides who may call it.
-fn backed(common: &Common, service: &ServiceKey, pod: &PodKey) -> Option<Inbound> {
+fn inbound_for_pod(common: &SharedProxyConfig, service: &ServiceKey, pod: &PodKey) -> Option<InboundService> {
     if pod.namespace != service.namespace {
         return None;
     }
     let whole = common.inbound.get(service)?;
     let shard = common.catalog.shards.get(service)?;
     let strict = is_strict(&common.items, service);
-    let backed = |b: &Backend| b.pod.as_ref() == Some(pod) && !(strict && b.endpoint.stray);
+    let backed = |b: &ExportBackend| b.pod.as_ref() == Some(pod) && !(strict && b.endpoint.stray);
     if !shard.backends.values().any(backed) {
         return None;
     }
@@ -120,19 +148,19 @@ fn backed(common: &Common, service: &ServiceKey, pod: &PodKey) -> Option<Inbound
 }
 
 #[derive(Default)]
-struct Delta {
-    upserts: Vec<Item>,
-    deletes: Vec<ItemKey>,
+struct ProxyConfigDiff {
+    upserts: Vec<ProxyConfigItem>,
+    deletes: Vec<ProxyConfigItemKey>,
 }
 
-impl Delta {
+impl ProxyConfigDiff {
     /// Adds the differences between two maps that all proxies of a role share.
-    fn shared<K: Ord + Clone, V: Eq>(
+    fn diff_shared<K: Ord + Clone, V: Eq>(
         &mut self,
-        before: &Shared<K, V>,
-        now: &Shared<K, V>,
-        key: impl Fn(K) -> ItemKey,
-        item: impl Fn(Arc<V>) -> Item,
+        before: &SharedMap<K, V>,
+        now: &SharedMap<K, V>,
+        key: impl Fn(K) -> ProxyConfigItemKey,
+        item: impl Fn(Arc<V>) -> ProxyConfigItem,
     ) {
         for changed in shared_map::changed(before, now) {
             match now.get(changed) {
@@ -146,12 +174,12 @@ impl Delta {
 /// The inbound service for a shard; `None` if the export is invalid.
 pub(super) fn inbound(
     service: &ServiceKey,
-    shard: &Shard,
+    shard: &ExportShard,
     importers: BTreeSet<ClusterName>,
-    serves: impl Fn(&Backend) -> bool,
-) -> Option<Inbound> {
+    serves: impl Fn(&ExportBackend) -> bool,
+) -> Option<InboundService> {
     let spec = shard.export.spec.as_ref().ok()?;
-    let target = |backend: &Backend, app_port: u16| InboundTarget {
+    let target = |backend: &ExportBackend, app_port: u16| InboundTarget {
         endpoint: backend.endpoint.id.clone(),
         address: backend.endpoint.address,
         app_port,
@@ -164,10 +192,10 @@ pub(super) fn inbound(
     let tcp = spec.ports.iter().filter(|p| p.protocol == sealane_core::model::service::Protocol::Tcp);
     let served = || shard.backends.values().filter(|backend| serves(backend));
     let ports = tcp.map(|port| {
-        let has = |backend: &&Backend| backend.endpoint.ports.contains_key(&port.name);
+        let has = |backend: &&ExportBackend| backend.endpoint.ports.contains_key(&port.name);
         // Use draining backends if none is ready: the caller found nothing ready elsewhere, or addressed this pod.
         let none_is_ready = !served().filter(has).any(|backend| backend.endpoint.ready);
-        let target = |backend: &Backend| {
+        let target = |backend: &ExportBackend| {
             let mut target = target(backend, *backend.endpoint.ports.get(&port.name)?);
             target.ready |= none_is_ready && backend.endpoint.draining;
             Some(target)
@@ -177,5 +205,5 @@ pub(super) fn inbound(
     });
     // A terminating pod is used only while no other is ready, so callers must choose again for each connection.
     let without_sessions = shard.without_sessions || !served().any(|backend| backend.endpoint.ready);
-    Some(Inbound { service: service.clone(), ports: ports.collect(), importers, without_sessions })
+    Some(InboundService { service: service.clone(), ports: ports.collect(), importers, without_sessions })
 }

@@ -1,6 +1,6 @@
 //! Maps source addresses to workloads, for gateways.
 
-use crate::index::{Owners, Workload};
+use crate::index::{WorkloadIdentity, WorkloadsByAddress};
 use crate::shared_map;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
@@ -8,30 +8,30 @@ use std::net::IpAddr;
 
 /// Byte limit for the names and addresses of one delta. A proxy accepts messages up to 4 MiB, and the first one also holds
 /// its imports. Clusters above about 20,000 pods need several deltas.
-const ROOM: usize = 1 << 20;
+const MAX_DELTA_BYTES: usize = 1 << 20;
 /// The encoded size of an entry without its names.
-const FRAME: usize = 32;
+const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Maps source addresses to workloads. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Origins {
+pub struct WorkloadOrigins {
     /// Whether the agent's pod watch is working.
     pub watched: bool,
     /// The workload of each address.
-    pub owners: Owners,
+    pub owners: WorkloadsByAddress,
     /// The agent's own workload. Its pods call no service; they only probe gateway ports.
-    pub agent: Option<Workload>,
+    pub agent: Option<WorkloadIdentity>,
 }
 
 /// The origins that one gateway has received.
 #[derive(Debug, Clone, Default)]
-pub struct Traced {
+pub struct OriginsSyncState {
     /// `None` until the first delta is sent.
-    told: Option<Origins>,
+    sent: Option<WorkloadOrigins>,
     is_behind: bool,
 }
 
-impl Traced {
+impl OriginsSyncState {
     /// Whether changes remain that did not fit into the last delta.
     #[must_use]
     pub fn is_behind(&self) -> bool {
@@ -39,22 +39,23 @@ impl Traced {
     }
 
     /// The next delta for the gateway; `None` if nothing changed.
-    pub fn tell(&mut self, now: &Origins) -> Option<wire::Origins> {
-        let is_first = self.told.is_none();
-        let told = self.told.get_or_insert_default();
+    pub fn next_delta(&mut self, now: &WorkloadOrigins) -> Option<wire::Origins> {
+        let is_first = self.sent.is_none();
+        let sent = self.sent.get_or_insert_default();
         let mut delta = wire::Origins::default();
-        let mut room = ROOM;
-        let mut reached = told.owners.clone();
+        let mut bytes_left = MAX_DELTA_BYTES;
+        let mut reached = sent.owners.clone();
         self.is_behind = false;
-        for address in shared_map::changed(&told.owners, &now.owners) {
-            if room == 0 {
+        for address in shared_map::changed(&sent.owners, &now.owners) {
+            if bytes_left == 0 {
                 self.is_behind = true;
                 break;
             }
-            room = room.saturating_sub(FRAME);
+            bytes_left = bytes_left.saturating_sub(ENTRY_OVERHEAD_BYTES);
             match now.owners.get(address) {
                 Some(owner) => {
-                    room = room.saturating_sub(owner.namespace.as_str().len() + owner.account.as_str().len());
+                    bytes_left = bytes_left
+                        .saturating_sub(owner.namespace.as_str().len() + owner.account.as_str().len());
                     delta
                         .upserts
                         .push(origin(*address, (now.agent.as_ref() != Some(owner)).then_some(owner)));
@@ -69,14 +70,14 @@ impl Traced {
         // On this flag a gateway drops the entries from an earlier agent that were not resent, so set it only after all were
         // sent.
         delta.watched = now.watched && !self.is_behind;
-        let is_news = is_first || told.watched != delta.watched;
+        let changed = is_first || sent.watched != delta.watched;
         let owners = if self.is_behind { reached } else { now.owners.clone() };
-        *told = Origins { watched: delta.watched, owners, agent: now.agent.clone() };
-        (is_news || !delta.upserts.is_empty() || !delta.deletes.is_empty()).then_some(delta)
+        *sent = WorkloadOrigins { watched: delta.watched, owners, agent: now.agent.clone() };
+        (changed || !delta.upserts.is_empty() || !delta.deletes.is_empty()).then_some(delta)
     }
 }
 
-fn origin(address: IpAddr, workload: Option<&Workload>) -> wire::Origin {
+fn origin(address: IpAddr, workload: Option<&WorkloadIdentity>) -> wire::Origin {
     let workload = workload.map(|workload| wire::Workload {
         namespace: workload.namespace.to_string(),
         service_account: workload.account.to_string(),
@@ -90,55 +91,55 @@ mod tests {
     use std::collections::BTreeSet;
     use std::net::Ipv4Addr;
 
-    fn workload(account: &str) -> Workload {
-        Workload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() }
+    fn workload(account: &str) -> WorkloadIdentity {
+        WorkloadIdentity { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() }
     }
 
-    fn origins(watched: bool, owners: &[([u8; 4], &str)]) -> Origins {
+    fn origins(watched: bool, owners: &[([u8; 4], &str)]) -> WorkloadOrigins {
         let owners = owners.iter().map(|(address, account)| (IpAddr::from(*address), workload(account)));
-        Origins { watched, owners: owners.collect(), agent: Some(workload("agent")) }
+        WorkloadOrigins { watched, owners: owners.collect(), agent: Some(workload("agent")) }
     }
 
     #[test]
-    fn a_gateway_is_told_what_changed_and_the_agents_own_pods_have_no_workload() {
-        let mut traced = Traced::default();
+    fn gateway_receives_changes_and_agent_pods_have_no_workload() {
+        let mut traced = OriginsSyncState::default();
         let (cart, agent, web) = ([10, 0, 0, 1], [10, 0, 0, 2], [10, 0, 0, 3]);
-        let first = traced.tell(&origins(true, &[(cart, "cart"), (agent, "agent")]));
+        let first = traced.next_delta(&origins(true, &[(cart, "cart"), (agent, "agent")]));
         let upserts = vec![
             origin(IpAddr::from(cart), Some(&workload("cart"))),
             wire::Origin { address: agent.to_vec(), workload: None },
         ];
         assert_eq!(first, Some(wire::Origins { watched: true, upserts, deletes: vec![] }));
-        assert_eq!(traced.tell(&origins(true, &[(cart, "cart"), (agent, "agent")])), None);
+        assert_eq!(traced.next_delta(&origins(true, &[(cart, "cart"), (agent, "agent")])), None);
 
-        let second = traced.tell(&origins(true, &[(agent, "agent"), (web, "web")]));
+        let second = traced.next_delta(&origins(true, &[(agent, "agent"), (web, "web")]));
         let upserts = vec![origin(IpAddr::from(web), Some(&workload("web")))];
         assert_eq!(second, Some(wire::Origins { watched: true, upserts, deletes: vec![cart.to_vec()] }));
-        let blind = traced.tell(&origins(false, &[(agent, "agent"), (web, "web")]));
+        let blind = traced.next_delta(&origins(false, &[(agent, "agent"), (web, "web")]));
         assert_eq!(blind, Some(wire::Origins::default()));
     }
 
     #[test]
-    fn a_gateway_is_told_even_that_there_is_no_pod() {
-        let mut traced = Traced::default();
-        assert_eq!(traced.tell(&Origins::default()), Some(wire::Origins::default()));
-        assert_eq!(traced.tell(&Origins::default()), None);
+    fn gateway_receives_an_empty_first_delta() {
+        let mut traced = OriginsSyncState::default();
+        assert_eq!(traced.next_delta(&WorkloadOrigins::default()), Some(wire::Origins::default()));
+        assert_eq!(traced.next_delta(&WorkloadOrigins::default()), None);
     }
 
     #[test]
-    fn what_is_too_much_for_one_message_comes_in_several() {
+    fn large_update_is_split_into_several_deltas() {
         let owner = workload("cart");
         let addresses = || (0..100_000u32).map(|n| IpAddr::from(Ipv4Addr::from(0x0a00_0000 + n)));
         let owners = addresses().map(|address| (address, owner.clone())).collect();
-        let all = Origins { watched: true, owners, agent: None };
-        let (mut traced, mut told, mut messages) = (Traced::default(), BTreeSet::new(), 0);
-        while let Some(delta) = traced.tell(&all) {
+        let all = WorkloadOrigins { watched: true, owners, agent: None };
+        let (mut traced, mut sent, mut messages) = (OriginsSyncState::default(), BTreeSet::new(), 0);
+        while let Some(delta) = traced.next_delta(&all) {
             messages += 1;
             assert_eq!(delta.watched, !traced.is_behind(), "pods that are yet to be named are not gone");
-            told.extend(delta.upserts.into_iter().map(|origin| origin.address));
-            assert_eq!(traced.is_behind(), told.len() < 100_000);
+            sent.extend(delta.upserts.into_iter().map(|origin| origin.address));
+            assert_eq!(traced.is_behind(), sent.len() < 100_000);
         }
-        assert_eq!(told, addresses().map(field::address_bytes).collect());
+        assert_eq!(sent, addresses().map(field::address_bytes).collect());
         assert_eq!(messages, 4);
     }
 }

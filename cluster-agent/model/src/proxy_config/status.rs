@@ -1,6 +1,6 @@
 //! The status of one connected proxy.
 
-use super::authz::Judged;
+use super::authz::DeniedCalls;
 use serde::Serialize;
 
 /// A connected proxy.
@@ -36,7 +36,7 @@ pub struct ProxyStatus {
     pub bypassed: Option<String>,
     /// The callers that policies denied, or would deny.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub judged: Vec<Judged>,
+    pub judged: Vec<DeniedCalls>,
 }
 
 impl ProxyStatus {
@@ -48,7 +48,7 @@ impl ProxyStatus {
 
     /// Whether the proxy reports no problem.
     #[must_use]
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let troubles = [&self.unreached, &self.uncaptured, &self.bypassed];
         self.error.is_empty() && troubles.iter().all(|trouble| trouble.is_none())
     }
@@ -57,6 +57,6 @@ impl ProxyStatus {
     #[must_use]
     pub fn distance(&self, namespace: &str) -> (bool, bool, bool) {
         let own = self.pod.as_deref().and_then(|pod| pod.split_once('/'));
-        (self.role != "sidecar", own.is_none_or(|(own, _)| own != namespace), !self.is_well())
+        (self.role != "sidecar", own.is_none_or(|(own, _)| own != namespace), !self.is_healthy())
     }
 }

@@ -2,10 +2,10 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use super::*;
-use crate::catalog::{Backend, Shard, endpoint_id};
-use crate::index::Selector;
-use crate::ip_allocator::Addresses;
-use crate::view::Origin;
+use crate::catalog::{ExportBackend, ExportShard, endpoint_id};
+use crate::index::NamespaceSelector;
+use crate::ip_allocator::AddressAllocator;
+use crate::view::ViewOrigin;
 use sealane_core::identity::ClusterId;
 use sealane_core::model::endpoint::{Endpoint, GatewayHost, Locality};
 use sealane_core::model::service::{
@@ -13,7 +13,7 @@ use sealane_core::model::service::{
 };
 use sealane_core::name::PodKey;
 use sealane_core::time::Millis;
-use sealane_core::view::{Candidate, ExportStatus, Path, Peer, Standing};
+use sealane_core::view::{Candidate, CandidateRoute, ExportStatus, Peer, Standing};
 use std::collections::BTreeMap;
 
 pub fn name<T: std::str::FromStr<Err = sealane_core::name::NameError>>(text: &str) -> T {
@@ -24,8 +24,8 @@ pub fn bundle(domain: &str) -> Bundle {
     Bundle { trust_domain: name(domain), sequence: 1, refresh_hint_s: 300, roots: vec![vec![1]] }
 }
 
-pub fn own() -> Own {
-    Own {
+pub fn own() -> LocalCluster {
+    LocalCluster {
         cluster: name("east"),
         trust_domain: name("east.fed"),
         network: name("east"),
@@ -33,8 +33,8 @@ pub fn own() -> Own {
         gateways: vec![],
         allowed: vec![],
         on_kubernetes: false,
-        traffic: Traffic::Local,
-        selector: Selector::default(),
+        traffic: TrafficPolicy::Local,
+        selector: NamespaceSelector::default(),
         bundle: bundle("east.fed"),
     }
 }
@@ -44,7 +44,7 @@ pub fn port() -> Port {
 }
 
 pub fn direct(cluster: &str, tier: Tier) -> Candidate {
-    let path = Path::Direct {
+    let path = CandidateRoute::Direct {
         id: endpoint_id(cluster),
         address: "10.0.0.1".parse().unwrap(),
         ports: BTreeMap::from([(name("http"), 8080)]),
@@ -58,7 +58,7 @@ pub fn direct(cluster: &str, tier: Tier) -> Candidate {
 }
 
 pub fn gateway_candidate(cluster: &str, tier: Tier) -> Candidate {
-    let path = Path::Gateway {
+    let path = CandidateRoute::Gateway {
         address: GatewayAddress { host: GatewayHost::Ip("10.9.0.1".parse().unwrap()), port: 15443 },
         locality: Locality::default(),
         weights: BTreeMap::from([(name("http"), 2)]),
@@ -106,7 +106,7 @@ pub fn pod(pod: &str) -> PodKey {
     PodKey { namespace: name("shop"), name: pod.to_owned() }
 }
 
-pub fn shard(pods: &[&str]) -> Shard {
+pub fn shard(pods: &[&str]) -> ExportShard {
     let backend = |p: &&str| {
         let endpoint = Endpoint {
             id: endpoint_id(p),
@@ -121,9 +121,9 @@ pub fn shard(pods: &[&str]) -> Shard {
             network: None,
             stray: false,
         };
-        (endpoint.id.clone(), Backend { endpoint, pod: Some(pod(p)), node: None, access: Vec::new() })
+        (endpoint.id.clone(), ExportBackend { endpoint, pod: Some(pod(p)), node: None, access: Vec::new() })
     };
-    Shard {
+    ExportShard {
         export: Export { spec: Ok(spec()), importers: None, created: Millis(0) },
         backends: pods.iter().map(backend).collect(),
         notes: vec![],
@@ -132,10 +132,10 @@ pub fn shard(pods: &[&str]) -> Shard {
     }
 }
 
-pub fn catalog(shards: &[(&str, Shard)]) -> Arc<Catalog> {
+pub fn catalog(shards: &[(&str, ExportShard)]) -> Arc<LocalCatalog> {
     let shards = shards.iter().map(|(service, shard)| (name(service), Arc::new(shard.clone())));
     let interest = Arc::new(BTreeSet::from([name("shop")]));
-    Arc::new(Catalog { shards: shards.collect(), interest, ..Catalog::default() })
+    Arc::new(LocalCatalog { shards: shards.collect(), interest, ..LocalCatalog::default() })
 }
 
 pub fn peer(cluster: &str) -> ViewItem {
@@ -153,7 +153,7 @@ pub fn peer(cluster: &str) -> ViewItem {
     }))
 }
 
-pub fn held(index: u64, items: Vec<ViewItem>) -> Held {
+pub fn held(index: u64, items: Vec<ViewItem>) -> CachedView {
     let key = |item: &ViewItem| match item {
         ViewItem::Import(i) => ViewKey::Import(i.service.clone()),
         ViewItem::Export(e) => ViewKey::Export(e.service.clone()),
@@ -161,7 +161,14 @@ pub fn held(index: u64, items: Vec<ViewItem>) -> Held {
     };
     let items = items.into_iter().map(|i| (key(&i), i)).collect();
     let revision = Revision { generation: 1, index };
-    Held { origin: Origin::Store, revision, changed: revision, scope: vec![], items, checkpoint: None }
+    CachedView {
+        origin: ViewOrigin::Store,
+        revision,
+        changed: revision,
+        scope: vec![],
+        items,
+        checkpoint: None,
+    }
 }
 
 pub fn exported(service: &str, importers: &[&str]) -> ViewItem {
@@ -175,34 +182,36 @@ pub fn exported(service: &str, importers: &[&str]) -> ViewItem {
     }))
 }
 
-pub struct World {
-    pub held: Held,
-    pub catalog: Arc<Catalog>,
-    pub verdicts: Verdicts,
+pub struct ConfigTestState {
+    pub held: CachedView,
+    pub catalog: Arc<LocalCatalog>,
+    pub verdicts: LaneVerdicts,
     _directory: tempfile::TempDir,
-    addresses: Addresses,
+    addresses: AddressAllocator,
 }
 
-impl World {
-    pub fn new(held: Held, catalog: Arc<Catalog>) -> Self {
+impl ConfigTestState {
+    pub fn new(held: CachedView, catalog: Arc<LocalCatalog>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("addresses");
-        let addresses = Addresses::open(&path, "127.9.0.0/24".parse().unwrap()).unwrap();
-        World { held, catalog, verdicts: Verdicts::new(), _directory: directory, addresses }
+        let addresses = AddressAllocator::open(&path, "127.9.0.0/24".parse().unwrap()).unwrap();
+        ConfigTestState { held, catalog, verdicts: LaneVerdicts::new(), _directory: directory, addresses }
     }
 
     /// Builds the next configuration; returns the previous one if nothing changed.
-    pub fn make(&mut self, before: &Common) -> Common {
+    pub fn build(&mut self, before: &SharedProxyConfig) -> SharedProxyConfig {
         let own = own();
-        let World { held, catalog, verdicts, addresses, .. } = self;
+        let ConfigTestState { held: cached_view, catalog, verdicts, addresses, .. } = self;
         let verdicts = Arc::new(verdicts.clone());
-        let inputs = Inputs { own: &own, held, catalog, verdicts: &verdicts };
-        let mut changed = Changed::since(before, &inputs);
-        changed.readdressed(addresses.follow(changed.addressed(held)));
-        let of = |service: &ServiceKey| Given::so_far(addresses.of(service).into_iter().collect());
+        let inputs = ProxyConfigInputs { own: &own, cached_view, catalog, verdicts: &verdicts };
+        let mut changed = ProxyConfigChanges::since(before, &inputs);
+        changed.readdressed(addresses.update(changed.addressed(cached_view)));
+        let of = |service: &ServiceKey| {
+            AssignedAddresses::provisional(addresses.address_of(service).into_iter().collect())
+        };
         let next = before.next(&inputs, &changed, of).unwrap_or_else(|| before.clone());
-        let all = Changed::since(&Common::default(), &inputs);
-        let anew = Common::default().next(&inputs, &all, of).unwrap_or_default();
+        let all = ProxyConfigChanges::since(&SharedProxyConfig::default(), &inputs);
+        let anew = SharedProxyConfig::default().next(&inputs, &all, of).unwrap_or_default();
         assert_eq!(next.outbound, anew.outbound, "what follows is what is made anew");
         assert_eq!((&next.inbound, &next.peers), (&anew.inbound, &anew.peers));
         next

@@ -1,8 +1,11 @@
 //! Converts a proxy's configuration to protobuf messages.
 
-use super::authz::Policies;
-use super::{Entrance, Inbound, InboundTarget, Item, ItemKey, Outbound, TrustedPeer};
-use crate::gateway_ports::DoorKey;
+use super::authz::ServicePolicyTable;
+use super::{
+    GatewayImport, InboundService, InboundTarget, OutboundService, ProxyConfigItem, ProxyConfigItemKey,
+    TrustedPeer,
+};
+use crate::gateway_ports::GatewayPortKey;
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
@@ -10,27 +13,27 @@ use sealane_proto::agent::v1::proxy_item_key::Kind as Key;
 use sealane_proto::convert::{WireEnum, field};
 
 /// Encodes a configuration item.
-pub fn item(item: &Item) -> wire::ProxyItem {
+pub fn item(item: &ProxyConfigItem) -> wire::ProxyItem {
     let kind = match item {
-        Item::Outbound(value) => Kind::Outbound(outbound(value)),
-        Item::Entrance(value) => Kind::Outbound(entrance(value)),
-        Item::Inbound(value) => Kind::Inbound(inbound(value)),
-        Item::Peer(value) => Kind::Peer(peer(value)),
+        ProxyConfigItem::Outbound(value) => Kind::Outbound(outbound(value)),
+        ProxyConfigItem::GatewayImport(value) => Kind::Outbound(gateway_import(value)),
+        ProxyConfigItem::Inbound(value) => Kind::Inbound(inbound(value)),
+        ProxyConfigItem::Peer(value) => Kind::Peer(peer(value)),
     };
     wire::ProxyItem { kind: Some(kind) }
 }
 
 /// Encodes the key of a configuration item.
-pub fn key(key: &ItemKey) -> wire::ProxyItemKey {
+pub fn key(key: &ProxyConfigItemKey) -> wire::ProxyItemKey {
     let kind = match key {
-        ItemKey::Outbound(service) => Key::Outbound(service.to_wire()),
-        ItemKey::Inbound(service) => Key::Inbound(service.to_wire()),
-        ItemKey::Peer(name) => Key::Peer(name.to_string()),
+        ProxyConfigItemKey::Outbound(service) => Key::Outbound(service.to_wire()),
+        ProxyConfigItemKey::Inbound(service) => Key::Inbound(service.to_wire()),
+        ProxyConfigItemKey::Peer(name) => Key::Peer(name.to_string()),
     };
     wire::ProxyItemKey { kind: Some(kind) }
 }
 
-fn outbound(value: &Outbound) -> wire::Outbound {
+fn outbound(value: &OutboundService) -> wire::Outbound {
     wire::Outbound {
         import: Some(value.import.to_wire()),
         addresses: value.addresses.iter().map(|a| field::address_bytes(*a)).collect(),
@@ -39,8 +42,8 @@ fn outbound(value: &Outbound) -> wire::Outbound {
     }
 }
 
-fn entrance(value: &Entrance) -> wire::Outbound {
-    let port = |(key, listen): &(DoorKey, u16)| wire::GatewayPort {
+fn gateway_import(value: &GatewayImport) -> wire::Outbound {
+    let port = |(key, listen): &(GatewayPortKey, u16)| wire::GatewayPort {
         port: u32::from(key.port),
         listen: u32::from(*listen),
         endpoint: key.endpoint.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -50,12 +53,12 @@ fn entrance(value: &Entrance) -> wire::Outbound {
         // A gateway is called only on its gateway ports.
         addresses: Vec::new(),
         traffic: value.traffic.to_number(),
-        gateway_ports: value.doors.iter().map(port).collect(),
+        gateway_ports: value.gateway_ports.iter().map(port).collect(),
     }
 }
 
-fn inbound(value: &Inbound) -> wire::Inbound {
-    let policies = Policies::of(value);
+fn inbound(value: &InboundService) -> wire::Inbound {
+    let policies = ServicePolicyTable::of(value);
     let ports = value.ports.iter().map(|port| wire::InboundPort {
         port: u32::from(port.port),
         name: port.name.to_string(),
@@ -70,7 +73,7 @@ fn inbound(value: &Inbound) -> wire::Inbound {
     }
 }
 
-fn target(value: &InboundTarget, policies: &Policies<'_>) -> wire::InboundTarget {
+fn target(value: &InboundTarget, policies: &ServicePolicyTable<'_>) -> wire::InboundTarget {
     wire::InboundTarget {
         endpoint: value.endpoint.to_string(),
         address: field::address_bytes(value.address),
@@ -78,7 +81,7 @@ fn target(value: &InboundTarget, policies: &Policies<'_>) -> wire::InboundTarget
         inbound_port: value.inbound_port.map(u32::from),
         ready: value.ready,
         spiffe_id: value.spiffe_id.as_ref().map(ToString::to_string),
-        access: policies.places(value),
+        access: policies.indices(value),
     }
 }
 

@@ -5,7 +5,7 @@
 //! sent.
 
 use super::snapshot::{ViewFileError, checksum_of};
-use super::{Held, key_of};
+use super::{CachedView, key_of};
 use crate::shared_map::changed;
 use prost::Message;
 use sealane_core::time::Revision;
@@ -13,20 +13,20 @@ use sealane_core::view::{ViewItem, ViewKey};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1::SignedCheckpoint;
 use sealane_proto::types::v1 as types;
-use sealane_proto::{Invalid, Wire};
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_proto::{InvalidMessage, Wire};
+use sealane_runtime::file::{self, FileAccess, FileError};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const MAX_FILE: u64 = 1024 * 1024 * 1024;
+const MAX_LOG_BYTES: u64 = 1024 * 1024 * 1024;
 /// A log below this size never triggers a new snapshot.
-const FEW: u64 = 64 * 1024;
+const MIN_COMPACTION_BYTES: u64 = 64 * 1024;
 
 /// One record of the log.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Change {
+struct ViewLogRecord {
     /// The view's revision after this change.
     #[prost(message, optional, tag = "1")]
     revision: Option<types::Revision>,
@@ -44,9 +44,9 @@ struct Change {
     checkpoint: Option<SignedCheckpoint>,
 }
 
-impl Change {
-    fn between(before: &Held, after: &Held) -> Self {
-        let mut change = Change {
+impl ViewLogRecord {
+    fn between(before: &CachedView, after: &CachedView) -> Self {
+        let mut change = ViewLogRecord {
             revision: Some(after.revision.to_wire()),
             scope: after.scope.clone(),
             put: Vec::new(),
@@ -68,23 +68,23 @@ impl Change {
 
     /// Applies the change unless the view is already past it. An older agent that ignores this log may have advanced the
     /// revision.
-    fn make(self, held: &mut Held) -> Result<(), Invalid> {
-        let revision: Revision = field::present(self.revision, "revision")?;
+    fn apply(self, cached_view: &mut CachedView) -> Result<(), InvalidMessage> {
+        let revision: Revision = field::required(self.revision, "revision")?;
         let put: Vec<ViewItem> = field::list(self.put, "put")?;
         let removed: Vec<ViewKey> = field::list(self.removed, "removed")?;
-        if revision < held.revision {
+        if revision < cached_view.revision {
             return Ok(());
         }
         if !put.is_empty() || !removed.is_empty() {
-            held.changed = revision;
+            cached_view.changed = revision;
         }
-        (held.revision, held.scope) = (revision, self.scope);
-        held.checkpoint = self.checkpoint.map(Arc::new).or(held.checkpoint.take());
+        (cached_view.revision, cached_view.scope) = (revision, self.scope);
+        cached_view.checkpoint = self.checkpoint.map(Arc::new).or(cached_view.checkpoint.take());
         for item in put {
-            held.items.insert(key_of(&item), item);
+            cached_view.items.insert(key_of(&item), item);
         }
         for key in &removed {
-            held.items.remove(key);
+            cached_view.items.remove(key);
         }
         Ok(())
     }
@@ -106,23 +106,23 @@ impl Change {
         if sealane_trust::sha256(body) != *checksum {
             return None;
         }
-        Change::decode(body).ok()
+        ViewLogRecord::decode(body).ok()
     }
 }
 
 /// The change log that this process appended to its last snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Changes {
+pub struct ViewChangeLog {
     /// The valid length of the file; 0 if there is none.
     written: u64,
 }
 
-impl Changes {
+impl ViewChangeLog {
     /// The log for a snapshot that a previous process saved. `None` if that process left a log, in which case a new snapshot
     /// is needed before appending.
     #[must_use]
     pub fn after_start(view: &Path) -> Option<Self> {
-        (!beside(view).exists()).then(Changes::default)
+        (!log_path(view).exists()).then(ViewChangeLog::default)
     }
 
     /// Whether the log is empty.
@@ -133,8 +133,8 @@ impl Changes {
 
     /// Whether the log is small compared with the snapshot. If not, a new snapshot is due.
     #[must_use]
-    pub fn are_few(self, view: &Path) -> bool {
-        self.written < view.metadata().map_or(0, |view| view.len()).max(FEW)
+    pub fn below_compaction_threshold(self, view: &Path) -> bool {
+        self.written < view.metadata().map_or(0, |view| view.len()).max(MIN_COMPACTION_BYTES)
     }
 
     /// Appends the change from `before`, which is on disk, to `after`.
@@ -142,15 +142,20 @@ impl Changes {
     /// # Errors
     /// Fails if the log cannot be written. The view on disk stays valid, but a new snapshot is needed before the next
     /// append.
-    pub fn add(self, view: &Path, before: &Held, after: &Held) -> Result<Self, ViewFileError> {
-        let (path, change) = (beside(view), Change::between(before, after).to_bytes());
+    pub fn append_change(
+        self,
+        view: &Path,
+        before: &CachedView,
+        after: &CachedView,
+    ) -> Result<Self, ViewFileError> {
+        let (path, change) = (log_path(view), ViewLogRecord::between(before, after).to_bytes());
         if self.is_empty() {
             let bytes = [&checksum_of(view)?[..], &change].concat();
-            file::write(&path, &bytes, Access::Private)?;
-            return Ok(Changes { written: bytes.len() as u64 });
+            file::write(&path, &bytes, FileAccess::Private)?;
+            return Ok(ViewChangeLog { written: bytes.len() as u64 });
         }
         append(&path, &change).map_err(|source| FileError::Io { what: "write", path, source })?;
-        Ok(Changes { written: self.written + change.len() as u64 })
+        Ok(ViewChangeLog { written: self.written + change.len() as u64 })
     }
 }
 
@@ -161,23 +166,23 @@ fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Replays the log onto the snapshot with this checksum.
-pub(super) fn follow(view: &Path, checksum: &[u8], held: &mut Held) {
+pub(super) fn replay(view: &Path, checksum: &[u8], cached_view: &mut CachedView) {
     // Without the log the view is merely older, and the servers resume from it.
-    let Ok(bytes) = file::read(&beside(view), MAX_FILE) else { return };
+    let Ok(bytes) = file::read(&log_path(view), MAX_LOG_BYTES) else { return };
     let Some(mut rest) = bytes.strip_prefix(checksum) else { return };
-    while let Some(change) = Change::next(&mut rest) {
-        if change.make(held).is_err() {
+    while let Some(change) = ViewLogRecord::next(&mut rest) {
+        if change.apply(cached_view).is_err() {
             return;
         }
     }
 }
 
 /// Deletes the log after a new snapshot.
-pub(super) fn forget(view: &Path) {
+pub(super) fn remove_log(view: &Path) {
     // A leftover log is harmless, because its checksum no longer matches.
-    let _ = std::fs::remove_file(beside(view));
+    let _ = std::fs::remove_file(log_path(view));
 }
 
-fn beside(view: &Path) -> PathBuf {
+fn log_path(view: &Path) -> PathBuf {
     view.with_extension("changes")
 }

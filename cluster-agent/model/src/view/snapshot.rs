@@ -1,7 +1,7 @@
 //! The view's snapshot on disk: a format line, a line with the SHA-256 of the rest, and the body. An unchanged view stays
 //! valid at later revisions. A side file records the latest one, together with the checksum of the snapshot it applies to.
 
-use super::{Held, Origin, journal, key_of};
+use super::{CachedView, ViewOrigin, journal, key_of};
 use prost::Message;
 use sealane_core::identity::FederationId;
 use sealane_core::time::Revision;
@@ -9,22 +9,22 @@ use sealane_core::view::ViewItem;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1::SignedCheckpoint;
 use sealane_proto::types::v1 as types;
-use sealane_proto::{Invalid, Wire};
-use sealane_runtime::file::{self, Access, FileError};
+use sealane_proto::{InvalidMessage, Wire};
+use sealane_runtime::file::{self, FileAccess, FileError};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FORMAT: &[u8] = b"sealane-view 1\n";
-const MAX_FILE: u64 = 1024 * 1024 * 1024;
+const FORMAT_HEADER: &[u8] = b"sealane-view 1\n";
+const MAX_SNAPSHOT_BYTES: u64 = 1024 * 1024 * 1024;
 /// The side file has one line with a checksum and a revision.
-const MAX_BESIDE: u64 = 256;
-const CHECKSUM: usize = 64;
+const MAX_REVISION_FILE_BYTES: u64 = 256;
+const CHECKSUM_HEX_LEN: usize = 64;
 
 /// The body of the snapshot.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct HeldFile {
+pub struct ViewSnapshotFile {
     /// The federation ID.
     #[prost(bytes = "vec", tag = "1")]
     pub federation: Vec<u8>,
@@ -61,27 +61,27 @@ pub enum ViewFileError {
     },
     /// The view belongs to another federation.
     #[error("{path} holds the view of another federation", path = .0.display())]
-    Foreign(PathBuf),
+    WrongFederation(PathBuf),
 }
 
 /// Saves a snapshot of the view.
 ///
 /// # Errors
 /// Fails if the file cannot be written. The previous snapshot then stays.
-pub fn save(path: &Path, federation: FederationId, held: &Held) -> Result<(), ViewFileError> {
-    let body = HeldFile {
+pub fn save(path: &Path, federation: FederationId, cached_view: &CachedView) -> Result<(), ViewFileError> {
+    let body = ViewSnapshotFile {
         federation: federation.0.to_vec(),
-        revision: Some(held.revision.to_wire()),
-        scope: held.scope.clone(),
-        items: field::to_list(held.items.values()),
-        changed: (held.changed != held.revision).then(|| held.changed.to_wire()),
-        checkpoint: held.checkpoint.as_deref().cloned(),
+        revision: Some(cached_view.revision.to_wire()),
+        scope: cached_view.scope.clone(),
+        items: field::to_list(cached_view.items.values()),
+        changed: (cached_view.changed != cached_view.revision).then(|| cached_view.changed.to_wire()),
+        checkpoint: cached_view.checkpoint.as_deref().cloned(),
     }
     .encode_to_vec();
     let check = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(&body));
-    let text = [FORMAT, check.as_bytes(), b"\n", &body].concat();
-    file::write(path, &text, Access::Private)?;
-    journal::forget(path);
+    let text = [FORMAT_HEADER, check.as_bytes(), b"\n", &body].concat();
+    file::write(path, &text, FileAccess::Private)?;
+    journal::remove_log(path);
     Ok(())
 }
 
@@ -90,30 +90,30 @@ pub fn save(path: &Path, federation: FederationId, held: &Held) -> Result<(), Vi
 /// # Errors
 /// Fails if there is no snapshot.
 pub(super) fn checksum_of(path: &Path) -> Result<Vec<u8>, FileError> {
-    let mut head = [0; FORMAT.len() + CHECKSUM];
+    let mut head = [0; FORMAT_HEADER.len() + CHECKSUM_HEX_LEN];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut head));
     read.map_err(|source| FileError::Io { what: "read", path: path.to_owned(), source })?;
-    Ok(head[FORMAT.len()..].to_vec())
+    Ok(head[FORMAT_HEADER.len()..].to_vec())
 }
 
 /// Records that the last snapshot is still valid at revision `seen`. Its change log must be empty.
 ///
 /// # Errors
 /// Fails if there is no snapshot or the side file cannot be written. The previous side file then stays.
-pub fn prolong(path: &Path, seen: Revision) -> Result<(), ViewFileError> {
+pub fn advance_revision(path: &Path, seen: Revision) -> Result<(), ViewFileError> {
     let line = [&checksum_of(path)?[..], format!(" {seen}\n").as_bytes()].concat();
-    Ok(file::write(&beside(path), &line, Access::Private)?)
+    Ok(file::write(&revision_path(path), &line, FileAccess::Private)?)
 }
 
 /// The later revision at which the snapshot with this checksum is still valid; `None` if the side file is unreadable or for
 /// another snapshot.
-fn prolonged(path: &Path, checksum: &[u8]) -> Option<Revision> {
-    let text = String::from_utf8(file::read(&beside(path), MAX_BESIDE).ok()?).ok()?;
+fn advanced_revision(path: &Path, checksum: &[u8]) -> Option<Revision> {
+    let text = String::from_utf8(file::read(&revision_path(path), MAX_REVISION_FILE_BYTES).ok()?).ok()?;
     let (about, seen) = text.trim_end().split_once(' ')?;
     (about.as_bytes() == checksum).then(|| seen.parse().ok())?
 }
 
-fn beside(view: &Path) -> PathBuf {
+fn revision_path(view: &Path) -> PathBuf {
     view.with_extension("seen")
 }
 
@@ -121,37 +121,39 @@ fn beside(view: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Fails if the file is unreadable, corrupt, or belongs to another federation.
-pub fn load(path: &Path, federation: FederationId) -> Result<Option<Held>, ViewFileError> {
-    let Some(bytes) = file::read_if_any(path, MAX_FILE)? else { return Ok(None) };
+pub fn load(path: &Path, federation: FederationId) -> Result<Option<CachedView>, ViewFileError> {
+    let Some(bytes) = file::read_if_exists(path, MAX_SNAPSHOT_BYTES)? else { return Ok(None) };
     let damaged = |reason: &str| ViewFileError::Damaged { path: path.to_owned(), reason: reason.to_owned() };
-    let rest = bytes.strip_prefix(FORMAT).ok_or_else(|| damaged("it has an unknown format"))?;
-    let (check, body) = rest.split_at_checked(CHECKSUM + 1).ok_or_else(|| damaged("it is truncated"))?;
+    let rest = bytes.strip_prefix(FORMAT_HEADER).ok_or_else(|| damaged("it has an unknown format"))?;
+    let (check, body) =
+        rest.split_at_checked(CHECKSUM_HEX_LEN + 1).ok_or_else(|| damaged("it is truncated"))?;
     let sum = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(body));
     if check != [sum.as_bytes(), b"\n"].concat() {
         return Err(damaged("its checksum does not match"));
     }
-    let kept = HeldFile::decode(body).map_err(|e| damaged(&e.to_string()))?;
-    if kept.federation != federation.0 {
-        return Err(ViewFileError::Foreign(path.to_owned()));
+    let snapshot = ViewSnapshotFile::decode(body).map_err(|e| damaged(&e.to_string()))?;
+    if snapshot.federation != federation.0 {
+        return Err(ViewFileError::WrongFederation(path.to_owned()));
     }
-    let mut held = held(kept).map_err(|e| damaged(&e.to_string()))?;
-    held.revision = held.revision.max(prolonged(path, sum.as_bytes()).unwrap_or(held.revision));
-    journal::follow(path, sum.as_bytes(), &mut held);
-    Ok(Some(held))
+    let mut cached_view = from_snapshot(snapshot).map_err(|e| damaged(&e.to_string()))?;
+    cached_view.revision =
+        cached_view.revision.max(advanced_revision(path, sum.as_bytes()).unwrap_or(cached_view.revision));
+    journal::replay(path, sum.as_bytes(), &mut cached_view);
+    Ok(Some(cached_view))
 }
 
-fn held(kept: HeldFile) -> Result<Held, Invalid> {
-    let revision: Revision = field::present(kept.revision, "revision")?;
-    let items: Vec<ViewItem> = field::list(kept.items, "items")?;
+fn from_snapshot(snapshot: ViewSnapshotFile) -> Result<CachedView, InvalidMessage> {
+    let revision: Revision = field::required(snapshot.revision, "revision")?;
+    let items: Vec<ViewItem> = field::list(snapshot.items, "items")?;
     let items = items.into_iter().map(|item| (key_of(&item), item)).collect();
-    let changed: Option<Revision> = field::optional(kept.changed, "changed")?;
+    let changed: Option<Revision> = field::optional(snapshot.changed, "changed")?;
     let changed = changed.unwrap_or(revision);
-    Ok(Held {
-        origin: Origin::Disk,
+    Ok(CachedView {
+        origin: ViewOrigin::Disk,
         revision,
         changed,
-        scope: kept.scope,
+        scope: snapshot.scope,
         items,
-        checkpoint: kept.checkpoint.map(Arc::new),
+        checkpoint: snapshot.checkpoint.map(Arc::new),
     })
 }

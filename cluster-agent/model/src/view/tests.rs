@@ -15,10 +15,10 @@ fn at(index: u64) -> Revision {
     Revision { generation: 1, index }
 }
 
-fn held(index: u64, items: Vec<ViewItem>) -> Arc<Held> {
+fn held(index: u64, items: Vec<ViewItem>) -> Arc<CachedView> {
     let items = items.into_iter().map(|i| (key_of(&i), i)).collect();
-    Arc::new(Held {
-        origin: Origin::Store,
+    Arc::new(CachedView {
+        origin: ViewOrigin::Store,
         revision: at(index),
         changed: at(index),
         scope: vec![9],
@@ -27,8 +27,8 @@ fn held(index: u64, items: Vec<ViewItem>) -> Arc<Held> {
     })
 }
 
-fn receiver(held: Arc<Held>) -> Receiver {
-    Receiver::new(FEDERATION, ClusterName::parse("east").unwrap(), held)
+fn receiver(held: Arc<CachedView>) -> ViewReceiver {
+    ViewReceiver::new(FEDERATION, ClusterName::parse("east").unwrap(), held)
 }
 
 fn subscribed(federation: FederationId, cluster: &str) -> Kind {
@@ -50,15 +50,15 @@ fn synced(index: u64, full: bool) -> Kind {
 }
 
 #[test]
-fn deltas_are_applied_whole() {
+fn deltas_are_applied_atomically() {
     let (a, b) = (export("n/a", "west"), export("n/b", "west"));
     let mut stream = receiver(held(5, vec![a.clone()]));
     assert_eq!(stream.subscribe().resume.unwrap().scope, [9]);
-    assert_eq!(stream.on(subscribed(FEDERATION, "east")), Ok(Step::Wait));
-    assert_eq!(stream.on(delta(6, std::slice::from_ref(&b), &[], true)), Ok(Step::Wait));
+    assert_eq!(stream.on(subscribed(FEDERATION, "east")), Ok(ViewReceiverStep::Wait));
+    assert_eq!(stream.on(delta(6, std::slice::from_ref(&b), &[], true)), Ok(ViewReceiverStep::Wait));
     assert_eq!(
         stream.on(delta(6, &[], std::slice::from_ref(&a), false)),
-        Ok(Step::Publish(held(6, vec![b])))
+        Ok(ViewReceiverStep::Publish(held(6, vec![b])))
     );
 }
 
@@ -95,7 +95,7 @@ fn a_trust_bundle_never_rolls_back() {
         stream.on(subscribed(FEDERATION, "east")).unwrap();
         assert_eq!(
             stream.on(delta(6, &[west(sent)], &[], false)),
-            Ok(Step::Publish(held(6, vec![west(after)])))
+            Ok(ViewReceiverStep::Publish(held(6, vec![west(after)])))
         );
     }
 }
@@ -109,15 +109,17 @@ fn a_checkpoint_survives_a_restart_and_is_reported() {
     let mut stream = receiver(before.clone());
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     stream.on(Kind::Checkpoint(checkpoint.clone())).unwrap();
-    let Ok(Step::Publish(after)) = stream.on(synced(6, false)) else { panic!("no view") };
+    let Ok(ViewReceiverStep::Publish(after)) = stream.on(synced(6, false)) else { panic!("no view") };
     let reported = || {
         let mut stream = receiver(Arc::new(load(&path, FEDERATION).unwrap().unwrap()));
-        let Ok(Step::Report(report)) = stream.on(Kind::CheckpointRequest(wire::CheckpointRequest {})) else {
+        let Ok(ViewReceiverStep::Report(report)) =
+            stream.on(Kind::CheckpointRequest(wire::CheckpointRequest {}))
+        else {
             panic!("no report")
         };
         (report.checkpoint, report.bundles.len())
     };
-    Changes::default().add(&path, &before, &after).unwrap();
+    ViewChangeLog::default().append_change(&path, &before, &after).unwrap();
     assert_eq!(reported(), (Some(checkpoint.clone()), 1));
     save(&path, FEDERATION, &after).unwrap();
     assert_eq!(reported(), (Some(checkpoint), 1));
@@ -129,17 +131,17 @@ fn a_resync_takes_effect_at_its_end() {
     let mut stream = receiver(held(5, vec![old.clone(), kept.clone()]));
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     let refused = Kind::ResumeRefused(wire::ResumeRefused { reason: "compacted".to_owned() });
-    assert_eq!(stream.on(refused), Ok(Step::Resubscribe("compacted".to_owned())));
+    assert_eq!(stream.on(refused), Ok(ViewReceiverStep::Resubscribe("compacted".to_owned())));
     let again = stream.resubscribe();
     assert_eq!((again.resume.is_none(), again.held.len()), (true, 2));
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     let part = delta(9, std::slice::from_ref(&new), std::slice::from_ref(&old), false);
-    assert_eq!(stream.on(part), Ok(Step::Wait), "nothing is deleted before the end");
-    assert_eq!(stream.on(synced(9, true)), Ok(Step::Publish(held(9, vec![kept, new]))));
+    assert_eq!(stream.on(part), Ok(ViewReceiverStep::Wait), "nothing is deleted before the end");
+    assert_eq!(stream.on(synced(9, true)), Ok(ViewReceiverStep::Publish(held(9, vec![kept, new]))));
 }
 
 #[test]
-fn strangers_and_the_past_are_refused() {
+fn wrong_federation_cluster_or_old_revision_is_rejected() {
     let start = || receiver(held(5, vec![export("n/a", "west")]));
     let other = start().on(subscribed(FederationId([8; 16]), "east")).unwrap_err();
     assert!(matches!(other, ViewError::WrongFederation { .. }), "{other}");
@@ -153,19 +155,19 @@ fn strangers_and_the_past_are_refused() {
     assert_eq!(stream.on(synced(4, true)), Err(backwards));
     let restored = Revision { generation: 2, index: 1 };
     let synced = Kind::Synced(wire::Synced { revision: Some(restored.to_wire()), full: true });
-    assert!(matches!(stream.on(synced), Ok(Step::Publish(_))), "a restore raised the generation");
+    assert!(matches!(stream.on(synced), Ok(ViewReceiverStep::Publish(_))), "a restore raised the generation");
 }
 
 #[test]
-fn the_view_survives_the_disk_or_is_refused() {
+fn view_round_trips_through_disk_or_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
     assert!(load(&path, FEDERATION).unwrap().is_none());
     let view = held(5, vec![export("n/a", "west")]);
     save(&path, FEDERATION, &view).unwrap();
     let found = load(&path, FEDERATION).unwrap().unwrap();
-    assert_eq!(found, Held { origin: Origin::Disk, ..Held::clone(&view) });
-    assert!(matches!(load(&path, FederationId([1; 16])), Err(ViewFileError::Foreign(_))));
+    assert_eq!(found, CachedView { origin: ViewOrigin::Disk, ..CachedView::clone(&view) });
+    assert!(matches!(load(&path, FederationId([1; 16])), Err(ViewFileError::WrongFederation(_))));
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&path, &bytes).unwrap();
@@ -175,16 +177,16 @@ fn the_view_survives_the_disk_or_is_refused() {
 }
 
 #[test]
-fn a_view_that_is_saved_long_after_it_changed_still_says_when_that_was() {
+fn saved_view_keeps_its_last_changed_revision() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
-    let view = Held { revision: at(9), ..Held::clone(&held(5, vec![export("n/a", "west")])) };
+    let view = CachedView { revision: at(9), ..CachedView::clone(&held(5, vec![export("n/a", "west")])) };
     save(&path, FEDERATION, &view).unwrap();
-    assert_eq!(load(&path, FEDERATION).unwrap(), Some(Held { origin: Origin::Disk, ..view }));
+    assert_eq!(load(&path, FEDERATION).unwrap(), Some(CachedView { origin: ViewOrigin::Disk, ..view }));
 }
 
 #[test]
-fn what_changes_is_added_to_the_view_on_disk_and_a_torn_change_never_was() {
+fn changes_are_appended_and_torn_record_is_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
     let (a, b) = (export("n/a", "west"), export("n/b", "west"));
@@ -193,30 +195,33 @@ fn what_changes_is_added_to_the_view_on_disk_and_a_torn_change_never_was() {
     let on_disk = || load(&path, FEDERATION).unwrap().unwrap();
     save(&path, FEDERATION, &views[0]).unwrap();
     let whole = std::fs::read(&path).unwrap();
-    let mut changes = Changes::after_start(&path).unwrap();
+    let mut changes = ViewChangeLog::after_start(&path).unwrap();
     for pair in views.windows(2) {
-        changes = changes.add(&path, &pair[0], &pair[1]).unwrap();
-        assert_eq!(on_disk(), Held { origin: Origin::Disk, ..Held::clone(&pair[1]) });
+        changes = changes.append_change(&path, &pair[0], &pair[1]).unwrap();
+        assert_eq!(on_disk(), CachedView { origin: ViewOrigin::Disk, ..CachedView::clone(&pair[1]) });
     }
     assert_eq!(std::fs::read(&path).unwrap(), whole, "the view itself is not written again");
-    assert_eq!(Changes::after_start(&path), None, "another process saves it whole first");
+    assert_eq!(ViewChangeLog::after_start(&path), None, "another process saves it whole first");
 
     let beside = path.with_extension("changes");
     let bytes = std::fs::read(&beside).unwrap();
     std::fs::write(&beside, &bytes[..bytes.len() - 1]).unwrap();
-    assert_eq!(on_disk(), Held { origin: Origin::Disk, ..Held::clone(&views[1]) });
+    assert_eq!(on_disk(), CachedView { origin: ViewOrigin::Disk, ..CachedView::clone(&views[1]) });
     // An older agent that ignores the log has advanced the snapshot's revision.
     std::fs::write(&beside, &bytes).unwrap();
-    prolong(&path, at(9)).unwrap();
-    assert_eq!(on_disk(), Held { origin: Origin::Disk, revision: at(9), ..Held::clone(&views[0]) });
+    advance_revision(&path, at(9)).unwrap();
+    assert_eq!(
+        on_disk(),
+        CachedView { origin: ViewOrigin::Disk, revision: at(9), ..CachedView::clone(&views[0]) }
+    );
     // A log that belongs to another snapshot.
     save(&path, FEDERATION, &views[1]).unwrap();
     std::fs::write(&beside, &bytes).unwrap();
-    assert_eq!(on_disk(), Held { origin: Origin::Disk, ..Held::clone(&views[1]) });
+    assert_eq!(on_disk(), CachedView { origin: ViewOrigin::Disk, ..CachedView::clone(&views[1]) });
 }
 
 #[test]
-fn a_view_that_is_too_large_to_be_told_is_received_anew_as_a_whole() {
+fn view_too_large_for_digests_is_resent_in_full() {
     let items: Vec<ViewItem> = (0..60_000).map(|n| export(&format!("n/service-{n}"), "west")).collect();
     let gone = items[0].clone();
     let mut stream = receiver(held(5, items));
@@ -225,7 +230,7 @@ fn a_view_that_is_too_large_to_be_told_is_received_anew_as_a_whole() {
     assert_eq!((again.resume, again.held.len()), (None, 0));
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     let kept = export("n/service-1", "west");
-    assert_eq!(stream.on(delta(6, std::slice::from_ref(&kept), &[], false)), Ok(Step::Wait));
-    let Ok(Step::Publish(now)) = stream.on(synced(6, true)) else { panic!("no view") };
+    assert_eq!(stream.on(delta(6, std::slice::from_ref(&kept), &[], false)), Ok(ViewReceiverStep::Wait));
+    let Ok(ViewReceiverStep::Publish(now)) = stream.on(synced(6, true)) else { panic!("no view") };
     assert!(now.items.len() == 1 && !now.items.contains_key(&key_of(&gone)), "{} items", now.items.len());
 }

@@ -1,11 +1,11 @@
 //! Diffs the written files against the desired ones. Pure.
 
-use super::Output;
+use super::OutputFiles;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action<'a> {
+pub enum FileAction<'a> {
     /// Write the text to the file at this path.
     Write(&'a str, &'a str),
     /// Remove the file at this path.
@@ -17,14 +17,14 @@ pub enum Action<'a> {
 pub fn diff<'a>(
     paths: &'a BTreeSet<String>,
     written: &BTreeMap<String, String>,
-    desired: &'a Output,
-) -> Vec<Action<'a>> {
+    desired: &'a OutputFiles,
+) -> Vec<FileAction<'a>> {
     let writes = paths.iter().filter_map(|path| {
         let text = desired.get(path).filter(|text| written.get(path) != Some(*text))?;
-        Some(Action::Write(path, text))
+        Some(FileAction::Write(path, text))
     });
     let stale = |path: &&String| written.contains_key(*path) && !desired.contains_key(*path);
-    let removals = paths.iter().filter(stale).map(|path| Action::Remove(path));
+    let removals = paths.iter().filter(stale).map(|path| FileAction::Remove(path));
     writes.chain(removals).collect()
 }
 
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_differences_are_steps() {
+    fn only_differences_become_actions() {
         let map = |files: &[(&str, &str)]| -> BTreeMap<String, String> {
             files.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
         };
@@ -42,8 +42,11 @@ mod tests {
         let paths = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<BTreeSet<_>>();
         let all = paths(&["a", "b", "c", "d", "e"]);
         let steps = diff(&all, &written, &desired);
-        assert_eq!(steps, [Action::Write("b", "2"), Action::Write("d", "1"), Action::Remove("c")]);
-        assert_eq!(diff(&paths(&["d"]), &written, &desired), [Action::Write("d", "1")]);
+        assert_eq!(
+            steps,
+            [FileAction::Write("b", "2"), FileAction::Write("d", "1"), FileAction::Remove("c")]
+        );
+        assert_eq!(diff(&paths(&["d"]), &written, &desired), [FileAction::Write("d", "1")]);
         assert_eq!(diff(&all, &desired, &desired), []);
     }
 }

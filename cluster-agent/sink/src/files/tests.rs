@@ -1,11 +1,11 @@
 use super::*;
-use sealane_agent_model::catalog::Shard;
-use sealane_agent_model::desired::Edition;
-use sealane_agent_model::proxy_config::Common;
+use sealane_agent_model::catalog::ExportShard;
+use sealane_agent_model::desired::ExportVersion;
+use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::proxy_config::testing::{
-    World, catalog, exported, gateway_candidate, held, import, name, peer, shard,
+    ConfigTestState, catalog, exported, gateway_candidate, held, import, name, peer, shard,
 };
-use sealane_core::model::service::{Invalid, Tier};
+use sealane_core::model::service::{InvalidExportReason, Tier};
 use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::view::{Conflict, ConflictField, ExportStatus, ViewItem, ViewKey};
 use std::sync::Arc;
@@ -13,32 +13,32 @@ use std::sync::Arc;
 /// The fixed test time, 2026-01-02T03:04:05Z.
 const NOW: Millis = Millis(1_767_323_045_000);
 
-fn sources(world: &mut World, refused: &BTreeMap<ServiceKey, Refusal>) -> Sources {
-    let common = Arc::new(world.make(&Common::default()));
-    Sources {
+fn sources(world: &mut ConfigTestState, refused: &BTreeMap<ServiceKey, Refusal>) -> DesiredInputs {
+    let common = Arc::new(world.build(&SharedProxyConfig::default()));
+    DesiredInputs {
         common,
         exports: world.held.items.clone(),
         refused: Arc::new(refused.clone()),
-        confirmed: Edition::all(&world.catalog.shards),
+        confirmed: ExportVersion::all(&world.catalog.shards),
     }
 }
 
 fn make(
-    world: &mut World,
+    world: &mut ConfigTestState,
     refused: &BTreeMap<ServiceKey, Refusal>,
-    transitions: &Transitions,
+    transitions: &ConditionHistory,
     now: Millis,
-) -> Output {
-    let mut desired = Desired::default();
-    let touched = desired.follow(sources(world, refused), transitions, now).unwrap();
+) -> OutputFiles {
+    let mut desired = DesiredFiles::default();
+    let touched = desired.update(sources(world, refused), transitions, now).unwrap();
     assert!(touched.iter().eq(desired.output().keys()), "all of it is new");
     desired.output
 }
 
-fn world() -> World {
+fn world() -> ConfigTestState {
     let web = ViewItem::Import(import("shop/web", vec![gateway_candidate("west", Tier::Remote)]));
     let elsewhere = ViewItem::Import(import("other/web", vec![]));
-    World::new(
+    ConfigTestState::new(
         held(1, vec![web, elsewhere, exported("shop/cart", &["west"]), peer("west")]),
         catalog(&[("shop/cart", shard(&["cart-0"]))]),
     )
@@ -131,8 +131,8 @@ status:
 ";
 
 #[test]
-fn the_output_as_a_whole() {
-    let out = make(&mut world(), &BTreeMap::new(), &Transitions::default(), NOW);
+fn output_matches_expected_files() {
+    let out = make(&mut world(), &BTreeMap::new(), &ConditionHistory::default(), NOW);
     let paths: Vec<&String> = out.keys().collect();
     assert_eq!(paths.len(), 3, "nothing for a namespace that does not exist: {paths:?}");
     let slice = paths[0].strip_prefix("endpointslices/shop.").unwrap().strip_suffix(".yaml").unwrap();
@@ -144,12 +144,12 @@ fn the_output_as_a_whole() {
 }
 
 #[test]
-fn the_time_of_a_condition_moves_with_its_status_alone() {
+fn transition_time_changes_only_with_status() {
     let path = "serviceexports/shop.cart.yaml";
     let mut world = world();
-    let mut transitions = Transitions::default();
+    let mut transitions = ConditionHistory::default();
     let first = make(&mut world, &BTreeMap::new(), &transitions, NOW);
-    first.iter().for_each(|(path, text)| transitions.learn(path, text));
+    first.iter().for_each(|(path, text)| transitions.record(path, text));
     let later = NOW.plus(3_600_000);
     assert_eq!(make(&mut world, &BTreeMap::new(), &transitions, later), first);
     let refusal = Refusal { code: RefusalCode::Forbidden, message: "the grant says no".to_owned() };
@@ -160,16 +160,16 @@ fn the_time_of_a_condition_moves_with_its_status_alone() {
 }
 
 #[test]
-fn mistakes_are_told_whether_the_export_works_or_not() {
-    let said = |change: fn(&mut Shard), refused: &[(&str, &str)]| {
-        let mut shard = Shard { notes: vec!["a port is none".to_owned()], ..shard(&["cart-0"]) };
+fn errors_are_reported_for_valid_and_invalid_exports() {
+    let said = |change: fn(&mut ExportShard), refused: &[(&str, &str)]| {
+        let mut shard = ExportShard { notes: vec!["a port is none".to_owned()], ..shard(&["cart-0"]) };
         change(&mut shard);
         let mut world = world();
         world.catalog = catalog(&[("shop/cart", shard)]);
         let refused = refused.iter().map(|(service, message)| {
             (name(service), Refusal { code: RefusalCode::Forbidden, message: (*message).to_owned() })
         });
-        let out = make(&mut world, &refused.collect(), &Transitions::default(), NOW);
+        let out = make(&mut world, &refused.collect(), &ConditionHistory::default(), NOW);
         let text = &out["serviceexports/shop.cart.yaml"];
         text.lines()
             .filter(|line| line.contains("a port is none"))
@@ -177,7 +177,7 @@ fn mistakes_are_told_whether_the_export_works_or_not() {
             .collect::<Vec<_>>()
     };
     assert_eq!(said(|_| (), &[]), ["message: \"other clusters that import it: 1; a port is none\""]);
-    let invalid: fn(&mut Shard) = |shard| shard.export.spec = Err(Invalid::NoService);
+    let invalid: fn(&mut ExportShard) = |shard| shard.export.spec = Err(InvalidExportReason::NoService);
     assert_eq!(said(invalid, &[]), ["message: the export is not valid; a port is none"]);
     assert_eq!(said(|_| (), &[("shop/cart", "no")]), ["message: no; a port is none"]);
 }
@@ -191,32 +191,33 @@ fn conflicts_name_their_reasons_and_an_unconfirmed_export_waits() {
     let status = ExportStatus { service, ready: Ok(()), conflicts, importers, strict: true };
     world.held = held(2, vec![ViewItem::Export(Arc::new(status))]);
     let path = "serviceexports/shop.cart.yaml";
-    let text = make(&mut world, &BTreeMap::new(), &Transitions::default(), NOW)[path].clone();
+    let text = make(&mut world, &BTreeMap::new(), &ConditionHistory::default(), NOW)[path].clone();
     assert!(text.contains("reason: PortConflict,TypeConflict\n    message: Ports. Type.\n"), "{text}");
     world.held = held(3, vec![]);
-    let text = make(&mut world, &BTreeMap::new(), &Transitions::default(), NOW)[path].clone();
+    let text = make(&mut world, &BTreeMap::new(), &ConditionHistory::default(), NOW)[path].clone();
     assert!(text.contains("status: Unknown") && text.contains("reason: Pending"), "{text}");
     assert!(!text.contains("Conflict"), "{text}");
 }
 
 #[test]
-fn what_follows_is_what_is_made_anew_and_only_what_changed_is_touched() {
+fn incremental_output_equals_full_build_and_touches_only_changes() {
     let mut world = world();
-    let transitions = Transitions::default();
-    let mut desired = Desired::default();
+    let transitions = ConditionHistory::default();
+    let mut desired = DesiredFiles::default();
     let none = BTreeMap::new();
-    let follow = |desired: &mut Desired, world: &mut World, refused: &BTreeMap<ServiceKey, Refusal>| {
-        let common = Arc::new(world.make(&desired.sources.common));
-        let sources = Sources {
-            common,
-            exports: world.held.items.clone(),
-            refused: Arc::new(refused.clone()),
-            confirmed: Edition::all(&world.catalog.shards),
+    let follow =
+        |desired: &mut DesiredFiles, world: &mut ConfigTestState, refused: &BTreeMap<ServiceKey, Refusal>| {
+            let common = Arc::new(world.build(&desired.sources.common));
+            let sources = DesiredInputs {
+                common,
+                exports: world.held.items.clone(),
+                refused: Arc::new(refused.clone()),
+                confirmed: ExportVersion::all(&world.catalog.shards),
+            };
+            let touched = desired.update(sources, &transitions, NOW).unwrap();
+            assert_eq!(*desired.output(), make(world, refused, &transitions, NOW));
+            touched.into_iter().collect::<Vec<_>>()
         };
-        let touched = desired.follow(sources, &transitions, NOW).unwrap();
-        assert_eq!(*desired.output(), make(world, refused, &transitions, NOW));
-        touched.into_iter().collect::<Vec<_>>()
-    };
     assert_eq!(follow(&mut desired, &mut world, &none).len(), 3);
     world.held.revision.index += 1;
     assert!(follow(&mut desired, &mut world, &none).is_empty(), "a revision alone changes no file");
@@ -235,6 +236,6 @@ fn what_follows_is_what_is_made_anew_and_only_what_changed_is_touched() {
     assert_eq!(follow(&mut desired, &mut world, &none), ["serviceexports/shop.cart.yaml"]);
 }
 
-fn catalog_without_exports(world: &mut World) {
+fn catalog_without_exports(world: &mut ConfigTestState) {
     Arc::make_mut(&mut world.catalog).shards.clear();
 }

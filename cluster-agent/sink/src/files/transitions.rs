@@ -5,25 +5,25 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 #[derive(Deserialize)]
-struct Written {
+struct ConditionsDocument {
     #[serde(default)]
-    status: Option<WrittenStatus>,
+    status: Option<ConditionsDocumentStatus>,
 }
 
 #[derive(Deserialize)]
-struct WrittenStatus {
+struct ConditionsDocumentStatus {
     #[serde(default)]
     conditions: Vec<Condition>,
 }
 
 /// The status conditions last written to each output file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Transitions(BTreeMap<String, Vec<Condition>>);
+pub struct ConditionHistory(BTreeMap<String, Vec<Condition>>);
 
-impl Transitions {
+impl ConditionHistory {
     /// Records a file's conditions. An unparsable file has none.
-    pub fn learn(&mut self, path: &str, text: &str) {
-        let written: Option<Written> = serde_saphyr::from_str(text).ok();
+    pub fn record(&mut self, path: &str, text: &str) {
+        let written: Option<ConditionsDocument> = serde_saphyr::from_str(text).ok();
         let conditions = written.and_then(|w| w.status).map(|s| s.conditions).unwrap_or_default();
         if conditions.is_empty() {
             self.0.remove(path);

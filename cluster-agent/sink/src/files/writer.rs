@@ -2,37 +2,37 @@
 //!
 //! All content can be regenerated, so nothing is fsynced. Files are replaced atomically.
 
-use super::diff::{Action, diff};
-use super::transitions::Transitions;
-use super::{FOLDERS, MARK, Output};
+use super::diff::{FileAction, diff};
+use super::transitions::ConditionHistory;
+use super::{MANAGED_FILE_HEADER, OUTPUT_FOLDERS, OutputFiles};
 use rustix::fs::{FlockOperation, flock};
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The prefix of temporary files, which a crash may leave behind.
-const UNFINISHED: &str = ".sealane-";
+const TEMP_FILE_PREFIX: &str = ".sealane-";
 
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {what} {path}: {}", system(.reason), path = .path.display())]
-pub struct WriteError {
+#[error("cannot {what} {path}: {}", describe_io_error(.reason), path = .path.display())]
+pub struct OutputWriteError {
     what: &'static str,
     path: PathBuf,
     /// Not a `source`, because the message already includes it.
     reason: io::Error,
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WriteError {
+fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OutputWriteError {
     let path = path.to_owned();
-    move |reason| WriteError { what, path, reason }
+    move |reason| OutputWriteError { what, path, reason }
 }
 
 /// Writes the output directory and tracks its content.
 #[derive(Debug)]
-pub struct Writer {
+pub struct OutputWriter {
     out: PathBuf,
     /// The directory lock.
     _lock: File,
@@ -40,46 +40,46 @@ pub struct Writer {
     foreign: BTreeSet<String>,
     /// Paths to reconcile: at first all managed files found, later those that failed or conflict.
     pending: BTreeSet<String>,
-    transitions: Transitions,
+    transitions: ConditionHistory,
 }
 
-impl Writer {
+impl OutputWriter {
     /// Creates the directory if needed, locks it and scans its files.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or read, or another agent has locked it.
-    pub fn open(out: &Path) -> Result<Self, WriteError> {
+    pub fn open(out: &Path) -> Result<Self, OutputWriteError> {
         fs::create_dir_all(out).map_err(failed("make", out))?;
-        let mut writer = Writer {
+        let mut writer = OutputWriter {
             out: out.to_owned(),
             _lock: lock(out)?,
             written: BTreeMap::new(),
             foreign: BTreeSet::new(),
             pending: BTreeSet::new(),
-            transitions: Transitions::default(),
+            transitions: ConditionHistory::default(),
         };
-        for folder in FOLDERS {
+        for folder in OUTPUT_FOLDERS {
             let folder_path = out.join(folder);
             fs::create_dir_all(&folder_path).map_err(failed("make", &folder_path))?;
             for entry in fs::read_dir(&folder_path).map_err(failed("list", &folder_path))? {
                 let entry = entry.map_err(failed("list", &folder_path))?;
-                writer.take_stock(folder, &entry.path())?;
+                writer.scan_file(folder, &entry.path())?;
             }
         }
         Ok(writer)
     }
 
-    fn take_stock(&mut self, folder: &str, path: &Path) -> Result<(), WriteError> {
+    fn scan_file(&mut self, folder: &str, path: &Path) -> Result<(), OutputWriteError> {
         let Some(name) = path.file_name().and_then(|n| n.to_str()) else { return Ok(()) };
-        if name.starts_with(UNFINISHED) {
+        if name.starts_with(TEMP_FILE_PREFIX) {
             return fs::remove_file(path).map_err(failed("remove", path));
         }
         let relative = format!("{folder}/{name}");
         // A file that is unreadable or lacks the header is unmanaged. Read only regular files: opening a pipe could block
         // forever.
         match path.is_file().then(|| fs::read_to_string(path)) {
-            Some(Ok(text)) if text.starts_with(MARK) => {
-                self.transitions.learn(&relative, &text);
+            Some(Ok(text)) if text.starts_with(MANAGED_FILE_HEADER) => {
+                self.transitions.record(&relative, &text);
                 self.pending.insert(relative.clone());
                 self.written.insert(relative, text);
             }
@@ -92,7 +92,7 @@ impl Writer {
 
     /// The written conditions, with their transition times.
     #[must_use]
-    pub fn transitions(&self) -> &Transitions {
+    pub fn transitions(&self) -> &ConditionHistory {
         &self.transitions
     }
 
@@ -108,32 +108,32 @@ impl Writer {
     /// Returns the first failure. The other operations still run, and the next call retries the failed ones.
     pub fn apply(
         &mut self,
-        desired: &Output,
+        desired: &OutputFiles,
         mut touched: BTreeSet<String>,
-    ) -> Result<Vec<String>, WriteError> {
+    ) -> Result<Vec<String>, OutputWriteError> {
         touched.append(&mut self.pending);
-        let mut in_the_way = Vec::new();
+        let mut conflicts = Vec::new();
         let mut first_error = None;
         for action in diff(&touched, &self.written, desired) {
             let (path, done) = match action {
-                Action::Write(path, _) if self.is_foreign(path) => {
-                    in_the_way.push(path.to_owned());
+                FileAction::Write(path, _) if self.is_foreign(path) => {
+                    conflicts.push(path.to_owned());
                     self.pending.insert(path.to_owned());
                     continue;
                 }
-                Action::Write(path, text) => (path, self.write(path, text)),
-                Action::Remove(path) => (path, self.remove(path)),
+                FileAction::Write(path, text) => (path, self.write(path, text)),
+                FileAction::Remove(path) => (path, self.remove(path)),
             };
             if let Err(error) = done {
                 self.pending.insert(path.to_owned());
                 first_error.get_or_insert(error);
             }
         }
-        first_error.map_or(Ok(in_the_way), Err)
+        first_error.map_or(Ok(conflicts), Err)
     }
 
     /// Detects deleted files, so that the next [`OutputWriter::apply`] recreates them.
-    pub fn look(&mut self) {
+    pub fn detect_deleted(&mut self) {
         let gone = self.written.extract_if(.., |path, _| !self.out.join(path).exists());
         self.pending.extend(gone.map(|(path, _)| path));
     }
@@ -152,19 +152,19 @@ impl Writer {
         exists
     }
 
-    fn write(&mut self, path: &str, text: &str) -> Result<(), WriteError> {
+    fn write(&mut self, path: &str, text: &str) -> Result<(), OutputWriteError> {
         let full = self.out.join(path);
         // The folder may have been deleted.
         if let Some(folder) = full.parent().filter(|folder| !folder.exists()) {
             fs::create_dir_all(folder).map_err(failed("make", folder))?;
         }
         replace(&full, text)?;
-        self.transitions.learn(path, text);
+        self.transitions.record(path, text);
         self.written.insert(path.to_owned(), text.to_owned());
         Ok(())
     }
 
-    fn remove(&mut self, path: &str) -> Result<(), WriteError> {
+    fn remove(&mut self, path: &str) -> Result<(), OutputWriteError> {
         let full = self.out.join(path);
         match fs::remove_file(&full) {
             Ok(()) => {}
@@ -178,7 +178,7 @@ impl Writer {
 }
 
 /// Locks the directory, because two agents would remove each other's files.
-fn lock(out: &Path) -> Result<File, WriteError> {
+fn lock(out: &Path) -> Result<File, OutputWriteError> {
     let directory = File::open(out).map_err(failed("open", out))?;
     flock(&directory, FlockOperation::NonBlockingLockExclusive).map_err(|errno| {
         let source = match errno {
@@ -196,10 +196,10 @@ fn lock(out: &Path) -> Result<File, WriteError> {
 ///
 /// # Errors
 /// Fails if writing or renaming fails. The previous file then stays.
-pub fn replace(path: &Path, text: &str) -> Result<(), WriteError> {
+pub fn replace(path: &Path, text: &str) -> Result<(), OutputWriteError> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let unfinished = path.with_file_name(format!("{UNFINISHED}{name}"));
-    let done = fs::write(&unfinished, text).and_then(|()| fs::rename(&unfinished, path));
+    let temporary = path.with_file_name(format!("{TEMP_FILE_PREFIX}{name}"));
+    let done = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, path));
     done.map_err(failed("write", path))
 }
 
@@ -207,8 +207,8 @@ pub fn replace(path: &Path, text: &str) -> Result<(), WriteError> {
 mod tests {
     use super::*;
 
-    fn output(files: &[(&str, &str)]) -> Output {
-        files.iter().map(|(k, v)| ((*k).to_owned(), format!("{MARK}{v}"))).collect()
+    fn output(files: &[(&str, &str)]) -> OutputFiles {
+        files.iter().map(|(k, v)| ((*k).to_owned(), format!("{MANAGED_FILE_HEADER}{v}"))).collect()
     }
 
     fn names(directory: &Path) -> Vec<String> {
@@ -221,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_took_away_is_made_again() {
+    fn deleted_files_are_recreated() {
         let directory = tempfile::tempdir().unwrap();
-        let mut writer = Writer::open(directory.path()).unwrap();
+        let mut writer = OutputWriter::open(directory.path()).unwrap();
         let desired = output(&[("serviceimports/n.a.yaml", "a: 1\n"), ("serviceimports/n.b.yaml", "b: 1\n")]);
         writer.apply(&desired, desired.keys().cloned().collect()).unwrap();
         let mut again = || {
-            writer.look();
+            writer.detect_deleted();
             writer.apply(&desired, BTreeSet::new()).unwrap();
             names(directory.path())
         };
@@ -238,22 +238,22 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_among_the_output_holds_nobody_up() {
+    fn pipe_in_output_directory_does_not_block() {
         let directory = tempfile::tempdir().unwrap();
         let folder = directory.path().join("serviceimports");
         fs::create_dir(&folder).unwrap();
         let made = std::process::Command::new("mkfifo").arg(folder.join("n.a.yaml")).status().unwrap();
         assert!(made.success());
-        let mut writer = Writer::open(directory.path()).unwrap();
+        let mut writer = OutputWriter::open(directory.path()).unwrap();
         let desired = output(&[("serviceimports/n.a.yaml", "a: 1\n")]);
-        let in_the_way = writer.apply(&desired, desired.keys().cloned().collect()).unwrap();
-        assert_eq!(in_the_way, ["serviceimports/n.a.yaml"]);
+        let conflicts = writer.apply(&desired, desired.keys().cloned().collect()).unwrap();
+        assert_eq!(conflicts, ["serviceimports/n.a.yaml"]);
     }
 
     #[test]
-    fn stale_files_go_and_foreign_ones_stay() {
+    fn stale_files_are_removed_and_unmanaged_ones_stay() {
         let directory = tempfile::tempdir().unwrap();
-        let mut writer = Writer::open(directory.path()).unwrap();
+        let mut writer = OutputWriter::open(directory.path()).unwrap();
         let folder = directory.path().join("serviceimports");
         fs::write(folder.join("foreign.yaml"), "mine").unwrap();
         fs::write(folder.join("n.b.yaml"), "mine").unwrap();
@@ -266,12 +266,12 @@ mod tests {
         assert_eq!(names(directory.path()), ["foreign.yaml", "n.a.yaml", "n.b.yaml"]);
         assert_eq!(fs::read_to_string(folder.join("n.b.yaml")).unwrap(), "mine");
 
-        let refused = Writer::open(directory.path()).unwrap_err().to_string();
+        let refused = OutputWriter::open(directory.path()).unwrap_err().to_string();
         assert!(refused.contains("another agent writes there"), "{refused}");
         drop(writer);
-        let mut again = Writer::open(directory.path()).unwrap();
+        let mut again = OutputWriter::open(directory.path()).unwrap();
         assert_eq!(again.files(), 1, "what a former run wrote is known");
-        again.apply(&Output::new(), BTreeSet::new()).unwrap();
+        again.apply(&OutputFiles::new(), BTreeSet::new()).unwrap();
         assert_eq!(names(directory.path()), ["foreign.yaml", "n.b.yaml"]);
         fs::remove_file(folder.join("n.b.yaml")).unwrap();
         let all = || desired.keys().cloned().collect();

@@ -3,10 +3,10 @@
 //! Invariants: each agent replica reports on the sidecars connected to it, whether or not it is the leader; an Event is not
 //! repeated before the API server has expired it. The agent's `/status` always lists all such pods.
 
-use super::api::ask;
+use super::api::with_write_timeout;
 use kube::Client;
 use sealane_agent_k8s;
-use sealane_agent_model::index::Index;
+use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::name::{Namespace, PodKey};
 use std::collections::BTreeMap;
@@ -16,17 +16,17 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-const REST: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the same Event is repeated for a pod. An API server keeps Events for an hour.
-const AGAIN: Duration = Duration::from_secs(3600);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 /// One policy may affect thousands of pods, and the first Events already say what to do.
-const ROUND: usize = 20;
+const MAX_EVENTS_PER_ROUND: usize = 20;
 
 /// The inputs of the Events.
 #[derive(Debug)]
-pub struct Inputs {
+pub struct UncapturedEventRecorder {
     /// The index of the cluster's objects.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The name of this replica in Events.
@@ -34,36 +34,43 @@ pub struct Inputs {
 }
 
 /// When each message was last recorded for each pod.
-type Told = BTreeMap<(PodKey, String), Instant>;
+type RecordedPodEvents = BTreeMap<(PodKey, String), Instant>;
 
 /// Records Events on pods with uncaptured connections until stopped.
-pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
-    let mut told = Told::new();
+pub async fn run_uncaptured_event_recorder(
+    client: Client,
+    mut inputs: UncapturedEventRecorder,
+    stop: CancellationToken,
+) {
+    let mut recorded = RecordedPodEvents::new();
     loop {
         let now = Instant::now();
-        told.retain(|_, at| now - *at < AGAIN);
-        let due = due(inputs.proxies.borrow_and_update().values(), &told);
+        recorded.retain(|_, at| now - *at < REPEAT_INTERVAL);
+        let due = due(inputs.proxies.borrow_and_update().values(), &recorded);
         for (pod, reason) in due {
             if stop.is_cancelled() {
                 return;
             }
-            inputs.tell(&client, &pod, &reason).await;
-            told.insert((pod, reason), now);
+            inputs.record(&client, &pod, &reason).await;
+            recorded.insert((pod, reason), now);
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(REST) => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
     }
 }
 
 /// The next Events to record.
-fn due<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, told: &Told) -> Vec<(PodKey, String)> {
+fn due<'a>(
+    proxies: impl Iterator<Item = &'a ProxyStatus>,
+    recorded: &RecordedPodEvents,
+) -> Vec<(PodKey, String)> {
     let gaps = proxies.flat_map(|proxy| {
         let reasons = [&proxy.uncaptured, &proxy.bypassed].into_iter().flatten();
         reasons.filter_map(move |reason| Some((pod(proxy)?, reason.clone())))
     });
-    gaps.filter(|gap| !told.contains_key(gap)).take(ROUND).collect()
+    gaps.filter(|gap| !recorded.contains_key(gap)).take(MAX_EVENTS_PER_ROUND).collect()
 }
 
 fn pod(proxy: &ProxyStatus) -> Option<PodKey> {
@@ -71,18 +78,23 @@ fn pod(proxy: &ProxyStatus) -> Option<PodKey> {
     Some(PodKey { namespace: Namespace::parse(namespace).ok()?, name: name.to_owned() })
 }
 
-impl Inputs {
+impl UncapturedEventRecorder {
     /// Records one Event. A failed one is dropped; `/status` has the same information.
-    async fn tell(&self, client: &Client, pod: &PodKey, message: &str) {
+    async fn record(&self, client: &Client, pod: &PodKey, message: &str) {
         let uid = {
             let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
             index.pods.get(pod).and_then(|facts| facts.uid.clone())
         };
         let (regarding, reason, message) =
-            (sealane_agent_k8s::about_pod(pod, uid), "NotCaptured", message.to_owned());
-        let said =
-            sealane_agent_k8s::Said { regarding, is_warning: true, reason, message, replica: &self.replica };
-        if let Err(error) = ask(sealane_agent_k8s::tell(client, said)).await {
+            (sealane_agent_k8s::pod_reference(pod, uid), "NotCaptured", message.to_owned());
+        let spec = sealane_agent_k8s::EventSpec {
+            regarding,
+            is_warning: true,
+            reason,
+            message,
+            replica: &self.replica,
+        };
+        if let Err(error) = with_write_timeout(sealane_agent_k8s::record_event(client, spec)).await {
             tracing::warn!(%pod, %error, "cannot write an event about a pod");
         }
     }
@@ -111,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_told_once_why_its_connections_are_not_captured() {
+    fn uncaptured_event_is_recorded_once_per_pod() {
         let both = proxy(Some("shop/cart-0"), Some("replace the pod"));
         let proxies = [
             ProxyStatus { bypassed: Some("look at the network".to_owned()), ..both },
@@ -119,17 +131,17 @@ mod tests {
             proxy(None, Some("replace the pod")),
         ];
         let pod = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "cart-0".to_owned() };
-        let expected = ["replace the pod", "look at the network"].map(|said| (pod.clone(), said.to_owned()));
-        assert_eq!(due(proxies.iter(), &Told::new()), expected);
-        let told = expected.map(|said| (said, Instant::now()));
-        assert!(due(proxies.iter(), &Told::from(told)).is_empty());
+        let expected = ["replace the pod", "look at the network"].map(|spec| (pod.clone(), spec.to_owned()));
+        assert_eq!(due(proxies.iter(), &RecordedPodEvents::new()), expected);
+        let recorded = expected.map(|spec| (spec, Instant::now()));
+        assert!(due(proxies.iter(), &RecordedPodEvents::from(recorded)).is_empty());
     }
 
     #[test]
-    fn a_round_has_an_end_however_many_pods_there_are() {
+    fn events_per_round_are_limited() {
         let name = |n: usize| format!("shop/cart-{n}");
         let proxies: Vec<ProxyStatus> =
-            (0..=ROUND).map(|n| proxy(Some(&name(n)), Some("replace the pod"))).collect();
-        assert_eq!(due(proxies.iter(), &Told::new()).len(), ROUND);
+            (0..=MAX_EVENTS_PER_ROUND).map(|n| proxy(Some(&name(n)), Some("replace the pod"))).collect();
+        assert_eq!(due(proxies.iter(), &RecordedPodEvents::new()).len(), MAX_EVENTS_PER_ROUND);
     }
 }

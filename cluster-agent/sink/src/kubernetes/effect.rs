@@ -1,25 +1,25 @@
 //! The effects that the sink plans and executes.
 
-use super::cache::object::{Digest, Kind, ObjectKey, Part};
+use super::cache::object::{ObjectKey, ObjectPart, OwnedFieldsDigest, SinkKind};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The target of a write: an object's key and its part (main or status).
-pub type Target = (ObjectKey, Part);
+pub type WriteTarget = (ObjectKey, ObjectPart);
 
 /// Names a part of an object in messages.
-pub(super) fn shown((key, part): &Target) -> String {
+pub(super) fn describe_target((key, part): &WriteTarget) -> String {
     match part {
-        Part::Main => key.to_string(),
-        Part::Status => format!("the status of {key}"),
+        ObjectPart::Main => key.to_string(),
+        ObjectPart::Status => format!("the status of {key}"),
     }
 }
 
 /// One action against the API server.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum SinkEffect {
     /// Apply an object or its status.
-    Apply(Apply),
+    ApplyRequest(ApplyRequest),
     /// Delete an object, if it is unchanged.
     Delete {
         /// The object to delete.
@@ -30,85 +30,93 @@ pub enum Effect {
         version: String,
         /// Whether its endpoints move to slices that are written before this effect. If one of those, or their Service,
         /// fails, the object stays.
-        moves: bool,
+        endpoints_move: bool,
     },
     /// Check whether a conflicting unmanaged object still exists. No watch covers it.
-    Look(ObjectKey),
+    CheckForeign(ObjectKey),
     /// Compare a contested object with this pending apply, without writing.
-    Compare(Apply),
+    Compare(ApplyRequest),
     /// Record an Event.
-    Tell(Note),
+    RecordEvent(PlannedEvent),
 }
 
 /// A server-side apply request.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Apply {
+pub struct ApplyRequest {
     /// The object to apply.
     pub key: ObjectKey,
     /// The main part or the status.
-    pub part: Part,
+    pub part: ObjectPart,
     /// All fields that the agent should own in that part.
     pub body: Value,
     /// The digest of the request body.
-    pub digest: Digest,
+    pub digest: OwnedFieldsDigest,
     /// The digest without the fields that other writers' changes affect: condition transition times and an import's observed
     /// generation.
-    pub content: Digest,
+    pub content: OwnedFieldsDigest,
     /// The expected resource version; `None` creates the object, which must not exist.
-    pub over: Option<String>,
+    pub resource_version: Option<String>,
     /// Whether to take over fields from other managers. Only for objects that the agent created.
     pub force: bool,
     /// Whether other managers own parts of fields that the agent must own entirely. Those are claimed first.
-    pub claims: bool,
+    pub claims_fields: bool,
 }
 
-impl Apply {
+impl ApplyRequest {
     /// The part that the apply writes.
     #[must_use]
-    pub fn target(&self) -> Target {
+    pub fn target(&self) -> WriteTarget {
         (self.key.clone(), self.part)
     }
 }
 
-impl Effect {
+impl SinkEffect {
     /// The part that the effect writes; `None` for a read or an Event.
     #[must_use]
-    pub fn target(&self) -> Option<Target> {
+    pub fn target(&self) -> Option<WriteTarget> {
         match self {
-            Effect::Apply(apply) => Some(apply.target()),
-            Effect::Delete { key, .. } => Some((key.clone(), Part::Main)),
-            Effect::Look(_) | Effect::Compare(_) | Effect::Tell(_) => None,
+            SinkEffect::ApplyRequest(apply) => Some(apply.target()),
+            SinkEffect::Delete { key, .. } => Some((key.clone(), ObjectPart::Main)),
+            SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_) => None,
         }
     }
 
     /// The content digest of an apply; `None` for other effects.
     #[must_use]
-    pub fn content(&self) -> Option<Digest> {
+    pub fn content(&self) -> Option<OwnedFieldsDigest> {
         match self {
-            Effect::Apply(apply) => Some(apply.content),
-            Effect::Delete { .. } | Effect::Look(_) | Effect::Compare(_) | Effect::Tell(_) => None,
+            SinkEffect::ApplyRequest(apply) => Some(apply.content),
+            SinkEffect::Delete { .. }
+            | SinkEffect::CheckForeign(_)
+            | SinkEffect::Compare(_)
+            | SinkEffect::RecordEvent(_) => None,
         }
     }
 
     /// Whether the effect depends on one of the `unwritten` parts: an Event depends on its object's status, and deleting a
     /// slice on the slices that take its endpoints.
     #[must_use]
-    pub fn waits_for(&self, unwritten: &BTreeSet<Target>) -> bool {
+    pub fn waits_for(&self, unwritten: &BTreeSet<WriteTarget>) -> bool {
         match self {
-            Effect::Apply(_) | Effect::Look(_) | Effect::Compare(_) => false,
-            Effect::Delete { moves, .. } => {
-                *moves && unwritten.iter().any(|(key, _)| matches!(key.kind, Kind::Slice | Kind::Service))
+            SinkEffect::ApplyRequest(_) | SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) => false,
+            SinkEffect::Delete { endpoints_move, .. } => {
+                *endpoints_move
+                    && unwritten
+                        .iter()
+                        .any(|(key, _)| matches!(key.kind, SinkKind::Slice | SinkKind::Service))
             }
-            Effect::Tell(note) => unwritten.contains(&(note.about.clone(), Part::Status)),
+            SinkEffect::RecordEvent(note) => {
+                unwritten.contains(&(note.regarding.clone(), ObjectPart::Status))
+            }
         }
     }
 }
 
 /// An Event to record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct PlannedEvent {
     /// The object that the Event is about.
-    pub about: ObjectKey,
+    pub regarding: ObjectKey,
     /// The UID of the object that the Event is about.
     pub uid: String,
     /// Whether the type is `Warning` instead of `Normal`.

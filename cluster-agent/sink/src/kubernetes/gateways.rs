@@ -3,9 +3,9 @@
 //! Only the leader probes gateways. A new leader has no results yet, so it trusts the slices for a while. That way an agent
 //! restart loses no calls.
 
-use super::cache::by_service::Scene;
-use super::cache::object::Kind;
-use sealane_agent_model::gateway_ports::{Doors, Listening};
+use super::cache::by_service::ServiceObjects;
+use super::cache::object::SinkKind;
+use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,65 +13,71 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a new leader trusts the slices about ready gateways: long enough to probe each gateway on many thousand ports.
-const TRUST: Duration = Duration::from_secs(10);
+const SLICE_TRUST_PERIOD: Duration = Duration::from_secs(10);
 
 /// The known state of the gateways.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Gateways {
+pub struct KnownGateways {
     /// The ready gateways, each with the ports that were probed open.
-    pub listening: Arc<Listening>,
+    pub listening: Arc<OpenGatewayPorts>,
     /// Whether the gateways recorded in slices are still trusted.
     pub trusting: bool,
 }
 
-impl Gateways {
+impl KnownGateways {
     /// The gateways that listen on any of these ports, each with its open ones. The observed objects supply the service's
     /// slices.
     #[must_use]
-    pub fn heard(&self, doors: &Doors, scene: &Scene) -> Listening {
-        let doors: BTreeSet<u16> = doors.values().copied().collect();
-        let mut heard: Listening = Listening::new();
-        if doors.is_empty() {
-            return heard;
+    pub fn listening_on(
+        &self,
+        gateway_ports: &GatewayPortMap,
+        observed: &ServiceObjects,
+    ) -> OpenGatewayPorts {
+        let gateway_ports: BTreeSet<u16> = gateway_ports.values().copied().collect();
+        let mut found: OpenGatewayPorts = OpenGatewayPorts::new();
+        if gateway_ports.is_empty() {
+            return found;
         }
         for (gateway, open) in self.listening.iter() {
-            heard.insert(*gateway, doors.intersection(open).copied().collect());
+            found.insert(*gateway, gateway_ports.intersection(open).copied().collect());
         }
         // An empty list may mean that readiness is not known yet either.
         let is_ready = |gateway: &IpAddr| self.listening.is_empty() || self.listening.contains_key(gateway);
-        for (_, seen) in scene.of(Kind::Slice).filter(|_| self.trusting) {
-            let written: BTreeSet<u16> = seen.doors.values().copied().filter(|d| doors.contains(d)).collect();
+        for (_, seen) in observed.of(SinkKind::Slice).filter(|_| self.trusting) {
+            let written: BTreeSet<u16> =
+                seen.gateway_ports.values().copied().filter(|d| gateway_ports.contains(d)).collect();
             for gateway in seen.addresses.iter().filter(|gateway| is_ready(gateway)) {
-                heard.entry(*gateway).or_default().extend(&written);
+                found.entry(*gateway).or_default().extend(&written);
             }
         }
-        heard.retain(|_, open| !open.is_empty());
-        heard
+        found.retain(|_, open| !open.is_empty());
+        found
     }
 }
 
 /// The gateway ports whose set of listening gateways changed.
 #[must_use]
-pub fn turned(before: &Listening, after: &Listening) -> BTreeSet<u16> {
+pub fn changed_ports(before: &OpenGatewayPorts, after: &OpenGatewayPorts) -> BTreeSet<u16> {
     let none = BTreeSet::new();
     let gateways: BTreeSet<&IpAddr> = before.keys().chain(after.keys()).collect();
-    let open = |listening: &Listening, gateway: &IpAddr| listening.get(gateway).unwrap_or(&none).clone();
+    let open =
+        |listening: &OpenGatewayPorts, gateway: &IpAddr| listening.get(gateway).unwrap_or(&none).clone();
     gateways.into_iter().flat_map(|gateway| &open(before, gateway) ^ &open(after, gateway)).collect()
 }
 
 /// The period in which a new leader trusts the slices.
 #[derive(Debug, Default)]
-pub(super) struct Trust {
+pub(super) struct SliceTrustWindow {
     /// This replica's leadership term.
     term: Option<u32>,
     until: Option<Instant>,
 }
 
-impl Trust {
+impl SliceTrustWindow {
     /// Whether the slices are trusted now. A new term restarts the period.
-    pub(super) fn lasts(&mut self, term: Option<u32>, now: Instant) -> bool {
+    pub(super) fn is_active(&mut self, term: Option<u32>, now: Instant) -> bool {
         if self.term != term {
-            (self.term, self.until) = (term, term.map(|_| now + TRUST));
+            (self.term, self.until) = (term, term.map(|_| now + SLICE_TRUST_PERIOD));
         }
         self.until.is_some_and(|until| now < until)
     }
@@ -81,26 +87,26 @@ impl Trust {
 mod tests {
     use super::*;
 
-    fn listening(gateways: &[(u8, &[u16])]) -> Listening {
+    fn listening(gateways: &[(u8, &[u16])]) -> OpenGatewayPorts {
         let gateway =
             |(host, open): &(u8, &[u16])| (IpAddr::from([10, 0, 0, *host]), open.iter().copied().collect());
         gateways.iter().map(gateway).collect()
     }
 
     #[test]
-    fn only_doors_that_opened_or_closed_somewhere_have_turned() {
+    fn only_ports_that_opened_or_closed_count_as_changed() {
         let before = listening(&[(1, &[20_001, 20_002]), (2, &[20_001])]);
         let after = listening(&[(1, &[20_001, 20_003]), (3, &[20_004])]);
-        assert_eq!(turned(&before, &after), [20_001, 20_002, 20_003, 20_004].into());
-        assert_eq!(turned(&before, &before), [].into());
+        assert_eq!(changed_ports(&before, &after), [20_001, 20_002, 20_003, 20_004].into());
+        assert_eq!(changed_ports(&before, &before), [].into());
     }
 
     #[test]
-    fn slices_are_believed_when_a_replica_begins_to_write_and_not_for_long() {
-        let (mut trust, start) = (Trust::default(), Instant::now());
-        assert!(!trust.lasts(None, start), "another replica writes");
-        assert!(trust.lasts(Some(1), start) && trust.lasts(Some(1), start + TRUST / 2));
-        assert!(!trust.lasts(Some(1), start + TRUST));
-        assert!(trust.lasts(Some(2), start + TRUST), "somebody else wrote meanwhile");
+    fn new_leader_trusts_slices_only_briefly() {
+        let (mut trust, start) = (SliceTrustWindow::default(), Instant::now());
+        assert!(!trust.is_active(None, start), "another replica writes");
+        assert!(trust.is_active(Some(1), start) && trust.is_active(Some(1), start + SLICE_TRUST_PERIOD / 2));
+        assert!(!trust.is_active(Some(1), start + SLICE_TRUST_PERIOD));
+        assert!(trust.is_active(Some(2), start + SLICE_TRUST_PERIOD), "somebody else wrote meanwhile");
     }
 }

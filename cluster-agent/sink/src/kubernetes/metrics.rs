@@ -1,8 +1,8 @@
 //! The Kubernetes sink's metrics. Label values come from fixed lists and never name an object.
 
-use super::cache::condition_counts::{Standing, Standings};
-use super::cache::object::Kind;
-use super::effect::Target;
+use super::cache::condition_counts::{ConditionCounts, ConditionLabels};
+use super::cache::object::SinkKind;
+use super::effect::WriteTarget;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -14,28 +14,28 @@ use std::sync::{Mutex, PoisonError};
 /// The Kubernetes sink's metrics.
 #[derive(Debug, Default)]
 pub struct SinkMetrics {
-    conditions: Family<Standing, Gauge>,
-    contested: Family<OfKind, Gauge>,
-    repairs: Family<OfKind, Counter>,
-    refused: Family<Refused, Counter>,
-    now: Mutex<Now>,
+    conditions: Family<ConditionLabels, Gauge>,
+    contested: Family<KindLabel, Gauge>,
+    repairs: Family<KindLabel, Counter>,
+    refused: Family<RefusedWriteLabels, Counter>,
+    gauges: Mutex<SinkGauges>,
 }
 
 /// The current values of the gauges.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Now {
-    pub(super) conditions: Standings,
-    pub(super) contested: BTreeMap<Kind, usize>,
-    pub(super) unreadable: BTreeSet<Kind>,
+pub(super) struct SinkGauges {
+    pub(super) conditions: ConditionCounts,
+    pub(super) contested: BTreeMap<SinkKind, usize>,
+    pub(super) unreadable: BTreeSet<SinkKind>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfKind {
+struct KindLabel {
     kind: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Refused {
+struct RefusedWriteLabels {
     kind: &'static str,
     reason: &'static str,
 }
@@ -54,48 +54,48 @@ impl SinkMetrics {
     }
 
     /// Counts a failed write.
-    pub(super) fn refuse(&self, kind: Kind, reason: &'static str) {
-        self.refused.get_or_create(&Refused { kind: kind.as_str(), reason }).inc();
+    pub(super) fn count_refusal(&self, kind: SinkKind, reason: &'static str) {
+        self.refused.get_or_create(&RefusedWriteLabels { kind: kind.as_str(), reason }).inc();
     }
 
     /// Counts a write that reverted another writer's change.
-    pub(super) fn repair(&self, (key, _): &Target) {
-        self.repairs.get_or_create(&OfKind { kind: key.kind.as_str() }).inc();
+    pub(super) fn count_repair(&self, (key, _): &WriteTarget) {
+        self.repairs.get_or_create(&KindLabel { kind: key.kind.as_str() }).inc();
     }
 
     /// Stores the current gauge values.
-    pub(super) fn tell(&self, now: Now) {
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner) = now;
+    pub(super) fn set_gauges(&self, gauges: SinkGauges) {
+        *self.gauges.lock().unwrap_or_else(PoisonError::into_inner) = gauges;
     }
 
     /// Updates the gauges. Returns the kinds that cannot be read.
-    pub fn follow(&self) -> BTreeSet<&'static str> {
-        let now = self.now.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    pub fn refresh(&self) -> BTreeSet<&'static str> {
+        let gauges = self.gauges.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.conditions.clear();
-        for (standing, count) in &now.conditions {
+        for (standing, count) in &gauges.conditions {
             self.conditions.get_or_create(standing).set(number(*count));
         }
         self.contested.clear();
-        for (kind, count) in &now.contested {
-            self.contested.get_or_create(&OfKind { kind: kind.as_str() }).set(number(*count));
+        for (kind, count) in &gauges.contested {
+            self.contested.get_or_create(&KindLabel { kind: kind.as_str() }).set(number(*count));
         }
-        now.unreadable.iter().map(|kind| kind.as_str()).collect()
+        gauges.unreadable.iter().map(|kind| kind.as_str()).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::cache::object::{ObjectKey, Part};
+    use crate::kubernetes::cache::object::{ObjectKey, ObjectPart};
     use prometheus_client::encoding::text::encode;
 
     #[test]
-    fn what_is_shown_is_what_is_so_now_and_what_was_counted() {
+    fn metrics_show_current_gauges_and_counters() {
         let (metrics, mut registry) = (SinkMetrics::default(), Registry::default());
         metrics.register(&mut registry);
         let shown = || {
-            let unreadable = metrics.follow();
+            let unreadable = metrics.refresh();
             let mut text = String::new();
             encode(&mut text, &registry).unwrap();
             let samples = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned);
@@ -110,27 +110,30 @@ mod tests {
             reason: "Failed".to_owned(),
             message: String::new(),
         };
-        metrics.tell(Now {
-            conditions: Standing::of(Kind::Import, &condition).map(|standing| (standing, 7)).collect(),
-            contested: [(Kind::Slice, 1)].into(),
-            unreadable: [Kind::Export].into(),
+        metrics.set_gauges(SinkGauges {
+            conditions: ConditionLabels::of(SinkKind::Import, &condition)
+                .map(|standing| (standing, 7))
+                .collect(),
+            contested: [(SinkKind::Slice, 1)].into(),
+            unreadable: [SinkKind::Export].into(),
         });
-        metrics.refuse(Kind::Slice, "Forbidden");
-        let key = ObjectKey { kind: Kind::Slice, namespace: "shop".parse().unwrap(), name: "a".to_owned() };
-        metrics.repair(&(key, Part::Main));
+        metrics.count_refusal(SinkKind::Slice, "Forbidden");
+        let key =
+            ObjectKey { kind: SinkKind::Slice, namespace: "shop".parse().unwrap(), name: "a".to_owned() };
+        metrics.count_repair(&(key, ObjectPart::Main));
         let counted = [
             "repairs_total{kind=\"EndpointSlice\"} 1",
             "writes_refused_total{kind=\"EndpointSlice\",reason=\"Forbidden\"} 1",
         ];
-        let now = [
+        let gauges = [
             "conditions{kind=\"ServiceImport\",type=\"Ready\",status=\"False\",reason=\"Failed\"} 7",
             "contested_objects{kind=\"EndpointSlice\"} 1",
         ];
         assert_eq!(
             shown(),
-            ([now, counted].concat().iter().map(|s| (*s).to_owned()).collect(), ["ServiceExport"].into())
+            ([gauges, counted].concat().iter().map(|s| (*s).to_owned()).collect(), ["ServiceExport"].into())
         );
-        metrics.tell(Now::default());
+        metrics.set_gauges(SinkGauges::default());
         assert_eq!(shown(), (counted.map(str::to_owned).to_vec(), [].into()));
     }
 }

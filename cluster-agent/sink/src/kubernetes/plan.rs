@@ -8,29 +8,33 @@ mod feedback;
 mod headless;
 mod readiness;
 
-pub use feedback::Learnt;
-pub(super) use feedback::refused;
-pub use readiness::UNSUPPORTED;
+pub use feedback::WriteFeedback;
+pub(super) use feedback::refusal_message;
+pub use readiness::IP_FAMILY_NOT_SUPPORTED;
 
-use super::api::Versions;
-use super::cache::by_service::Scene;
-use super::cache::object::{Digest, FEDERATION, Kind, ObjectKey, Owner, Part, REVISION, Seen};
-use super::effect::{Apply, Effect, Note};
-use super::gateways::Gateways;
-use super::objects::backends::places;
-use super::objects::derived::{self, Marks};
-use super::objects::remote_networks;
-use super::objects::slices::{Slice, slices};
-use super::schema::Missing;
-use super::status_owner::Claim;
-use readiness::Standing;
-use sealane_agent_model::desired::{
-    Condition, Draft, ImportSpec, ImportStatus, Sources, conditions, crossing, family_of, shorten, validities,
+use super::api::McsApiVersions;
+use super::cache::by_service::ServiceObjects;
+use super::cache::object::{
+    FEDERATION_ANNOTATION, ObjectKey, ObjectOwnership, ObjectPart, ObservedObject, OwnedFieldsDigest,
+    REVISION_ANNOTATION, SinkKind,
 };
-use sealane_agent_model::gateway_ports::Listening;
-use sealane_agent_model::proxy_config::Outbound;
+use super::effect::{ApplyRequest, PlannedEvent, SinkEffect};
+use super::gateways::KnownGateways;
+use super::objects::backends::direct_backends;
+use super::objects::derived::{self, ExtraServiceMetadata};
+use super::objects::remote_networks;
+use super::objects::slices::{DesiredSlice, slices};
+use super::schema::UnsupportedFields;
+use super::status_owner::StatusOwner;
+use readiness::ImportReadiness;
+use sealane_agent_model::desired::{
+    Condition, ConditionDraft, DesiredInputs, ImportSpec, ImportStatus, conditions, family_of,
+    importable_metadata, shorten, validities,
+};
+use sealane_agent_model::gateway_ports::OpenGatewayPorts;
+use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::identity::FederationId;
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::{Millis, Revision};
@@ -40,19 +44,19 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The status message of a new import until the API server assigns an address.
-const WAITING: &str = "waiting for an address of this cluster";
+const WAITING_FOR_ADDRESS_MESSAGE: &str = "waiting for an address of this cluster";
 
 /// The planning inputs common to all services.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Setting {
+pub struct PlanContext {
     /// The name of this cluster.
     pub cluster: ClusterName,
     /// The cluster's Service IP families, the primary one first.
     pub families: Vec<IpFamily>,
     /// The served API versions of ServiceImports and ServiceExports.
-    pub versions: Versions,
+    pub versions: McsApiVersions,
     /// The fields that the API server's schemas lack.
-    pub missing: Missing,
+    pub missing: UnsupportedFields,
     /// The federation's id.
     pub federation: FederationId,
     /// The revision of the view.
@@ -63,249 +67,258 @@ pub struct Setting {
     /// The `lastTransitionTime` for conditions that change now.
     pub now: Millis,
     /// Extra labels and annotations for derived Services.
-    pub marks: Marks,
+    pub extra_metadata: ExtraServiceMetadata,
     /// This cluster's gateways.
-    pub gateways: Gateways,
+    pub gateways: KnownGateways,
     /// The maximum number of headless import endpoints that may get a local address.
-    pub addressed: usize,
+    pub address_budget: usize,
 }
 
 /// The planning state of one service.
-struct Planner<'a> {
-    sources: &'a Sources,
-    setting: &'a Setting,
+struct ServicePlanner<'a> {
+    sources: &'a DesiredInputs,
+    context: &'a PlanContext,
     service: &'a ServiceKey,
-    scene: &'a Scene,
-    learnt: &'a Learnt,
-    effects: Vec<Effect>,
+    observed: &'a ServiceObjects,
+    feedback: &'a WriteFeedback,
+    effects: Vec<SinkEffect>,
     /// The objects that should exist.
-    kept: BTreeSet<ObjectKey>,
+    desired_objects: BTreeSet<ObjectKey>,
     /// The endpoint addresses that the service's slices should hold.
-    wanted: BTreeSet<IpAddr>,
+    desired_addresses: BTreeSet<IpAddr>,
     /// The digest of the desired import.
-    import: Option<Digest>,
+    import_digest: Option<OwnedFieldsDigest>,
     /// The message about an unmanaged object that blocks the import, if any.
-    in_the_way: Option<String>,
+    conflict: Option<String>,
     /// The gateways that listen on the import's gateway ports, each with its open ones.
-    heard: Listening,
+    listening: OpenGatewayPorts,
 }
 
 /// Plans the effects for one service.
 #[must_use]
 pub fn plan(
-    sources: &Sources,
-    setting: &Setting,
+    sources: &DesiredInputs,
+    context: &PlanContext,
     service: &ServiceKey,
-    scene: &Scene,
-    learnt: &Learnt,
-) -> Vec<Effect> {
-    let (effects, kept, wanted) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-    let (import, in_the_way) = (None, None);
-    let heard = setting.gateways.heard(&learnt.doors, scene);
-    let mut planner = Planner {
+    observed: &ServiceObjects,
+    feedback: &WriteFeedback,
+) -> Vec<SinkEffect> {
+    let (effects, desired_objects, desired_addresses) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let (import_digest, conflict) = (None, None);
+    let listening = context.gateways.listening_on(&feedback.gateway_ports, observed);
+    let mut planner = ServicePlanner {
         sources,
-        setting,
+        context,
         service,
-        scene,
-        learnt,
+        observed,
+        feedback,
         effects,
-        kept,
-        wanted,
-        import,
-        in_the_way,
-        heard,
+        desired_objects,
+        desired_addresses,
+        import_digest,
+        conflict,
+        listening,
     };
-    let unmade = match sources.import(service) {
-        Some(outbound) => planner.import(outbound),
+    let import_error = match sources.import(service) {
+        Some(outbound) => planner.import_digest(outbound),
         None => None,
     };
-    planner.export(unmade);
-    planner.removals();
+    planner.export(import_error);
+    planner.plan_deletions();
     planner.effects
 }
 
-impl Planner<'_> {
-    fn key(&self, kind: Kind, name: &str) -> ObjectKey {
+impl ServicePlanner<'_> {
+    fn key(&self, kind: SinkKind, name: &str) -> ObjectKey {
         ObjectKey { kind, namespace: self.service.namespace.clone(), name: name.to_owned() }
     }
 
     /// Plans the import and its dependents. Returns why it cannot be created, if an unmanaged object or the API server
     /// prevents that.
-    fn import(&mut self, outbound: &Outbound) -> Option<String> {
-        let key = self.key(Kind::Import, self.service.name.as_str());
-        let scene = self.scene;
-        let seen = scene.import();
-        if let Some(message) = self.stranger(&key) {
-            if let Some(seen) = seen {
-                self.tell(&key, seen, true, "ForeignObject", message.clone());
+    fn import_digest(&mut self, outbound: &OutboundService) -> Option<String> {
+        let key = self.key(SinkKind::Import, self.service.name.as_str());
+        let observed = self.observed;
+        let current = observed.import();
+        if let Some(message) = self.foreign_conflict(&key) {
+            if let Some(current) = current {
+                self.record_event(&key, current, true, "ForeignObject", message.clone());
             }
             return Some(message);
         }
-        let derived = self.key(Kind::Service, &derived::name(self.service));
-        let standing = self.standing(outbound, &derived);
-        let body = self.import_body(outbound, &standing, &derived.name);
-        self.main(&key, seen, body);
-        let Some(seen) = seen else {
+        let derived = self.key(SinkKind::Service, &derived::name(self.service));
+        let readiness = self.readiness(outbound, &derived);
+        let body = self.import_body(outbound, &readiness, &derived.name);
+        self.main(&key, current, body);
+        let Some(current) = current else {
             // Keep the dependents of a deleted import, so that its address stays.
-            self.kept.extend(scene.objects.keys().cloned());
-            return self.learnt.unmade(self.service);
+            self.desired_objects.extend(observed.objects.keys().cloned());
+            return self.feedback.import_refusal(self.service);
         };
-        let service = self.derived_service(outbound, seen, &derived, &standing);
+        let service = self.derived_service(outbound, current, &derived, &readiness);
         // kube-proxy matches endpoints by port name. On a rename, write the slices with the new name first, then the
         // Service, and delete the old slices last.
-        let over =
-            |effect: &mut Effect| matches!(effect, Effect::Apply(a) if a.key == derived && a.over.is_some());
+        let over = |effect: &mut SinkEffect| matches!(effect, SinkEffect::ApplyRequest(a) if a.key == derived && a.resource_version.is_some());
         let renamed = self.effects.pop_if(over);
-        self.slices(outbound, seen, service, &standing);
+        self.slices(outbound, current, service, &readiness);
         self.effects.extend(renamed);
-        let ready = match self.in_the_way.take() {
-            Some(message) => Draft::new("Ready", "False", "Pending", message),
-            None => self.unhindered(standing.draft),
+        let ready = match self.conflict.take() {
+            Some(message) => ConditionDraft::new("Ready", "False", "Pending", message),
+            None => self.apply_write_errors(readiness.draft),
         };
-        self.import_status(outbound, &key, seen, ready);
+        self.import_status(outbound, &key, current, ready);
         None
     }
 
     /// The conflict message if an unmanaged object has this key, whatever its labels. Schedules a recheck for one that no
     /// watch covers.
-    fn stranger(&mut self, key: &ObjectKey) -> Option<String> {
-        if let Some(Owner::Foreign(writers)) = self.scene.objects.get(key).map(|seen| &seen.owner) {
-            return Some(foreign(key, writers));
+    fn foreign_conflict(&mut self, key: &ObjectKey) -> Option<String> {
+        if let Some(ObjectOwnership::Foreign(writers)) =
+            self.observed.objects.get(key).map(|current| &current.owner)
+        {
+            return Some(foreign_object_message(key, writers));
         }
-        let writers = self.learnt.foreign.get(key)?;
-        self.effects.push(Effect::Look(key.clone()));
-        Some(foreign(key, writers))
+        let writers = self.feedback.foreign.get(key)?;
+        self.effects.push(SinkEffect::CheckForeign(key.clone()));
+        Some(foreign_object_message(key, writers))
     }
 
     /// The derived Service, if it is managed.
-    fn derived(&self, key: &ObjectKey) -> Option<&'_ Seen> {
-        self.scene.objects.get(key).filter(|seen| !matches!(seen.owner, Owner::Foreign(_)))
+    fn derived(&self, key: &ObjectKey) -> Option<&'_ ObservedObject> {
+        self.observed.objects.get(key).filter(|current| !matches!(current.owner, ObjectOwnership::Foreign(_)))
     }
 
     /// Marks an otherwise ready import as failed if its writes are rejected, mutated or contested.
-    fn unhindered(&self, ready: Draft) -> Draft {
-        if ready.status != "True" && ready.message != WAITING {
+    fn apply_write_errors(&self, ready: ConditionDraft) -> ConditionDraft {
+        if ready.status != "True" && ready.message != WAITING_FOR_ADDRESS_MESSAGE {
             return ready;
         }
-        match (self.learnt.hindrance(), self.learnt.slight()) {
-            (Some(why), _) => Draft::new("Ready", "False", "Failed", shorten(why)),
+        match (self.feedback.blocking_error(), self.feedback.minor_drift()) {
+            (Some(why), _) => ConditionDraft::new("Ready", "False", "Failed", shorten(why)),
             (None, Some(what)) if ready.status == "True" => {
-                Draft { message: shorten(format!("{}; {what}", ready.message)), ..ready }
+                ConditionDraft { message: shorten(format!("{}; {what}", ready.message)), ..ready }
             }
             (None, _) => ready,
         }
     }
 
-    fn import_body(&self, outbound: &Outbound, standing: &Standing, derived: &str) -> Value {
+    fn import_body(&self, outbound: &OutboundService, readiness: &ImportReadiness, derived: &str) -> Value {
         let import = &outbound.import;
-        let mut labels = crossing(&import.labels);
-        labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-        let mut annotations = crossing(&import.annotations);
+        let mut labels = importable_metadata(&import.labels);
+        labels.insert(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned());
+        let mut annotations = importable_metadata(&import.annotations);
         if import.service_type == ServiceType::ClusterSetIp {
-            annotations.insert(derived::ANNOTATION.to_owned(), derived.to_owned());
+            annotations.insert(derived::DERIVED_SERVICE_ANNOTATION.to_owned(), derived.to_owned());
         }
         json!({
-            "apiVersion": self.setting.versions.of(Kind::Import),
-            "kind": Kind::Import.as_str(),
+            "apiVersion": self.context.versions.of(SinkKind::Import),
+            "kind": SinkKind::Import.as_str(),
             "metadata": { "labels": labels, "annotations": annotations },
-            "spec": ImportSpec::of(import, &standing.addresses, &standing.families),
+            "spec": ImportSpec::of(import, &readiness.addresses, &readiness.families),
         })
     }
 
     /// Plans the derived Service. Returns its UID once it exists.
     fn derived_service(
         &mut self,
-        outbound: &Outbound,
-        import: &Seen,
+        outbound: &OutboundService,
+        import: &ObservedObject,
         key: &ObjectKey,
-        standing: &Standing,
+        readiness: &ImportReadiness,
     ) -> Option<String> {
         let headless = outbound.import.service_type == ServiceType::Headless;
-        if headless || standing.families.is_empty() {
+        if headless || readiness.families.is_empty() {
             return None;
         }
-        self.in_the_way = self.stranger(key);
-        if self.in_the_way.is_some() {
+        self.conflict = self.foreign_conflict(key);
+        if self.conflict.is_some() {
             return None;
         }
-        let scene = self.scene;
-        let seen = scene.objects.get(key);
-        if let Some(seen) = seen
-            && !seen.addresses.is_empty()
-            && derived::fitting(&seen.addresses, &standing.families).is_empty()
+        let observed = self.observed;
+        let current = observed.objects.get(key);
+        if let Some(current) = current
+            && !current.addresses.is_empty()
+            && derived::matching_addresses(&current.addresses, &readiness.families).is_empty()
         {
             // A Service's primary IP family is immutable, so recreate it.
-            let (uid, version) = (seen.uid.clone(), seen.resource_version.clone());
-            self.effects.push(Effect::Delete { key: key.clone(), uid, version, moves: false });
-            self.kept.insert(key.clone());
+            let (uid, version) = (current.uid.clone(), current.resource_version.clone());
+            self.effects.push(SinkEffect::Delete { key: key.clone(), uid, version, endpoints_move: false });
+            self.desired_objects.insert(key.clone());
             return None;
         }
-        let mut pinned = standing.addresses.clone();
-        if seen.is_none() && self.learnt.taken.as_ref() == Some(&pinned) {
+        let mut pinned = readiness.addresses.clone();
+        if current.is_none() && self.feedback.taken_addresses.as_ref() == Some(&pinned) {
             // Report the lost address in the status before taking a new one, if the CRD has conditions.
             let said = import.conditions.iter().any(|c| c.message == taken_message(&pinned));
-            if !said && !self.setting.missing.mute() {
+            if !said && !self.context.missing.lacks_conditions() {
                 return None;
             }
             pinned.clear();
         }
-        let owner = self.reference(Kind::Import, self.service.name.as_str(), &import.uid);
-        let body = derived::body(outbound, &standing.families, &pinned, owner, &self.setting.marks);
-        self.main(key, seen, body);
-        seen.map(|seen| seen.uid.clone())
+        let owner = self.reference(SinkKind::Import, self.service.name.as_str(), &import.uid);
+        let body = derived::body(outbound, &readiness.families, &pinned, owner, &self.context.extra_metadata);
+        self.main(key, current, body);
+        current.map(|current| current.uid.clone())
     }
 
-    fn reference(&self, kind: Kind, name: &str, uid: &str) -> Value {
-        json!({ "apiVersion": self.setting.versions.of(kind), "kind": kind.as_str(), "name": name, "uid": uid })
+    fn reference(&self, kind: SinkKind, name: &str, uid: &str) -> Value {
+        json!({ "apiVersion": self.context.versions.of(kind), "kind": kind.as_str(), "name": name, "uid": uid })
     }
 
     /// Plans the slices, once their owner exists.
-    fn slices(&mut self, outbound: &Outbound, import: &Seen, service: Option<String>, standing: &Standing) {
+    fn slices(
+        &mut self,
+        outbound: &OutboundService,
+        import: &ObservedObject,
+        service: Option<String>,
+        readiness: &ImportReadiness,
+    ) {
         let derived = derived::name(self.service);
         let headless = outbound.import.service_type == ServiceType::Headless;
         let owner = match (headless, service) {
-            (true, _) => self.reference(Kind::Import, self.service.name.as_str(), &import.uid),
-            (false, Some(uid)) => self.reference(Kind::Service, &derived, &uid),
+            (true, _) => self.reference(SinkKind::Import, self.service.name.as_str(), &import.uid),
+            (false, Some(uid)) => self.reference(SinkKind::Service, &derived, &uid),
             (false, None) => {
                 // Keep all slices while the Service is recreated.
-                let slices = self.scene.of(Kind::Slice).map(|(key, _)| key.clone());
-                self.kept.extend(slices);
+                let slices = self.observed.of(SinkKind::Slice).map(|(key, _)| key.clone());
+                self.desired_objects.extend(slices);
                 return;
             }
         };
-        let mut places = places(self.sources, outbound, &self.setting.cluster);
-        places.retain(|place| serves(&outbound.import, &standing.families, place.address));
-        let far = match standing.families.first() {
+        let mut backends = direct_backends(self.sources, outbound, &self.context.cluster);
+        backends.retain(|backend| serves(&outbound.import, &readiness.families, backend.address));
+        let far = match readiness.families.first() {
             Some(first) if !headless => {
-                remote_networks::clusters(&outbound.import, &self.learnt.doors, *first)
+                remote_networks::clusters(&outbound.import, &self.feedback.gateway_ports, *first)
             }
             _ => Vec::new(),
         };
-        places.extend(far.iter().flat_map(|far| far.places(&self.heard, &standing.families)));
+        backends.extend(far.iter().flat_map(|far| far.backends(&self.listening, &readiness.families)));
         if headless {
-            places.extend(self.instances(outbound, import));
+            backends.extend(self.instances(outbound, import));
         }
-        self.wanted.extend(places.iter().map(|place| place.address));
-        for slice in slices(outbound, &places, &far, &derived, self.scene, &self.setting.missing) {
+        self.desired_addresses.extend(backends.iter().map(|backend| backend.address));
+        for slice in slices(outbound, &backends, &far, &derived, self.observed, &self.context.missing) {
             self.slice(slice, &owner);
         }
     }
 
     /// Plans one slice.
-    fn slice(&mut self, slice: Slice, owner: &Value) {
-        let (scene, key) = (self.scene, self.key(Kind::Slice, &slice.name));
-        if let Some(message) = self.stranger(&key) {
-            self.in_the_way.get_or_insert(message);
+    fn slice(&mut self, slice: DesiredSlice, owner: &Value) {
+        let (observed, key) = (self.observed, self.key(SinkKind::Slice, &slice.name));
+        if let Some(message) = self.foreign_conflict(&key) {
+            self.conflict.get_or_insert(message);
             return;
         }
-        let seen = scene.objects.get(&key);
+        let current = observed.objects.get(&key);
         // A replica with a newer view also decides which slices exist.
-        if seen.is_none() && scene.of(Kind::Slice).any(|(_, seen)| self.ahead(seen)) {
+        if current.is_none()
+            && observed.of(SinkKind::Slice).any(|(_, current)| self.is_from_newer_view(current))
+        {
             return;
         }
         let body = json!({
             "apiVersion": "discovery.k8s.io/v1",
-            "kind": Kind::Slice.as_str(),
+            "kind": SinkKind::Slice.as_str(),
             "metadata": {
                 "labels": slice.labels,
                 "annotations": slice.annotations,
@@ -315,180 +328,208 @@ impl Planner<'_> {
             "endpoints": slice.endpoints,
             "ports": slice.ports,
         });
-        self.main(&key, seen, body);
+        self.main(&key, current, body);
     }
 
-    fn import_status(&mut self, outbound: &Outbound, key: &ObjectKey, seen: &Seen, ready: Draft) {
-        let condition = ready.stamp(&seen.conditions, seen.generation, self.setting.now);
-        let bad = condition.status != "True" && condition.message != WAITING;
+    fn import_status(
+        &mut self,
+        outbound: &OutboundService,
+        key: &ObjectKey,
+        current: &ObservedObject,
+        ready: ConditionDraft,
+    ) {
+        let condition = ready.stamp(&current.conditions, current.generation, self.context.now);
+        let bad = condition.status != "True" && condition.message != WAITING_FOR_ADDRESS_MESSAGE;
         let same = |c: &Condition| (&c.status, &c.message) == (&condition.status, &condition.message);
-        let news = bad && !seen.conditions.iter().any(same);
+        let changed = bad && !current.conditions.iter().any(same);
         let (reason, message) = (condition.reason.clone(), condition.message.clone());
         let status = json!(ImportStatus::of(&outbound.import.clusters, vec![condition]));
         let mut body = json!({ "status": status });
         body["status"]["endpointSliceObjects"] = json!("Present");
-        let said = self.status(key, seen, body);
+        let said = self.status(key, current, body);
         // Without conditions in the CRD, repeated Events are the only report.
-        let unsaid = bad && self.setting.missing.mute();
-        if unsaid || (said && news) {
-            self.tell(key, seen, true, &reason, message);
+        let lacks_conditions = bad && self.context.missing.lacks_conditions();
+        if lacks_conditions || (said && changed) {
+            self.record_event(key, current, true, &reason, message);
         }
     }
 
     /// Plans the conditions of this cluster's export. `import_error` is why its local import could not be created.
-    fn export(&mut self, unmade: Option<String>) {
-        let (scene, sources) = (self.scene, self.sources);
-        let key = self.key(Kind::Export, self.service.name.as_str());
-        let (Some(seen), Some(shard)) = (scene.export(), sources.common.catalog.shards.get(self.service))
+    fn export(&mut self, import_error: Option<String>) {
+        let (observed, sources) = (self.observed, self.sources);
+        let key = self.key(SinkKind::Export, self.service.name.as_str());
+        let (Some(current), Some(shard)) =
+            (observed.export(), sources.common.catalog.shards.get(self.service))
         else {
             return;
         };
-        if let Claim::Theirs(message) = Claim::of(&key, seen, &validities(self.service)) {
-            return self.tell(&key, seen, true, "ForeignStatus", message);
+        if let StatusOwner::OtherController(message) =
+            StatusOwner::of(&key, current, &validities(self.service))
+        {
+            return self.record_event(&key, current, true, "ForeignStatus", message);
         }
-        let mut drafts = conditions(sources, self.service, shard, &seen.conditions);
-        if let Some(message) = unmade
+        let mut drafts = conditions(sources, self.service, shard, &current.conditions);
+        if let Some(message) = import_error
             && let Some((ready, _)) = drafts.iter_mut().find(|(d, _)| d.kind == "Ready" && d.status == "True")
         {
-            *ready = Draft::new("Ready", "False", "Failed", message);
+            *ready = ConditionDraft::new("Ready", "False", "Failed", message);
         }
-        let now = self.setting.now;
-        let stamped = drafts.into_iter().map(|(d, generation)| d.stamp(&seen.conditions, generation, now));
+        let now = self.context.now;
+        let stamped = drafts.into_iter().map(|(d, generation)| d.stamp(&current.conditions, generation, now));
         let conditions: Vec<Condition> = stamped.collect();
-        let news: Vec<Condition> = conditions.iter().filter(|c| differs(seen, c)).cloned().collect();
-        if !self.status(&key, seen, json!({ "status": { "conditions": conditions } })) {
+        let changed: Vec<Condition> = conditions.iter().filter(|c| differs(current, c)).cloned().collect();
+        if !self.status(&key, current, json!({ "status": { "conditions": conditions } })) {
             return;
         }
-        for condition in news {
+        for condition in changed {
             let warning = match condition.kind.as_str() {
                 "Conflict" => condition.status == "True",
                 _ => condition.status == "False",
             };
             let good = condition.kind == "Ready" && condition.status == "True";
             let over = condition.kind == "Conflict"
-                && seen.conditions.iter().any(|c| c.kind == "Conflict" && c.status == "True");
+                && current.conditions.iter().any(|c| c.kind == "Conflict" && c.status == "True");
             if warning || good || over {
-                self.tell(&key, seen, warning, &condition.reason, condition.message);
+                self.record_event(&key, current, warning, &condition.reason, condition.message);
             }
         }
     }
 
     /// Deletes managed objects that are no longer desired. Unmanaged ones stay.
-    fn removals(&mut self) {
-        let scene = self.scene;
-        let moves = |key: &ObjectKey, seen: &Seen| {
-            key.kind == Kind::Slice && seen.addresses.iter().any(|address| self.wanted.contains(address))
+    fn plan_deletions(&mut self) {
+        let observed = self.observed;
+        let endpoints_move = |key: &ObjectKey, current: &ObservedObject| {
+            key.kind == SinkKind::Slice
+                && current.addresses.iter().any(|address| self.desired_addresses.contains(address))
         };
-        let ours = |seen: &Seen| seen.owner == Owner::Ours && !self.ahead(seen);
-        let unwanted = |key: &ObjectKey| key.kind != Kind::Export && !self.kept.contains(key);
-        let gone = scene.objects.iter().filter(|(key, seen)| unwanted(key) && ours(seen));
-        let steps = gone.map(|(key, seen)| {
-            let (uid, version) = (seen.uid.clone(), seen.resource_version.clone());
-            Effect::Delete { key: key.clone(), uid, version, moves: moves(key, seen) }
+        let is_managed = |current: &ObservedObject| {
+            current.owner == ObjectOwnership::Managed && !self.is_from_newer_view(current)
+        };
+        let unwanted = |key: &ObjectKey| key.kind != SinkKind::Export && !self.desired_objects.contains(key);
+        let gone = observed.objects.iter().filter(|(key, current)| unwanted(key) && is_managed(current));
+        let steps = gone.map(|(key, current)| {
+            let (uid, version) = (current.uid.clone(), current.resource_version.clone());
+            SinkEffect::Delete {
+                key: key.clone(),
+                uid,
+                version,
+                endpoints_move: endpoints_move(key, current),
+            }
         });
-        let steps: Vec<Effect> = steps.collect();
+        let steps: Vec<SinkEffect> = steps.collect();
         self.effects.extend(steps);
     }
 
     /// Whether a replica with a newer view wrote the object.
-    fn ahead(&self, seen: &Seen) -> bool {
-        seen.is_ahead_of(self.setting.federation, self.setting.revision)
+    fn is_from_newer_view(&self, current: &ObservedObject) -> bool {
+        current.is_ahead_of(self.context.federation, self.context.revision)
     }
 
     /// Plans an apply of an object's main part if it differs.
-    fn main(&mut self, key: &ObjectKey, seen: Option<&Seen>, mut body: Value) {
-        self.kept.insert(key.clone());
-        if key.kind == Kind::Import {
-            self.setting.missing.prune(&mut body);
+    fn main(&mut self, key: &ObjectKey, current: Option<&ObservedObject>, mut body: Value) {
+        self.desired_objects.insert(key.clone());
+        if key.kind == SinkKind::Import {
+            self.context.missing.prune(&mut body);
         }
         // Unlike the revision, this annotation is part of the digest, so objects from older agents are rewritten once.
-        body["metadata"]["annotations"][FEDERATION] = json!(self.setting.federation.to_string());
-        let digest = Digest::of(key.kind, Part::Main, &body);
-        if key.kind == Kind::Import {
-            self.import = Some(digest);
+        body["metadata"]["annotations"][FEDERATION_ANNOTATION] = json!(self.context.federation.to_string());
+        let digest = OwnedFieldsDigest::of(key.kind, ObjectPart::Main, &body);
+        if key.kind == SinkKind::Import {
+            self.import_digest = Some(digest);
         }
-        if seen.is_some_and(|s| s.is(Part::Main, digest) || self.ahead(s)) {
+        if current.is_some_and(|s| s.matches(ObjectPart::Main, digest) || self.is_from_newer_view(s)) {
             return;
         }
-        body["metadata"]["annotations"][REVISION] = json!(self.setting.changed.to_string());
-        self.apply(key, seen, (Part::Main, digest), body, digest);
+        body["metadata"]["annotations"][REVISION_ANNOTATION] = json!(self.context.changed.to_string());
+        self.apply(key, current, (ObjectPart::Main, digest), body, digest);
     }
 
     /// Plans a status apply once the main part is current. Returns whether it added an effect.
-    fn status(&mut self, key: &ObjectKey, seen: &Seen, mut body: Value) -> bool {
-        if key.kind == Kind::Import {
-            self.setting.missing.prune(&mut body);
+    fn status(&mut self, key: &ObjectKey, current: &ObservedObject, mut body: Value) -> bool {
+        if key.kind == SinkKind::Import {
+            self.context.missing.prune(&mut body);
         }
-        let digest = Digest::of(key.kind, Part::Status, &body);
-        let first = |effect: &Effect| matches!(effect, Effect::Apply(apply) if apply.key == *key);
-        let unwritable = self.learnt.keeps_back(key);
-        let later = (self.effects.iter().any(first) && !unwritable) || self.ahead(seen);
-        if later || seen.is(Part::Status, digest) {
+        let digest = OwnedFieldsDigest::of(key.kind, ObjectPart::Status, &body);
+        let first =
+            |effect: &SinkEffect| matches!(effect, SinkEffect::ApplyRequest(apply) if apply.key == *key);
+        let unwritable = self.feedback.is_deferred(key);
+        let later = (self.effects.iter().any(first) && !unwritable) || self.is_from_newer_view(current);
+        if later || current.matches(ObjectPart::Status, digest) {
             return false;
         }
-        let content = self.said(key, body.clone());
-        body["apiVersion"] = json!(self.setting.versions.of(key.kind));
+        let content = self.status_content_digest(key, body.clone());
+        body["apiVersion"] = json!(self.context.versions.of(key.kind));
         body["kind"] = json!(key.kind.as_str());
-        self.apply(key, Some(seen), (Part::Status, digest), body, content);
+        self.apply(key, Some(current), (ObjectPart::Status, digest), body, content);
         true
     }
 
     /// The digest of a status without transition times. Any writer can raise an import's generation, so the desired import's
     /// digest replaces it.
-    fn said(&self, key: &ObjectKey, mut body: Value) -> Digest {
+    fn status_content_digest(&self, key: &ObjectKey, mut body: Value) -> OwnedFieldsDigest {
         for condition in body["status"]["conditions"].as_array_mut().into_iter().flatten() {
             condition["lastTransitionTime"] = Value::Null;
-            if key.kind == Kind::Import {
+            if key.kind == SinkKind::Import {
                 condition["observedGeneration"] = Value::Null;
             }
         }
-        body["import"] =
-            json!(self.import.map(|digest| format!("{digest:x}")).filter(|_| key.kind == Kind::Import));
-        Digest::of(key.kind, Part::Status, &body)
+        body["import"] = json!(
+            self.import_digest.map(|digest| format!("{digest:x}")).filter(|_| key.kind == SinkKind::Import)
+        );
+        OwnedFieldsDigest::of(key.kind, ObjectPart::Status, &body)
     }
 
     fn apply(
         &mut self,
         key: &ObjectKey,
-        seen: Option<&Seen>,
-        (part, digest): (Part, Digest),
+        current: Option<&ObservedObject>,
+        (part, digest): (ObjectPart, OwnedFieldsDigest),
         mut body: Value,
-        content: Digest,
+        content: OwnedFieldsDigest,
     ) {
         body["metadata"]["name"] = json!(key.name);
         body["metadata"]["namespace"] = json!(key.namespace.as_str());
-        let over = seen.map(|s| s.resource_version.clone());
-        let force = seen.is_some_and(|seen| match key.kind {
-            Kind::Export => Claim::of(key, seen, &validities(self.service)) == Claim::Ours,
-            Kind::Import | Kind::Service | Kind::Slice => true,
+        let resource_version = current.map(|s| s.resource_version.clone());
+        let force = current.is_some_and(|current| match key.kind {
+            SinkKind::Export => {
+                StatusOwner::of(key, current, &validities(self.service)) == StatusOwner::Agent
+            }
+            SinkKind::Import | SinkKind::Service | SinkKind::Slice => true,
         });
-        self.effects.push(Effect::Apply(Apply {
+        self.effects.push(SinkEffect::ApplyRequest(ApplyRequest {
             key: key.clone(),
             part,
             body,
             digest,
             content,
-            over,
+            resource_version,
             force,
-            claims: seen.is_some_and(|seen| seen.shared[part as usize]),
+            claims_fields: current.is_some_and(|current| current.shared[part as usize]),
         }));
     }
 
-    fn tell(&mut self, about: &ObjectKey, seen: &Seen, warning: bool, reason: &str, message: String) {
-        let (about, uid, reason) = (about.clone(), seen.uid.clone(), reason.to_owned());
-        self.effects.push(Effect::Tell(Note { about, uid, warning, reason, message }));
+    fn record_event(
+        &mut self,
+        regarding: &ObjectKey,
+        current: &ObservedObject,
+        warning: bool,
+        reason: &str,
+        message: String,
+    ) {
+        let (regarding, uid, reason) = (regarding.clone(), current.uid.clone(), reason.to_owned());
+        self.effects.push(SinkEffect::RecordEvent(PlannedEvent { regarding, uid, warning, reason, message }));
     }
 }
 
 /// Whether a condition differs from the object's current ones.
-fn differs(seen: &Seen, condition: &Condition) -> bool {
+fn differs(current: &ObservedObject, condition: &Condition) -> bool {
     let same = |c: &Condition| {
         (&c.kind, &c.status, &c.reason) == (&condition.kind, &condition.status, &condition.reason)
     };
-    !seen.conditions.iter().any(same)
+    !current.conditions.iter().any(same)
 }
 
-pub(super) fn foreign(key: &ObjectKey, writers: &[String]) -> String {
+pub(super) fn foreign_object_message(key: &ObjectKey, writers: &[String]) -> String {
     let writers = if writers.is_empty() { "others".to_owned() } else { writers.join(", ") };
     format!("{key} was made by {writers}; it is not taken over: remove or rename it")
 }

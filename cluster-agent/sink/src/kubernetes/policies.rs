@@ -6,17 +6,17 @@
 mod conditions;
 pub mod events;
 
-use super::api::{RequestError, ask};
-use conditions::Wanted;
+use super::api::{SinkRequestError, with_write_timeout};
+use conditions::DesiredPolicyStatus;
 use kube::Client;
 use kube::api::{Api, ApiResource, GroupVersionKind, Patch, PatchParams};
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_k8s::object::Object;
-use sealane_agent_model::catalog::Catalog;
-use sealane_agent_model::desired::{Condition, Draft};
-use sealane_agent_model::index::{Index, PolicyKey};
+use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_model::catalog::LocalCatalog;
+use sealane_agent_model::desired::{Condition, ConditionDraft};
+use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_core::labels::MANAGER;
+use sealane_core::labels::MANAGER_NAME;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use serde::Deserialize;
@@ -29,17 +29,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// Throttles the rounds: proxies report constantly, and each round scans all pods.
-const REST: Duration = Duration::from_secs(5);
+const MIN_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 /// A round also runs after this time without a change, to retry failed writes.
-const LOOK: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The inputs of the policy conditions.
 #[derive(Debug)]
-pub struct Inputs {
+pub struct PolicyStatusInputs {
     /// The index of the cluster's objects.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// The catalog, which changes when policies or the pods behind exports change.
-    pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The reports of other replicas' proxies.
@@ -48,8 +48,8 @@ pub struct Inputs {
     pub leadership: Leadership,
 }
 
-impl Inputs {
-    fn wanted(&mut self) -> BTreeMap<PolicyKey, Wanted> {
+impl PolicyStatusInputs {
+    fn wanted(&mut self) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
         self.catalog.mark_unchanged();
         let (callers, uncaptured) = {
             let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
@@ -57,7 +57,7 @@ impl Inputs {
             (conditions::callers(all()), conditions::uncaptured(all()))
         };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        conditions::all(&index, &callers, &uncaptured)
+        conditions::desired_statuses(&index, &callers, &uncaptured)
     }
 }
 
@@ -67,14 +67,18 @@ fn resource() -> ApiResource {
 }
 
 /// Reconciles the conditions until stopped.
-pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
-    let writer = Writer { client, resource: resource() };
-    let (mut written, mut last): (BTreeMap<PolicyKey, Wanted>, _) = (BTreeMap::new(), None);
-    let mut trouble = String::new();
+pub async fn run_policy_status_reconciler(
+    client: Client,
+    mut inputs: PolicyStatusInputs,
+    stop: CancellationToken,
+) {
+    let writer = PolicyStatusWriter { client, resource: resource() };
+    let (mut written, mut last): (BTreeMap<PolicyKey, DesiredPolicyStatus>, _) = (BTreeMap::new(), None);
+    let mut last_error = String::new();
     loop {
         let term = tokio::select! {
             () = stop.cancelled() => return,
-            term = inputs.leadership.begun() => term,
+            term = inputs.leadership.wait_for_term() => term,
         };
         if last.replace(term) != Some(term) {
             // Another replica may have written between the terms.
@@ -93,10 +97,10 @@ pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
                 written.insert(key, wanted);
                 continue;
             };
-            let said = error.to_string();
-            if said != trouble {
-                tracing::warn!(policy = %key, error = said, "cannot write the conditions of an AccessPolicy");
-                trouble = said;
+            let error_text = error.to_string();
+            if error_text != last_error {
+                tracing::warn!(policy = %key, error = error_text, "cannot write the conditions of an AccessPolicy");
+                last_error = error_text;
             }
             if error.status().is_none() {
                 // The API server is unreachable, so skip the remaining policies.
@@ -104,34 +108,34 @@ pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
             }
         }
         // Start the throttle now, so that a change after an idle period is handled immediately.
-        let rested = Instant::now() + REST;
+        let not_before = Instant::now() + MIN_RECONCILE_INTERVAL;
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(LOOK) => {}
-            () = watch_ext::next(&mut inputs.catalog) => {}
-            () = watch_ext::next(&mut inputs.proxies) => {}
-            () = watch_ext::next(&mut inputs.others) => {}
+            () = sleep(RESYNC_INTERVAL) => {}
+            () = watch_ext::next_change(&mut inputs.catalog) => {}
+            () = watch_ext::next_change(&mut inputs.proxies) => {}
+            () = watch_ext::next_change(&mut inputs.others) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep_until(rested) => {}
+            () = sleep_until(not_before) => {}
         }
     }
 }
 
-struct Writer {
+struct PolicyStatusWriter {
     client: Client,
     resource: ApiResource,
 }
 
-impl Writer {
+impl PolicyStatusWriter {
     /// Writes a policy's conditions, if it exists and they differ.
-    async fn write(&self, key: &PolicyKey, wanted: &Wanted) -> Result<(), RequestError> {
+    async fn write(&self, key: &PolicyKey, wanted: &DesiredPolicyStatus) -> Result<(), SinkRequestError> {
         let client = self.client.clone();
-        let api: Api<Object> = Api::namespaced_with(client, key.namespace.as_str(), &self.resource);
-        let Some(object) = ask(api.get_opt(&key.name)).await? else { return Ok(()) };
+        let api: Api<LenientObject> = Api::namespaced_with(client, key.namespace.as_str(), &self.resource);
+        let Some(object) = with_write_timeout(api.get_opt(&key.name)).await? else { return Ok(()) };
         let before = Vec::<Condition>::deserialize(&object.data["status"]["conditions"]).unwrap_or_default();
-        let stamp = |draft: &Draft| draft.clone().stamp(&before, wanted.generation, clock::now());
+        let stamp = |draft: &ConditionDraft| draft.clone().stamp(&before, wanted.generation, clock::now());
         let conditions: Vec<Condition> = wanted.drafts.iter().map(stamp).collect();
         if conditions == before {
             return Ok(());
@@ -146,7 +150,12 @@ impl Writer {
             },
             "status": { "conditions": conditions },
         });
-        ask(api.patch_status(&key.name, &PatchParams::apply(MANAGER), &Patch::Apply(&body))).await?;
+        with_write_timeout(api.patch_status(
+            &key.name,
+            &PatchParams::apply(MANAGER_NAME),
+            &Patch::Apply(&body),
+        ))
+        .await?;
         Ok(())
     }
 }
@@ -162,7 +171,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     #[tokio::test(start_paused = true)]
-    async fn a_policy_that_is_changed_in_a_quiet_cluster_says_at_once_what_holds_now() {
+    async fn policy_change_in_idle_cluster_updates_status_immediately() {
         let (tell, mut told) = mpsc::unbounded_channel();
         let service = tower::service_fn(move |request: Request<Body>| {
             let tell = tell.clone();
@@ -176,29 +185,33 @@ mod tests {
                 Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
             }
         });
-        let index = Arc::new(RwLock::new(Index::default()));
+        let index = Arc::new(RwLock::new(ClusterIndex::default()));
         let change = |change| drop(index.write().unwrap().apply(change));
         change(pod("a", Some(15008)));
         change(policy(json!({"rules": [{"namespaces": ["web"]}]})));
         let (catalog, proxies, others) =
             (watch::Sender::new(None), watch::Sender::default(), watch::Sender::default());
-        let inputs = Inputs {
+        let inputs = PolicyStatusInputs {
             index: index.clone(),
             catalog: catalog.subscribe(),
             proxies: proxies.subscribe(),
             others: others.subscribe(),
-            leadership: Leadership::alone(),
+            leadership: Leadership::single_replica(),
         };
         let stop = CancellationToken::new();
-        let kept = tokio::spawn(keep(Client::new(service, "default"), inputs, stop.clone()));
+        let kept =
+            tokio::spawn(run_policy_status_reconciler(Client::new(service, "default"), inputs, stop.clone()));
         assert_eq!(told.recv().await, Some(json!("Unencrypted")));
 
-        sleep(REST * 2).await;
+        sleep(MIN_RECONCILE_INTERVAL * 2).await;
         change(policy(json!({"rules": [{"namespaces": ["web"]}], "mtls": "Strict"})));
         let changed = Instant::now();
         catalog.send_replace(None);
         assert_eq!(told.recv().await, Some(json!("Enforced")));
-        assert!(changed.elapsed() < REST, "the clock stands still while there is something to do");
+        assert!(
+            changed.elapsed() < MIN_RECONCILE_INTERVAL,
+            "the clock stands still while there is something to do"
+        );
         stop.cancel();
         kept.await.unwrap();
     }

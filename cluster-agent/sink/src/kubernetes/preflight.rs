@@ -1,11 +1,13 @@
 //! Preflight checks before the sink writes: the cluster's API versions and IP families, that no other controller federates
 //! it, and that its ClusterProperties match.
 
-use super::api::{MCS, MCS_VERSIONS, RequestError, UNMADE, Versions, ask};
-use super::cache::by_service::Observed;
-use super::cache::object::{Kind, ObjectKey, Owner, Seen};
-use super::objects::derived::Marks;
-use super::schema::Missing;
+use super::api::{
+    CREATE_ONLY_VERSION, MCS_API_GROUP, MCS_VERSIONS, McsApiVersions, SinkRequestError, with_write_timeout,
+};
+use super::cache::by_service::ObservedObjects;
+use super::cache::object::{ObjectKey, ObjectOwnership, ObservedObject, SinkKind};
+use super::objects::derived::ExtraServiceMetadata;
+use super::schema::UnsupportedFields;
 use super::writer::is_refusal;
 use http::Request;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
@@ -16,36 +18,36 @@ use kube::api::{
     PostParams, Preconditions,
 };
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_k8s::ownership::is_ours;
-use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_agent_k8s::ownership::is_managed;
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::model::service::IpFamily;
 use serde_json::{Value, json};
 
 /// The API group of ClusterProperties.
-const ABOUT: &str = "about.k8s.io";
+const ABOUT_API_GROUP: &str = "about.k8s.io";
 /// The supported versions, in order of preference.
 const ABOUT_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
-const PAGE: u32 = 500;
+const LIST_PAGE_SIZE: u32 = 500;
 /// The ClusterProperty that holds this cluster's name.
-const CLUSTER: &str = "cluster.clusterset.k8s.io";
+const CLUSTER_PROPERTY: &str = "cluster.clusterset.k8s.io";
 /// The ClusterProperty that identifies the federation.
-const CLUSTERSET: &str = "clusterset.k8s.io";
+const CLUSTERSET_PROPERTY: &str = "clusterset.k8s.io";
 
 /// A failed preflight check that prevents the sink from writing.
 #[derive(Debug, thiserror::Error)]
-pub enum GroundError {
+pub enum SinkPreflightError {
     /// A request to the API server failed.
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Request(#[from] SinkRequestError),
     /// The Multi-Cluster Services CRDs are not installed.
-    #[error("the API server does not serve {MCS}: install the chart sealane-crds")]
+    #[error("the API server does not serve {MCS_API_GROUP}: install the chart sealane-crds")]
     NoCrds,
     /// The API server has no OpenAPI document for the group yet.
     #[error("the API server does not publish the schema of its {0} yet (/openapi/v3)")]
-    Undescribed(String),
+    NoOpenApiSchema(String),
     /// This replica is no longer the leader.
     #[error("this replica is no longer the leader and may not write")]
-    Lost,
+    NotLeader,
     /// Another controller federates the cluster.
     #[error(
         "another Multi-Cluster Services controller is running in this cluster ({0}), and Sealane writes \
@@ -67,25 +69,25 @@ pub enum GroundError {
     },
 }
 
-impl GroundError {
+impl SinkPreflightError {
     /// Whether another controller or ClusterSet owns the cluster, as opposed to a failed check.
-    pub fn is_somebody_else(&self) -> bool {
-        matches!(self, GroundError::Controller(_) | GroundError::Property { .. })
+    pub fn is_ownership_conflict(&self) -> bool {
+        matches!(self, SinkPreflightError::Controller(_) | SinkPreflightError::Property { .. })
     }
 }
 
 /// The most preferred version of an API group in which the API server serves this resource.
-async fn served(
+async fn served_version(
     client: &Client,
     group: &str,
     versions: [&'static str; 2],
     plural: &str,
-) -> Result<Option<&'static str>, RequestError> {
+) -> Result<Option<&'static str>, SinkRequestError> {
     for version in versions {
-        match ask(client.list_api_group_resources(&format!("{group}/{version}"))).await {
+        match with_write_timeout(client.list_api_group_resources(&format!("{group}/{version}"))).await {
             Ok(list) if list.resources.iter().any(|r| r.name == plural) => return Ok(Some(version)),
             Ok(_) => {}
-            Err(error) if error.is_absence() => {}
+            Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error),
         }
     }
@@ -93,27 +95,33 @@ async fn served(
 }
 
 /// The most preferred served API versions of ServiceImports and ServiceExports.
-pub(super) async fn versions(client: &Client) -> Result<Versions, GroundError> {
-    let best = async |plural| served(client, MCS, MCS_VERSIONS, plural).await?.ok_or(GroundError::NoCrds);
-    Ok(Versions { imports: best("serviceimports").await?, exports: best("serviceexports").await? })
+pub(super) async fn versions(client: &Client) -> Result<McsApiVersions, SinkPreflightError> {
+    let best = async |plural| {
+        served_version(client, MCS_API_GROUP, MCS_VERSIONS, plural).await?.ok_or(SinkPreflightError::NoCrds)
+    };
+    Ok(McsApiVersions { imports: best("serviceimports").await?, exports: best("serviceexports").await? })
 }
 
 /// The OpenAPI document of a group version.
-async fn description(client: &Client, api: &str) -> Result<Value, GroundError> {
-    let undescribed = || GroundError::Undescribed(api.to_owned());
+async fn openapi_document(client: &Client, api: &str) -> Result<Value, SinkPreflightError> {
+    let undescribed = || SinkPreflightError::NoOpenApiSchema(api.to_owned());
     let request =
         Request::get(format!("/openapi/v3/apis/{api}")).body(Vec::new()).map_err(|_| undescribed())?;
-    match ask(client.request::<Value>(request)).await {
-        Err(error) if error.is_absence() => Err(undescribed()),
+    match with_write_timeout(client.request::<Value>(request)).await {
+        Err(error) if error.is_not_found() => Err(undescribed()),
         answered => Ok(answered?),
     }
 }
 
 /// The fields that the API server's schemas lack, for imports (in the group version `api`) and for slices.
-pub(super) async fn missing(client: &Client, api: &str) -> Result<Missing, GroundError> {
-    let document = description(client, api).await?;
-    let missing = Missing::of(&document).ok_or_else(|| GroundError::Undescribed(api.to_owned()))?;
-    Ok(missing.of_slices(&description(client, "discovery.k8s.io/v1").await?))
+pub(super) async fn missing_fields(
+    client: &Client,
+    api: &str,
+) -> Result<UnsupportedFields, SinkPreflightError> {
+    let document = openapi_document(client, api).await?;
+    let missing = UnsupportedFields::of(&document)
+        .ok_or_else(|| SinkPreflightError::NoOpenApiSchema(api.to_owned()))?;
+    Ok(missing.with_slice_schema(&openapi_document(client, "discovery.k8s.io/v1").await?))
 }
 
 /// Discovers the cluster's Service IP families with a dry-run Service in the agent's namespace. It has the same extra
@@ -121,14 +129,14 @@ pub(super) async fn missing(client: &Client, api: &str) -> Result<Missing, Groun
 pub(super) async fn families(
     client: &Client,
     namespace: &str,
-    marks: &Marks,
-) -> Result<Vec<IpFamily>, RequestError> {
+    extra_metadata: &ExtraServiceMetadata,
+) -> Result<Vec<IpFamily>, SinkRequestError> {
     let port = ServicePort { port: 1, ..ServicePort::default() };
     let probe = Service {
         metadata: ObjectMeta {
-            generate_name: Some(format!("{MANAGER}-families-")),
-            labels: Some(marks.labels.clone()),
-            annotations: Some(marks.annotations.clone()),
+            generate_name: Some(format!("{MANAGER_NAME}-families-")),
+            labels: Some(extra_metadata.labels.clone()),
+            annotations: Some(extra_metadata.annotations.clone()),
             ..ObjectMeta::default()
         },
         spec: Some(ServiceSpec {
@@ -139,8 +147,8 @@ pub(super) async fn families(
         ..Service::default()
     };
     let services: Api<Service> = Api::namespaced(client.clone(), namespace);
-    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
-    match ask(services.create(&params, &probe)).await {
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER_NAME.to_owned()) };
+    match with_write_timeout(services.create(&params, &probe)).await {
         Ok(made) => Ok(families_of(&made).collect()),
         Err(error) if error.status().is_some_and(is_refusal) => {
             // Fall back instead of failing: imports must be written so that their status can explain the rejection.
@@ -162,14 +170,15 @@ fn families_of(service: &Service) -> impl Iterator<Item = IpFamily> {
 
 /// The IP families of existing Services: the API server's own, which has the cluster's first family, and the managed ones,
 /// whose addresses must stay.
-async fn known_families(client: &Client) -> Result<Vec<IpFamily>, RequestError> {
+async fn known_families(client: &Client) -> Result<Vec<IpFamily>, SinkRequestError> {
     let own: Api<Service> = Api::namespaced(client.clone(), "default");
     let mut known: Vec<IpFamily> =
-        ask(own.get_opt("kubernetes")).await?.iter().flat_map(families_of).collect();
+        with_write_timeout(own.get_opt("kubernetes")).await?.iter().flat_map(families_of).collect();
     let services: Api<Service> = Api::all(client.clone());
-    let mut page = ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER}")).limit(PAGE);
+    let mut page =
+        ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER_NAME}")).limit(LIST_PAGE_SIZE);
     while known.len() < 2 {
-        let found = ask(services.list(&page)).await?;
+        let found = with_write_timeout(services.list(&page)).await?;
         for family in found.items.iter().flat_map(families_of) {
             if !known.contains(&family) {
                 known.push(family);
@@ -185,21 +194,25 @@ async fn known_families(client: &Client) -> Result<Vec<IpFamily>, RequestError> 
 
 /// Detects another controller by ServiceImports that it created and whose status it writes. ServiceExports are no evidence,
 /// because any exporter can write anything into them.
-pub(super) fn other_controller(observed: &Observed) -> Result<(), GroundError> {
-    let theirs = |(key, seen): &(&ObjectKey, &Seen)| {
-        key.kind == Kind::Import && matches!(seen.owner, Owner::Foreign(_))
+pub(super) fn other_controller(observed: &ObservedObjects) -> Result<(), SinkPreflightError> {
+    let is_foreign_import = |(key, seen): &(&ObjectKey, &ObservedObject)| {
+        key.kind == SinkKind::Import && matches!(seen.owner, ObjectOwnership::Foreign(_))
     };
-    for (key, seen) in observed.objects().filter(theirs) {
+    for (key, seen) in observed.objects().filter(is_foreign_import) {
         if let Some(writer) = seen.controllers().next() {
-            return Err(GroundError::Controller(format!("{writer} writes the status of {key}")));
+            return Err(SinkPreflightError::Controller(format!("{writer} writes the status of {key}")));
         }
     }
     Ok(())
 }
 
 /// Checks a property's value against the wanted one; `None` if the property must be created.
-fn judge(name: &'static str, wanted: &str, found: Option<&str>) -> Result<Option<()>, GroundError> {
-    let ways = if name == CLUSTER {
+fn check_property(
+    name: &'static str,
+    wanted: &str,
+    found: Option<&str>,
+) -> Result<Option<()>, SinkPreflightError> {
+    let ways = if name == CLUSTER_PROPERTY {
         "delete the property if nothing needs it, or let this cluster join under that name (a member leaves first)"
     } else {
         "leave that ClusterSet and delete the property, or uninstall Sealane here"
@@ -207,22 +220,25 @@ fn judge(name: &'static str, wanted: &str, found: Option<&str>) -> Result<Option
     match found {
         None => Ok(None),
         Some(found) if found == wanted => Ok(Some(())),
-        Some(found) => {
-            Err(GroundError::Property { name, found: found.to_owned(), wanted: wanted.to_owned(), ways })
-        }
+        Some(found) => Err(SinkPreflightError::Property {
+            name,
+            found: found.to_owned(),
+            wanted: wanted.to_owned(),
+            ways,
+        }),
     }
 }
 
 /// The wanted properties that do not exist. Fails if one has a conflicting value.
-async fn unsaid<'a>(
+async fn missing_properties<'a>(
     properties: &Api<DynamicObject>,
     wanted: &[(&'static str, &'a str)],
-) -> Result<Vec<(&'static str, &'a str)>, GroundError> {
+) -> Result<Vec<(&'static str, &'a str)>, SinkPreflightError> {
     let mut missing = Vec::new();
     for (name, value) in wanted {
-        let found = ask(properties.get_opt(name)).await?;
+        let found = with_write_timeout(properties.get_opt(name)).await?;
         let found = found.as_ref().map(|p| p.data["spec"]["value"].as_str().unwrap_or_default());
-        if judge(name, value, found)?.is_none() {
+        if check_property(name, value, found)?.is_none() {
             missing.push((*name, *value));
         }
     }
@@ -233,66 +249,78 @@ async fn unsaid<'a>(
 ///
 /// # Errors
 /// When the cluster is claimed, or its ClusterProperties cannot be read.
-pub async fn unclaimed(client: &Client, cluster: Option<&str>, federation: &str) -> Result<(), GroundError> {
-    let Some((properties, _)) = properties_of(client).await? else { return Ok(()) };
-    let mut wanted = vec![(CLUSTERSET, federation)];
-    wanted.extend(cluster.map(|cluster| (CLUSTER, cluster)));
-    unsaid(&properties, &wanted).await.map(drop)
+pub async fn check_unclaimed(
+    client: &Client,
+    cluster: Option<&str>,
+    federation: &str,
+) -> Result<(), SinkPreflightError> {
+    let Some((properties, _)) = properties_api(client).await? else { return Ok(()) };
+    let mut wanted = vec![(CLUSTERSET_PROPERTY, federation)];
+    wanted.extend(cluster.map(|cluster| (CLUSTER_PROPERTY, cluster)));
+    missing_properties(&properties, &wanted).await.map(drop)
 }
 
 /// Creates missing ClusterProperties, and fails on conflicting ones. Does nothing without their CRD.
-pub(super) async fn properties(
+pub(super) async fn ensure_properties(
     client: &Client,
     leadership: &Leadership,
     [cluster, federation]: [&str; 2],
-) -> Result<(), GroundError> {
-    let Some((api, version)) = properties_of(client).await? else {
+) -> Result<(), SinkPreflightError> {
+    let Some((api, version)) = properties_api(client).await? else {
         tracing::debug!(
             "the API server has no ClusterProperty CRD: this cluster's name is not published there"
         );
         return Ok(());
     };
     // Check both before creating either.
-    for (name, value) in unsaid(&api, &[(CLUSTER, cluster), (CLUSTERSET, federation)]).await? {
+    for (name, value) in
+        missing_properties(&api, &[(CLUSTER_PROPERTY, cluster), (CLUSTERSET_PROPERTY, federation)]).await?
+    {
         if !leadership.may_write() {
-            return Err(GroundError::Lost);
+            return Err(SinkPreflightError::NotLeader);
         }
         let body = json!({
-            "apiVersion": format!("{ABOUT}/{version}"),
+            "apiVersion": format!("{ABOUT_API_GROUP}/{version}"),
             "kind": "ClusterProperty",
-            "metadata": { "name": name, "resourceVersion": UNMADE, "labels": { MANAGED_BY: MANAGER } },
+            "metadata": { "name": name, "resourceVersion": CREATE_ONLY_VERSION, "labels": { MANAGED_BY: MANAGER_NAME } },
             "spec": { "value": value },
         });
-        ask(api.patch(name, &PatchParams::apply(MANAGER), &Patch::Apply(&body))).await?;
+        with_write_timeout(api.patch(name, &PatchParams::apply(MANAGER_NAME), &Patch::Apply(&body))).await?;
     }
     Ok(())
 }
 
 /// The ClusterProperty API and its served version.
-async fn properties_of(client: &Client) -> Result<Option<(Api<DynamicObject>, &'static str)>, RequestError> {
-    let Some(version) = served(client, ABOUT, ABOUT_VERSIONS, "clusterproperties").await? else {
+async fn properties_api(
+    client: &Client,
+) -> Result<Option<(Api<DynamicObject>, &'static str)>, SinkRequestError> {
+    let Some(version) = served_version(client, ABOUT_API_GROUP, ABOUT_VERSIONS, "clusterproperties").await?
+    else {
         return Ok(None);
     };
-    let kind = GroupVersionKind::gvk(ABOUT, version, "ClusterProperty");
+    let kind = GroupVersionKind::gvk(ABOUT_API_GROUP, version, "ClusterProperty");
     let resource = ApiResource::from_gvk_with_plural(&kind, "clusterproperties");
     Ok(Some((Api::all_with(client.clone(), &resource), version)))
 }
 
 /// Deletes the managed ClusterProperties after the cluster left the federation.
-pub(super) async fn disown(client: &Client, leadership: &Leadership) -> Result<(), GroundError> {
-    let Some((api, _)) = properties_of(client).await? else { return Ok(()) };
-    for name in [CLUSTER, CLUSTERSET] {
-        let Some(found) = ask(api.get_opt(name)).await? else { continue };
-        if !is_ours(&found.metadata, MANAGED_BY) {
+pub(super) async fn delete_properties(
+    client: &Client,
+    leadership: &Leadership,
+) -> Result<(), SinkPreflightError> {
+    let Some((api, _)) = properties_api(client).await? else { return Ok(()) };
+    for name in [CLUSTER_PROPERTY, CLUSTERSET_PROPERTY] {
+        let Some(found) = with_write_timeout(api.get_opt(name)).await? else { continue };
+        if !is_managed(&found.metadata, MANAGED_BY) {
             continue;
         }
         if !leadership.may_write() {
-            return Err(GroundError::Lost);
+            return Err(SinkPreflightError::NotLeader);
         }
         let this =
             Preconditions { uid: found.metadata.uid, resource_version: found.metadata.resource_version };
         let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
-        ask(api.delete(name, &params)).await?;
+        with_write_timeout(api.delete(name, &params)).await?;
     }
     Ok(())
 }
@@ -305,14 +333,14 @@ mod tests {
     use std::convert::Infallible;
 
     #[tokio::test]
-    async fn without_a_crd_there_is_nothing_to_say_or_the_way_out_is_named() {
+    async fn missing_crd_is_skipped_or_reported_with_advice() {
         // The response of an API server that does not serve the group.
         let absent = tower::service_fn(|_: Request<Body>| async {
             let answer = Response::builder().status(404).body(Body::from(b"404 page not found\n".to_vec()));
             Ok::<_, Infallible>(answer.unwrap())
         });
         let client = Client::new(absent, "default");
-        unclaimed(&client, Some("east"), "f").await.unwrap();
+        check_unclaimed(&client, Some("east"), "f").await.unwrap();
         let refusal = versions(&client).await.err().unwrap().to_string();
         assert_eq!(
             refusal,
@@ -321,17 +349,17 @@ mod tests {
     }
 
     #[test]
-    fn a_property_of_another_value_is_refused_with_both_ways_out() {
-        assert_eq!(judge(CLUSTER, "east", None).unwrap(), None);
-        assert_eq!(judge(CLUSTER, "east", Some("east")).unwrap(), Some(()));
-        let refusal = judge(CLUSTER, "east", Some("west")).unwrap_err().to_string();
+    fn conflicting_property_is_rejected_with_advice() {
+        assert_eq!(check_property(CLUSTER_PROPERTY, "east", None).unwrap(), None);
+        assert_eq!(check_property(CLUSTER_PROPERTY, "east", Some("east")).unwrap(), Some(()));
+        let refusal = check_property(CLUSTER_PROPERTY, "east", Some("west")).unwrap_err().to_string();
         assert_eq!(
             refusal,
             "ClusterProperty cluster.clusterset.k8s.io is \"west\", but Sealane expects \"east\": delete \
              the property if nothing needs it, or let this cluster join under that name (a member leaves \
              first)"
         );
-        let refusal = judge(CLUSTERSET, "f", Some("g")).unwrap_err().to_string();
+        let refusal = check_property(CLUSTERSET_PROPERTY, "f", Some("g")).unwrap_err().to_string();
         assert!(
             refusal.ends_with("leave that ClusterSet and delete the property, or uninstall Sealane here")
         );

@@ -5,18 +5,18 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The ServiceImport spec fields that some versions of the CRD lack.
-const SPEC: [&str; 5] = [
+const OPTIONAL_SPEC_FIELDS: [&str; 5] = [
     "ipFamilies",
     "internalTrafficPolicy",
     "trafficDistribution",
     "sessionAffinity",
     "sessionAffinityConfig",
 ];
-const STATUS: [&str; 2] = ["conditions", "endpointSliceObjects"];
+const OPTIONAL_STATUS_FIELDS: [&str; 2] = ["conditions", "endpointSliceObjects"];
 
 /// The fields that the API server's schemas lack.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Missing {
+pub struct UnsupportedFields {
     pub(super) spec: BTreeSet<&'static str>,
     pub(super) status: BTreeSet<&'static str>,
     /// Whether an import may have only one address, as in the first version of the CRD.
@@ -25,7 +25,7 @@ pub struct Missing {
     pub(super) node_hints: bool,
 }
 
-impl Missing {
+impl UnsupportedFields {
     /// Finds the unsupported fields in the API group's OpenAPI v3 document; `None` if it does not describe ServiceImports.
     #[must_use]
     pub fn of(document: &Value) -> Option<Self> {
@@ -41,21 +41,24 @@ impl Missing {
             let open = part["x-kubernetes-preserve-unknown-fields"] == true;
             fields.iter().copied().filter(|f| !open && !declared.contains_key(*f)).collect()
         };
-        let (spec, status) = (lacks("spec", &SPEC), lacks("status", &STATUS));
+        let (spec, status) = (lacks("spec", &OPTIONAL_SPEC_FIELDS), lacks("status", &OPTIONAL_STATUS_FIELDS));
         let one_address = import.pointer("/properties/spec/properties/ips/maxItems") == Some(&Value::from(1));
-        Some(Missing { spec, status, one_address, node_hints: false })
+        Some(UnsupportedFields { spec, status, one_address, node_hints: false })
     }
 
     /// Adds the unsupported EndpointSlice fields, based on the OpenAPI v3 document of `discovery.k8s.io/v1`.
     #[must_use]
-    pub fn of_slices(self, document: &Value) -> Self {
+    pub fn with_slice_schema(self, document: &Value) -> Self {
         let schemas = document.pointer("/components/schemas").and_then(Value::as_object);
         let mut hints = schemas.into_iter().flatten().filter(|(name, _)| name.ends_with(".EndpointHints"));
-        Missing { node_hints: hints.all(|(_, schema)| schema["properties"]["forNodes"].is_null()), ..self }
+        UnsupportedFields {
+            node_hints: hints.all(|(_, schema)| schema["properties"]["forNodes"].is_null()),
+            ..self
+        }
     }
 
     /// Whether the ServiceImport CRD has no `status.conditions`.
-    pub(super) fn mute(&self) -> bool {
+    pub(super) fn lacks_conditions(&self) -> bool {
         self.status.contains("conditions")
     }
 
@@ -98,7 +101,7 @@ mod tests {
 
     #[test]
     fn what_an_older_crd_does_not_declare_is_left_out() {
-        let missing = Missing::of(&document(json!({ "properties": { "clusters": {} } }))).unwrap();
+        let missing = UnsupportedFields::of(&document(json!({ "properties": { "clusters": {} } }))).unwrap();
         assert_eq!(
             missing.names(),
             [
@@ -126,26 +129,28 @@ mod tests {
             first.pointer_mut("/components/schemas/x.ServiceImport/properties/spec/properties/ips").unwrap();
         *ips = json!({ "type": "array", "maxItems": 1 });
         let mut object = json!({ "spec": { "ips": ["10.0.0.1", "fd00::1"] } });
-        Missing::of(&first).unwrap().prune(&mut object);
+        UnsupportedFields::of(&first).unwrap().prune(&mut object);
         assert_eq!(object, json!({ "spec": { "ips": ["10.0.0.1"] } }));
     }
 
     #[test]
-    fn an_api_server_takes_hints_of_nodes_if_it_declares_them() {
+    fn node_hints_are_used_only_if_declared() {
         let lacks = |hints: Value| {
             let schemas = json!({ "io.k8s.api.discovery.v1.EndpointHints": { "properties": hints },
                 "io.k8s.api.discovery.v1.ForNode": { "properties": { "name": {} } } });
-            Missing::default().of_slices(&json!({ "components": { "schemas": schemas } })).node_hints
+            UnsupportedFields::default()
+                .with_slice_schema(&json!({ "components": { "schemas": schemas } }))
+                .node_hints
         };
         assert!(!lacks(json!({ "forNodes": { "type": "array" }, "forZones": {} })));
         assert!(lacks(json!({ "forZones": {} })));
     }
 
     #[test]
-    fn a_part_that_takes_every_field_lacks_none() {
+    fn schemaless_part_lacks_no_field() {
         for open in [json!({}), json!({ "properties": {}, "x-kubernetes-preserve-unknown-fields": true })] {
-            assert!(Missing::of(&document(open)).unwrap().status.is_empty());
+            assert!(UnsupportedFields::of(&document(open)).unwrap().status.is_empty());
         }
-        assert_eq!(Missing::of(&json!({ "components": { "schemas": {} } })), None);
+        assert_eq!(UnsupportedFields::of(&json!({ "components": { "schemas": {} } })), None);
     }
 }

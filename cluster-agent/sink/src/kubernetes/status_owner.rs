@@ -3,41 +3,41 @@
 //! Invariant: another controller's status is never overwritten. But any editor of an export can forge or clear its
 //! `managedFields`, so the result applies only to this export and to nothing else in the cluster.
 
-use super::cache::object::{ObjectKey, Seen, UNNAMED};
-use sealane_agent_model::desired::Draft;
+use super::cache::object::{ObjectKey, ObservedObject, UNNAMED_MANAGER};
+use sealane_agent_model::desired::ConditionDraft;
 
 /// The owner of a status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Claim {
+pub(super) enum StatusOwner {
     /// The agent: the status has the agent's messages, and changes to it are reverted.
-    Ours,
+    Agent,
     /// No owner yet.
-    Free,
+    Unowned,
     /// Another controller. Holds the message to report.
-    Theirs(String),
+    OtherController(String),
 }
 
-impl Claim {
+impl StatusOwner {
     /// Decides by the field managers, or by the content if no manager is named. `drafts` are the conditions that the agent
     /// would write.
-    pub(super) fn of(key: &ObjectKey, seen: &Seen, said: &[Draft]) -> Self {
-        let same = |draft: &Draft| {
+    pub(super) fn of(key: &ObjectKey, seen: &ObservedObject, drafts: &[ConditionDraft]) -> Self {
+        let same = |draft: &ConditionDraft| {
             let condition = seen.conditions.iter().find(|condition| condition.kind == draft.kind);
             condition.is_some_and(|condition| condition.message == draft.message)
         };
-        let ours = said.iter().any(same);
-        match seen.controllers().find(|who| *who != UNNAMED || !ours) {
-            Some(who) => Claim::Theirs(theirs(key, who)),
-            None if ours => Claim::Ours,
-            None => Claim::Free,
+        let matches_agent = drafts.iter().any(same);
+        match seen.controllers().find(|manager| *manager != UNNAMED_MANAGER || !matches_agent) {
+            Some(manager) => StatusOwner::OtherController(foreign_status_message(key, manager)),
+            None if matches_agent => StatusOwner::Agent,
+            None => StatusOwner::Unowned,
         }
     }
 }
 
-fn theirs(key: &ObjectKey, who: &str) -> String {
+fn foreign_status_message(key: &ObjectKey, manager: &str) -> String {
     let (namespace, name) = (&key.namespace, &key.name);
     format!(
-        "{who} writes the status of {key}, so Sealane does not; once no other controller writes it, clear \
+        "{manager} writes the status of {key}, so Sealane does not; once no other controller writes it, clear \
          it: kubectl patch serviceexport {name} --namespace {namespace} --subresource=status --type=merge \
          --patch '{{\"status\": null}}'"
     )
@@ -46,13 +46,13 @@ fn theirs(key: &ObjectKey, who: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::cache::object::Kind;
+    use crate::kubernetes::cache::object::SinkKind;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
     use sealane_agent_model::desired::validities;
     use serde_json::{Value, json};
 
     /// The owner of a status with this `Valid` message and these field managers.
-    fn whose(message: &str, writers: &[&str]) -> Claim {
+    fn owner_of(message: &str, writers: &[&str]) -> StatusOwner {
         let fields = json!({ "f:status": { "f:conditions": {} } });
         let entry = |writer: &&str| json!({ "manager": writer, "operation": "Update", "subresource": "status", "fieldsV1": fields });
         let entries: Vec<Value> = writers.iter().map(entry).collect();
@@ -61,28 +61,36 @@ mod tests {
         let condition = json!({ "type": "Valid", "status": "True", "reason": "Valid", "message": message,
             "lastTransitionTime": "2026-01-02T03:04:05Z" });
         let conditions: Vec<Value> = (!message.is_empty()).then_some(condition).into_iter().collect();
-        let seen = Seen::of(Kind::Export, &meta, &json!({ "status": { "conditions": conditions } }));
+        let seen =
+            ObservedObject::of(SinkKind::Export, &meta, &json!({ "status": { "conditions": conditions } }));
         let key =
-            ObjectKey { kind: Kind::Export, namespace: "shop".parse().unwrap(), name: "web".to_owned() };
-        Claim::of(&key, &seen, &validities(&"shop/web".parse().unwrap()))
+            ObjectKey { kind: SinkKind::Export, namespace: "shop".parse().unwrap(), name: "web".to_owned() };
+        StatusOwner::of(&key, &seen, &validities(&"shop/web".parse().unwrap()))
     }
 
     #[test]
-    fn a_status_is_whose_name_it_bears_and_ours_by_what_it_says_where_it_bears_none() {
-        let ours = "Service shop/web can be exported";
-        let theirs = |who: &str| {
-            let key =
-                ObjectKey { kind: Kind::Export, namespace: "shop".parse().unwrap(), name: "web".to_owned() };
-            Claim::Theirs(theirs(&key, who))
+    fn status_owner_is_the_field_manager_or_else_recognized_by_content() {
+        let matches_agent = "Service shop/web can be exported";
+        let theirs = |manager: &str| {
+            let key = ObjectKey {
+                kind: SinkKind::Export,
+                namespace: "shop".parse().unwrap(),
+                name: "web".to_owned(),
+            };
+            StatusOwner::OtherController(foreign_status_message(&key, manager))
         };
-        assert_eq!(whose("", &[]), Claim::Free);
-        assert_eq!(whose(ours, &["sealane-agent"]), Claim::Ours);
-        assert_eq!(whose(ours, &["kubectl-edit"]), Claim::Ours, "a person is no controller");
-        assert_eq!(whose("by hand", &["kubectl-edit"]), Claim::Free);
-        assert_eq!(whose(ours, &[]), Claim::Ours, "somebody took the names out");
-        assert_eq!(whose(ours, &["before-first-apply"]), Claim::Ours);
-        assert_eq!(whose("exported", &[]), theirs("somebody unnamed"));
-        assert_eq!(whose("exported", &["lighthouse"]), theirs("lighthouse"));
-        assert_eq!(whose(ours, &["before-first-apply", "lighthouse"]), theirs("lighthouse"));
+        assert_eq!(owner_of("", &[]), StatusOwner::Unowned);
+        assert_eq!(owner_of(matches_agent, &["sealane-agent"]), StatusOwner::Agent);
+        assert_eq!(
+            owner_of(matches_agent, &["kubectl-edit"]),
+            StatusOwner::Agent,
+            "a person is no controller"
+        );
+        assert_eq!(owner_of("by hand", &["kubectl-edit"]), StatusOwner::Unowned);
+        assert_eq!(owner_of(matches_agent, &[]), StatusOwner::Agent, "somebody took the names out");
+        assert_eq!(owner_of(matches_agent, &["before-first-apply"]), StatusOwner::Agent);
+        assert_eq!(owner_of("exported", &[]), theirs("somebody unnamed"));
+        assert_eq!(owner_of("exported", &["lighthouse"]), theirs("lighthouse"));
+        assert_eq!(owner_of(matches_agent, &["before-first-apply", "lighthouse"]), theirs("lighthouse"));
     }
 }

@@ -4,102 +4,106 @@
 //! must have begun in the current term and membership state. Checks run one at a time, and only the first write waits for
 //! one.
 
-use super::preflight::GroundError;
+use super::preflight::SinkPreflightError;
 use sealane_runtime::backoff::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often the check is repeated, since properties change and CRDs may be installed later.
-const LOOK: Duration = Duration::from_secs(15);
+const PREFLIGHT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The scope for which a preflight result is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stand {
+pub(super) struct PreflightScope {
     /// This replica's leadership term.
     pub(super) term: u32,
     /// Whether the cluster was removed from the federation.
-    pub(super) over: bool,
+    pub(super) removed: bool,
 }
 
 /// The effect of a preflight check.
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum PreflightVerdict {
     /// Writing is allowed from now on.
     Cleared,
     /// No change.
-    Same,
+    Unchanged,
     /// Writing is blocked.
-    Refused(GroundError),
+    Refused(SinkPreflightError),
 }
 
 /// The state of the preflight checks.
 #[derive(Debug)]
-pub(super) struct Footing {
+pub(super) struct SinkWriteGuard {
     /// The current scope; `None` while this replica is not the leader.
-    stand: Option<Stand>,
+    scope: Option<PreflightScope>,
     /// The scope of the check in flight.
-    looking: Option<Stand>,
+    in_flight: Option<PreflightScope>,
     cleared: bool,
     /// When the next check is due; `None` for immediately.
-    again: Option<Instant>,
-    refused: Backoff,
+    next_check: Option<Instant>,
+    backoff: Backoff,
 }
 
-impl Footing {
+impl SinkWriteGuard {
     /// Creates a guard that blocks writes. A failed check is retried with this initial and maximum backoff.
-    pub(super) fn new(waits: (Duration, Duration)) -> Self {
-        let refused = Backoff::new(waits.0, waits.1);
-        Footing { stand: None, looking: None, cleared: false, again: None, refused }
+    pub(super) fn new(backoff_range: (Duration, Duration)) -> Self {
+        let backoff = Backoff::new(backoff_range.0, backoff_range.1);
+        SinkWriteGuard { scope: None, in_flight: None, cleared: false, next_check: None, backoff }
     }
 
     /// Sets the scope. A changed scope invalidates the last result.
-    pub(super) fn stand(&mut self, stand: Option<Stand>) {
-        if self.stand != stand {
-            (self.stand, self.cleared, self.again) = (stand, false, None);
+    pub(super) fn scope(&mut self, scope: Option<PreflightScope>) {
+        if self.scope != scope {
+            (self.scope, self.cleared, self.next_check) = (scope, false, None);
         }
     }
 
     /// Whether writing is allowed.
-    pub(super) fn is_clear(&self) -> bool {
+    pub(super) fn may_write(&self) -> bool {
         self.cleared
     }
 
     /// Returns whether a check is due, and marks it in flight until [`SinkWriteGuard::finish_check`].
-    pub(super) fn look(&mut self, now: Instant) -> bool {
-        let due = self.looking.is_none() && self.again.is_none_or(|at| at <= now);
+    pub(super) fn begin_check(&mut self, now: Instant) -> bool {
+        let due = self.in_flight.is_none() && self.next_check.is_none_or(|at| at <= now);
         if due {
-            self.looking = self.stand;
+            self.in_flight = self.scope;
         }
-        due && self.looking.is_some()
+        due && self.in_flight.is_some()
     }
 
     /// When the next check is due, if one is scheduled.
-    pub(super) fn wakes(&self) -> Option<Instant> {
-        self.again.filter(|_| self.looking.is_none())
+    pub(super) fn next_wakeup(&self) -> Option<Instant> {
+        self.next_check.filter(|_| self.in_flight.is_none())
     }
 
     /// Applies the result of a check.
-    pub(super) fn looked(&mut self, found: Result<(), GroundError>, now: Instant) -> Verdict {
-        if self.looking.take() != self.stand {
-            return Verdict::Same;
+    pub(super) fn finish_check(
+        &mut self,
+        found: Result<(), SinkPreflightError>,
+        now: Instant,
+    ) -> PreflightVerdict {
+        if self.in_flight.take() != self.scope {
+            return PreflightVerdict::Unchanged;
         }
         let error = match found {
             Ok(()) => {
-                self.refused.reset();
-                self.again = Some(now + LOOK);
+                self.backoff.reset();
+                self.next_check = Some(now + PREFLIGHT_INTERVAL);
                 let before = std::mem::replace(&mut self.cleared, true);
-                return if before { Verdict::Same } else { Verdict::Cleared };
+                return if before { PreflightVerdict::Unchanged } else { PreflightVerdict::Cleared };
             }
             Err(error) => error,
         };
-        if self.cleared && !error.is_somebody_else() {
+        if self.cleared && !error.is_ownership_conflict() {
             tracing::debug!(error = %error, "cannot check whether another controller federates the cluster");
-            self.again = Some(now + LOOK);
-            return Verdict::Same;
+            self.next_check = Some(now + PREFLIGHT_INTERVAL);
+            return PreflightVerdict::Unchanged;
         }
         self.cleared = false;
-        self.again = Some(now + self.refused.pause());
-        Verdict::Refused(error)
+        self.next_check = Some(now + self.backoff.next_delay());
+        PreflightVerdict::Refused(error)
     }
 }
 
@@ -109,49 +113,57 @@ mod tests {
 
     const WAITS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(1));
 
-    fn in_term(term: u32) -> Option<Stand> {
-        Some(Stand { term, over: false })
+    fn in_term(term: u32) -> Option<PreflightScope> {
+        Some(PreflightScope { term, removed: false })
     }
 
-    fn somebody() -> Result<(), GroundError> {
-        Err(GroundError::Controller("lighthouse".to_owned()))
-    }
-
-    #[test]
-    fn nothing_is_written_before_a_look_of_this_term_found_nobody_else() {
-        let (mut footing, now) = (Footing::new(WAITS), Instant::now());
-        assert!(!footing.look(now), "another replica writes");
-        footing.stand(in_term(1));
-        assert!(footing.look(now) && !footing.look(now) && !footing.is_clear(), "one at a time");
-        footing.stand(None);
-        footing.stand(in_term(2));
-        assert!(!footing.look(now), "the former one is not over");
-        assert!(matches!(footing.looked(Ok(()), now), Verdict::Same));
-        assert!(!footing.is_clear(), "it began in another term");
-        assert!(footing.look(now));
-        assert!(matches!(footing.looked(Ok(()), now), Verdict::Cleared));
-        assert!(footing.is_clear());
-        footing.stand(Some(Stand { term: 2, over: true }));
-        assert!(!footing.is_clear() && footing.look(now), "the cluster belongs to nobody now");
+    fn other_controller() -> Result<(), SinkPreflightError> {
+        Err(SinkPreflightError::Controller("lighthouse".to_owned()))
     }
 
     #[test]
-    fn while_it_is_looked_again_it_is_written_until_somebody_else_is_seen() {
-        let (mut footing, mut now) = (Footing::new(WAITS), Instant::now());
-        footing.stand(in_term(1));
-        assert!(footing.look(now));
-        footing.looked(Ok(()), now);
-        for found in [Ok(()), Err(GroundError::Lost)] {
-            assert!(!footing.look(now));
-            now = footing.wakes().unwrap();
-            assert!(footing.look(now) && footing.is_clear());
-            assert_eq!(footing.wakes(), None, "the look itself wakes");
-            assert!(matches!(footing.looked(found, now), Verdict::Same));
-            assert!(footing.is_clear());
+    fn no_write_before_preflight_passes_in_this_term() {
+        let (mut write_guard, now) = (SinkWriteGuard::new(WAITS), Instant::now());
+        assert!(!write_guard.begin_check(now), "another replica writes");
+        write_guard.scope(in_term(1));
+        assert!(
+            write_guard.begin_check(now) && !write_guard.begin_check(now) && !write_guard.may_write(),
+            "one at a time"
+        );
+        write_guard.scope(None);
+        write_guard.scope(in_term(2));
+        assert!(!write_guard.begin_check(now), "the former one is not over");
+        assert!(matches!(write_guard.finish_check(Ok(()), now), PreflightVerdict::Unchanged));
+        assert!(!write_guard.may_write(), "it began in another term");
+        assert!(write_guard.begin_check(now));
+        assert!(matches!(write_guard.finish_check(Ok(()), now), PreflightVerdict::Cleared));
+        assert!(write_guard.may_write());
+        write_guard.scope(Some(PreflightScope { term: 2, removed: true }));
+        assert!(
+            !write_guard.may_write() && write_guard.begin_check(now),
+            "the cluster belongs to nobody now"
+        );
+    }
+
+    #[test]
+    fn writes_continue_during_recheck_until_other_controller_is_found() {
+        let (mut write_guard, mut now) = (SinkWriteGuard::new(WAITS), Instant::now());
+        write_guard.scope(in_term(1));
+        assert!(write_guard.begin_check(now));
+        write_guard.finish_check(Ok(()), now);
+        for found in [Ok(()), Err(SinkPreflightError::NotLeader)] {
+            assert!(!write_guard.begin_check(now));
+            now = write_guard.next_wakeup().unwrap();
+            assert!(write_guard.begin_check(now) && write_guard.may_write());
+            assert_eq!(write_guard.next_wakeup(), None, "the look itself wakes");
+            assert!(matches!(write_guard.finish_check(found, now), PreflightVerdict::Unchanged));
+            assert!(write_guard.may_write());
         }
-        now = footing.wakes().unwrap();
-        assert!(footing.look(now));
-        assert!(matches!(footing.looked(somebody(), now), Verdict::Refused(_)));
-        assert!(!footing.is_clear() && footing.wakes().is_some_and(|at| at <= now + WAITS.1 * 2));
+        now = write_guard.next_wakeup().unwrap();
+        assert!(write_guard.begin_check(now));
+        assert!(matches!(write_guard.finish_check(other_controller(), now), PreflightVerdict::Refused(_)));
+        assert!(
+            !write_guard.may_write() && write_guard.next_wakeup().is_some_and(|at| at <= now + WAITS.1 * 2)
+        );
     }
 }

@@ -1,38 +1,38 @@
 //! The state machine that turns watch events into source events. No I/O.
 
-use super::kind::{Kind, ObjectName};
-use super::list_watch::{Seen, Told};
-use crate::{Failures, Outcome, Problem, SourceEvent};
-use sealane_agent_model::index::{Change, FieldError, Flaws, Part};
+use super::kind::{ObjectName, WatchedKind};
+use super::list_watch::{ListWatchEvent, ParsedObject};
+use crate::{ProblemOutcome, SourceEvent, SourceProblem, UnreadableKinds};
+use sealane_agent_model::index::{FieldError, FieldErrors, IndexChange, IndexedObject};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 
 /// There may be as many problems as objects.
-const PROBLEMS: usize = 1_000;
+const MAX_REPORTED_PROBLEMS: usize = 1_000;
 
 /// The state of all watched kinds.
 #[derive(Debug)]
-pub(super) struct Core {
-    kinds: BTreeMap<Kind, Followed>,
+pub(super) struct KubernetesSourceState {
+    kinds: BTreeMap<WatchedKind, WatchedKindState>,
     ready: bool,
-    blind: bool,
-    out: Out,
+    endpoint_watch_down: bool,
+    pending: PendingSourceEvents,
 }
 
 /// The state of one watched kind.
 #[derive(Debug, Default)]
-struct Followed {
-    objects: BTreeMap<ObjectName, Known>,
+struct WatchedKindState {
+    objects: BTreeMap<ObjectName, TrackedObject>,
     /// The number of the current or last list.
     list: u32,
     listed: bool,
     failure: Option<String>,
-    problems: BTreeMap<ObjectName, Vec<Problem>>,
+    problems: BTreeMap<ObjectName, Vec<SourceProblem>>,
 }
 
 /// The state of one object.
 #[derive(Debug)]
-struct Known {
+struct TrackedObject {
     version: Box<str>,
     /// The number of the last list that contained it.
     list: u32,
@@ -41,42 +41,47 @@ struct Known {
 }
 
 #[derive(Debug, Default)]
-struct Out {
-    changes: Vec<Change>,
+struct PendingSourceEvents {
+    changes: Vec<IndexChange>,
     problems: bool,
     failures: bool,
 }
 
-impl Default for Core {
+impl Default for KubernetesSourceState {
     fn default() -> Self {
-        let kinds = Kind::ALL.into_iter().map(|kind| (kind, Followed::default())).collect();
-        Core { kinds, ready: false, blind: false, out: Out::default() }
+        let kinds = WatchedKind::ALL.into_iter().map(|kind| (kind, WatchedKindState::default())).collect();
+        KubernetesSourceState {
+            kinds,
+            ready: false,
+            endpoint_watch_down: false,
+            pending: PendingSourceEvents::default(),
+        }
     }
 }
 
-impl Core {
+impl KubernetesSourceState {
     /// Applies a watch event.
-    pub(super) fn on(&mut self, kind: Kind, told: Told) {
+    pub(super) fn on(&mut self, kind: WatchedKind, event: ListWatchEvent) {
         // The entry always exists.
-        let followed = self.kinds.entry(kind).or_default();
-        followed.on(kind, told, &mut self.out);
+        let state = self.kinds.entry(kind).or_default();
+        state.on(kind, event, &mut self.pending);
     }
 
     /// Takes the source events that have accumulated.
-    pub(super) fn take(&mut self) -> Vec<SourceEvent> {
-        let out = std::mem::take(&mut self.out);
+    pub(super) fn drain_events(&mut self) -> Vec<SourceEvent> {
+        let out = std::mem::take(&mut self.pending);
         let mut events = Vec::new();
         // Send this before the changes. Only the slice watch counts: endpoints are still tracked if pods cannot be read.
-        let blind = self.kinds.get(&Kind::Slice).is_some_and(|k| k.failure.is_some());
-        if std::mem::replace(&mut self.blind, blind) != blind {
-            events.push(SourceEvent::Blind(blind));
+        let endpoint_watch_down = self.kinds.get(&WatchedKind::Slice).is_some_and(|k| k.failure.is_some());
+        if std::mem::replace(&mut self.endpoint_watch_down, endpoint_watch_down) != endpoint_watch_down {
+            events.push(SourceEvent::EndpointWatchDown(endpoint_watch_down));
         }
         if !out.changes.is_empty() {
             events.push(SourceEvent::Changed(out.changes));
         }
         if out.problems {
             let all = self.kinds.values().flat_map(|k| k.problems.values().flatten().cloned());
-            events.push(SourceEvent::Problems(all.take(PROBLEMS).collect()));
+            events.push(SourceEvent::Problems(all.take(MAX_REPORTED_PROBLEMS).collect()));
         }
         if out.failures {
             events.push(SourceEvent::Unavailable(self.failures()));
@@ -88,40 +93,40 @@ impl Core {
         events
     }
 
-    fn failures(&self) -> Failures {
+    fn failures(&self) -> UnreadableKinds {
         let failed = self.kinds.iter().filter_map(|(kind, k)| Some((kind.resource(), k.failure.clone()?)));
         failed.collect()
     }
 }
 
-impl Followed {
-    fn on(&mut self, kind: Kind, told: Told, out: &mut Out) {
-        match told {
-            Told::Begun => {
+impl WatchedKindState {
+    fn on(&mut self, kind: WatchedKind, event: ListWatchEvent, out: &mut PendingSourceEvents) {
+        match event {
+            ListWatchEvent::ListStarted => {
                 // Do not clear the failure yet: a list may restart repeatedly without finishing.
                 self.list = self.list.wrapping_add(1);
             }
-            Told::Object(seen) => {
-                self.heal(out);
+            ListWatchEvent::Object(seen) => {
+                self.clear_failure(out);
                 self.put(kind, *seen, out);
             }
-            Told::Gone(name) => {
-                self.heal(out);
+            ListWatchEvent::Deleted(name) => {
+                self.clear_failure(out);
                 self.remove(kind, &name, out);
             }
-            Told::Listed => {
+            ListWatchEvent::Listed => {
                 self.sweep(kind, out);
                 self.listed = true;
-                self.heal(out);
+                self.clear_failure(out);
             }
             // The kind is not served. Keep the known objects: a starting server may not know its kinds yet, and deleting a
             // CRD sends a delete for each object.
-            Told::Absent => {
+            ListWatchEvent::NotServed => {
                 self.listed = true;
-                self.heal(out);
+                self.clear_failure(out);
             }
-            Told::Alive => self.heal(out),
-            Told::Failed(reason) => {
+            ListWatchEvent::Resumed => self.clear_failure(out),
+            ListWatchEvent::Failed(reason) => {
                 if self.failure.as_ref() != Some(&reason) {
                     tracing::warn!(
                         resource = kind.resource(),
@@ -135,12 +140,12 @@ impl Followed {
         }
     }
 
-    fn heal(&mut self, out: &mut Out) {
+    fn clear_failure(&mut self, out: &mut PendingSourceEvents) {
         out.failures |= self.failure.take().is_some();
     }
 
-    fn put(&mut self, kind: Kind, seen: Seen, out: &mut Out) {
-        let Seen { name, version, part, mut problems } = seen;
+    fn put(&mut self, kind: WatchedKind, seen: ParsedObject, out: &mut PendingSourceEvents) {
+        let ParsedObject { name, version, part, mut problems } = seen;
         let known = self.objects.get_mut(&name);
         if let Some(known) = known {
             known.list = self.list;
@@ -151,7 +156,7 @@ impl Followed {
         // A rejected object keeps its last valid version.
         let sent_before = self.objects.get(&name).is_some_and(|known| known.sent);
         if part.is_none() && !sent_before {
-            problems.iter_mut().for_each(|problem| problem.outcome = Outcome::Unused);
+            problems.iter_mut().for_each(|problem| problem.outcome = ProblemOutcome::Unused);
         }
         let known = match problems.is_empty() {
             true => self.problems.remove(&name),
@@ -162,27 +167,27 @@ impl Followed {
             Some(part) => {
                 let sent = part.is_some();
                 match part {
-                    Some(part) => out.changes.push(Change::Put(part)),
-                    None if sent_before => out.changes.extend(kind.key(&name).map(Change::Remove)),
+                    Some(part) => out.changes.push(IndexChange::Put(part)),
+                    None if sent_before => out.changes.extend(kind.key(&name).map(IndexChange::Remove)),
                     None => {}
                 }
                 sent
             }
             None => sent_before,
         };
-        self.objects.insert(name, Known { version, list: self.list, sent });
+        self.objects.insert(name, TrackedObject { version, list: self.list, sent });
     }
 
-    fn remove(&mut self, kind: Kind, name: &ObjectName, out: &mut Out) {
+    fn remove(&mut self, kind: WatchedKind, name: &ObjectName, out: &mut PendingSourceEvents) {
         let Some(known) = self.objects.remove(name) else { return };
         out.problems |= self.problems.remove(name).is_some();
         if known.sent {
-            out.changes.extend(kind.key(name).map(Change::Remove));
+            out.changes.extend(kind.key(name).map(IndexChange::Remove));
         }
     }
 
     /// Removes the objects that a completed list did not contain.
-    fn sweep(&mut self, kind: Kind, out: &mut Out) {
+    fn sweep(&mut self, kind: WatchedKind, out: &mut PendingSourceEvents) {
         let list = self.list;
         let gone: Vec<ObjectName> = self
             .objects
@@ -196,16 +201,16 @@ impl Followed {
     }
 }
 
-impl Seen {
+impl ParsedObject {
     /// Creates the record of an object from its conversion result and its dropped fields.
     pub(super) fn new(
-        kind: Kind,
+        kind: WatchedKind,
         (name, service): (ObjectName, Option<ServiceKey>),
         version: &str,
-        part: Result<Option<Part>, FieldError>,
-        flaws: Flaws,
+        part: Result<Option<IndexedObject>, FieldError>,
+        field_errors: FieldErrors,
     ) -> Self {
-        let problem = |FieldError { field, reason }, outcome| Problem {
+        let problem = |FieldError { field, reason }, outcome| SourceProblem {
             file: kind.resource().to_owned(),
             document: 0,
             object: Some(name.to_string()),
@@ -216,12 +221,12 @@ impl Seen {
         };
         let (part, problems) = match part {
             Ok(part) => {
-                let left_out = flaws.into_iter().map(|flaw| problem(flaw, Outcome::LeftOut));
+                let left_out = field_errors.into_iter().map(|flaw| problem(flaw, ProblemOutcome::LeftOut));
                 (Some(part), left_out.collect())
             }
-            Err(flaw) => (None, vec![problem(flaw, Outcome::Refused)]),
+            Err(flaw) => (None, vec![problem(flaw, ProblemOutcome::Refused)]),
         };
-        Seen { version: version.into(), part, problems, name }
+        ParsedObject { version: version.into(), part, problems, name }
     }
 }
 

@@ -4,18 +4,18 @@
 //! latest state, never a server cache, so an object missing from a list is deleted. [`plan_recovery`] decides what follows a
 //! failure; every retry delay is jittered.
 
-use super::kind::{Kind, ObjectName};
-use super::partial_object::Thin;
-use crate::Problem;
+use super::kind::{ObjectName, WatchedKind};
+use super::partial_object::SlimObject;
+use crate::SourceProblem;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::{Request, Status};
-use sealane_agent_k8s::{REQUEST, WATCH, why};
-use sealane_agent_model::index::{Flaws, Part};
+use sealane_agent_k8s::{API_REQUEST_TIMEOUT, WATCH_TIMEOUT, describe_api_error};
+use sealane_agent_model::index::{FieldErrors, IndexedObject};
 use sealane_runtime::backoff::Backoff;
-use sealane_runtime::error_text::causes;
+use sealane_runtime::error_text::error_chain;
 use sealane_runtime::watch_ext;
 use serde::Deserialize;
 use std::time::Duration;
@@ -23,80 +23,80 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// The backoff range after an error response.
-const FIRST: Duration = Duration::from_millis(200);
-const MOST: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum backoff while the server is unreachable. It is short, because retries cost nothing and changes are waiting.
-const AWAY: Duration = Duration::from_secs(1);
-const PAGE: u32 = 500;
-const PAGING: Duration = Duration::from_secs(30);
+const MAX_UNREACHABLE_BACKOFF: Duration = Duration::from_secs(1);
+const LIST_PAGE_SIZE: u32 = 500;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A watch that ends sooner is restarted with backoff.
-const LASTED: Duration = Duration::from_secs(5);
+const MIN_HEALTHY_WATCH_PERIOD: Duration = Duration::from_secs(5);
 /// The bookmark annotation that ends a watch's initial events.
-const INITIAL_END: &str = "k8s.io/initial-events-end";
+const INITIAL_EVENTS_END_ANNOTATION: &str = "k8s.io/initial-events-end";
 
 /// An event from the stream of one kind.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum ListWatchEvent {
     /// A list request has started.
-    Begun,
+    ListStarted,
     /// An object was listed, added or changed.
-    Object(Box<Seen>),
+    Object(Box<ParsedObject>),
     /// An object was deleted.
-    Gone(ObjectName),
+    Deleted(ObjectName),
     /// The most recent list is complete.
     Listed,
     /// The API server does not serve the kind, and the agent runs without it.
-    Absent,
+    NotServed,
     /// The watch resumed where it ended.
-    Alive,
+    Resumed,
     /// Listing or watching the kind failed.
     Failed(String),
 }
 
 /// One object, converted for the index.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct ParsedObject {
     pub(super) name: ObjectName,
     pub(super) version: Box<str>,
     /// `None` if the object is rejected.
-    pub(super) part: Option<Option<Part>>,
+    pub(super) part: Option<Option<IndexedObject>>,
     /// The object's validation problems.
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<SourceProblem>,
 }
 
 /// The phase in which a failure occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum At {
+enum ListWatchPhase {
     /// A streaming list.
     Streaming,
     /// A paginated list.
     Paging,
     /// Starting a watch.
-    Beginning,
+    StartingWatch,
     /// The kind is being watched.
     Watching,
 }
 
 /// The cause of a list or watch failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Trouble {
+enum ListWatchError {
     /// The resource version has expired (410), or is ahead of the server after a restore from a backup.
     Expired,
     /// The API server does not serve this resource.
-    Absent,
+    NotFound,
     /// The server does not support streaming lists.
     Unsupported,
     /// The agent lacks permission.
     Forbidden(String),
     /// The server is unreachable, or the response broke off.
-    Away(String),
+    Unreachable(String),
     /// Any other error response.
     Other(String),
 }
 
 /// Whether to relist or to resume the watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum RecoveryAction {
     List,
     Resume,
 }
@@ -104,289 +104,328 @@ enum Next {
 /// The recovery from a failure: the next action, whether to switch to pagination, whether to try the next API path, and
 /// whether to report it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Answer {
-    next: Next,
-    pages: bool,
-    moved: bool,
-    told: bool,
+struct RecoveryPlan {
+    next: RecoveryAction,
+    use_paging: bool,
+    next_path: bool,
+    report: bool,
 }
 
-fn answer(at: At, trouble: &Trouble) -> Answer {
-    let answer = |next, told| Answer { next, pages: false, moved: false, told };
-    let next = if matches!(at, At::Streaming | At::Paging) { Next::List } else { Next::Resume };
-    match trouble {
-        Trouble::Expired => answer(Next::List, at == At::Paging),
+fn plan_recovery(at: ListWatchPhase, failure: &ListWatchError) -> RecoveryPlan {
+    let answer = |next, report| RecoveryPlan { next, use_paging: false, next_path: false, report };
+    let next = if matches!(at, ListWatchPhase::Streaming | ListWatchPhase::Paging) {
+        RecoveryAction::List
+    } else {
+        RecoveryAction::Resume
+    };
+    match failure {
+        ListWatchError::Expired => answer(RecoveryAction::List, at == ListWatchPhase::Paging),
         // List at the next path. An incomplete list deletes nothing.
-        Trouble::Absent => Answer { moved: true, ..answer(Next::List, true) },
-        Trouble::Unsupported if at == At::Streaming => Answer { pages: true, ..answer(Next::List, false) },
-        Trouble::Unsupported | Trouble::Forbidden(_) => answer(next, true),
+        ListWatchError::NotFound => RecoveryPlan { next_path: true, ..answer(RecoveryAction::List, true) },
+        ListWatchError::Unsupported if at == ListWatchPhase::Streaming => {
+            RecoveryPlan { use_paging: true, ..answer(RecoveryAction::List, false) }
+        }
+        ListWatchError::Unsupported | ListWatchError::Forbidden(_) => answer(next, true),
         // A streaming list that broke off may have been too long for one request.
-        Trouble::Away(_) | Trouble::Other(_) if at == At::Streaming => {
-            Answer { pages: true, ..answer(Next::List, true) }
+        ListWatchError::Unreachable(_) | ListWatchError::Other(_) if at == ListWatchPhase::Streaming => {
+            RecoveryPlan { use_paging: true, ..answer(RecoveryAction::List, true) }
         }
         // Report a failure to reconnect, but not a dropped connection.
-        Trouble::Away(_) | Trouble::Other(_) => answer(next, at != At::Watching),
+        ListWatchError::Unreachable(_) | ListWatchError::Other(_) => {
+            answer(next, at != ListWatchPhase::Watching)
+        }
     }
 }
 
-impl Trouble {
-    fn of(error: &kube::Error) -> Trouble {
+impl ListWatchError {
+    fn of(error: &kube::Error) -> ListWatchError {
         match error {
-            kube::Error::Api(status) => Trouble::of_status(status),
-            other => Trouble::Away(causes(other)),
+            kube::Error::Api(status) => ListWatchError::of_status(status),
+            other => ListWatchError::Unreachable(error_chain(other)),
         }
     }
 
-    fn of_status(status: &Status) -> Trouble {
+    fn of_status(status: &Status) -> ListWatchError {
         let causes = status.details.iter().flat_map(|d| &d.causes);
         let behind = causes.into_iter().any(|c| c.reason == "ResourceVersionTooLarge");
         match status.code {
-            410 => Trouble::Expired,
-            _ if behind => Trouble::Expired,
-            404 => Trouble::Absent,
-            400 | 422 => Trouble::Unsupported,
-            403 => Trouble::Forbidden(status.message.clone()),
-            401 => Trouble::Other(why(&kube::Error::Api(Box::new(status.clone())))),
-            code => Trouble::Other(format!("{code}: {}", status.message)),
+            410 => ListWatchError::Expired,
+            _ if behind => ListWatchError::Expired,
+            404 => ListWatchError::NotFound,
+            400 | 422 => ListWatchError::Unsupported,
+            403 => ListWatchError::Forbidden(status.message.clone()),
+            401 => ListWatchError::Other(describe_api_error(&kube::Error::Api(Box::new(status.clone())))),
+            code => ListWatchError::Other(format!("{code}: {}", status.message)),
         }
     }
 
-    fn sentence(&self, kind: Kind, at: At) -> String {
+    fn message(&self, kind: WatchedKind, at: ListWatchPhase) -> String {
         let verb = match at {
-            At::Streaming | At::Paging => "list",
-            At::Beginning | At::Watching => "watch",
+            ListWatchPhase::Streaming | ListWatchPhase::Paging => "list",
+            ListWatchPhase::StartingWatch | ListWatchPhase::Watching => "watch",
         };
         match self {
-            Trouble::Expired => {
+            ListWatchError::Expired => {
                 "cannot list: the objects change faster than the API server lists them".to_owned()
             }
-            Trouble::Absent => kind.absent().to_owned(),
-            Trouble::Unsupported => format!("cannot {verb}: the API server refuses the request"),
-            Trouble::Forbidden(said) => {
+            ListWatchError::NotFound => kind.not_served_message().to_owned(),
+            ListWatchError::Unsupported => format!("cannot {verb}: the API server refuses the request"),
+            ListWatchError::Forbidden(detail) => {
                 format!(
-                    "this agent may not {verb} {} (its role needs list and watch): {said}",
+                    "this agent may not {verb} {} (its role needs list and watch): {detail}",
                     kind.resource()
                 )
             }
-            Trouble::Away(said) | Trouble::Other(said) => format!("cannot {verb}: {said}"),
+            ListWatchError::Unreachable(detail) | ListWatchError::Other(detail) => {
+                format!("cannot {verb}: {detail}")
+            }
         }
     }
 }
 
 /// The endless event stream of a kind. It relists whenever `restored` changes, since no watch can resume then.
-pub(super) fn follow<T: Thin>(
+pub(super) fn follow<T: SlimObject>(
     client: Client,
     restored: watch::Receiver<u64>,
-) -> impl Stream<Item = (Kind, Told)> + Send {
-    let begin = Follow::<T> {
+) -> impl Stream<Item = (WatchedKind, ListWatchEvent)> + Send {
+    let begin = ListWatcher::<T> {
         client,
-        place: Place::Begin,
+        state: ListWatchState::Begin,
         path: 0,
-        streams: true,
-        plain: false,
+        use_streaming_list: true,
+        streaming_unsupported: false,
         pause: Duration::ZERO,
-        waits: Waits::default(),
+        backoffs: ListWatchBackoffs::default(),
     };
-    stream::unfold((begin, restored), |(mut follow, mut restored)| async move {
+    stream::unfold((begin, restored), |(mut watcher, mut restored)| async move {
         let told = loop {
             tokio::select! {
                 biased;
-                () = watch_ext::next(&mut restored) => follow.begin_again(),
-                told = follow.step() => break told,
+                () = watch_ext::next_change(&mut restored) => watcher.restart(),
+                told = watcher.step() => break told,
             }
         };
-        Some(((T::KIND, told), (follow, restored)))
+        Some(((T::KIND, told), (watcher, restored)))
     })
 }
 
-type Events<T> = BoxStream<'static, kube::Result<WatchEvent<T>>>;
+type RawWatchStream<T> = BoxStream<'static, kube::Result<WatchEvent<T>>>;
 
-struct Follow<T> {
+struct ListWatcher<T> {
     client: Client,
-    place: Place<T>,
+    state: ListWatchState<T>,
     /// The index into the kind's API paths.
     path: usize,
     /// Whether the next list is a streaming one.
-    streams: bool,
+    use_streaming_list: bool,
     /// Whether the server rejected streaming lists.
-    plain: bool,
+    streaming_unsupported: bool,
     pause: Duration,
-    waits: Waits,
+    backoffs: ListWatchBackoffs,
 }
 
 /// Separate backoffs for error responses and for an unreachable server.
-struct Waits {
+struct ListWatchBackoffs {
     refused: Backoff,
-    away: Backoff,
+    unreachable: Backoff,
 }
 
-impl Default for Waits {
+impl Default for ListWatchBackoffs {
     fn default() -> Self {
-        Waits { refused: Backoff::new(FIRST, MOST), away: Backoff::new(FIRST, AWAY) }
-    }
-}
-
-impl Waits {
-    fn after(&mut self, trouble: &Trouble) -> Duration {
-        match trouble {
-            Trouble::Away(_) => self.away.pause(),
-            _ => self.refused.pause(),
+        ListWatchBackoffs {
+            refused: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
+            unreachable: Backoff::new(INITIAL_BACKOFF, MAX_UNREACHABLE_BACKOFF),
         }
     }
 }
 
-enum Place<T> {
+impl ListWatchBackoffs {
+    fn after(&mut self, failure: &ListWatchError) -> Duration {
+        match failure {
+            ListWatchError::Unreachable(_) => self.unreachable.next_delay(),
+            _ => self.refused.next_delay(),
+        }
+    }
+}
+
+enum ListWatchState<T> {
     /// Start a new list.
     Begin,
     /// A streaming list is in progress.
-    Streaming(Events<T>),
+    Streaming(RawWatchStream<T>),
     /// A paginated list is in progress: the rest of the current page, and the continue token or the list's version.
-    Page { items: std::vec::IntoIter<T>, then: Then },
+    ObjectListPage { items: std::vec::IntoIter<T>, then: NextPage },
     /// A watch starts after this version.
     Resume(String),
     /// A watch is running, and has delivered everything up to this version.
-    Watching { version: String, events: Events<T>, began: Instant },
+    Watching { version: String, events: RawWatchStream<T>, began: Instant },
 }
 
-enum Then {
+enum NextPage {
     First,
     More(String),
     Done(String),
 }
 
 #[derive(Deserialize)]
-struct Page<T> {
+struct ObjectListPage<T> {
     metadata: ListMeta,
     items: Vec<T>,
 }
 
-impl<T: Thin> Follow<T> {
-    fn begin_again(&mut self) {
-        (self.place, self.pause) = (Place::Begin, Duration::ZERO);
+impl<T: SlimObject> ListWatcher<T> {
+    fn restart(&mut self) {
+        (self.state, self.pause) = (ListWatchState::Begin, Duration::ZERO);
     }
 
-    async fn step(&mut self) -> Told {
+    async fn step(&mut self) -> ListWatchEvent {
         loop {
             if !self.pause.is_zero() {
                 tokio::time::sleep(std::mem::take(&mut self.pause)).await;
             }
-            let place = std::mem::replace(&mut self.place, Place::Begin);
-            let (told, place) = self.advance(place).await;
-            self.place = place;
+            let state = std::mem::replace(&mut self.state, ListWatchState::Begin);
+            let (told, state) = self.advance(state).await;
+            self.state = state;
             if let Some(told) = told {
                 return told;
             }
         }
     }
 
-    async fn advance(&mut self, place: Place<T>) -> (Option<Told>, Place<T>) {
+    async fn advance(&mut self, state: ListWatchState<T>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
         // Use discovery first: without list permission, a list does not reveal whether the kind exists.
-        let begins = matches!(place, Place::Begin);
+        let begins = matches!(state, ListWatchState::Begin);
         if let Some(group) = T::KIND.optional()
             && begins
-            && is_unknown::<T>(&self.client, group, self.path()).await
+            && is_not_served::<T>(&self.client, group, self.path()).await
         {
-            self.pause = self.waits.after(&Trouble::Absent);
-            return (Some(Told::Absent), Place::Begin);
+            self.pause = self.backoffs.after(&ListWatchError::NotFound);
+            return (Some(ListWatchEvent::NotServed), ListWatchState::Begin);
         }
-        match place {
-            Place::Begin if self.streams => match watch(self.client.clone(), self.path(), "", true).await {
-                Ok(events) => (Some(Told::Begun), Place::Streaming(events)),
-                Err(trouble) => self.failed(At::Streaming, trouble, None),
-            },
-            Place::Begin => {
-                let nothing = Vec::new().into_iter();
-                (Some(Told::Begun), Place::Page { items: nothing, then: Then::First })
-            }
-            Place::Streaming(events) => self.stream(events).await,
-            Place::Page { mut items, then } => match (items.next(), then) {
-                (Some(object), then) => (Some(seen(object)), Place::Page { items, then }),
-                (None, Then::Done(version)) => {
-                    self.waits = Waits::default();
-                    (Some(Told::Listed), Place::Resume(version))
+        match state {
+            ListWatchState::Begin if self.use_streaming_list => {
+                match watch(self.client.clone(), self.path(), "", true).await {
+                    Ok(events) => (Some(ListWatchEvent::ListStarted), ListWatchState::Streaming(events)),
+                    Err(failure) => self.failed(ListWatchPhase::Streaming, failure, None),
                 }
-                (None, Then::First) => self.page(None).await,
-                (None, Then::More(token)) => self.page(Some(token)).await,
+            }
+            ListWatchState::Begin => {
+                let nothing = Vec::new().into_iter();
+                (
+                    Some(ListWatchEvent::ListStarted),
+                    ListWatchState::ObjectListPage { items: nothing, then: NextPage::First },
+                )
+            }
+            ListWatchState::Streaming(events) => self.stream(events).await,
+            ListWatchState::ObjectListPage { mut items, then } => match (items.next(), then) {
+                (Some(object), then) => {
+                    (Some(object_event(object)), ListWatchState::ObjectListPage { items, then })
+                }
+                (None, NextPage::Done(version)) => {
+                    self.backoffs = ListWatchBackoffs::default();
+                    (Some(ListWatchEvent::Listed), ListWatchState::Resume(version))
+                }
+                (None, NextPage::First) => self.page(None).await,
+                (None, NextPage::More(token)) => self.page(Some(token)).await,
             },
-            Place::Resume(version) => match watch(self.client.clone(), self.path(), &version, false).await {
-                Ok(events) => (Some(Told::Alive), Place::Watching { version, events, began: Instant::now() }),
-                Err(trouble) => self.failed(At::Beginning, trouble, Some(version)),
-            },
-            Place::Watching { version, events, began } => self.follow(version, events, began).await,
+            ListWatchState::Resume(version) => {
+                match watch(self.client.clone(), self.path(), &version, false).await {
+                    Ok(events) => (
+                        Some(ListWatchEvent::Resumed),
+                        ListWatchState::Watching { version, events, began: Instant::now() },
+                    ),
+                    Err(failure) => self.failed(ListWatchPhase::StartingWatch, failure, Some(version)),
+                }
+            }
+            ListWatchState::Watching { version, events, began } => {
+                self.poll_watch(version, events, began).await
+            }
         }
     }
 
-    async fn stream(&mut self, mut events: Events<T>) -> (Option<Told>, Place<T>) {
+    async fn stream(&mut self, mut events: RawWatchStream<T>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
         match next(&mut events).await {
             Ok(Some(WatchEvent::Added(object) | WatchEvent::Modified(object))) => {
-                (Some(seen(object)), Place::Streaming(events))
+                (Some(object_event(object)), ListWatchState::Streaming(events))
             }
-            Ok(Some(WatchEvent::Deleted(object))) => (Some(gone(&object)), Place::Streaming(events)),
-            Ok(Some(WatchEvent::Bookmark(mark))) if mark.metadata.annotations.contains_key(INITIAL_END) => {
-                self.waits = Waits::default();
+            Ok(Some(WatchEvent::Deleted(object))) => {
+                (Some(deleted_event(&object)), ListWatchState::Streaming(events))
+            }
+            Ok(Some(WatchEvent::Bookmark(mark)))
+                if mark.metadata.annotations.contains_key(INITIAL_EVENTS_END_ANNOTATION) =>
+            {
+                self.backoffs = ListWatchBackoffs::default();
                 let version = mark.metadata.resource_version;
-                (Some(Told::Listed), Place::Watching { version, events, began: Instant::now() })
+                (
+                    Some(ListWatchEvent::Listed),
+                    ListWatchState::Watching { version, events, began: Instant::now() },
+                )
             }
-            Ok(Some(WatchEvent::Bookmark(_))) => (None, Place::Streaming(events)),
+            Ok(Some(WatchEvent::Bookmark(_))) => (None, ListWatchState::Streaming(events)),
             Ok(Some(WatchEvent::Error(status))) => {
-                self.failed(At::Streaming, Trouble::of_status(&status), None)
+                self.failed(ListWatchPhase::Streaming, ListWatchError::of_status(&status), None)
             }
             Ok(None) => {
-                let trouble = Trouble::Away("the list response was cut off".to_owned());
-                self.failed(At::Streaming, trouble, None)
+                let failure = ListWatchError::Unreachable("the list response was cut off".to_owned());
+                self.failed(ListWatchPhase::Streaming, failure, None)
             }
-            Err(trouble) => self.failed(At::Streaming, trouble, None),
+            Err(failure) => self.failed(ListWatchPhase::Streaming, failure, None),
         }
     }
 
-    async fn page(&mut self, token: Option<String>) -> (Option<Told>, Place<T>) {
-        let params = ListParams { limit: Some(PAGE), continue_token: token, ..ListParams::default() };
-        let page = match timeout(PAGING, list(self.client.clone(), self.path(), params)).await {
+    async fn page(&mut self, token: Option<String>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
+        let params =
+            ListParams { limit: Some(LIST_PAGE_SIZE), continue_token: token, ..ListParams::default() };
+        let page = match timeout(PAGE_TIMEOUT, list(self.client.clone(), self.path(), params)).await {
             Ok(Ok(page)) => page,
-            Ok(Err(error)) => return self.failed(At::Paging, Trouble::of(&error), None),
-            Err(_) => return self.failed(At::Paging, silent(PAGING), None),
+            Ok(Err(error)) => return self.failed(ListWatchPhase::Paging, ListWatchError::of(&error), None),
+            Err(_) => return self.failed(ListWatchPhase::Paging, timeout_error(PAGE_TIMEOUT), None),
         };
         let some = |text: Option<String>| text.filter(|t| !t.is_empty());
         let then = match (some(page.metadata.continue_), some(page.metadata.resource_version)) {
-            (Some(token), _) => Then::More(token),
-            (None, Some(version)) => Then::Done(version),
+            (Some(token), _) => NextPage::More(token),
+            (None, Some(version)) => NextPage::Done(version),
             (None, None) => {
-                let trouble = Trouble::Other("the list has no resourceVersion".to_owned());
-                return self.failed(At::Paging, trouble, None);
+                let failure = ListWatchError::Other("the list has no resourceVersion".to_owned());
+                return self.failed(ListWatchPhase::Paging, failure, None);
             }
         };
-        (None, Place::Page { items: page.items.into_iter(), then })
+        (None, ListWatchState::ObjectListPage { items: page.items.into_iter(), then })
     }
 
-    async fn follow(
+    async fn poll_watch(
         &mut self,
         version: String,
-        mut events: Events<T>,
+        mut events: RawWatchStream<T>,
         began: Instant,
-    ) -> (Option<Told>, Place<T>) {
+    ) -> (Option<ListWatchEvent>, ListWatchState<T>) {
         let (told, version) = match next(&mut events).await {
             Ok(Some(WatchEvent::Added(object) | WatchEvent::Modified(object))) => {
                 let version = object.metadata().resource_version.clone();
-                (Some(seen(object)), version)
+                (Some(object_event(object)), version)
             }
             Ok(Some(WatchEvent::Deleted(object))) => {
-                (Some(gone(&object)), object.metadata().resource_version.clone())
+                (Some(deleted_event(&object)), object.metadata().resource_version.clone())
             }
             Ok(Some(WatchEvent::Bookmark(mark))) => (None, mark.metadata.resource_version),
             Ok(Some(WatchEvent::Error(status))) => {
-                return self.failed(At::Watching, Trouble::of_status(&status), Some(version));
+                return self.failed(
+                    ListWatchPhase::Watching,
+                    ListWatchError::of_status(&status),
+                    Some(version),
+                );
             }
             Ok(None) => {
                 // A watch normally ends at its timeout. Back off if it ended right away.
-                if began.elapsed() < LASTED {
-                    self.pause = self.waits.refused.pause();
+                if began.elapsed() < MIN_HEALTHY_WATCH_PERIOD {
+                    self.pause = self.backoffs.refused.next_delay();
                 }
-                return (None, Place::Resume(version));
+                return (None, ListWatchState::Resume(version));
             }
-            Err(trouble) => return self.failed(At::Watching, trouble, Some(version)),
+            Err(failure) => return self.failed(ListWatchPhase::Watching, failure, Some(version)),
         };
-        self.waits = Waits::default();
-        (told, Place::Watching { version, events, began })
+        self.backoffs = ListWatchBackoffs::default();
+        (told, ListWatchState::Watching { version, events, began })
     }
 
     fn path(&self) -> &'static str {
@@ -395,26 +434,31 @@ impl<T: Thin> Follow<T> {
     }
 
     /// Handles a failure: reports it if relevant, and schedules the retry.
-    fn failed(&mut self, at: At, trouble: Trouble, version: Option<String>) -> (Option<Told>, Place<T>) {
-        let Answer { next, pages, moved, told } = answer(at, &trouble);
+    fn failed(
+        &mut self,
+        at: ListWatchPhase,
+        trouble: ListWatchError,
+        version: Option<String>,
+    ) -> (Option<ListWatchEvent>, ListWatchState<T>) {
+        let RecoveryPlan { next, use_paging, next_path, report } = plan_recovery(at, &trouble);
         tracing::debug!(resource = T::KIND.resource(), ?at, ?trouble, "listing or watching failed");
-        if trouble == Trouble::Expired {
+        if trouble == ListWatchError::Expired {
             tracing::info!(resource = T::KIND.resource(), "the watch expired, relisting");
         }
         // Paginate the next list, and all later ones if the server does not support streaming.
-        self.streams = !pages && (self.streams || !self.plain);
-        self.plain |= pages && trouble == Trouble::Unsupported;
-        self.path += usize::from(moved);
-        self.pause = self.waits.after(&trouble);
+        self.use_streaming_list = !use_paging && (self.use_streaming_list || !self.streaming_unsupported);
+        self.streaming_unsupported |= use_paging && trouble == ListWatchError::Unsupported;
+        self.path += usize::from(next_path);
+        self.pause = self.backoffs.after(&trouble);
         // Report the kind as missing only after all of its paths failed.
         let paths = T::KIND.paths().len();
-        let hushed = moved && !self.path.is_multiple_of(paths);
-        let told = (told && !hushed).then(|| Told::Failed(trouble.sentence(T::KIND, at)));
-        let place = match (next, version) {
-            (Next::Resume, Some(version)) => Place::Resume(version),
-            _ => Place::Begin,
+        let suppressed = next_path && !self.path.is_multiple_of(paths);
+        let report = (report && !suppressed).then(|| ListWatchEvent::Failed(trouble.message(T::KIND, at)));
+        let state = match (next, version) {
+            (RecoveryAction::Resume, Some(version)) => ListWatchState::Resume(version),
+            _ => ListWatchState::Begin,
         };
-        (told, place)
+        (report, state)
     }
 }
 
@@ -422,74 +466,86 @@ impl<T: Thin> Follow<T> {
 ///
 /// A starting server has a kind's objects before discovery lists the kind, so a list is tried too. An agent that ran without
 /// access policies would allow every caller.
-async fn is_unknown<T: Thin>(client: &Client, group: &str, path: &str) -> bool {
+async fn is_not_served<T: SlimObject>(client: &Client, group: &str, path: &str) -> bool {
     let plural = T::KIND.resource().split('.').next();
-    let is_unnamed = match timeout(REQUEST, client.list_api_group_resources(group)).await {
+    let is_unnamed = match timeout(API_REQUEST_TIMEOUT, client.list_api_group_resources(group)).await {
         Ok(Ok(known)) => !known.resources.iter().any(|resource| Some(resource.name.as_str()) == plural),
-        Ok(Err(error)) => Trouble::of(&error) == Trouble::Absent,
+        Ok(Err(error)) => ListWatchError::of(&error) == ListWatchError::NotFound,
         Err(_) => false,
     };
     if !is_unnamed {
         return false;
     }
     let one = ListParams { limit: Some(1), ..ListParams::default() };
-    match timeout(REQUEST, list::<T>(client.clone(), path, one)).await {
-        Ok(Err(error)) => matches!(Trouble::of(&error), Trouble::Absent | Trouble::Forbidden(_)),
+    match timeout(API_REQUEST_TIMEOUT, list::<T>(client.clone(), path, one)).await {
+        Ok(Err(error)) => {
+            matches!(ListWatchError::of(&error), ListWatchError::NotFound | ListWatchError::Forbidden(_))
+        }
         Ok(Ok(_)) | Err(_) => false,
     }
 }
 
-async fn list<T: Thin>(client: Client, path: &str, params: ListParams) -> kube::Result<Page<T>> {
+async fn list<T: SlimObject>(
+    client: Client,
+    path: &str,
+    params: ListParams,
+) -> kube::Result<ObjectListPage<T>> {
     let request = Request::new(path).list(&params).map_err(kube::Error::BuildRequest)?;
-    client.request::<Page<T>>(request).await
+    client.request::<ObjectListPage<T>>(request).await
 }
 
-async fn watch<T: Thin>(
+async fn watch<T: SlimObject>(
     client: Client,
     path: &str,
     version: &str,
     initial: bool,
-) -> Result<Events<T>, Trouble> {
+) -> Result<RawWatchStream<T>, ListWatchError> {
     let params = WatchParams {
-        timeout: u32::try_from(WATCH.as_secs()).ok(),
+        timeout: u32::try_from(WATCH_TIMEOUT.as_secs()).ok(),
         bookmarks: true,
         send_initial_events: initial,
         ..WatchParams::default()
     };
     let request = Request::new(path).watch(&params, version).map_err(kube::Error::BuildRequest);
-    let request = request.map_err(|error| Trouble::of(&error))?;
-    match timeout(REQUEST, client.request_events::<T>(request)).await {
+    let request = request.map_err(|error| ListWatchError::of(&error))?;
+    match timeout(API_REQUEST_TIMEOUT, client.request_events::<T>(request)).await {
         Ok(Ok(events)) => Ok(Box::pin(events)),
-        Ok(Err(error)) => Err(Trouble::of(&error)),
-        Err(_) => Err(silent(REQUEST)),
+        Ok(Err(error)) => Err(ListWatchError::of(&error)),
+        Err(_) => Err(timeout_error(API_REQUEST_TIMEOUT)),
     }
 }
 
 /// The next event. Fails if none arrives by the time the server should have ended the watch.
-async fn next<T>(events: &mut Events<T>) -> Result<Option<WatchEvent<T>>, Trouble> {
-    const SILENCE: Duration = WATCH.saturating_add(REQUEST);
-    match timeout(SILENCE, events.next()).await {
+async fn next<T>(events: &mut RawWatchStream<T>) -> Result<Option<WatchEvent<T>>, ListWatchError> {
+    const WATCH_IDLE_TIMEOUT: Duration = WATCH_TIMEOUT.saturating_add(API_REQUEST_TIMEOUT);
+    match timeout(WATCH_IDLE_TIMEOUT, events.next()).await {
         Ok(Some(Ok(event))) => Ok(Some(event)),
-        Ok(Some(Err(error))) => Err(Trouble::of(&error)),
+        Ok(Some(Err(error))) => Err(ListWatchError::of(&error)),
         Ok(None) => Ok(None),
-        Err(_) => Err(silent(SILENCE)),
+        Err(_) => Err(timeout_error(WATCH_IDLE_TIMEOUT)),
     }
 }
 
-fn silent(span: Duration) -> Trouble {
-    Trouble::Away(format!("the API server has not responded for {span:?}"))
+fn timeout_error(span: Duration) -> ListWatchError {
+    ListWatchError::Unreachable(format!("the API server has not responded for {span:?}"))
 }
 
-fn seen<T: Thin>(object: T) -> Told {
+fn object_event<T: SlimObject>(object: T) -> ListWatchEvent {
     let name = object.metadata().object_name();
     let version = object.metadata().resource_version.clone();
-    let (service, mut flaws) = (object.service(), Flaws::new());
-    let part = object.part(&mut flaws);
-    Told::Object(Box::new(Seen::new(T::KIND, (name, service), &version, part, flaws)))
+    let (service, mut field_errors) = (object.service(), FieldErrors::new());
+    let part = object.into_indexed(&mut field_errors);
+    ListWatchEvent::Object(Box::new(ParsedObject::new(
+        T::KIND,
+        (name, service),
+        &version,
+        part,
+        field_errors,
+    )))
 }
 
-fn gone<T: Thin>(object: &T) -> Told {
-    Told::Gone(object.metadata().object_name())
+fn deleted_event<T: SlimObject>(object: &T) -> ListWatchEvent {
+    ListWatchEvent::Deleted(object.metadata().object_name())
 }
 
 #[cfg(test)]
@@ -508,60 +564,78 @@ mod tests {
     }
 
     #[test]
-    fn troubles_are_told_apart() {
-        let other = |code: u16| Trouble::Other(format!("{code}: said"));
+    fn errors_are_classified() {
+        let other = |code: u16| ListWatchError::Other(format!("{code}: said"));
         let cases = [
-            (status(410, ""), Trouble::Expired),
-            (status(504, "ResourceVersionTooLarge"), Trouble::Expired),
+            (status(410, ""), ListWatchError::Expired),
+            (status(504, "ResourceVersionTooLarge"), ListWatchError::Expired),
             (status(504, ""), other(504)),
-            (status(404, ""), Trouble::Absent),
-            (status(422, ""), Trouble::Unsupported),
-            (status(403, ""), Trouble::Forbidden("said".to_owned())),
+            (status(404, ""), ListWatchError::NotFound),
+            (status(422, ""), ListWatchError::Unsupported),
+            (status(403, ""), ListWatchError::Forbidden("said".to_owned())),
             (status(429, ""), other(429)),
         ];
         for (status, expected) in cases {
-            assert_eq!(Trouble::of_status(&status), expected);
+            assert_eq!(ListWatchError::of_status(&status), expected);
         }
     }
 
     #[test]
-    fn what_comes_after_a_failure() {
-        let plain = |next, told| Answer { next, pages: false, moved: false, told };
-        let other = Trouble::Other(String::new());
-        let forbidden = Trouble::Forbidden(String::new());
+    fn recovery_plan_per_phase_and_error() {
+        let plain = |next, report| RecoveryPlan { next, use_paging: false, next_path: false, report };
+        let other = ListWatchError::Other(String::new());
+        let forbidden = ListWatchError::Forbidden(String::new());
         let cases = [
             // An expired watch is relisted without a report.
-            (At::Watching, &Trouble::Expired, plain(Next::List, false)),
-            (At::Beginning, &Trouble::Expired, plain(Next::List, false)),
+            (ListWatchPhase::Watching, &ListWatchError::Expired, plain(RecoveryAction::List, false)),
+            (ListWatchPhase::StartingWatch, &ListWatchError::Expired, plain(RecoveryAction::List, false)),
             // A broken connection resumes at its version. Only a failure to resume is reported.
-            (At::Watching, &other, plain(Next::Resume, false)),
-            (At::Beginning, &other, plain(Next::Resume, true)),
-            (At::Paging, &other, plain(Next::List, true)),
-            (At::Streaming, &other, Answer { pages: true, ..plain(Next::List, true) }),
-            (At::Streaming, &Trouble::Unsupported, Answer { pages: true, ..plain(Next::List, false) }),
-            (At::Beginning, &forbidden, plain(Next::Resume, true)),
-            (At::Streaming, &forbidden, plain(Next::List, true)),
-            (At::Streaming, &Trouble::Absent, Answer { moved: true, ..plain(Next::List, true) }),
+            (ListWatchPhase::Watching, &other, plain(RecoveryAction::Resume, false)),
+            (ListWatchPhase::StartingWatch, &other, plain(RecoveryAction::Resume, true)),
+            (ListWatchPhase::Paging, &other, plain(RecoveryAction::List, true)),
+            (
+                ListWatchPhase::Streaming,
+                &other,
+                RecoveryPlan { use_paging: true, ..plain(RecoveryAction::List, true) },
+            ),
+            (
+                ListWatchPhase::Streaming,
+                &ListWatchError::Unsupported,
+                RecoveryPlan { use_paging: true, ..plain(RecoveryAction::List, false) },
+            ),
+            (ListWatchPhase::StartingWatch, &forbidden, plain(RecoveryAction::Resume, true)),
+            (ListWatchPhase::Streaming, &forbidden, plain(RecoveryAction::List, true)),
+            (
+                ListWatchPhase::Streaming,
+                &ListWatchError::NotFound,
+                RecoveryPlan { next_path: true, ..plain(RecoveryAction::List, true) },
+            ),
         ];
-        for (at, trouble, expected) in cases {
-            assert_eq!(answer(at, trouble), expected, "{at:?} {trouble:?}");
+        for (at, failure, expected) in cases {
+            assert_eq!(plan_recovery(at, failure), expected, "{at:?} {failure:?}");
         }
     }
 
     #[test]
-    fn who_comes_back_is_noticed_within_a_second_and_asked_gently() {
-        let mut waits = Waits::default();
-        let away: Vec<Duration> = (0..60).map(|_| waits.after(&Trouble::Away(String::new()))).collect();
-        assert!(away.iter().all(|wait| *wait <= AWAY), "{away:?}");
-        assert!(away[10..].iter().any(|wait| *wait > AWAY / 2), "{away:?}");
-        let refused: Vec<Duration> = (0..60).map(|_| waits.after(&Trouble::Other(String::new()))).collect();
-        assert!(refused[0] <= FIRST && refused[10..].iter().any(|wait| *wait > AWAY), "{refused:?}");
+    fn unreachable_server_is_retried_within_a_second_with_backoff() {
+        let mut waits = ListWatchBackoffs::default();
+        let away: Vec<Duration> =
+            (0..60).map(|_| waits.after(&ListWatchError::Unreachable(String::new()))).collect();
+        assert!(away.iter().all(|wait| *wait <= MAX_UNREACHABLE_BACKOFF), "{away:?}");
+        assert!(away[10..].iter().any(|wait| *wait > MAX_UNREACHABLE_BACKOFF / 2), "{away:?}");
+        let refused: Vec<Duration> =
+            (0..60).map(|_| waits.after(&ListWatchError::Other(String::new()))).collect();
+        assert!(
+            refused[0] <= INITIAL_BACKOFF && refused[10..].iter().any(|wait| *wait > MAX_UNREACHABLE_BACKOFF),
+            "{refused:?}"
+        );
     }
 
     #[test]
     fn a_refusal_names_resource_and_verb() {
-        let said = Trouble::Forbidden("no".to_owned()).sentence(Kind::Pod, At::Beginning);
-        assert_eq!(said, "this agent may not watch pods (its role needs list and watch): no");
+        let detail = ListWatchError::Forbidden("no".to_owned())
+            .message(WatchedKind::Pod, ListWatchPhase::StartingWatch);
+        assert_eq!(detail, "this agent may not watch pods (its role needs list and watch): no");
     }
 
     /// An empty API server that paginates lists, and gives watches this response or none.
@@ -585,20 +659,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_kind_that_may_be_missing_is_gone_on_without_and_asked_for_again() {
+    async fn optional_missing_kind_is_skipped_and_retried() {
         let service = tower::service_fn(|_: HttpRequest<Body>| async {
             let body = Body::from(b"404 page not found".to_vec());
             Ok::<_, Infallible>(Response::builder().status(404).body(body).unwrap())
         });
         let (_restored, told) = watch::channel(0);
-        let mut stream = Box::pin(follow::<partial_object::Policy>(Client::new(service, "shop"), told));
+        let mut stream =
+            Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), told));
         for _ in 0..2 {
-            assert!(matches!(stream.next().await, Some((Kind::Policy, Told::Absent))));
+            assert!(matches!(stream.next().await, Some((WatchedKind::Policy, ListWatchEvent::NotServed))));
         }
     }
 
     #[tokio::test]
-    async fn a_kind_that_the_api_server_has_and_does_not_name_yet_is_listed() {
+    async fn kind_missing_from_discovery_is_listed_if_served() {
         let service = tower::service_fn(|request: HttpRequest<Body>| async move {
             let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
             let (code, body) = match (request.uri().path().ends_with("/accesspolicies"), is_watch) {
@@ -612,42 +687,44 @@ mod tests {
             Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
         });
         let (_restored, told) = watch::channel(0);
-        let mut stream = Box::pin(follow::<partial_object::Policy>(Client::new(service, "shop"), told));
+        let mut stream =
+            Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), told));
         loop {
             match stream.next().await {
-                Some((Kind::Policy, Told::Listed)) => return,
-                Some((Kind::Policy, Told::Begun)) => {}
+                Some((WatchedKind::Policy, ListWatchEvent::Listed)) => return,
+                Some((WatchedKind::Policy, ListWatchEvent::ListStarted)) => {}
                 other => panic!("{other:?}"),
             }
         }
     }
 
     #[tokio::test]
-    async fn a_kind_is_listed_anew_when_the_api_server_was_restored() {
+    async fn kind_is_relisted_after_api_server_restore() {
         let (restored, told) = watch::channel(0);
-        let mut stream = Box::pin(follow::<partial_object::Service>(server(None), told));
+        let mut stream = Box::pin(follow::<partial_object::SlimService>(server(None), told));
         for _ in 0..3 {
-            while !matches!(stream.next().await, Some((Kind::Service, Told::Listed))) {}
+            while !matches!(stream.next().await, Some((WatchedKind::Service, ListWatchEvent::Listed))) {}
             restored.send_modify(|times| *times += 1);
         }
     }
 
     /// The server has compacted the version, and reports that immediately or within the watch.
     #[tokio::test]
-    async fn a_kind_is_listed_anew_when_its_watch_expired() {
+    async fn kind_is_relisted_after_watch_expiry() {
         let expired = serde_json::json!({
             "kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version: 5",
         });
         let event = serde_json::json!({"type": "ERROR", "object": expired});
         for answer in [(410, expired), (200, event)] {
             let (_restored, told) = watch::channel(0);
-            let mut stream = Box::pin(follow::<partial_object::Service>(server(Some(answer.clone())), told));
+            let mut stream =
+                Box::pin(follow::<partial_object::SlimService>(server(Some(answer.clone())), told));
             let lists = async {
                 let mut lists = 0;
                 while lists < 3 {
                     match stream.next().await {
-                        Some((_, Told::Listed)) => lists += 1,
-                        Some((_, Told::Begun | Told::Alive)) => {}
+                        Some((_, ListWatchEvent::Listed)) => lists += 1,
+                        Some((_, ListWatchEvent::ListStarted | ListWatchEvent::Resumed)) => {}
                         other => panic!("{answer:?}: nobody need know of it: {other:?}"),
                     }
                 }

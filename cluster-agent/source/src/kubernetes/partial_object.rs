@@ -1,16 +1,16 @@
 //! Minimal wire types with only the fields that the index needs. The parser skips everything else, above all managed fields
 //! and the containers of thousands of pods.
 
-use super::kind::{Kind, ObjectName};
+use super::kind::{ObjectName, WatchedKind};
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use sealane_agent_model::index::policy::{AccessPolicyObject, header_flaws};
+use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
-    self, FieldError, Flaws, NamespaceObject, NodeObject, NodeSpec, NodeStatus, Part, PodObject, PodSpec,
-    PodStatus, SERVICE_LABEL, ServiceExportObject, ServiceExportSpec, Sift,
+    self, FieldError, FieldErrors, IndexedObject, LenientDeserialize, NamespaceObject, NodeObject, NodeSpec,
+    NodeStatus, PodObject, PodSpec, PodStatus, SERVICE_LABEL, ServiceExportObject, ServiceExportSpec,
 };
-use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_MANAGER};
 use sealane_core::name::ServiceKey;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -18,12 +18,12 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The minimal wire form of one kind.
-pub(super) trait Thin: DeserializeOwned + Clone + Send + 'static {
+pub(super) trait SlimObject: DeserializeOwned + Clone + Send + 'static {
     /// The Kubernetes kind of the object.
-    const KIND: Kind;
+    const KIND: WatchedKind;
 
     /// The object's metadata.
-    fn metadata(&self) -> &Metadata;
+    fn metadata(&self) -> &SlimMetadata;
 
     /// The service that it belongs to, if any.
     fn service(&self) -> Option<ServiceKey> {
@@ -31,13 +31,13 @@ pub(super) trait Thin: DeserializeOwned + Clone + Send + 'static {
     }
 
     /// Converts it for the index and records dropped fields; `None` for an irrelevant object.
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError>;
+    fn into_indexed(self, flaws: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError>;
 }
 
 /// The metadata fields that the agent reads.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Metadata {
+pub(super) struct SlimMetadata {
     name: String,
     namespace: Option<String>,
     uid: Option<String>,
@@ -49,7 +49,7 @@ pub(super) struct Metadata {
     annotations: Option<BTreeMap<String, String>>,
 }
 
-impl Metadata {
+impl SlimMetadata {
     pub(super) fn object_name(&self) -> ObjectName {
         let namespace = self.namespace.as_deref().unwrap_or_default();
         ObjectName { namespace: namespace.into(), name: self.name.as_str().into() }
@@ -59,12 +59,12 @@ impl Metadata {
         ServiceKey::parse(&format!("{}/{name}", self.namespace.as_deref()?)).ok()
     }
 
-    fn is_ours(&self, label: &str) -> bool {
+    fn is_managed(&self, label: &str) -> bool {
         // Objects that the sink labelled are imports, and must not be exported again.
-        self.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|by| by == MANAGER)
+        self.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|by| by == MANAGER_NAME)
     }
 
-    fn whole(self) -> ObjectMeta {
+    fn into_object_meta(self) -> ObjectMeta {
         ObjectMeta {
             name: Some(self.name),
             namespace: self.namespace,
@@ -81,14 +81,14 @@ impl Metadata {
 
 /// The Namespace fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Namespace {
-    metadata: Metadata,
+pub(super) struct SlimNamespace {
+    metadata: SlimMetadata,
 }
 
 /// The Node fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Node {
-    metadata: Metadata,
+pub(super) struct SlimNode {
+    metadata: SlimMetadata,
     #[serde(default)]
     spec: Option<NodeSpec>,
     #[serde(default)]
@@ -97,8 +97,8 @@ pub(super) struct Node {
 
 /// The ServiceExport fields that the agent reads, in either API version.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Export {
-    metadata: Metadata,
+pub(super) struct SlimServiceExport {
+    metadata: SlimMetadata,
     /// Untyped, so that a schema violation affects only this object and does not break the watch.
     #[serde(default)]
     spec: Option<serde_json::Value>,
@@ -106,8 +106,8 @@ pub(super) struct Export {
 
 /// The Service fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Service {
-    metadata: Metadata,
+pub(super) struct SlimService {
+    metadata: SlimMetadata,
     #[serde(default)]
     spec: Option<core_v1::ServiceSpec>,
 }
@@ -115,8 +115,8 @@ pub(super) struct Service {
 /// The EndpointSlice fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Slice {
-    metadata: Metadata,
+pub(super) struct SlimEndpointSlice {
+    metadata: SlimMetadata,
     #[serde(default)]
     address_type: String,
     #[serde(default)]
@@ -127,8 +127,8 @@ pub(super) struct Slice {
 
 /// The Pod fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Pod {
-    metadata: Metadata,
+pub(super) struct SlimPod {
+    metadata: SlimMetadata,
     #[serde(default)]
     spec: Option<PodSpec>,
     #[serde(default)]
@@ -137,8 +137,8 @@ pub(super) struct Pod {
 
 /// The AccessPolicy fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Policy {
-    metadata: Metadata,
+pub(super) struct SlimAccessPolicy {
+    metadata: SlimMetadata,
     #[serde(default)]
     spec: Option<serde_json::Value>,
     /// The CRD preserves unknown fields: one may be a misplaced part of the spec.
@@ -146,36 +146,37 @@ pub(super) struct Policy {
     rest: serde_json::Map<String, serde_json::Value>,
 }
 
-impl Thin for Namespace {
-    const KIND: Kind = Kind::Namespace;
+impl SlimObject for SlimNamespace {
+    const KIND: WatchedKind = WatchedKind::Namespace;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
-    fn part(self, _: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        let object = NamespaceObject { metadata: self.metadata.whole() };
-        index::NamespacePart::reduce(object).map(|(key, part)| Some(Part::Namespace(key, part)))
+    fn into_indexed(self, _: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        let object = NamespaceObject { metadata: self.metadata.into_object_meta() };
+        index::NamespacePart::reduce(object).map(|(key, part)| Some(IndexedObject::Namespace(key, part)))
     }
 }
 
-impl Thin for Node {
-    const KIND: Kind = Kind::Node;
+impl SlimObject for SlimNode {
+    const KIND: WatchedKind = WatchedKind::Node;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        let object = NodeObject { metadata: self.metadata.whole(), spec: self.spec, status: self.status };
-        index::Node::reduce(object, flaws).map(|(key, part)| Some(Part::Node(key, part)))
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        let object =
+            NodeObject { metadata: self.metadata.into_object_meta(), spec: self.spec, status: self.status };
+        index::NodeInfo::reduce(object, field_errors).map(|(key, part)| Some(IndexedObject::Node(key, part)))
     }
 }
 
-impl Thin for Export {
-    const KIND: Kind = Kind::Export;
+impl SlimObject for SlimServiceExport {
+    const KIND: WatchedKind = WatchedKind::Export;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
@@ -183,24 +184,24 @@ impl Thin for Export {
         self.metadata.service(&self.metadata.name)
     }
 
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
         let typed = |spec: serde_json::Value| {
             ServiceExportSpec::deserialize(&spec).ok().or_else(|| {
-                let (export, sifted) = ServiceExportObject::sifted(json!({ "spec": spec }))?;
-                flaws.extend(sifted.with(Flaws::new()));
+                let (export, dropped) = ServiceExportObject::deserialize_lenient(json!({ "spec": spec }))?;
+                field_errors.extend(dropped.merge_errors(FieldErrors::new()));
                 export.spec
             })
         };
         let spec = self.spec.and_then(typed);
-        let object = ServiceExportObject { metadata: self.metadata.whole(), spec };
-        index::ServiceExport::reduce(object).map(|(key, part)| Some(Part::Export(key, part)))
+        let object = ServiceExportObject { metadata: self.metadata.into_object_meta(), spec };
+        index::ServiceExport::reduce(object).map(|(key, part)| Some(IndexedObject::Export(key, part)))
     }
 }
 
-impl Thin for Service {
-    const KIND: Kind = Kind::Service;
+impl SlimObject for SlimService {
+    const KIND: WatchedKind = WatchedKind::Service;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
@@ -208,20 +209,24 @@ impl Thin for Service {
         self.metadata.service(&self.metadata.name)
     }
 
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        if self.metadata.is_ours(MANAGED_BY) {
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        if self.metadata.is_managed(MANAGED_BY) {
             return Ok(None);
         }
-        let object =
-            core_v1::Service { metadata: self.metadata.whole(), spec: self.spec, ..Default::default() };
-        index::service::reduce(object, flaws).map(|(key, part)| Some(Part::Service(key, part)))
+        let object = core_v1::Service {
+            metadata: self.metadata.into_object_meta(),
+            spec: self.spec,
+            ..Default::default()
+        };
+        index::service::reduce(object, field_errors)
+            .map(|(key, part)| Some(IndexedObject::Service(key, part)))
     }
 }
 
-impl Thin for Slice {
-    const KIND: Kind = Kind::Slice;
+impl SlimObject for SlimEndpointSlice {
+    const KIND: WatchedKind = WatchedKind::Slice;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
@@ -229,45 +234,48 @@ impl Thin for Slice {
         self.metadata.service(self.metadata.labels.as_ref()?.get(SERVICE_LABEL)?)
     }
 
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        if self.metadata.is_ours(SLICE_MANAGER) {
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        if self.metadata.is_managed(SLICE_MANAGER) {
             return Ok(None);
         }
         let object = discovery_v1::EndpointSlice {
-            metadata: self.metadata.whole(),
+            metadata: self.metadata.into_object_meta(),
             address_type: self.address_type,
             endpoints: self.endpoints,
             ports: self.ports,
         };
-        Ok(index::Slice::reduce(object, flaws)?.map(|(key, part)| Part::Slice(key, part)))
+        Ok(index::SliceInfo::reduce(object, field_errors)?.map(|(key, part)| IndexedObject::Slice(key, part)))
     }
 }
 
-impl Thin for Pod {
-    const KIND: Kind = Kind::Pod;
+impl SlimObject for SlimPod {
+    const KIND: WatchedKind = WatchedKind::Pod;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        let Pod { metadata, spec, status } = self;
-        let object = PodObject { metadata: metadata.whole(), spec, status, ..PodObject::default() };
-        Ok(index::Pod::reduce(object, flaws)?.map(|(key, part)| Part::Pod(key, part)))
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        let SlimPod { metadata, spec, status } = self;
+        let object =
+            PodObject { metadata: metadata.into_object_meta(), spec, status, ..PodObject::default() };
+        Ok(index::PodInfo::reduce(object, field_errors)?.map(|(key, part)| IndexedObject::Pod(key, part)))
     }
 }
 
-impl Thin for Policy {
-    const KIND: Kind = Kind::Policy;
+impl SlimObject for SlimAccessPolicy {
+    const KIND: WatchedKind = WatchedKind::Policy;
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &SlimMetadata {
         &self.metadata
     }
 
-    fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        let header_flaws = header_flaws(&self.rest);
-        let object = AccessPolicyObject { metadata: self.metadata.whole(), spec: self.spec, header_flaws };
-        index::Policy::reduce(object, flaws).map(|(key, part)| Some(Part::Policy(key, part)))
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        let header_flaws = header_errors(&self.rest);
+        let object =
+            AccessPolicyObject { metadata: self.metadata.into_object_meta(), spec: self.spec, header_flaws };
+        index::IndexedPolicy::reduce(object, field_errors)
+            .map(|(key, part)| Some(IndexedObject::Policy(key, part)))
     }
 }
 
@@ -278,12 +286,12 @@ mod tests {
     use sealane_core::name::PodKey;
     use sealane_core::time::Millis;
 
-    fn part<T: Thin>(value: serde_json::Value) -> Result<Option<Part>, FieldError> {
-        serde_json::from_value::<T>(value).unwrap().part(&mut Flaws::new())
+    fn part<T: SlimObject>(value: serde_json::Value) -> Result<Option<IndexedObject>, FieldError> {
+        serde_json::from_value::<T>(value).unwrap().into_indexed(&mut FieldErrors::new())
     }
 
     #[test]
-    fn a_pod_is_reduced_to_what_endpoints_show_and_an_ended_one_is_none() {
+    fn pod_is_reduced_and_terminated_pod_is_skipped() {
         let pod = |phase: &str| {
             json!({
                 "metadata": {"name": "cart-0", "namespace": "shop", "uid": "u-1", "resourceVersion": "7",
@@ -293,24 +301,24 @@ mod tests {
             })
         };
         let key = PodKey { namespace: "shop".parse().unwrap(), name: "cart-0".to_owned() };
-        let expected = index::Pod {
+        let expected = index::PodInfo {
             uid: Some("u-1".to_owned()),
             account: Some("cart".parse().unwrap()),
             ips: ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap()).to_vec(),
-            on_host: true,
+            host_network: true,
             ready: false,
             node: Some("n1".to_owned()),
             inbound_port: None,
-            past_sidecar: Default::default(),
+            bypass: Default::default(),
             injection: Default::default(),
             network: None,
             labels: Default::default(),
             started: Millis(1_000),
             notes: vec![],
         };
-        assert_eq!(part::<Pod>(pod("Running")), Ok(Some(Part::Pod(key, expected))));
+        assert_eq!(part::<SlimPod>(pod("Running")), Ok(Some(IndexedObject::Pod(key, expected))));
         for ended in ["Succeeded", "Failed"] {
-            assert_eq!(part::<Pod>(pod(ended)), Ok(None));
+            assert_eq!(part::<SlimPod>(pod(ended)), Ok(None));
         }
     }
 
@@ -321,7 +329,10 @@ mod tests {
                 {"type": "ContainersReady", "status": containers}]);
             let pod = json!({"metadata": {"name": "cart-0", "namespace": "shop", "deletionTimestamp": deleted},
                 "status": {"phase": "Running", "conditions": conditions}});
-            matches!(part::<Pod>(pod), Ok(Some(Part::Pod(_, index::Pod { ready: true, .. }))))
+            matches!(
+                part::<SlimPod>(pod),
+                Ok(Some(IndexedObject::Pod(_, index::PodInfo { ready: true, .. })))
+            )
         };
         assert!(ready(None, ("True", None), "True"));
         assert!(!ready(Some("2026-01-01T00:00:00Z"), ("True", None), "True"));
@@ -338,15 +349,15 @@ mod tests {
         let labels = json!({"kubernetes.io/service-name": "derived-x", "endpointslice.kubernetes.io/managed-by": "sealane-agent"});
         let slice = json!({"metadata": {"name": "s", "namespace": "shop", "labels": labels}, "addressType": "IPv4",
             "endpoints": null, "ports": null});
-        assert_eq!(part::<Slice>(slice), Ok(None));
+        assert_eq!(part::<SlimEndpointSlice>(slice), Ok(None));
         let labels = json!({"app.kubernetes.io/managed-by": "sealane-agent"});
         let service =
             json!({"metadata": {"name": "derived-x", "namespace": "shop", "labels": labels}, "spec": {}});
-        assert_eq!(part::<Service>(service), Ok(None));
+        assert_eq!(part::<SlimService>(service), Ok(None));
     }
 
     #[test]
-    fn an_export_is_read_without_what_breaks_the_schema() {
+    fn export_is_read_without_its_invalid_fields() {
         let export = |spec| {
             json!({"metadata": {"name": "cart", "namespace": "shop", "generation": 2,
             "creationTimestamp": "1970-01-01T00:00:01Z"}, "spec": spec, "status": {"conditions": []}})
@@ -359,15 +370,16 @@ mod tests {
         };
         let key = ServiceKey::parse("shop/cart").unwrap();
         assert_eq!(
-            part::<Export>(export(json!({"exportedLabels": {"team": "a"}}))),
-            Ok(Some(Part::Export(key.clone(), good.clone())))
+            part::<SlimServiceExport>(export(json!({"exportedLabels": {"team": "a"}}))),
+            Ok(Some(IndexedObject::Export(key.clone(), good.clone())))
         );
         let bad = json!({"exportedLabels": {"team": "a", "size": [1]}, "exportedAnnotations": 1});
-        let mut flaws = Flaws::new();
-        let read = serde_json::from_value::<Export>(export(bad)).unwrap().part(&mut flaws);
-        assert_eq!(read, Ok(Some(Part::Export(key, good))));
-        let fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+        let mut field_errors = FieldErrors::new();
+        let read =
+            serde_json::from_value::<SlimServiceExport>(export(bad)).unwrap().into_indexed(&mut field_errors);
+        assert_eq!(read, Ok(Some(IndexedObject::Export(key, good))));
+        let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         assert_eq!(fields, ["spec.exportedLabels[size]", "spec.exportedAnnotations"]);
-        assert!(part::<Export>(export(json!(5))).is_ok());
+        assert!(part::<SlimServiceExport>(export(json!(5))).is_ok());
     }
 }

@@ -2,17 +2,17 @@
 
 use super::MAX_DOCUMENTS;
 use super::encoding;
-use super::split::{Piece, comment, entries, only, pieces, scalar};
+use super::split::{ObjectText, entries, json_comment_line, scalar, split_objects, unique_entry};
 use super::yaml::{untyped, yaml};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use sealane_agent_model::index::policy::{AccessPolicyObject, header_flaws};
+use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
-    EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodObject, Policy, PolicyKey,
-    SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit, mistake,
-    service,
+    EndpointsPart, FieldError, FieldErrors, IndexedObject, IndexedObjectKey, IndexedPolicy,
+    LenientDeserialize, NamespacePart, NodeInfo, PodInfo, PodObject, PolicyKey, SERVICE_LABEL, ServiceExport,
+    ServiceExportObject, SliceInfo, SliceKey, describe_parse_error, invalid_field_path, non_empty, service,
 };
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
-use sealane_core::text::is_near;
+use sealane_core::text::is_likely_typo;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,18 +20,18 @@ use std::path::Path;
 
 /// The result of parsing one document.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Document {
+pub(super) enum ParsedDocument {
     /// An object that the agent uses, and the errors of its dropped fields.
-    Part(Part, Flaws),
+    Valid(IndexedObject, FieldErrors),
     /// An object of a kind that the agent ignores.
     Ignored {
         /// The document's `kind`.
         kind: String,
     },
     /// An unusable document.
-    Bad {
+    Invalid {
         /// The object that it describes, as far as known.
-        about: About,
+        about: DocumentSubject,
         /// The service that the document belongs to, if known.
         service: Option<ServiceKey>,
         /// The invalid field.
@@ -43,9 +43,9 @@ pub(super) enum Document {
 
 /// Which object an invalid document describes.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum About {
+pub(super) enum DocumentSubject {
     /// An object that the agent uses.
-    Object(PartKey),
+    Object(IndexedObjectKey),
     /// An object that the agent ignores.
     Other(String),
     /// An object of an unknown kind. It may mean any object with this name, namespaced or not.
@@ -56,34 +56,34 @@ pub(super) enum About {
 
 /// The objects that invalid documents may describe. They keep their last valid version.
 #[derive(Debug, Default)]
-pub(super) struct Meant {
-    objects: BTreeSet<PartKey>,
+pub(super) struct RetainedObjects {
+    objects: BTreeSet<IndexedObjectKey>,
     names: BTreeSet<String>,
     all: bool,
     /// Any error may hide an AccessPolicy, and a policy that disappears leaves its pods unprotected.
     policies: bool,
 }
 
-impl Meant {
+impl RetainedObjects {
     /// Adds the subject of an invalid document.
-    pub(super) fn add(&mut self, about: &About) {
+    pub(super) fn add(&mut self, about: &DocumentSubject) {
         self.policies = true;
         match about {
-            About::Object(key) => drop(self.objects.insert(key.clone())),
-            About::Other(_) => {}
-            About::Named(names) => self.names.extend(names.iter().cloned()),
-            About::Unknown => self.all = true,
+            DocumentSubject::Object(key) => drop(self.objects.insert(key.clone())),
+            DocumentSubject::Other(_) => {}
+            DocumentSubject::Named(names) => self.names.extend(names.iter().cloned()),
+            DocumentSubject::Unknown => self.all = true,
         }
     }
 
     /// Whether an invalid document may describe this object.
-    pub(super) fn has(&self, key: &PartKey) -> bool {
+    pub(super) fn contains(&self, key: &IndexedObjectKey) -> bool {
         let is_named = || {
             let object = key.to_string();
             object.split_once(' ').is_some_and(|(_kind, name)| self.names.contains(name))
         };
         self.all
-            || (self.policies && matches!(key, PartKey::Policy(_)))
+            || (self.policies && matches!(key, IndexedObjectKey::Policy(_)))
             || self.objects.contains(key)
             || (!self.names.is_empty() && is_named())
     }
@@ -91,15 +91,15 @@ impl Meant {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Header {
+struct DocumentHeader {
     api_version: String,
     kind: String,
-    metadata: HeaderMeta,
+    metadata: DocumentHeaderMeta,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct HeaderMeta {
+struct DocumentHeaderMeta {
     name: String,
     namespace: Option<String>,
     /// Untyped: invalid labels are reported by the code that needs them.
@@ -107,26 +107,30 @@ struct HeaderMeta {
 }
 
 /// A document with its position in the file (from 1) and its path within a List.
-pub(super) type Placed = (usize, String, Document);
+pub(super) type LocatedDocument = (usize, String, ParsedDocument);
 
 /// Parses up to `max_documents` objects of a file.
-pub(super) fn parse(name: &str, text: &str, most: usize) -> Result<Vec<Placed>, String> {
+pub(super) fn parse(name: &str, text: &str, max_documents: usize) -> Result<Vec<LocatedDocument>, String> {
     let is_json = Path::new(name).extension().is_some_and(|known| known.eq_ignore_ascii_case("json"));
-    let pieces = pieces(text, most).ok_or_else(|| format!("holds more than {most} documents"))?;
-    let placed = |piece: Piece<'_>| {
-        let document = match document(&piece.text, is_json) {
-            Document::Bad { about, service, field, reason } => {
-                Document::Bad { about, service, field, reason: further_down(&reason, piece.lines) }
-            }
+    let pieces = split_objects(text, max_documents)
+        .ok_or_else(|| format!("holds more than {max_documents} documents"))?;
+    let placed = |piece: ObjectText<'_>| {
+        let document = match parse_document(&piece.text, is_json) {
+            ParsedDocument::Invalid { about, service, field, reason } => ParsedDocument::Invalid {
+                about,
+                service,
+                field,
+                reason: offset_line_number(&reason, piece.lines),
+            },
             found => found,
         };
-        (piece.document, piece.within, document)
+        (piece.document, piece.list_path, document)
     };
     Ok(pieces.into_iter().map(placed).collect())
 }
 
 /// Shifts the line number in an error from the document to the file, where the document starts `lines` further down.
-fn further_down(reason: &str, lines: usize) -> String {
+fn offset_line_number(reason: &str, lines: usize) -> String {
     let (before, rest) = reason.split_once("line ").unwrap_or((reason, ""));
     let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     match rest[..digits].parse::<usize>() {
@@ -137,7 +141,11 @@ fn further_down(reason: &str, lines: usize) -> String {
 
 /// The effective objects of a file with errors, as text: each from `text` if that version is in effect, else from the backup
 /// `before`. `None` if the file has too many documents.
-pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>) -> Option<String> {
+pub(super) fn effective_text(
+    text: &str,
+    before: &str,
+    parts: &BTreeMap<IndexedObjectKey, IndexedObject>,
+) -> Option<String> {
     let mut kept = String::new();
     let mut keep = |text: &str| {
         kept.push_str("---\n");
@@ -147,16 +155,16 @@ pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>
         }
     };
     let mut copied = BTreeSet::new();
-    for piece in pieces(text, MAX_DOCUMENTS)? {
-        if let Document::Part(part, _) = document(&piece.text, false)
+    for piece in split_objects(text, MAX_DOCUMENTS)? {
+        if let ParsedDocument::Valid(part, _) = parse_document(&piece.text, false)
             && parts.get(&part.key()) == Some(&part)
             && copied.insert(part.key())
         {
             keep(&piece.text);
         }
     }
-    for piece in pieces(before, usize::MAX).unwrap_or_default() {
-        if let Document::Part(part, _) = document(&piece.text, false)
+    for piece in split_objects(before, usize::MAX).unwrap_or_default() {
+        if let ParsedDocument::Valid(part, _) = parse_document(&piece.text, false)
             && parts.contains_key(&part.key())
             && copied.insert(part.key())
         {
@@ -167,82 +175,90 @@ pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>
 }
 
 /// Parses one document. In a JSON file, syntax errors are reported as JSON errors.
-fn document(text: &str, is_json: bool) -> Document {
-    if let Some(reason) = encoding::flaw(text) {
-        return legible(text).unwrap_or_default().refused(FieldError::new("", reason));
+fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
+    if let Some(reason) = encoding::encoding_error(text) {
+        return recover_header(text).unwrap_or_default().invalid_document(FieldError::new("", reason));
     }
-    if let Some(line) = comment(text) {
+    if let Some(line) = json_comment_line(text) {
         let reason = format!("line {line} has a comment, which JSON does not allow: remove it");
-        let reason = template(text).unwrap_or_else(|| FieldError::new("", reason));
-        return legible(text).unwrap_or_default().refused(reason);
+        let reason = template_error(text).unwrap_or_else(|| FieldError::new("", reason));
+        return recover_header(text).unwrap_or_default().invalid_document(reason);
     }
-    let mut flaws = Flaws::new();
-    if let Some(part) = in_so_many_words(text, &mut flaws) {
-        return Document::Part(part, flaws);
+    let mut field_errors = FieldErrors::new();
+    if let Some(part) = parse_fast_path(text, &mut field_errors) {
+        return ParsedDocument::Valid(part, field_errors);
     }
-    let header: Header = match yaml(text) {
+    let header: DocumentHeader = match yaml(text) {
         Ok(header) => header,
         Err(flaw) => {
             let damage = || if is_json { damaged_json(text) } else { None };
-            let flaw = template(text).or_else(damage).unwrap_or(flaw);
-            return legible(text).unwrap_or_default().refused(flaw);
+            let flaw = template_error(text).or_else(damage).unwrap_or(flaw);
+            return recover_header(text).unwrap_or_default().invalid_document(flaw);
         }
     };
-    flaws.clear();
-    match part(text, &header, &mut flaws) {
-        Ok(Some(part)) => Document::Part(part, flaws),
-        Ok(None) => Document::Ignored { kind: format!("{} {}", header.api_version, header.kind) },
-        Err(flaw) => header.refused(flaw),
+    field_errors.clear();
+    match parse_object(text, &header, &mut field_errors) {
+        Ok(Some(part)) => ParsedDocument::Valid(part, field_errors),
+        Ok(None) => ParsedDocument::Ignored { kind: format!("{} {}", header.api_version, header.kind) },
+        Err(flaw) => header.invalid_document(flaw),
     }
 }
 
 /// Fast path for the kinds that change most, EndpointSlices and Pods: parses once if a line states the kind, unless that
 /// line is inside a string. Everything else, and any error, takes the slow path.
-fn in_so_many_words(text: &str, flaws: &mut Flaws) -> Option<Part> {
+fn parse_fast_path(text: &str, field_errors: &mut FieldErrors) -> Option<IndexedObject> {
     // It may be an unrendered template.
     if text.contains("{{") {
         return None;
     }
     let line = |wanted: &str| text.lines().any(|line| line.trim_end() == wanted);
     if line("kind: EndpointSlice") && line("apiVersion: discovery.k8s.io/v1") {
-        let (key, slice) = Slice::reduce(yaml::<EndpointSlice>(text).ok()?, flaws).ok()??;
-        return Some(Part::Slice(key, slice));
+        let (key, slice) = SliceInfo::reduce(yaml::<EndpointSlice>(text).ok()?, field_errors).ok()??;
+        return Some(IndexedObject::Slice(key, slice));
     }
     if line("kind: Pod") && line("apiVersion: v1") {
         let pod = yaml::<PodObject>(text).ok().filter(|pod| pod.api_version == "v1" && pod.kind == "Pod")?;
-        let (key, pod) = Pod::reduce(pod, flaws).ok()??;
-        return Some(Part::Pod(key, pod));
+        let (key, pod) = PodInfo::reduce(pod, field_errors).ok()??;
+        return Some(IndexedObject::Pod(key, pod));
     }
     None
 }
 
 /// Parses and reduces an object, dropping wrongly typed items.
-fn reduced<T: Sift, R>(
+fn reduce_lenient<T: LenientDeserialize, R>(
     text: &str,
-    flaws: &mut Flaws,
-    reduce: impl Fn(T, &mut Flaws) -> Result<R, FieldError>,
+    field_errors: &mut FieldErrors,
+    reduce: impl Fn(T, &mut FieldErrors) -> Result<R, FieldError>,
 ) -> Result<R, FieldError> {
     let refused = match yaml::<T>(text) {
-        Ok(object) => return unrendered(text).map_or_else(|| reduce(object, flaws), Err),
+        Ok(object) => {
+            return unrendered_template_error(text).map_or_else(|| reduce(object, field_errors), Err);
+        }
         Err(refused) => refused,
     };
     // YAML parses a template placeholder as a map with a map as key, which no JSON value can hold.
-    let Ok(whole) = untyped::<serde_json::Value>(text) else { return Err(template(text).unwrap_or(refused)) };
-    let refused = exactly::<T>(refused, text, &whole);
-    let Some((left, sifted)) = T::sifted(whole) else { return Err(refused) };
-    let mut found = Flaws::new();
+    let Ok(whole) = untyped::<serde_json::Value>(text) else {
+        return Err(template_error(text).unwrap_or(refused));
+    };
+    let refused = refine_error_field::<T>(refused, text, &whole);
+    let Some((left, dropped)) = T::deserialize_lenient(whole) else { return Err(refused) };
+    let mut found = FieldErrors::new();
     let reduced = reduce(left, &mut found).map_err(|_| refused)?;
-    flaws.extend(sifted.with(found));
+    field_errors.extend(dropped.merge_errors(found));
     Ok(reduced)
 }
 
 /// Narrows an error to the exact field. In flow style, the line number gives only an outer field or none.
-fn exactly<T: Sift>(refused: FieldError, text: &str, whole: &serde_json::Value) -> FieldError {
-    let field = misfit::<T>(whole, &|whole| whole);
+fn refine_error_field<T: LenientDeserialize>(
+    refused: FieldError,
+    text: &str,
+    whole: &serde_json::Value,
+) -> FieldError {
+    let field = invalid_field_path::<T>(whole, &|whole| whole);
     let has_braces = text.trim_start().starts_with('{') || refused.field.contains('{');
     // The JSON value may order fields differently, so with several errors another one may come first.
-    let (said, _place) = refused.reason.split_once(" (line ").unwrap_or((&refused.reason, ""));
-    let is_same = T::deserialize(whole).is_err_and(|error| mistake(&error).starts_with(said));
+    let (message, _place) = refused.reason.split_once(" (line ").unwrap_or((&refused.reason, ""));
+    let is_same = T::deserialize(whole).is_err_and(|error| describe_parse_error(&error).starts_with(message));
     let is_inside = |field: &&str| is_same && (has_braces || field.starts_with(&refused.field));
     match field.strip_prefix('.').filter(is_inside) {
         Some(field) => FieldError::new(field, refused.reason),
@@ -251,7 +267,7 @@ fn exactly<T: Sift>(refused: FieldError, text: &str, whole: &serde_json::Value) 
 }
 
 /// The error for a template placeholder in the text, if there is one.
-fn template(text: &str) -> Option<FieldError> {
+fn template_error(text: &str) -> Option<FieldError> {
     let line = text.lines().position(|line| line.contains("{{"))? + 1;
     let reason =
         format!("line {line} has a placeholder of a template: render it first, as `helm template` does");
@@ -260,81 +276,97 @@ fn template(text: &str) -> Option<FieldError> {
 
 /// Detects an unrendered template even if all fields that the agent reads are valid. A placeholder inside a string does not
 /// count.
-fn unrendered(text: &str) -> Option<FieldError> {
-    template(text).filter(|_| untyped::<serde_json::Value>(text).is_err())
+fn unrendered_template_error(text: &str) -> Option<FieldError> {
+    template_error(text).filter(|_| untyped::<serde_json::Value>(text).is_err())
 }
 
 /// The JSON syntax error in a text, if any.
 fn damaged_json(text: &str) -> Option<FieldError> {
     let mut objects = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let error = objects.find_map(Result::err)?;
-    let (line, column, said) = (error.line(), error.column(), error.to_string());
-    let said = said.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&said);
-    Some(FieldError::new("", format!("is not valid JSON: {said} (line {line}, column {column})")))
+    let (line, column, message) = (error.line(), error.column(), error.to_string());
+    let message = message.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&message);
+    Some(FieldError::new("", format!("is not valid JSON: {message} (line {line}, column {column})")))
 }
 
 /// Recovers the header of a damaged document, if the damage is elsewhere. Two merged objects have it twice, and then it is
 /// ambiguous.
-fn legible(text: &str) -> Option<Header> {
+fn recover_header(text: &str) -> Option<DocumentHeader> {
     let entries = entries(text);
-    let metadata = only(&entries, "metadata")?;
+    let metadata = unique_entry(&entries, "metadata")?;
     let whole = metadata.split_once(':')?.1.trim_end();
     // Damage further down may look like part of the metadata.
     let alone = whole.lines().next().filter(|line| line.trim_start().starts_with('{'));
     let whole = [Some(whole), alone].into_iter().flatten();
     let whole = whole.map(|text| yaml(text.strip_suffix(',').unwrap_or(text))).find_map(Result::ok);
-    Some(Header {
-        api_version: scalar(only(&entries, "apiVersion")?)?,
-        kind: scalar(only(&entries, "kind")?)?,
+    Some(DocumentHeader {
+        api_version: scalar(unique_entry(&entries, "apiVersion")?)?,
+        kind: scalar(unique_entry(&entries, "kind")?)?,
         metadata: whole.or_else(|| name_and_namespace(metadata))?,
     })
 }
 
 /// Recovers the name and namespace from damaged metadata, if both are intact.
-fn name_and_namespace(metadata: &str) -> Option<HeaderMeta> {
+fn name_and_namespace(metadata: &str) -> Option<DocumentHeaderMeta> {
     let entries = entries(metadata.split_once('\n')?.1);
     let namespace = match entries.iter().any(|(key, _)| *key == "namespace") {
-        true => Some(scalar(only(&entries, "namespace")?)?),
+        true => Some(scalar(unique_entry(&entries, "namespace")?)?),
         // An unreadable namespace must not be taken for the default one.
         false if entries.iter().all(|(_, lines)| lines.contains(':')) => None,
         false => return None,
     };
-    Some(HeaderMeta { name: scalar(only(&entries, "name")?)?, namespace, ..HeaderMeta::default() })
+    Some(DocumentHeaderMeta {
+        name: scalar(unique_entry(&entries, "name")?)?,
+        namespace,
+        ..DocumentHeaderMeta::default()
+    })
 }
 
-fn part(text: &str, header: &Header, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
+fn parse_object(
+    text: &str,
+    header: &DocumentHeader,
+    field_errors: &mut FieldErrors,
+) -> Result<Option<IndexedObject>, FieldError> {
     let Some(kind) = header.kind()? else { return Ok(None) };
     Ok(match kind {
-        Kind::Service => {
-            Some(reduced(text, flaws, service::reduce)?).map(|(key, facts)| Part::Service(key, facts))
+        ManifestKind::Service => Some(reduce_lenient(text, field_errors, service::reduce)?)
+            .map(|(key, facts)| IndexedObject::Service(key, facts)),
+        ManifestKind::Pod => reduce_lenient(text, field_errors, PodInfo::reduce)?
+            .map(|(key, pod)| IndexedObject::Pod(key, pod)),
+        ManifestKind::Node => Some(reduce_lenient(text, field_errors, NodeInfo::reduce)?)
+            .map(|(name, node)| IndexedObject::Node(name, node)),
+        ManifestKind::Namespace => {
+            let (name, namespace) =
+                reduce_lenient(text, field_errors, |object, _| NamespacePart::reduce(object))?;
+            Some(IndexedObject::Namespace(name, namespace))
         }
-        Kind::Pod => reduced(text, flaws, Pod::reduce)?.map(|(key, pod)| Part::Pod(key, pod)),
-        Kind::Node => Some(reduced(text, flaws, Node::reduce)?).map(|(name, node)| Part::Node(name, node)),
-        Kind::Namespace => {
-            let (name, namespace) = reduced(text, flaws, |object, _| NamespacePart::reduce(object))?;
-            Some(Part::Namespace(name, namespace))
-        }
-        Kind::Slice => reduced(text, flaws, Slice::reduce)?.map(|(key, slice)| Part::Slice(key, slice)),
-        Kind::Endpoints => reduced(text, flaws, EndpointsPart::reduce)?
-            .map(|(key, endpoints)| Part::Endpoints(key, endpoints)),
-        Kind::Export => {
-            let (key, export) =
-                reduced(text, flaws, |object: ServiceExportObject, _| ServiceExport::reduce(object))?;
-            Some(Part::Export(key, export))
-        }
-        Kind::Policy => {
-            let fields = untyped(text).map_err(|error| template(text).unwrap_or(error))?;
-            let (key, policy) = reduced(text, flaws, |object: AccessPolicyObject, flaws| {
-                Policy::reduce(AccessPolicyObject { header_flaws: header_flaws(&fields), ..object }, flaws)
+        ManifestKind::Slice => reduce_lenient(text, field_errors, SliceInfo::reduce)?
+            .map(|(key, slice)| IndexedObject::Slice(key, slice)),
+        ManifestKind::Endpoints => reduce_lenient(text, field_errors, EndpointsPart::reduce)?
+            .map(|(key, endpoints)| IndexedObject::Endpoints(key, endpoints)),
+        ManifestKind::Export => {
+            let (key, export) = reduce_lenient(text, field_errors, |object: ServiceExportObject, _| {
+                ServiceExport::reduce(object)
             })?;
-            Some(Part::Policy(key, policy))
+            Some(IndexedObject::Export(key, export))
+        }
+        ManifestKind::Policy => {
+            let fields = untyped(text).map_err(|error| template_error(text).unwrap_or(error))?;
+            let (key, policy) =
+                reduce_lenient(text, field_errors, |object: AccessPolicyObject, field_errors| {
+                    IndexedPolicy::reduce(
+                        AccessPolicyObject { header_flaws: header_errors(&fields), ..object },
+                        field_errors,
+                    )
+                })?;
+            Some(IndexedObject::Policy(key, policy))
         }
     })
 }
 
 /// The object kinds that the agent reads from manifests.
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum ManifestKind {
     Service,
     Pod,
     Node,
@@ -346,7 +378,7 @@ enum Kind {
 }
 
 /// The core kinds that the agent ignores. Any other unknown core kind is treated as a typo.
-const CORE: [&str; 12] = [
+const IGNORED_CORE_KINDS: [&str; 12] = [
     "Binding",
     "ComponentStatus",
     "ConfigMap",
@@ -361,23 +393,23 @@ const CORE: [&str; 12] = [
     "ServiceAccount",
 ];
 
-impl Header {
+impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
     /// remove an object.
-    fn kind(&self) -> Result<Option<Kind>, FieldError> {
+    fn kind(&self) -> Result<Option<ManifestKind>, FieldError> {
         Ok(Some(match (self.api_version.as_str(), self.kind.as_str()) {
             ("", _) => return Err(FieldError::new("apiVersion", "is missing")),
             (_, "") => return Err(FieldError::new("kind", "is missing")),
-            ("v1", "Service") => Kind::Service,
-            ("v1", "Pod") => Kind::Pod,
-            ("v1", "Node") => Kind::Node,
-            ("v1", "Namespace") => Kind::Namespace,
-            ("v1", "Endpoints") => Kind::Endpoints,
-            ("discovery.k8s.io/v1", "EndpointSlice") => Kind::Slice,
+            ("v1", "Service") => ManifestKind::Service,
+            ("v1", "Pod") => ManifestKind::Pod,
+            ("v1", "Node") => ManifestKind::Node,
+            ("v1", "Namespace") => ManifestKind::Namespace,
+            ("v1", "Endpoints") => ManifestKind::Endpoints,
+            ("discovery.k8s.io/v1", "EndpointSlice") => ManifestKind::Slice,
             ("multicluster.x-k8s.io/v1beta1" | "multicluster.x-k8s.io/v1alpha1", "ServiceExport") => {
-                Kind::Export
+                ManifestKind::Export
             }
-            ("sealane.dev/v1alpha1", "AccessPolicy") => Kind::Policy,
+            ("sealane.dev/v1alpha1", "AccessPolicy") => ManifestKind::Policy,
             (_, "AccessPolicy") => {
                 return Err(FieldError::new(
                     "apiVersion",
@@ -400,7 +432,7 @@ impl Header {
                 return Err(FieldError::new("kind", format!("{version} has no {kind:?}")));
             }
             ("v1", "List") => return Err(FieldError::new("items", "cannot be read as a list of objects")),
-            ("v1", kind) if !CORE.contains(&kind) => {
+            ("v1", kind) if !IGNORED_CORE_KINDS.contains(&kind) => {
                 return Err(FieldError::new("kind", format!("v1 has no {kind:?}")));
             }
             (_, "EndpointSlice") => {
@@ -421,51 +453,53 @@ impl Header {
 
     /// Whether it is an AccessPolicy, perhaps misspelled. The only other kind in Sealane's API group is Admission.
     fn resembles_policy(&self) -> bool {
-        let is_ours = self.api_version.to_lowercase().starts_with("sealane.");
-        (is_ours && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))
-            || ["accesspolicy", "accesspolicies"].iter().any(|kind| is_near(&self.kind.to_lowercase(), kind))
+        let is_sealane_group = self.api_version.to_lowercase().starts_with("sealane.");
+        (is_sealane_group && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))
+            || ["accesspolicy", "accesspolicies"]
+                .iter()
+                .any(|kind| is_likely_typo(&self.kind.to_lowercase(), kind))
     }
 
     /// Marks the document as invalid with this error.
-    fn refused(&self, FieldError { field, reason }: FieldError) -> Document {
-        let about = self.about();
+    fn invalid_document(&self, FieldError { field, reason }: FieldError) -> ParsedDocument {
+        let about = self.subject();
         let service = match &about {
-            About::Object(PartKey::Slice(key)) => {
+            DocumentSubject::Object(IndexedObjectKey::Slice(key)) => {
                 let named = self.metadata.labels.get(SERVICE_LABEL).and_then(serde_json::Value::as_str);
                 let named = named.and_then(|name| ServiceName::parse(name).ok());
                 named.map(|name| ServiceKey { namespace: key.namespace.clone(), name })
             }
-            About::Object(key) => key.service().cloned(),
-            About::Named([name, _]) => ServiceKey::parse(name).ok(),
-            About::Other(_) | About::Unknown => None,
+            DocumentSubject::Object(key) => key.service().cloned(),
+            DocumentSubject::Named([name, _]) => ServiceKey::parse(name).ok(),
+            DocumentSubject::Other(_) | DocumentSubject::Unknown => None,
         };
-        Document::Bad { about, service, field, reason }
+        ParsedDocument::Invalid { about, service, field, reason }
     }
 
     /// Which object the document describes.
-    fn about(&self) -> About {
-        let (name, namespace) = (&self.metadata.name, filled(self.metadata.namespace.as_deref()));
-        let is_read = |named: &str| !named.is_empty() && encoding::flaw(named).is_none();
+    fn subject(&self) -> DocumentSubject {
+        let (name, namespace) = (&self.metadata.name, non_empty(self.metadata.namespace.as_deref()));
+        let is_read = |named: &str| !named.is_empty() && encoding::encoding_error(named).is_none();
         let is_named = is_read(name) && namespace.is_none_or(is_read);
         let of_namespace = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
-        let other = || About::Other(format!("{} {of_namespace}{name}", self.kind));
+        let other = || DocumentSubject::Other(format!("{} {of_namespace}{name}", self.kind));
         match (self.kind(), self.key()) {
             (Ok(None), _) => other(),
-            (_, Some(key)) => About::Object(key),
+            (_, Some(key)) => DocumentSubject::Object(key),
             // The name is invalid, so no existing object is meant.
             (Ok(Some(_)), None) if is_named => other(),
             (Err(_), None) if is_named => {
                 let namespace = namespace.unwrap_or("default");
-                About::Named([format!("{namespace}/{name}"), name.clone()])
+                DocumentSubject::Named([format!("{namespace}/{name}"), name.clone()])
             }
-            _ => About::Unknown,
+            _ => DocumentSubject::Unknown,
         }
     }
 
     /// The object's key, if the agent uses its kind and its name is valid.
-    fn key(&self) -> Option<PartKey> {
-        let HeaderMeta { name, namespace, .. } = &self.metadata;
-        let namespace = || Namespace::parse(filled(namespace.as_deref()).unwrap_or("default")).ok();
+    fn key(&self) -> Option<IndexedObjectKey> {
+        let DocumentHeaderMeta { name, namespace, .. } = &self.metadata;
+        let namespace = || Namespace::parse(non_empty(namespace.as_deref()).unwrap_or("default")).ok();
         let service = || Some(ServiceKey { namespace: namespace()?, name: ServiceName::parse(name).ok()? });
         let name = name.clone();
         if name.is_empty() {
@@ -473,15 +507,15 @@ impl Header {
         }
         match self.kind.as_str() {
             _ if self.resembles_policy() => {
-                Some(PartKey::Policy(PolicyKey { namespace: namespace()?, name }))
+                Some(IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name }))
             }
-            "Service" => service().map(PartKey::Service),
-            "ServiceExport" => service().map(PartKey::Export),
-            "Endpoints" => service().map(PartKey::Endpoints),
-            "EndpointSlice" => Some(PartKey::Slice(SliceKey { namespace: namespace()?, name })),
-            "Pod" => Some(PartKey::Pod(PodKey { namespace: namespace()?, name })),
-            "Node" => Some(PartKey::Node(name)),
-            "Namespace" => Namespace::parse(&name).ok().map(PartKey::Namespace),
+            "Service" => service().map(IndexedObjectKey::Service),
+            "ServiceExport" => service().map(IndexedObjectKey::Export),
+            "Endpoints" => service().map(IndexedObjectKey::Endpoints),
+            "EndpointSlice" => Some(IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name })),
+            "Pod" => Some(IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name })),
+            "Node" => Some(IndexedObjectKey::Node(name)),
+            "Namespace" => Namespace::parse(&name).ok().map(IndexedObjectKey::Namespace),
             _ => None,
         }
     }

@@ -3,7 +3,7 @@
 use sealane_core::text::encoding::{self, DOS_EOF};
 
 /// The byte-order mark. After [`decode`], it remains only at the boundaries of concatenated files.
-pub(super) const MARK: char = encoding::BOM;
+pub(super) const FILE_BOUNDARY: char = encoding::BOM;
 
 /// Decodes to UTF-8, keeping byte-order marks only between concatenated files. Invalid bytes affect only their own document.
 pub(super) fn decode(bytes: Vec<u8>) -> String {
@@ -11,23 +11,23 @@ pub(super) fn decode(bytes: Vec<u8>) -> String {
     drop(bytes);
     // Convert CR-only line endings. Otherwise a comment on the first line would swallow the whole file.
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
-    let text = if text.contains(DOS_EOF) { text.replace(DOS_EOF, &MARK.to_string()) } else { text };
-    if text.contains(MARK) { between_files(&text) } else { text }
+    let text = if text.contains(DOS_EOF) { text.replace(DOS_EOF, &FILE_BOUNDARY.to_string()) } else { text };
+    if text.contains(FILE_BOUNDARY) { keep_boundary_boms(&text) } else { text }
 }
 
 /// The encoding error of a document, if any.
-pub(super) fn flaw(document: &str) -> Option<String> {
+pub(super) fn encoding_error(document: &str) -> Option<String> {
     encoding::validate(document).err().map(|error| error.to_string())
 }
 
 /// Removes byte-order marks that do not start another file. One within a line comes from a file without a final newline, or
 /// was pasted with a word.
-fn between_files(text: &str) -> String {
+fn keep_boundary_boms(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
-    for (at, part) in text.split(MARK).enumerate() {
+    for (at, part) in text.split(FILE_BOUNDARY).enumerate() {
         let at_line_start = kept.is_empty() || kept.ends_with('\n');
         if at > 0 && !kept.trim().is_empty() && (at_line_start || begins_file(part)) {
-            kept.push(MARK);
+            kept.push(FILE_BOUNDARY);
         }
         kept.push_str(part);
     }
@@ -35,8 +35,8 @@ fn between_files(text: &str) -> String {
 }
 
 fn begins_file(text: &str) -> bool {
-    const BEGINNINGS: [&str; 6] = ["---", "#", "{", "apiVersion:", "kind:", "metadata:"];
-    BEGINNINGS.iter().any(|beginning| text.starts_with(beginning))
+    const FILE_START_PATTERNS: [&str; 6] = ["---", "#", "{", "apiVersion:", "kind:", "metadata:"];
+    FILE_START_PATTERNS.iter().any(|beginning| text.starts_with(beginning))
 }
 
 #[cfg(test)]
@@ -48,9 +48,9 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn text_decodes_the_same_in_any_encoding() {
         let text = "kind: Pod # für 三\n";
-        let marked = format!("{MARK}{text}");
+        let marked = format!("{FILE_BOUNDARY}{text}");
         let saved = [
             text.as_bytes().to_vec(),
             marked.as_bytes().to_vec(),
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_left_only_between_files() {
+    fn boms_remain_only_between_files() {
         let table = [
             ("^a: 1\n^b: 2\n", "a: 1\n^b: 2\n"),
             ("a: 1^---\nb: 2\n", "a: 1^---\nb: 2\n"),
@@ -82,17 +82,20 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_dos_text_is_the_end_of_a_file() {
+    fn dos_eof_marker_is_a_file_boundary() {
         assert_eq!(decode(b"a: 1\x1a".to_vec()), "a: 1");
-        assert_eq!(decode(b"a: 1\r\n\x1ab: 2\r\n\x1a".to_vec()), format!("a: 1\r\n{MARK}b: 2\r\n{MARK}"));
+        assert_eq!(
+            decode(b"a: 1\r\n\x1ab: 2\r\n\x1a".to_vec()),
+            format!("a: 1\r\n{FILE_BOUNDARY}b: 2\r\n{FILE_BOUNDARY}")
+        );
     }
 
     #[test]
-    fn what_is_no_text_is_told_by_its_line() {
-        let said = |bytes: &[u8]| flaw(&decode(bytes.to_vec())).unwrap();
+    fn invalid_bytes_are_reported_by_line() {
+        let said = |bytes: &[u8]| encoding_error(&decode(bytes.to_vec())).unwrap();
         assert!(said(b"a: 1\nb: f\xfcr\n").starts_with("line 2 is neither"));
         assert!(said(b"\xff\xfea\0\n\0\0\xd8").starts_with("line 2 is neither"));
         assert!(said(b"\xff\xfea\0\n").starts_with("line 1 is neither"));
-        assert_eq!(flaw(&decode("b: für\n".into())), None);
+        assert_eq!(encoding_error(&decode("b: für\n".into())), None);
     }
 }

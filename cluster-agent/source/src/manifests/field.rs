@@ -10,7 +10,7 @@ pub(super) fn field_at(text: &str, line: u64) -> String {
     // Only less indented lines are ancestors. `items` is the indentation of the current list item's siblings.
     let (mut limit, mut items) = (usize::MAX, None);
     for at in (0..=at).rev() {
-        let Some(entry) = lines.get(at).and_then(|l| Entry::of(l)) else { continue };
+        let Some(entry) = lines.get(at).and_then(|l| YamlLineEntry::of(l)) else { continue };
         if entry.indent >= limit || (entry.is_item && items == Some(entry.indent)) {
             continue;
         }
@@ -19,7 +19,7 @@ pub(super) fn field_at(text: &str, line: u64) -> String {
         }
         (limit, items) = (entry.indent, None);
         if entry.is_item {
-            path.push(format!("[{}]", place(&lines[..at], entry.indent)));
+            path.push(format!("[{}]", item_index(&lines[..at], entry.indent)));
             // The list's own key may stand at the same indentation as its items.
             (limit, items) = (entry.indent + 1, Some(entry.indent));
         }
@@ -28,14 +28,14 @@ pub(super) fn field_at(text: &str, line: u64) -> String {
     path.join(".").replace(".[", "[")
 }
 
-struct Entry<'a> {
+struct YamlLineEntry<'a> {
     indent: usize,
     key_indent: usize,
     key: Option<&'a str>,
     is_item: bool,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> YamlLineEntry<'a> {
     fn of(line: &'a str) -> Option<Self> {
         let body = line.trim_start();
         if body.is_empty() || body.starts_with('#') {
@@ -46,14 +46,14 @@ impl<'a> Entry<'a> {
         let rest = if is_item { body[1..].trim_start() } else { body };
         let key_indent = line.len() - rest.len();
         let key = rest.split_once(':').filter(|(_, v)| v.is_empty() || v.starts_with(' ')).map(|(k, _)| k);
-        Some(Entry { indent, key_indent, key: key.map(|k| k.trim_matches(['"', '\''])), is_item })
+        Some(YamlLineEntry { indent, key_indent, key: key.map(|k| k.trim_matches(['"', '\''])), is_item })
     }
 }
 
 /// The index of a list item: the number of its siblings before it.
-fn place(before: &[&str], indent: usize) -> usize {
+fn item_index(before: &[&str], indent: usize) -> usize {
     let mut count = 0;
-    for entry in before.iter().rev().filter_map(|l| Entry::of(l)) {
+    for entry in before.iter().rev().filter_map(|l| YamlLineEntry::of(l)) {
         if entry.indent == indent && entry.is_item {
             count += 1;
         } else if entry.indent <= indent {

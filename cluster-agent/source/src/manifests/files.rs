@@ -4,15 +4,17 @@
 
 mod deleted;
 
-use super::documents::{About, Document, Meant, Placed, in_force, parse};
+use super::documents::{
+    DocumentSubject, LocatedDocument, ParsedDocument, RetainedObjects, effective_text, parse,
+};
 use super::encoding::decode;
-use super::last_good::{Due, Kept};
+use super::last_good::{ManifestBackups, PendingBackups};
 use super::policies::{check_truncation, has_policy, refuse_unsafe_updates};
-use super::scan::{Listing, list, manifest_name};
-use super::{MAX_DOCUMENTS, MAX_FILE, MAX_FILES, MAX_FOLDERS};
-use crate::{Outcome, Problem, SourceEvent};
-use sealane_agent_model::index::{Change, FieldError, Part, PartKey};
-use sealane_runtime::error_text::system;
+use super::scan::{DirectoryListing, list, manifest_name};
+use super::{MAX_DOCUMENTS, MAX_FILES, MAX_FOLDERS, MAX_MANIFEST_BYTES};
+use crate::{ProblemOutcome, SourceEvent, SourceProblem};
+use sealane_agent_model::index::{FieldError, IndexChange, IndexedObject, IndexedObjectKey};
+use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,20 +26,20 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// Inode, size and modification time, to detect a change without reading the file.
-type Stamp = (u64, u64, i64, i64);
+type FileStamp = (u64, u64, i64, i64);
 
 #[derive(Debug, Default)]
-struct File {
+struct ManifestFileState {
     /// The stamp at the last read; for a symlink, that of its target. `None` if it does not exist.
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
     /// Whether it is a symlink. No notification reports changes to its target.
     is_link: bool,
     /// Since when the file has been missing or empty. Its content applies until the grace period ends.
-    missing: Option<Instant>,
-    parts: BTreeMap<PartKey, Part>,
+    missing_since: Option<Instant>,
+    parts: BTreeMap<IndexedObjectKey, IndexedObject>,
     /// The number of the document (from 1) that describes each object.
-    documents: BTreeMap<PartKey, usize>,
-    problems: Vec<Problem>,
+    documents: BTreeMap<IndexedObjectKey, usize>,
+    problems: Vec<SourceProblem>,
     /// Its last text without errors, if it has an AccessPolicy. Used to detect truncation.
     policy_text: Option<String>,
     /// Whether the whole file was rejected.
@@ -46,7 +48,7 @@ struct File {
 
 /// The state of the manifest directory at its last read.
 #[derive(Debug)]
-pub struct Files {
+pub struct ManifestDirectory {
     directory: PathBuf,
     /// Whether subdirectories are also read.
     with_subfolders: bool,
@@ -54,38 +56,38 @@ pub struct Files {
     folders: BTreeSet<PathBuf>,
     /// The paths that cannot be listed or named, with the reasons.
     unlisted: BTreeMap<String, String>,
-    files: BTreeMap<String, File>,
+    files: BTreeMap<String, ManifestFileState>,
     /// Deleted files whose AccessPolicies may still apply.
     deleted_with_policies: BTreeSet<String>,
     /// Symlinks whose target changed since the last read, with the stamp at the last check.
-    exchanged: BTreeMap<String, Option<Stamp>>,
+    changed_links: BTreeMap<String, Option<FileStamp>>,
     /// How long a file must be missing to count as deleted. Zero unless a loop checks again later.
-    pub(super) patience: Duration,
+    pub(super) deletion_grace_period: Duration,
     /// The files that describe each object. The first one wins.
-    owners: BTreeMap<PartKey, BTreeSet<String>>,
-    sent: BTreeMap<PartKey, Part>,
-    sent_problems: Option<Vec<Problem>>,
+    owners: BTreeMap<IndexedObjectKey, BTreeSet<String>>,
+    sent: BTreeMap<IndexedObjectKey, IndexedObject>,
+    sent_problems: Option<Vec<SourceProblem>>,
     /// Whether the problems may differ from those last sent.
     problems_changed: bool,
     /// The limit on the number of files.
-    pub(super) most: usize,
+    pub(super) max_files: usize,
     /// The first file that was skipped because of the limit.
-    unread: Option<String>,
-    changed: BTreeSet<PartKey>,
-    kept: Option<Kept>,
+    first_skipped: Option<String>,
+    changed: BTreeSet<IndexedObjectKey>,
+    backups: Option<ManifestBackups>,
     /// The files that a previous process backed up and this one has not read yet.
-    former: BTreeSet<String>,
+    unread_backups: BTreeSet<String>,
     /// The backups waiting to be written.
-    due: Due,
+    pending_backups: PendingBackups,
     /// The backups being written right now.
-    writing: Weak<Due>,
+    writing: Weak<PendingBackups>,
 }
 
-impl Files {
+impl ManifestDirectory {
     /// Creates the state of a directory that was not read yet.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
-        Files {
+        ManifestDirectory {
             // Notifications use absolute paths.
             directory: std::path::absolute(&directory).unwrap_or(directory),
             with_subfolders: false,
@@ -93,18 +95,18 @@ impl Files {
             unlisted: BTreeMap::new(),
             files: BTreeMap::new(),
             deleted_with_policies: BTreeSet::new(),
-            exchanged: BTreeMap::new(),
-            patience: Duration::ZERO,
+            changed_links: BTreeMap::new(),
+            deletion_grace_period: Duration::ZERO,
             owners: BTreeMap::new(),
             sent: BTreeMap::new(),
             sent_problems: None,
             problems_changed: true,
-            most: MAX_FILES,
-            unread: None,
+            max_files: MAX_FILES,
+            first_skipped: None,
             changed: BTreeSet::new(),
-            kept: None,
-            former: BTreeSet::new(),
-            due: Due::new(),
+            backups: None,
+            unread_backups: BTreeSet::new(),
+            pending_backups: PendingBackups::new(),
             writing: Weak::new(),
         }
     }
@@ -112,16 +114,16 @@ impl Files {
     /// Also reads subfolders.
     #[must_use]
     pub fn with_subfolders(self) -> Self {
-        Files { with_subfolders: true, ..self }
+        ManifestDirectory { with_subfolders: true, ..self }
     }
 
     /// Keeps backups of the files' last valid content in `directory`, and uses those of the previous process.
     ///
     /// # Errors
     /// Fails if that directory is unusable.
-    pub fn with_copies(self, directory: PathBuf) -> io::Result<Self> {
-        let (kept, names) = Kept::open(directory)?;
-        Ok(Files { kept: Some(kept), former: names, ..self })
+    pub fn with_backups(self, directory: PathBuf) -> io::Result<Self> {
+        let (kept, names) = ManifestBackups::open(directory)?;
+        Ok(ManifestDirectory { backups: Some(kept), unread_backups: names, ..self })
     }
 
     /// The manifest directory.
@@ -141,33 +143,33 @@ impl Files {
     /// Fails without any change if the directory cannot be listed.
     pub fn scan(&mut self) -> Result<(), String> {
         let listing = list(&self.directory, self.with_subfolders.then_some(MAX_FOLDERS));
-        let listing =
-            listing.map_err(|e| format!("cannot list {}: {}", self.directory.display(), system(&e)))?;
-        let Listing { mut names, folders, unlisted } = listing;
+        let listing = listing
+            .map_err(|e| format!("cannot list {}: {}", self.directory.display(), describe_io_error(&e)))?;
+        let DirectoryListing { mut names, folders, unlisted } = listing;
         // Keep the files of a folder that cannot be listed.
         let is_hidden = |name: &String| unlisted.keys().any(|folder| Path::new(name).starts_with(folder));
-        names.extend(self.files.keys().chain(&self.former).filter(|name| is_hidden(name)).cloned());
+        names.extend(self.files.keys().chain(&self.unread_backups).filter(|name| is_hidden(name)).cloned());
         self.problems_changed |= self.unlisted != unlisted;
         (self.folders, self.unlisted) = (folders, unlisted);
         let gone: Vec<String> = self.files.keys().filter(|n| !names.contains(*n)).cloned().collect();
         // Known files, including those of a previous process, count first towards the limit.
-        let is_known = |name: &String| self.files.contains_key(name) || self.former.contains(name);
+        let is_known = |name: &String| self.files.contains_key(name) || self.unread_backups.contains(name);
         let (known, new): (Vec<String>, Vec<String>) = names.into_iter().partition(is_known);
         let mut wanted = known.into_iter().chain(new);
-        let read: Vec<String> = wanted.by_ref().take(self.most).collect();
-        self.set_unread(wanted.next());
+        let read: Vec<String> = wanted.by_ref().take(self.max_files).collect();
+        self.set_first_skipped(wanted.next());
         // Process deleted files first, to free capacity for new ones.
         for name in gone.into_iter().chain(read) {
             let path = self.directory.join(&name);
             let stamp = std::fs::metadata(&path).ok().as_ref().map(stamp);
-            let is_news = |file: &File| file.stamp != stamp || file.missing.is_some();
-            if stamp.is_none() || self.files.get(&name).is_none_or(is_news) {
+            let is_changed = |file: &ManifestFileState| file.stamp != stamp || file.missing_since.is_some();
+            if stamp.is_none() || self.files.get(&name).is_none_or(is_changed) {
                 self.read(&path);
             }
         }
         // A file that has a backup but was not read has been deleted.
-        for name in std::mem::take(&mut self.former) {
-            let copy = self.copy_of(&name);
+        for name in std::mem::take(&mut self.unread_backups) {
+            let copy = self.load_backup(&name);
             self.delete(name, copy.unwrap_or_default());
         }
         Ok(())
@@ -175,8 +177,8 @@ impl Files {
 
     /// The symlinks whose target has changed. A target must have the same stamp in two checks, since it may be mid-write. An
     /// empty one waits longer, since its writer may have just begun.
-    pub(super) fn exchanged(&mut self) -> BTreeSet<PathBuf> {
-        let before = std::mem::take(&mut self.exchanged);
+    pub(super) fn changed_links(&mut self) -> BTreeSet<PathBuf> {
+        let before = std::mem::take(&mut self.changed_links);
         let mut settled = BTreeSet::new();
         for (name, file) in self.files.iter().filter(|(_, file)| file.is_link) {
             let path = self.directory.join(name);
@@ -188,57 +190,60 @@ impl Files {
             if before.get(name) == Some(&now) && !is_empty {
                 settled.insert(path);
             } else {
-                self.exchanged.insert(name.clone(), now);
+                self.changed_links.insert(name.clone(), now);
             }
         }
         settled
     }
 
     /// Records that a file was deleted or renamed away. A replacement is read once it is complete.
-    pub(super) fn leave(&mut self, path: &Path) {
+    pub(super) fn mark_missing(&mut self, path: &Path) {
         if let Some(name) = self.name(path) {
-            self.awaits(&name);
+            self.is_in_grace_period(&name);
         }
     }
 
     /// The files that have been missing for the grace period, except those being rewritten.
     pub(super) fn deleted(&self) -> BTreeSet<PathBuf> {
-        let is_due = |file: &File| file.missing.is_some_and(|since| since.elapsed() >= self.patience);
+        let is_due = |file: &ManifestFileState| {
+            file.missing_since.is_some_and(|since| since.elapsed() >= self.deletion_grace_period)
+        };
         let due = self
             .files
             .iter()
             .filter(|(name, file)| is_due(file) && !self.deleted_with_policies.contains(*name));
         let due = due.map(|(name, _)| self.directory.join(name));
-        let is_begun =
+        let is_being_written =
             |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
-        due.filter(|path| !is_begun(path)).collect()
+        due.filter(|path| !is_being_written(path)).collect()
     }
 
     /// Restarts the grace period of missing files: a directory that just came back may still be filled.
     pub(super) fn directory_is_back(&mut self) {
         for file in self.files.values_mut() {
-            file.missing = file.missing.map(|_| Instant::now());
+            file.missing_since = file.missing_since.map(|_| Instant::now());
         }
     }
 
     /// Marks a file as missing. Returns whether it still applies, because it may be about to be rewritten.
-    fn awaits(&mut self, name: &str) -> bool {
+    fn is_in_grace_period(&mut self, name: &str) -> bool {
         let Some(file) = self.files.get_mut(name) else { return false };
-        if file.missing.is_none() {
+        if file.missing_since.is_none() {
             // Another file that describes the same object takes over immediately.
-            let is_shared = |key: &PartKey| self.owners.get(key).is_some_and(|owners| owners.len() > 1);
+            let is_shared =
+                |key: &IndexedObjectKey| self.owners.get(key).is_some_and(|owners| owners.len() > 1);
             self.problems_changed |= file.parts.keys().any(is_shared);
             self.changed.extend(file.parts.keys().cloned());
         }
-        file.missing.get_or_insert_with(Instant::now).elapsed() < self.patience
+        file.missing_since.get_or_insert_with(Instant::now).elapsed() < self.deletion_grace_period
     }
 
     fn is_missing(&self, name: &str) -> bool {
-        self.files.get(name).is_some_and(|file| file.missing.is_some())
+        self.files.get(name).is_some_and(|file| file.missing_since.is_some())
     }
 
     /// The file that wins for an object: the first that exists, or else the first.
-    fn first<'a>(&self, owners: &'a BTreeSet<String>) -> Option<&'a String> {
+    fn effective_owner<'a>(&self, owners: &'a BTreeSet<String>) -> Option<&'a String> {
         owners.iter().find(|&owner| !self.is_missing(owner)).or_else(|| owners.first())
     }
 
@@ -252,104 +257,112 @@ impl Files {
     pub fn read(&mut self, path: &Path) {
         let Some(name) = self.name(path) else { return };
         let is_link = std::fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink());
-        let looked = std::fs::metadata(path);
-        if !is_link && has_nothing(&looked) && self.awaits(&name) {
+        let metadata_result = std::fs::metadata(path);
+        if !is_link && is_missing_or_empty(&metadata_result) && self.is_in_grace_period(&name) {
             return;
         }
-        let before = self.take(&name);
-        match &looked {
+        let before = self.remove_file(&name);
+        match &metadata_result {
             // A dangling symlink does not count as deleted.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !is_link => {
                 return self.delete(name, before.unwrap_or_default());
             }
             Ok(metadata) if metadata.is_dir() => return,
-            _ if before.is_none() && !self.has_room() => {
-                let first = self.unread.clone().unwrap_or(name);
-                return self.set_unread(Some(first));
+            _ if before.is_none() && !self.has_capacity() => {
+                let first = self.first_skipped.clone().unwrap_or(name);
+                return self.set_first_skipped(Some(first));
             }
             _ => {}
         }
-        let stamp = looked.as_ref().ok().map(stamp);
-        let read = match looked {
+        let stamp = metadata_result.as_ref().ok().map(stamp);
+        let read = match metadata_result {
             // Read only regular files: opening a pipe could block forever.
             Ok(found) if !found.is_file() => Err("is no regular file".to_owned()),
-            Ok(found) if found.len() > MAX_FILE => {
-                Err(format!("is larger than {} MiB: split it into several files", MAX_FILE >> 20))
+            Ok(found) if found.len() > MAX_MANIFEST_BYTES => {
+                Err(format!("is larger than {} MiB: split it into several files", MAX_MANIFEST_BYTES >> 20))
             }
-            Ok(_) => file::read(path, MAX_FILE).map_err(|e| e.to_string()),
+            Ok(_) => file::read(path, MAX_MANIFEST_BYTES).map_err(|e| e.to_string()),
             Err(error) if is_link => {
-                Err(format!("is a symlink to a file that cannot be read: {}", system(&error)))
+                Err(format!("is a symlink to a file that cannot be read: {}", describe_io_error(&error)))
             }
-            Err(error) => Err(format!("cannot be read: {}", system(&error))),
+            Err(error) => Err(format!("cannot be read: {}", describe_io_error(&error))),
         };
         let text = read.map(decode);
-        let after = |before: File| File { stamp, ..updated(&name, text.as_deref(), before, MAX_DOCUMENTS) };
+        let after = |before: ManifestFileState| ManifestFileState {
+            stamp,
+            ..updated(&name, text.as_deref(), before, MAX_DOCUMENTS)
+        };
         let mut file = after(before.unwrap_or_default());
         // Load the backup if needed: an AccessPolicy's validity depends on its previous version, and a truncated file may
         // hide one.
         let may_be_truncated = |text: &String| !text.ends_with('\n') || file.parts.is_empty();
         let needs_copy =
             !file.problems.is_empty() || has_policy(&file.parts) || text.as_ref().is_ok_and(may_be_truncated);
-        if self.former.remove(&name) && needs_copy {
-            file = self.copy_of(&name).map_or(file, after);
+        if self.unread_backups.remove(&name) && needs_copy {
+            file = self.load_backup(&name).map_or(file, after);
         }
         match text {
-            Ok(text) if file.problems.is_empty() => self.due(name.clone(), Some(text)),
-            Ok(text) if !file.is_refused => self.due_in_part(&name, &text, &file.parts),
+            Ok(text) if file.problems.is_empty() => self.pending_backups(name.clone(), Some(text)),
+            Ok(text) if !file.is_refused => self.queue_partial_backup(&name, &text, &file.parts),
             _ => {}
         }
-        self.put(name, File { is_link, ..file });
+        self.insert_file(name, ManifestFileState { is_link, ..file });
     }
 
     /// The state of a file according to its backup.
-    fn copy_of(&self, name: &str) -> Option<File> {
-        let copy = self.kept.as_ref()?.text(name)?;
+    fn load_backup(&self, name: &str) -> Option<ManifestFileState> {
+        let copy = self.backups.as_ref()?.text(name)?;
         // A backup has both current and retained objects, so it may exceed the document limit.
-        Some(updated(name, Ok(&copy), File::default(), usize::MAX))
+        Some(updated(name, Ok(&copy), ManifestFileState::default(), usize::MAX))
     }
 
-    fn due(&mut self, name: String, text: Option<String>) {
-        if self.kept.is_some() {
-            self.due.insert(name, text);
+    fn pending_backups(&mut self, name: String, text: Option<String>) {
+        if self.backups.is_some() {
+            self.pending_backups.insert(name, text);
         }
     }
 
-    fn due_in_part(&mut self, name: &str, text: &str, parts: &BTreeMap<PartKey, Part>) {
-        let Some(kept) = &self.kept else { return };
+    fn queue_partial_backup(
+        &mut self,
+        name: &str,
+        text: &str,
+        parts: &BTreeMap<IndexedObjectKey, IndexedObject>,
+    ) {
+        let Some(kept) = &self.backups else { return };
         let written = || match self.writing.upgrade().and_then(|writing| writing.get(name).cloned()) {
             Some(before) => before,
             None => kept.text(name),
         };
-        let before = self.due.get(name).cloned().unwrap_or_else(written).unwrap_or_default();
-        if let Some(text) = in_force(text, &before, parts) {
-            self.due(name.to_owned(), Some(text));
+        let before = self.pending_backups.get(name).cloned().unwrap_or_else(written).unwrap_or_default();
+        if let Some(text) = effective_text(text, &before, parts) {
+            self.pending_backups(name.to_owned(), Some(text));
         }
     }
 
     /// A job that writes the pending backups. Run it off the update path, since it does file I/O.
-    pub fn copies(&mut self) -> Option<impl FnOnce() + Send + 'static> {
-        let due = Arc::new(std::mem::take(&mut self.due));
-        let kept = self.kept.clone().filter(|_| !due.is_empty())?;
+    pub fn backup_job(&mut self) -> Option<impl FnOnce() + Send + 'static> {
+        let due = Arc::new(std::mem::take(&mut self.pending_backups));
+        let kept = self.backups.clone().filter(|_| !due.is_empty())?;
         self.writing = Arc::downgrade(&due);
         Some(move || kept.write(&due))
     }
 
-    fn has_room(&self) -> bool {
-        self.files.len() < self.most
+    fn has_capacity(&self) -> bool {
+        self.files.len() < self.max_files
     }
 
     /// Whether a file that was skipped because of the limit can be read now.
-    pub(super) fn has_room_again(&self) -> bool {
-        self.unread.is_some() && self.has_room()
+    pub(super) fn has_capacity_again(&self) -> bool {
+        self.first_skipped.is_some() && self.has_capacity()
     }
 
-    fn set_unread(&mut self, unread: Option<String>) {
-        self.problems_changed |= self.unread != unread;
-        self.unread = unread;
+    fn set_first_skipped(&mut self, unread: Option<String>) {
+        self.problems_changed |= self.first_skipped != unread;
+        self.first_skipped = unread;
     }
 
     /// Removes a file and its ownership of objects.
-    fn take(&mut self, name: &str) -> Option<File> {
+    fn remove_file(&mut self, name: &str) -> Option<ManifestFileState> {
         let file = self.files.remove(name)?;
         self.deleted_with_policies.remove(name);
         self.problems_changed |= !file.problems.is_empty();
@@ -366,7 +379,7 @@ impl Files {
         Some(file)
     }
 
-    fn put(&mut self, name: String, file: File) {
+    fn insert_file(&mut self, name: String, file: ManifestFileState) {
         self.problems_changed |= !file.problems.is_empty();
         for key in file.parts.keys() {
             let owners = self.owners.entry(key.clone()).or_default();
@@ -382,7 +395,7 @@ impl Files {
         self.release_deleted_policies();
         let mut changes = Vec::new();
         for key in std::mem::take(&mut self.changed) {
-            let first = self.owners.get(&key).and_then(|owners| self.first(owners));
+            let first = self.owners.get(&key).and_then(|owners| self.effective_owner(owners));
             let now = first.and_then(|name| self.files.get(name)?.parts.get(&key)).cloned();
             if self.sent.get(&key) == now.as_ref() {
                 continue;
@@ -390,11 +403,11 @@ impl Files {
             match now {
                 Some(part) => {
                     self.sent.insert(key, part.clone());
-                    changes.push(Change::Put(part));
+                    changes.push(IndexChange::Put(part));
                 }
                 None => {
                     self.sent.remove(&key);
-                    changes.push(Change::Remove(key));
+                    changes.push(IndexChange::Remove(key));
                 }
             }
         }
@@ -413,48 +426,49 @@ impl Files {
         events
     }
 
-    fn log_new(&self, problems: &[Problem]) {
+    fn log_new(&self, problems: &[SourceProblem]) {
         let known = self.sent_problems.as_deref().unwrap_or_default();
         for p in problems.iter().filter(|p| !known.contains(p)) {
             let (file, document, object, field, reason) =
                 (&p.file, p.document, &p.object, &p.field, &p.reason);
             let what = match p.outcome {
-                Outcome::Refused => "invalid manifest: its last valid version stays in effect",
-                Outcome::Unused => "invalid manifest: its object has no earlier valid version",
-                Outcome::LeftOut => "an invalid part of a manifest is ignored",
+                ProblemOutcome::Refused => "invalid manifest: its last valid version stays in effect",
+                ProblemOutcome::Unused => "invalid manifest: its object has no earlier valid version",
+                ProblemOutcome::LeftOut => "an invalid part of a manifest is ignored",
             };
             tracing::warn!(file, document, object, field, reason, "{what}");
         }
     }
 
-    fn problems(&self) -> Vec<Problem> {
-        let mut problems: Vec<Problem> =
+    fn problems(&self) -> Vec<SourceProblem> {
+        let mut problems: Vec<SourceProblem> =
             self.files.values().flat_map(|f| f.problems.iter().cloned()).collect();
-        let part = |file: &String, key: &PartKey| self.files.get(file).and_then(|file| file.parts.get(key));
+        let part =
+            |file: &String, key: &IndexedObjectKey| self.files.get(file).and_then(|file| file.parts.get(key));
         for (key, owners) in self.owners.iter().filter(|(_, owners)| owners.len() > 1) {
-            let Some(first) = self.first(owners) else { continue };
+            let Some(first) = self.effective_owner(owners) else { continue };
             let others = owners.iter().filter(|&other| other != first && !self.is_missing(other));
             // Identical duplicates are fine: many files include their Namespace.
             for other in others.filter(|&other| part(other, key) != part(first, key)) {
                 let reason = format!("it is also defined in {first}, which takes precedence");
                 let document = self.files.get(other).and_then(|file| file.documents.get(key));
-                problems.push(Problem {
+                problems.push(SourceProblem {
                     document: document.copied().unwrap_or_default(),
                     object: Some(key.to_string()),
                     service: key.service().cloned(),
-                    outcome: Outcome::LeftOut,
-                    ..whole(other, reason)
+                    outcome: ProblemOutcome::LeftOut,
+                    ..file_problem(other, reason)
                 });
             }
         }
-        problems.extend(self.unlisted.iter().map(|(path, reason)| whole(path, reason.clone())));
-        if let Some(name) = &self.unread {
+        problems.extend(self.unlisted.iter().map(|(path, reason)| file_problem(path, reason.clone())));
+        if let Some(name) = &self.first_skipped {
             let reason = format!(
                 "is ignored, like all other new files, because the directory holds more than {} files: put \
                  several objects into one file",
-                self.most
+                self.max_files
             );
-            problems.push(whole(name, reason));
+            problems.push(file_problem(name, reason));
         }
         problems.sort();
         problems
@@ -462,21 +476,26 @@ impl Files {
 }
 
 /// A file's state after a reread. If the whole file is unusable, its objects stay as they were.
-fn updated(name: &str, text: Result<&str, &String>, before: File, most: usize) -> File {
+fn updated(
+    name: &str,
+    text: Result<&str, &String>,
+    before: ManifestFileState,
+    limit: usize,
+) -> ManifestFileState {
     let read = text.map_err(String::clone).and_then(|text| {
         check_truncation(text, before.policy_text.as_deref())?;
-        Ok((text, parse(name, text, most)?))
+        Ok((text, parse(name, text, limit)?))
     });
     let (text, documents) = match read {
         Ok(read) => read,
         Err(reason) => {
-            let File { parts, policy_text, .. } = before;
-            return File {
+            let ManifestFileState { parts, policy_text, .. } = before;
+            return ManifestFileState {
                 parts,
                 policy_text,
-                problems: vec![whole(name, reason)],
+                problems: vec![file_problem(name, reason)],
                 is_refused: true,
-                ..File::default()
+                ..ManifestFileState::default()
             };
         }
     };
@@ -490,20 +509,25 @@ fn updated(name: &str, text: Result<&str, &String>, before: File, most: usize) -
 
 /// Builds a file's state from its documents. An object with an invalid document keeps its last valid version. A document
 /// without a kind retains all objects of its name, and one without a name too retains all of the file's.
-fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part>) -> File {
-    let mut file = File::default();
-    let mut keep = Meant::default();
+fn parsed(
+    name: &str,
+    mut documents: Vec<LocatedDocument>,
+    before: BTreeMap<IndexedObjectKey, IndexedObject>,
+) -> ManifestFileState {
+    let mut file = ManifestFileState::default();
+    let mut keep = RetainedObjects::default();
     refuse_unsafe_updates(&mut documents, &before);
     for (at, within, document) in documents {
         let problem = |object: Option<String>, service, FieldError { field, reason }, outcome| {
             let dot = if within.is_empty() || field.is_empty() { "" } else { "." };
             let (file, field) = (name.to_owned(), format!("{within}{dot}{field}"));
-            Problem { file, document: at, object, service, field, reason, outcome }
+            SourceProblem { file, document: at, object, service, field, reason, outcome }
         };
         match document {
-            Document::Part(part, flaws) => {
+            ParsedDocument::Valid(part, field_errors) => {
                 let (object, service) = (part.key().to_string(), part.service());
-                let told = |flaw| problem(Some(object.clone()), service.clone(), flaw, Outcome::LeftOut);
+                let to_problem =
+                    |flaw| problem(Some(object.clone()), service.clone(), flaw, ProblemOutcome::LeftOut);
                 match file.parts.entry(part.key()) {
                     Entry::Occupied(first) if *first.get() == part => {}
                     Entry::Occupied(_) => {
@@ -511,58 +535,68 @@ fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part
                             "",
                             "it is defined twice in this file; the agent uses the first definition",
                         );
-                        file.problems.push(told(twice));
+                        file.problems.push(to_problem(twice));
                     }
                     Entry::Vacant(place) => {
                         file.documents.insert(place.key().clone(), at);
-                        file.problems.extend(flaws.into_iter().map(told));
+                        file.problems.extend(field_errors.into_iter().map(to_problem));
                         place.insert(part);
                     }
                 }
             }
-            Document::Ignored { kind } => {
+            ParsedDocument::Ignored { kind } => {
                 tracing::debug!(file = name, document = at, kind, "ignoring a manifest of an unused kind");
             }
-            Document::Bad { about, service, field, reason } => {
+            ParsedDocument::Invalid { about, service, field, reason } => {
                 keep.add(&about);
-                if let About::Object(key) = &about {
+                if let DocumentSubject::Object(key) = &about {
                     file.documents.entry(key.clone()).or_insert(at);
                 }
                 let outcome = match &about {
-                    About::Object(key) if !before.contains_key(key) => Outcome::Unused,
-                    About::Other(_) => Outcome::Unused,
-                    About::Object(_) | About::Named(_) | About::Unknown => Outcome::Refused,
+                    DocumentSubject::Object(key) if !before.contains_key(key) => ProblemOutcome::Unused,
+                    DocumentSubject::Other(_) => ProblemOutcome::Unused,
+                    DocumentSubject::Object(_) | DocumentSubject::Named(_) | DocumentSubject::Unknown => {
+                        ProblemOutcome::Refused
+                    }
                 };
                 let object = match about {
-                    About::Object(key) => Some(key.to_string()),
-                    About::Other(object) => Some(object),
-                    About::Named(_) | About::Unknown => None,
+                    DocumentSubject::Object(key) => Some(key.to_string()),
+                    DocumentSubject::Other(object) => Some(object),
+                    DocumentSubject::Named(_) | DocumentSubject::Unknown => None,
                 };
                 file.problems.push(problem(object, service, FieldError { field, reason }, outcome));
             }
         }
     }
     for (key, part) in before {
-        if keep.has(&key) {
+        if keep.contains(&key) {
             file.parts.entry(key).or_insert(part);
         }
     }
     file
 }
 
-fn whole(file: &str, reason: String) -> Problem {
+fn file_problem(file: &str, reason: String) -> SourceProblem {
     let (file, field) = (file.to_owned(), String::new());
-    Problem { file, document: 0, object: None, service: None, field, reason, outcome: Outcome::Refused }
+    SourceProblem {
+        file,
+        document: 0,
+        object: None,
+        service: None,
+        field,
+        reason,
+        outcome: ProblemOutcome::Refused,
+    }
 }
 
 /// Whether the file is missing or empty.
-fn has_nothing(looked: &io::Result<Metadata>) -> bool {
-    match looked {
+fn is_missing_or_empty(metadata_result: &io::Result<Metadata>) -> bool {
+    match metadata_result {
         Ok(found) => found.is_file() && found.len() == 0,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
-fn stamp(metadata: &Metadata) -> Stamp {
+fn stamp(metadata: &Metadata) -> FileStamp {
     (metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())
 }

@@ -1,9 +1,9 @@
 //! Backups of each manifest's effective content, in the agent's state directory. An agent that starts while a file is
 //! invalid continues from its backup.
 
-use super::MAX_FILE;
+use super::MAX_MANIFEST_BYTES;
 use super::scan::list;
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -13,16 +13,16 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 
 /// The backups to write: a file's effective content, or `None` if it was deleted.
-pub(super) type Due = BTreeMap<String, Option<String>>;
+pub(super) type PendingBackups = BTreeMap<String, Option<String>>;
 
 /// A backup holds a file plus the previous versions of its invalid documents.
-const MAX_COPY: u64 = 2 * MAX_FILE;
+const MAX_BACKUP_BYTES: u64 = 2 * MAX_MANIFEST_BYTES;
 
 /// The backup directory. Backups have the names of their files.
 #[derive(Debug, Clone)]
-pub(super) struct Kept(PathBuf);
+pub(super) struct ManifestBackups(PathBuf);
 
-impl Kept {
+impl ManifestBackups {
     /// Creates the directory if needed, and returns the names of the existing backups.
     ///
     /// # Errors
@@ -31,17 +31,17 @@ impl Kept {
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         // No folder limit: above it, both old and new folders have backups.
         let names = list(&directory, Some(usize::MAX))?.names;
-        Ok((Kept(directory), names))
+        Ok((ManifestBackups(directory), names))
     }
 
     /// The backed-up content of a file.
     pub(super) fn text(&self, name: &str) -> Option<String> {
-        String::from_utf8(file::read(&self.0.join(name), MAX_COPY).ok()?).ok()
+        String::from_utf8(file::read(&self.0.join(name), MAX_BACKUP_BYTES).ok()?).ok()
     }
 
     /// Writes and deletes the pending backups.
-    pub(super) fn write(&self, due: &Due) {
-        for (name, text) in due {
+    pub(super) fn write(&self, pending: &PendingBackups) {
+        for (name, text) in pending {
             let written = match text {
                 Some(text) if self.text(name).as_ref() == Some(text) => Ok(()),
                 Some(text) => self.put(name, text),
@@ -50,7 +50,7 @@ impl Kept {
             if let Err(error) = written {
                 tracing::warn!(
                     file = name,
-                    error = system(&error),
+                    error = describe_io_error(&error),
                     "cannot back up a manifest: a restarted agent needs the backup if the manifest becomes invalid"
                 );
                 // No backup is better than a stale one, which would revive deleted objects.
@@ -69,10 +69,11 @@ impl Kept {
         // Hidden, so that it is never taken for a backup.
         let mut hidden = OsString::from(".");
         hidden.push(path.file_name().unwrap_or_default());
-        let draft = path.with_file_name(hidden);
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+        let temporary = path.with_file_name(hidden);
+        let mut file =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         file.write_all(text.as_bytes())?;
-        std::fs::rename(&draft, path)
+        std::fs::rename(&temporary, path)
     }
 
     fn forget(&self, name: &str) -> io::Result<()> {
@@ -94,14 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_known_in_however_many_folders_they_are() {
+    fn backups_are_found_in_any_number_of_folders() {
         let directory = tempfile::tempdir().unwrap();
         for number in 0..=MAX_FOLDERS {
             let folder = directory.path().join(number.to_string());
             std::fs::create_dir(&folder).unwrap();
             std::fs::write(folder.join("a.yaml"), "").unwrap();
         }
-        let (_, names) = Kept::open(directory.path().to_owned()).unwrap();
+        let (_, names) = ManifestBackups::open(directory.path().to_owned()).unwrap();
         assert_eq!(names.len(), MAX_FOLDERS + 1);
     }
 }

@@ -3,20 +3,24 @@
 //! A policy with an invalid spec denies all callers. That is not enough if the error changes which object the document
 //! describes, or leaves a weaker valid policy. Then the document is rejected, and the file's previous policies stay.
 
-use super::documents::{About, Document, Placed};
+use super::documents::{DocumentSubject, LocatedDocument, ParsedDocument};
 use crate::SourceEvent;
-use sealane_agent_model::index::{Change, FieldError, Part, PartKey, Policy};
+use sealane_agent_model::index::{FieldError, IndexChange, IndexedObject, IndexedObjectKey, IndexedPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether there is an AccessPolicy among these objects.
-pub(super) fn has_policy(parts: &BTreeMap<PartKey, Part>) -> bool {
-    parts.keys().any(|key| matches!(key, PartKey::Policy(_)))
+pub(super) fn has_policy(parts: &BTreeMap<IndexedObjectKey, IndexedObject>) -> bool {
+    parts.keys().any(|key| matches!(key, IndexedObjectKey::Policy(_)))
 }
 
 /// Whether the event adds, changes or removes an AccessPolicy.
 pub(super) fn has_policy_change(event: &SourceEvent) -> bool {
-    let is_policy =
-        |c: &Change| matches!(c, Change::Put(Part::Policy(..)) | Change::Remove(PartKey::Policy(_)));
+    let is_policy = |c: &IndexChange| {
+        matches!(
+            c,
+            IndexChange::Put(IndexedObject::Policy(..)) | IndexChange::Remove(IndexedObjectKey::Policy(_))
+        )
+    };
     matches!(event, SourceEvent::Changed(changes) if changes.iter().any(is_policy))
 }
 
@@ -37,26 +41,35 @@ pub(super) fn check_truncation(text: &str, previous: Option<&str>) -> Result<(),
 }
 
 /// Marks as invalid the policy documents that must not replace the file's objects from `before`.
-pub(super) fn refuse_unsafe_updates(documents: &mut [Placed], before: &BTreeMap<PartKey, Part>) {
+pub(super) fn refuse_unsafe_updates(
+    documents: &mut [LocatedDocument],
+    before: &BTreeMap<IndexedObjectKey, IndexedObject>,
+) {
     if !has_policy(before) {
         return;
     }
     let (mut versions, mut conflicts) = (BTreeMap::new(), BTreeSet::new());
     for (_, _, document) in documents.iter() {
-        if let Document::Part(part @ Part::Policy(..), _) = document
+        if let ParsedDocument::Valid(part @ IndexedObject::Policy(..), _) = document
             && *versions.entry(part.key()).or_insert(part) != part
         {
             conflicts.insert(part.key());
         }
     }
     let loses_policy =
-        before.keys().any(|key| matches!(key, PartKey::Policy(_)) && !versions.contains_key(key));
+        before.keys().any(|key| matches!(key, IndexedObjectKey::Policy(_)) && !versions.contains_key(key));
     for at in 0..documents.len() {
-        let (_, _, Document::Part(part @ Part::Policy(_, policy), flaws)) = &documents[at] else { continue };
+        let (_, _, ParsedDocument::Valid(part @ IndexedObject::Policy(_, policy), field_errors)) =
+            &documents[at]
+        else {
+            continue;
+        };
         let key = part.key();
-        let is_split =
-            matches!(documents.get(at + 1), Some((_, _, Document::Bad { about: About::Unknown, .. })));
-        let mistake = match before.get(&key) {
+        let is_split = matches!(
+            documents.get(at + 1),
+            Some((_, _, ParsedDocument::Invalid { about: DocumentSubject::Unknown, .. }))
+        );
+        let rejection = match before.get(&key) {
             _ if loses_policy && conflicts.contains(&key) => {
                 Some(FieldError::new("", "it is defined twice in this file"))
             }
@@ -64,29 +77,34 @@ pub(super) fn refuse_unsafe_updates(documents: &mut [Placed], before: &BTreeMap<
             Some(_) if is_split => {
                 Some(FieldError::new("", "the next document is invalid, and may be the rest of this one"))
             }
-            Some(Part::Policy(_, previous)) => unsafe_update(policy, previous, flaws),
+            Some(IndexedObject::Policy(_, previous)) => unsafe_update(policy, previous, field_errors),
             // It may be the lost policy, with an error in its name or namespace.
-            _ if loses_policy => first_mistake(flaws, |_| true)
+            _ if loses_policy => first_policy_error(field_errors, |_| true)
                 .or_else(|| policy.is_noop().then(|| FieldError::new("spec", "has neither rules nor mtls"))),
             _ => None,
         };
-        if let Some(FieldError { field, reason }) = mistake {
-            documents[at].2 = Document::Bad { about: About::Object(key), service: None, field, reason };
+        if let Some(FieldError { field, reason }) = rejection {
+            documents[at].2 =
+                ParsedDocument::Invalid { about: DocumentSubject::Object(key), service: None, field, reason };
         }
     }
 }
 
 /// Returns the error that makes a policy update unsafe to apply. An invalid spec does replace the previous version: an empty
 /// list may be meant to revoke access.
-fn unsafe_update(policy: &Policy, previous: &Policy, flaws: &[FieldError]) -> Option<FieldError> {
+fn unsafe_update(
+    policy: &IndexedPolicy,
+    previous: &IndexedPolicy,
+    field_errors: &[FieldError],
+) -> Option<FieldError> {
     let is_outside_spec = |field: &str| field != "spec" && !field.starts_with("spec.");
-    first_mistake(flaws, is_outside_spec).or_else(|| policy.emptied_field(previous))
+    first_policy_error(field_errors, is_outside_spec).or_else(|| policy.emptied_field(previous))
 }
 
 /// The first error that invalidates a policy, in a field that `wanted` accepts.
-fn first_mistake(flaws: &[FieldError], wanted: impl Fn(&str) -> bool) -> Option<FieldError> {
-    flaws.iter().filter(|flaw| wanted(&flaw.field)).find_map(|flaw| {
-        let reason = flaw.reason.strip_suffix(Policy::INVALID)?;
+fn first_policy_error(field_errors: &[FieldError], wanted: impl Fn(&str) -> bool) -> Option<FieldError> {
+    field_errors.iter().filter(|flaw| wanted(&flaw.field)).find_map(|flaw| {
+        let reason = flaw.reason.strip_suffix(IndexedPolicy::INVALID_POLICY_SUFFIX)?;
         Some(FieldError::new(&flaw.field, reason))
     })
 }

@@ -1,13 +1,13 @@
 //! Lists the manifest files and subfolders of a directory.
 
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
 /// The result of listing the directory.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Listing {
+pub(super) struct DirectoryListing {
     /// The manifests, by relative path.
     pub(super) names: BTreeSet<String>,
     /// The folders that were listed.
@@ -21,16 +21,16 @@ pub(super) struct Listing {
 ///
 /// # Errors
 /// Fails if the directory itself cannot be listed.
-pub(super) fn list(directory: &Path, subfolders: Option<usize>) -> io::Result<Listing> {
-    let mut listing = Listing::default();
+pub(super) fn list(directory: &Path, subfolders: Option<usize>) -> io::Result<DirectoryListing> {
+    let mut listing = DirectoryListing::default();
     let mut folders = listing.add(directory, Path::new(""))?;
-    let Some(most) = subfolders else { return Ok(listing) };
+    let Some(max_folders) = subfolders else { return Ok(listing) };
     while let Some(folder) = folders.pop() {
-        let found = match listing.folders.len() < most {
+        let found = match listing.folders.len() < max_folders {
             true => listing
                 .add(directory, &folder)
-                .map_err(|error| format!("cannot be listed: {}", system(&error))),
-            false => Err(format!("is not read: there are more than {most} folders")),
+                .map_err(|error| format!("cannot be listed: {}", describe_io_error(&error))),
+            false => Err(format!("is not read: there are more than {max_folders} folders")),
         };
         match found {
             Ok(more) => {
@@ -43,7 +43,7 @@ pub(super) fn list(directory: &Path, subfolders: Option<usize>) -> io::Result<Li
     Ok(listing)
 }
 
-impl Listing {
+impl DirectoryListing {
     /// Adds a folder's manifests, and returns its subfolders.
     fn add(&mut self, directory: &Path, folder: &Path) -> io::Result<Vec<PathBuf>> {
         let mut folders = Vec::new();
@@ -81,7 +81,7 @@ mod tests {
     use std::os::unix::ffi::OsStrExt;
 
     #[test]
-    fn manifests_are_told_by_their_names_in_any_case_and_hidden_ones_are_none() {
+    fn manifest_extensions_are_case_insensitive_and_hidden_files_are_skipped() {
         let cases = [
             ("a.yaml", true),
             ("a.YAML", true),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_listed_where_they_are_wanted_and_hidden_ones_and_links_never() {
+    fn subfolders_are_listed_on_request_except_hidden_and_symlinked() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         for folder in ["shop/web", "..2026", ".git"] {
@@ -113,10 +113,13 @@ mod tests {
         let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
         let unlisted =
             BTreeMap::from([("f\u{fffd}r.yaml".to_owned(), "is not read: its name is not UTF-8".to_owned())]);
-        let flat =
-            Listing { names: names(&["a.yaml"]), folders: BTreeSet::new(), unlisted: unlisted.clone() };
+        let flat = DirectoryListing {
+            names: names(&["a.yaml"]),
+            folders: BTreeSet::new(),
+            unlisted: unlisted.clone(),
+        };
         assert_eq!(list(root, None).unwrap(), flat);
-        let deep = Listing {
+        let deep = DirectoryListing {
             names: names(&["a.yaml", "shop/web/a.yaml"]),
             folders: BTreeSet::from([root.join("shop"), root.join("shop/web")]),
             unlisted,

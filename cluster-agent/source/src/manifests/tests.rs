@@ -1,6 +1,6 @@
 use super::*;
-use crate::{Outcome, Problem};
-use sealane_agent_model::index::{Change, Part, PartKey};
+use crate::{ProblemOutcome, SourceProblem};
+use sealane_agent_model::index::{IndexChange, IndexedObject, IndexedObjectKey};
 use sealane_core::name::ServiceKey;
 use std::fs;
 use std::path::Path;
@@ -41,18 +41,18 @@ spec:
 status: {podIP: 10.1.0.1, podIPs: [{ip: 10.1.0.1}]}
 ";
 
-fn service() -> PartKey {
-    PartKey::Service(ServiceKey::parse("shop/web").unwrap())
+fn service() -> IndexedObjectKey {
+    IndexedObjectKey::Service(ServiceKey::parse("shop/web").unwrap())
 }
 
 /// The keys that were put (`+`) and removed (`-`), and the problems if they changed.
-fn told(events: Vec<SourceEvent>) -> (Vec<String>, Option<Vec<Problem>>) {
+fn summarize_events(events: Vec<SourceEvent>) -> (Vec<String>, Option<Vec<SourceProblem>>) {
     let (mut changes, mut problems) = (Vec::new(), None);
     for event in events {
         match event {
             SourceEvent::Changed(list) => changes.extend(list.into_iter().map(|c| match c {
-                Change::Put(part) => format!("+{}", part.key()),
-                Change::Remove(key) => format!("-{key}"),
+                IndexChange::Put(part) => format!("+{}", part.key()),
+                IndexChange::Remove(key) => format!("-{key}"),
             })),
             SourceEvent::Problems(list) => problems = Some(list),
             other => panic!("{other:?}"),
@@ -65,7 +65,7 @@ fn problem(document: usize, object: Option<&str>, field: &str) -> (usize, Option
     (document, object.map(str::to_owned), field.to_owned())
 }
 
-fn places(problems: &[Problem]) -> Vec<(usize, Option<String>, String)> {
+fn problem_locations(problems: &[SourceProblem]) -> Vec<(usize, Option<String>, String)> {
     problems.iter().map(|p| (p.document, p.object.clone(), p.field.clone())).collect()
 }
 
@@ -76,9 +76,9 @@ fn write(directory: &Path, name: &str, documents: &[&str]) -> std::path::PathBuf
 }
 
 /// A directory whose only file, `a.yaml`, was read, with its events drained.
-fn known(documents: &[&str]) -> (tempfile::TempDir, Files, std::path::PathBuf) {
+fn loaded(documents: &[&str]) -> (tempfile::TempDir, ManifestDirectory, std::path::PathBuf) {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     let path = write(directory.path(), "a.yaml", documents);
     files.read(&path);
     files.take_events();
@@ -86,25 +86,25 @@ fn known(documents: &[&str]) -> (tempfile::TempDir, Files, std::path::PathBuf) {
 }
 
 #[test]
-fn a_file_becomes_parts_and_other_kinds_are_passed_over() {
+fn file_is_parsed_and_other_kinds_are_ignored() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     let other = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: x}\n";
     let path = write(directory.path(), "a.yaml", &["", SERVICE, other, "# nothing\n", POD, EXPORT]);
     files.read(&path);
     let changes = ["+Service shop/web", "+Pod shop/web-0", "+ServiceExport shop/web"];
-    assert_eq!(told(files.take_events()), (changes.map(str::to_owned).to_vec(), Some(vec![])));
+    assert_eq!(summarize_events(files.take_events()), (changes.map(str::to_owned).to_vec(), Some(vec![])));
     files.read(&path);
-    assert_eq!(told(files.take_events()), (vec![], None), "nothing changed");
+    assert_eq!(summarize_events(files.take_events()), (vec![], None), "nothing changed");
     fs::remove_file(&path).unwrap();
     files.read(&path);
     let gone = ["-Service shop/web", "-Pod shop/web-0", "-ServiceExport shop/web"];
-    assert_eq!(told(files.take_events()).0, gone);
+    assert_eq!(summarize_events(files.take_events()).0, gone);
 }
 
 #[test]
-fn a_bad_field_is_named_and_its_object_stays_as_it_was() {
-    let (directory, mut files, path) = known(&[SERVICE, POD]);
+fn invalid_field_is_named_and_object_keeps_last_version() {
+    let (directory, mut files, path) = loaded(&[SERVICE, POD]);
     let table = [
         ("port: 80", "port: eighty", "spec.ports[0].port"),
         ("port: 80", "port: 80000", "spec.ports[0].port"),
@@ -114,49 +114,61 @@ fn a_bad_field_is_named_and_its_object_stays_as_it_was() {
     for (good, bad, field) in table {
         write(directory.path(), "a.yaml", &[&SERVICE.replace(good, bad), &POD.replace("n1", "n2")]);
         files.read(&path);
-        let (changes, problems) = told(files.take_events());
+        let (changes, problems) = summarize_events(files.take_events());
         assert_eq!(changes, ["+Pod shop/web-0"], "{bad}: the other object goes on");
-        assert_eq!(places(&problems.unwrap()), [problem(1, Some("Service shop/web"), field)], "{bad}");
+        assert_eq!(
+            problem_locations(&problems.unwrap()),
+            [problem(1, Some("Service shop/web"), field)],
+            "{bad}"
+        );
         write(directory.path(), "a.yaml", &[SERVICE, POD]);
         files.read(&path);
-        assert_eq!(told(files.take_events()), (vec!["+Pod shop/web-0".to_owned()], Some(vec![])), "healed");
+        assert_eq!(
+            summarize_events(files.take_events()),
+            (vec!["+Pod shop/web-0".to_owned()], Some(vec![])),
+            "healed"
+        );
     }
 }
 
 /// A template produces this when no namespace is set.
 #[test]
-fn an_empty_namespace_is_the_default_one_also_where_something_else_is_wrong() {
+fn empty_namespace_means_default_even_with_other_errors() {
     let unset = SERVICE.replace("namespace: shop", "namespace: \"\"");
-    let (directory, mut files, path) = known(&[&unset]);
+    let (directory, mut files, path) = loaded(&[&unset]);
     write(directory.path(), "a.yaml", &[&unset.replace("port: 80", "port: eighty")]);
     files.read(&path);
-    let (changes, problems) = told(files.take_events());
+    let (changes, problems) = summarize_events(files.take_events());
     assert_eq!(changes, Vec::<String>::new());
     let expected = problem(1, Some("Service default/web"), "spec.ports[0].port");
-    assert_eq!(places(&problems.unwrap()), [expected]);
+    assert_eq!(problem_locations(&problems.unwrap()), [expected]);
 }
 
 #[test]
-fn a_document_that_tells_nothing_takes_nothing_away() {
-    let (directory, mut files, path) = known(&[SERVICE, POD]);
+fn unidentifiable_document_removes_nothing() {
+    let (directory, mut files, path) = loaded(&[SERVICE, POD]);
     write(directory.path(), "a.yaml", &["kind: [unclosed\n", POD]);
     files.read(&path);
-    let (changes, problems) = told(files.take_events());
+    let (changes, problems) = summarize_events(files.take_events());
     assert_eq!(changes, Vec::<String>::new());
     let problems = problems.unwrap();
     assert_eq!((problems.len(), problems[0].document, problems[0].object.clone()), (1, 1, None));
     write(directory.path(), "a.yaml", &[POD]);
     files.read(&path);
-    assert_eq!(told(files.take_events()).0, ["-Service shop/web"], "a good file without it means it");
+    assert_eq!(
+        summarize_events(files.take_events()).0,
+        ["-Service shop/web"],
+        "a good file without it means it"
+    );
 }
 
 #[test]
-fn an_object_with_a_slip_in_its_kind_or_version_stays_and_is_told() {
-    let (directory, mut files, path) = known(&[SERVICE, EXPORT]);
+fn typo_in_kind_or_version_keeps_object_and_is_reported() {
+    let (directory, mut files, path) = loaded(&[SERVICE, EXPORT]);
     write(directory.path(), "a.yaml", &[&SERVICE.replace("kind: Service", "kind: Servcie"), EXPORT]);
     files.read(&path);
-    let (changes, problems) = told(files.take_events());
-    assert_eq!((changes, places(&problems.unwrap())), (vec![], vec![problem(1, None, "kind")]));
+    let (changes, problems) = summarize_events(files.take_events());
+    assert_eq!((changes, problem_locations(&problems.unwrap())), (vec![], vec![problem(1, None, "kind")]));
     let slips = [
         ("ServiceExport", "ServiceExprot", None, "kind"),
         ("/v1beta1", "/v1", Some("ServiceExport shop/web"), "apiVersion"),
@@ -165,19 +177,19 @@ fn an_object_with_a_slip_in_its_kind_or_version_stays_and_is_told() {
     for (good, bad, object, field) in slips {
         write(directory.path(), "a.yaml", &[SERVICE, &EXPORT.replace(good, bad)]);
         files.read(&path);
-        let (changes, problems) = told(files.take_events());
+        let (changes, problems) = summarize_events(files.take_events());
         assert_eq!(changes, Vec::<String>::new(), "{bad}");
-        assert_eq!(places(&problems.unwrap()), [problem(2, object, field)], "{bad}");
+        assert_eq!(problem_locations(&problems.unwrap()), [problem(2, object, field)], "{bad}");
         write(directory.path(), "a.yaml", &[SERVICE, EXPORT]);
         files.read(&path);
-        assert_eq!(told(files.take_events()), (vec![], Some(vec![])), "healed");
+        assert_eq!(summarize_events(files.take_events()), (vec![], Some(vec![])), "healed");
     }
 }
 
 #[test]
-fn an_object_in_two_files_is_the_first_files() {
+fn first_file_wins_for_duplicate_object() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     write(directory.path(), "a.yaml", &[SERVICE]);
     let second = write(directory.path(), "b.yaml", &["# nothing\n", &SERVICE.replace("80", "81")]);
     files.scan().unwrap();
@@ -185,75 +197,78 @@ fn an_object_in_two_files_is_the_first_files() {
     let port = |events: &[SourceEvent]| {
         events.iter().find_map(|e| match e {
             SourceEvent::Changed(changes) => changes.iter().find_map(|c| match c {
-                Change::Put(Part::Service(_, facts)) => Some(facts.ports[0].port),
+                IndexChange::Put(IndexedObject::Service(_, facts)) => Some(facts.ports[0].port),
                 _ => None,
             }),
             _ => None,
         })
     };
     assert_eq!(port(&events), Some(80));
-    assert_eq!(places(&told(events).1.unwrap()), [problem(2, Some("Service shop/web"), "")]);
+    assert_eq!(
+        problem_locations(&summarize_events(events).1.unwrap()),
+        [problem(2, Some("Service shop/web"), "")]
+    );
     fs::remove_file(directory.path().join("a.yaml")).unwrap();
     files.scan().unwrap();
     assert_eq!(port(&files.take_events()), Some(81), "now the second one counts");
     fs::remove_file(second).unwrap();
     files.scan().unwrap();
-    assert_eq!(told(files.take_events()).0, [format!("-{}", service())]);
+    assert_eq!(summarize_events(files.take_events()).0, [format!("-{}", service())]);
 }
 
 #[test]
-fn a_missing_file_counts_until_it_is_written_anew_or_stays_away() {
-    let (directory, mut files, path) = known(&[SERVICE, EXPORT]);
-    files.patience = Duration::from_secs(3_600);
+fn missing_file_applies_until_rewritten_or_grace_period_ends() {
+    let (directory, mut files, path) = loaded(&[SERVICE, EXPORT]);
+    files.deletion_grace_period = Duration::from_secs(3_600);
     fs::remove_file(&path).unwrap();
     files.scan().unwrap();
-    assert_eq!(told(files.take_events()), (vec![], None));
+    assert_eq!(summarize_events(files.take_events()), (vec![], None));
     fs::write(&path, "").unwrap();
     files.read(&path);
-    assert_eq!(told(files.take_events()), (vec![], None), "nothing is written yet");
+    assert_eq!(summarize_events(files.take_events()), (vec![], None), "nothing is written yet");
     write(directory.path(), "a.yaml", &[SERVICE]);
-    files.leave(&path);
-    assert_eq!(told(files.take_events()), (vec![], None), "what is half written is not read");
+    files.mark_missing(&path);
+    assert_eq!(summarize_events(files.take_events()), (vec![], None), "what is half written is not read");
 
     let other = write(directory.path(), "b.yaml", &[&SERVICE.replace("80", "81")]);
     files.read(&other);
     let instead = vec!["+Service shop/web".to_owned()];
     assert_eq!(
-        told(files.take_events()),
+        summarize_events(files.take_events()),
         (instead, None),
         "a file that is there counts before a missing one"
     );
-    files.patience = Duration::ZERO;
+    files.deletion_grace_period = Duration::ZERO;
     assert_eq!(files.deleted(), BTreeSet::new(), "it is being written");
     fs::remove_file(&path).unwrap();
     assert_eq!(files.deleted(), BTreeSet::from([path.clone()]));
     files.read(&path);
-    assert_eq!(told(files.take_events()).0, ["-ServiceExport shop/web"]);
+    assert_eq!(summarize_events(files.take_events()).0, ["-ServiceExport shop/web"]);
 }
 
 #[test]
-fn a_directory_that_comes_back_empty_has_time_to_be_filled() {
-    let (_directory, mut files, path) = known(&[SERVICE]);
-    files.patience = Duration::from_secs(1);
+fn restored_empty_directory_gets_a_grace_period() {
+    let (_directory, mut files, path) = loaded(&[SERVICE]);
+    files.deletion_grace_period = Duration::from_secs(1);
     fs::remove_file(&path).unwrap();
-    files.leave(&path);
-    std::thread::sleep(files.patience);
+    files.mark_missing(&path);
+    std::thread::sleep(files.deletion_grace_period);
     assert_eq!(files.deleted(), BTreeSet::from([path]));
     files.directory_is_back();
     assert_eq!(files.deleted(), BTreeSet::new());
 }
 
 #[tokio::test]
-async fn a_file_that_is_deleted_or_renamed_away_and_written_anew_withdraws_nothing() {
+async fn file_deleted_or_renamed_and_rewritten_removes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let root = fs::canonicalize(directory.path()).unwrap();
     let path = write(&root, "a.yaml", &[SERVICE]);
     let (sender, mut events) = mpsc::channel(64);
-    tokio::spawn(run(Files::new(root.clone()), sender));
+    tokio::spawn(run(ManifestDirectory::new(root.clone()), sender));
     let mut next = async || loop {
         let event = tokio::time::timeout(Duration::from_secs(10), events.recv()).await.unwrap().unwrap();
         if let SourceEvent::Changed(_) = &event {
-            return told(vec![event]).0;
+            return summarize_events(vec![event]).0;
         }
     };
     assert_eq!(next().await, ["+Service shop/web"]);
@@ -272,32 +287,32 @@ async fn a_file_that_is_deleted_or_renamed_away_and_written_anew_withdraws_nothi
 }
 
 #[test]
-fn an_object_that_two_files_describe_alike_is_no_mistake() {
+fn identical_duplicate_is_not_an_error() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     let namespace = "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop}\n";
     write(directory.path(), "a.yaml", &[namespace, SERVICE, namespace]);
     write(directory.path(), "b.yaml", &[namespace, EXPORT]);
     files.scan().unwrap();
-    let (changes, problems) = told(files.take_events());
+    let (changes, problems) = summarize_events(files.take_events());
     assert_eq!((changes.len(), problems), (3, Some(vec![])));
 }
 
 #[test]
-fn what_a_bad_document_said_before_is_told_of_only_where_there_is_such() {
-    let (directory, mut files, path) = known(&[SERVICE]);
+fn last_valid_version_is_mentioned_only_if_one_exists() {
+    let (directory, mut files, path) = loaded(&[SERVICE]);
     let broken = SERVICE.replace("port: 80", "port: lots");
     write(directory.path(), "a.yaml", &[&broken, &broken.replace("name: web", "name: cart")]);
     files.read(&path);
-    let problems = told(files.take_events()).1.unwrap();
-    let outcomes: Vec<Outcome> = problems.iter().map(|problem| problem.outcome).collect();
-    assert_eq!(outcomes, [Outcome::Refused, Outcome::Unused]);
+    let problems = summarize_events(files.take_events()).1.unwrap();
+    let outcomes: Vec<ProblemOutcome> = problems.iter().map(|problem| problem.outcome).collect();
+    assert_eq!(outcomes, [ProblemOutcome::Refused, ProblemOutcome::Unused]);
 }
 
 #[test]
-fn bounds_hold() {
-    let (_directory, mut files, path) = known(&[SERVICE]);
-    let large = "#".repeat(usize::try_from(MAX_FILE).unwrap() + 1);
+fn size_and_count_limits_are_enforced() {
+    let (_directory, mut files, path) = loaded(&[SERVICE]);
+    let large = "#".repeat(usize::try_from(MAX_MANIFEST_BYTES).unwrap() + 1);
     let bombs = [
         large,
         "---\na: b\n".repeat(MAX_DOCUMENTS + 1),
@@ -307,18 +322,18 @@ fn bounds_hold() {
     for bomb in bombs {
         fs::write(&path, bomb).unwrap();
         files.read(&path);
-        let (changes, problems) = told(files.take_events());
+        let (changes, problems) = summarize_events(files.take_events());
         assert_eq!(changes, Vec::<String>::new(), "what was there stays");
         assert!(problems.is_none_or(|p| !p.is_empty()));
     }
 }
 
 #[tokio::test]
-async fn a_directory_that_goes_is_an_error_and_not_an_empty_cluster() {
+async fn missing_directory_is_an_error_not_an_empty_cluster() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("manifests");
     let (sender, mut events) = mpsc::channel(64);
-    tokio::spawn(run(Files::new(directory.clone()), sender));
+    tokio::spawn(run(ManifestDirectory::new(directory.clone()), sender));
     let mut next =
         async || tokio::time::timeout(Duration::from_secs(10), events.recv()).await.unwrap().unwrap();
     assert!(matches!(next().await, SourceEvent::Unavailable(why) if !why.is_empty()), "it is not there yet");
@@ -334,10 +349,10 @@ async fn a_directory_that_goes_is_an_error_and_not_an_empty_cluster() {
     // Write a temporary file and rename it into place, as editors and controllers do.
     let unfinished = write(&directory, "b.yaml.tmp", &[POD]);
     fs::rename(unfinished, directory.join("b.yaml")).unwrap();
-    assert_eq!(told(vec![next().await]).0, ["+Pod shop/web-0"]);
+    assert_eq!(summarize_events(vec![next().await]).0, ["+Pod shop/web-0"]);
 
     fs::remove_file(directory.join("b.yaml")).unwrap();
-    assert_eq!(told(vec![next().await]).0, ["-Pod shop/web-0"]);
+    assert_eq!(summarize_events(vec![next().await]).0, ["-Pod shop/web-0"]);
 
     fs::rename(&directory, parent.path().join("elsewhere")).unwrap();
     assert!(
@@ -354,18 +369,18 @@ fn relative(path: &Path) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_exchanged_is_noticed_though_its_name_is_relative() {
+async fn replaced_directory_is_detected_with_relative_path() {
     let parent = tempfile::tempdir().unwrap();
     let parent = fs::canonicalize(parent.path()).unwrap();
     let directory = parent.join("manifests");
     fs::create_dir_all(&directory).unwrap();
     write(&directory, "a.yaml", &[SERVICE]);
     let (sender, mut events) = mpsc::channel(64);
-    tokio::spawn(run(Files::new(relative(&directory)), sender));
+    tokio::spawn(run(ManifestDirectory::new(relative(&directory)), sender));
     let mut put = async |key: &str| loop {
         let next = tokio::time::timeout(Duration::from_secs(10), events.recv()).await.unwrap().unwrap();
         if let SourceEvent::Changed(changes) = next
-            && told(vec![SourceEvent::Changed(changes)]).0.iter().any(|c| c == key)
+            && summarize_events(vec![SourceEvent::Changed(changes)]).0.iter().any(|c| c == key)
         {
             return;
         }
@@ -385,13 +400,13 @@ async fn a_directory_that_is_exchanged_is_noticed_though_its_name_is_relative() 
 }
 
 #[test]
-fn however_a_document_says_its_kind_it_is_the_same_object_or_refused() {
+fn any_kind_notation_gives_same_object_or_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     let mut read = |text: &str| {
         let path = write(directory.path(), "a.yaml", &[text]);
         files.read(&path);
-        told(files.take_events())
+        summarize_events(files.take_events())
     };
     assert_eq!(read(POD).0, ["+Pod shop/web-0"]);
     assert_eq!(
@@ -399,7 +414,7 @@ fn however_a_document_says_its_kind_it_is_the_same_object_or_refused() {
         Vec::<String>::new(),
         "the same"
     );
-    let refused = |(changes, problems): (Vec<String>, Option<Vec<Problem>>)| {
+    let refused = |(changes, problems): (Vec<String>, Option<Vec<SourceProblem>>)| {
         assert_eq!(changes, Vec::<String>::new());
         problems.unwrap().remove(0)
     };
@@ -413,15 +428,15 @@ fn however_a_document_says_its_kind_it_is_the_same_object_or_refused() {
 }
 
 #[test]
-fn a_file_that_is_broken_at_a_restart_goes_on_as_it_last_said_well() {
+fn file_invalid_at_restart_uses_its_backup() {
     let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let start = || {
-        let files = Files::new(directory.path().to_owned());
-        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        let files = ManifestDirectory::new(directory.path().to_owned());
+        let mut files = files.with_backups(copies.path().join("manifests")).unwrap();
         files.scan().unwrap();
         files
     };
-    let copy = |files: &mut Files| files.copies().map(|copies| copies());
+    let copy = |files: &mut ManifestDirectory| files.backup_job().map(|copies| copies());
     let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT]);
     let gone = write(directory.path(), "gone.yaml", &[POD]);
     let mut files = start();
@@ -435,24 +450,27 @@ fn a_file_that_is_broken_at_a_restart_goes_on_as_it_last_said_well() {
     fs::remove_file(gone).unwrap();
     for _ in 0..2 {
         let mut files = start();
-        let (changes, problems) = told(files.take_events());
+        let (changes, problems) = summarize_events(files.take_events());
         assert_eq!(changes, ["+Service shop/web", "+ServiceExport shop/web"]);
-        assert_eq!(places(&problems.unwrap()), [problem(1, Some("Service shop/web"), "spec.ports[0].port")]);
+        assert_eq!(
+            problem_locations(&problems.unwrap()),
+            [problem(1, Some("Service shop/web"), "spec.ports[0].port")]
+        );
         copy(&mut files);
     }
     // A deleted file has no backup, and a wholly unreadable one keeps its own.
     write(directory.path(), "gone.yaml", &["{"]);
     fs::remove_file(&path).unwrap();
     std::os::unix::fs::symlink(&path, &path).unwrap();
-    assert_eq!(told(start().take_events()).0, ["+Service shop/web", "+ServiceExport shop/web"]);
+    assert_eq!(summarize_events(start().take_events()).0, ["+Service shop/web", "+ServiceExport shop/web"]);
 }
 
 #[test]
-fn what_was_taken_out_beside_a_bad_document_does_not_come_back_at_a_restart() {
+fn object_removed_beside_invalid_document_stays_removed_after_restart() {
     let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let start = || {
-        let files = Files::new(directory.path().to_owned());
-        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        let files = ManifestDirectory::new(directory.path().to_owned());
+        let mut files = files.with_backups(copies.path().join("manifests")).unwrap();
         files.scan().unwrap();
         files
     };
@@ -461,27 +479,27 @@ fn what_was_taken_out_beside_a_bad_document_does_not_come_back_at_a_restart() {
         let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT, POD]);
         let mut files = start();
         if copied {
-            files.copies().unwrap()();
+            files.backup_job().unwrap()();
         }
         write(directory.path(), "shop.yaml", &[&broken, POD]);
         files.read(&path);
         write(directory.path(), "shop.yaml", &[&broken, POD, "{"]);
         files.read(&path);
-        files.copies().unwrap()();
+        files.backup_job().unwrap()();
         for _ in 0..2 {
             let mut files = start();
-            assert_eq!(told(files.take_events()).0, ["+Service shop/web", "+Pod shop/web-0"]);
-            files.copies().unwrap()();
+            assert_eq!(summarize_events(files.take_events()).0, ["+Service shop/web", "+Pod shop/web-0"]);
+            files.backup_job().unwrap()();
         }
     }
 }
 
 #[test]
-fn a_file_that_grew_too_long_goes_on_as_it_was_over_a_restart() {
+fn oversized_file_keeps_its_content_across_restart() {
     let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let start = || {
-        let files = Files::new(directory.path().to_owned());
-        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        let files = ManifestDirectory::new(directory.path().to_owned());
+        let mut files = files.with_backups(copies.path().join("manifests")).unwrap();
         files.scan().unwrap();
         files
     };
@@ -490,17 +508,17 @@ fn a_file_that_grew_too_long_goes_on_as_it_was_over_a_restart() {
     let long = vec!["kind: Namespace\napiVersion: v1\nmetadata: {name: a}\n"; MAX_DOCUMENTS + 1];
     write(directory.path(), "shop.yaml", &long);
     files.read(&path);
-    files.copies().unwrap()();
-    assert_eq!(told(start().take_events()).0, ["+Service shop/web", "+ServiceExport shop/web"]);
+    files.backup_job().unwrap()();
+    assert_eq!(summarize_events(start().take_events()).0, ["+Service shop/web", "+ServiceExport shop/web"]);
 }
 
 #[test]
-fn too_many_files_take_nothing_away_also_over_a_restart() {
+fn too_many_files_remove_nothing_across_restart() {
     let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let start = || {
-        let files = Files::new(directory.path().to_owned());
-        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
-        files.most = 2;
+        let files = ManifestDirectory::new(directory.path().to_owned());
+        let mut files = files.with_backups(copies.path().join("manifests")).unwrap();
+        files.max_files = 2;
         files.scan().unwrap();
         files
     };
@@ -508,53 +526,53 @@ fn too_many_files_take_nothing_away_also_over_a_restart() {
     write(directory.path(), "m.yaml", &[SERVICE]);
     let last = write(directory.path(), "n.yaml", &[EXPORT]);
     let mut files = start();
-    assert_eq!(told(files.take_events()).0, known);
-    files.copies().unwrap()();
+    assert_eq!(summarize_events(files.take_events()).0, known);
+    files.backup_job().unwrap()();
     // The new file's name sorts first.
     files.read(&write(directory.path(), "a.yaml", &[POD]));
-    let told_of = |problems: Option<Vec<Problem>>| {
+    let told_of = |problems: Option<Vec<SourceProblem>>| {
         let problems = problems.unwrap();
         let [problem] = problems.as_slice() else { panic!("{problems:?}") };
         assert!(problem.reason.contains("more than 2 files"), "{problem:?}");
         problem.file.clone()
     };
-    let (changes, problems) = told(files.take_events());
+    let (changes, problems) = summarize_events(files.take_events());
     assert_eq!((changes, told_of(problems)), (vec![], "a.yaml".to_owned()));
     for _ in 0..2 {
         let mut files = start();
-        let (changes, problems) = told(files.take_events());
+        let (changes, problems) = summarize_events(files.take_events());
         assert_eq!((changes, told_of(problems)), (known.map(str::to_owned).to_vec(), "a.yaml".to_owned()));
-        files.copies().unwrap()();
+        files.backup_job().unwrap()();
     }
     // Known files are still tracked, and a deleted one frees capacity.
     write(directory.path(), "n.yaml", &["# nothing\n"]);
     files.scan().unwrap();
-    assert_eq!(told(files.take_events()).0, ["-ServiceExport shop/web"]);
-    assert!(!files.has_room_again());
+    assert_eq!(summarize_events(files.take_events()).0, ["-ServiceExport shop/web"]);
+    assert!(!files.has_capacity_again());
     fs::remove_file(&last).unwrap();
     files.read(&last);
-    assert!(files.has_room_again());
+    assert!(files.has_capacity_again());
     files.scan().unwrap();
-    assert_eq!(told(files.take_events()), (vec!["+Pod shop/web-0".to_owned()], Some(vec![])));
+    assert_eq!(summarize_events(files.take_events()), (vec!["+Pod shop/web-0".to_owned()], Some(vec![])));
 }
 
 #[test]
-fn a_mistake_is_told_by_its_line_of_the_file() {
+fn error_has_its_line_in_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let text = "# A shop\n---\nkind: Namespace\napiVersion: v1\nmetadata: {name: shop}\n---\nmetadata: {name: a b: c}\n";
     std::fs::write(directory.path().join("shop.yaml"), text).unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     files.scan().unwrap();
-    let (_, problems) = told(files.take_events());
+    let (_, problems) = summarize_events(files.take_events());
     let reason = &problems.unwrap()[0].reason;
     assert!(reason.contains("line 7"), "{reason}");
 }
 
 /// The changes and problems from a file with these bytes.
-fn read_as(name: &str, bytes: &[u8]) -> (Vec<Change>, Vec<Problem>) {
+fn read_as(name: &str, bytes: &[u8]) -> (Vec<IndexChange>, Vec<SourceProblem>) {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(name), bytes).unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     files.scan().unwrap();
     let (mut changes, mut problems) = (Vec::new(), Vec::new());
     for event in files.take_events() {
@@ -577,7 +595,7 @@ fn yaml_list(head: &str, items: &[&str]) -> String {
 }
 
 #[test]
-fn whatever_kubectl_reads_is_the_same_here() {
+fn all_formats_that_kubectl_reads_are_supported() {
     let json = |text: &str| {
         let value: serde_json::Value = serde_saphyr::from_str(text).unwrap();
         serde_json::to_string_pretty(&value).unwrap()
@@ -675,7 +693,7 @@ fn json_with_comments_is_refused_and_not_misread() {
 }
 
 #[test]
-fn a_template_that_nobody_rendered_is_told_however_its_document_is_written() {
+fn unrendered_template_is_reported_in_any_style() {
     let head = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n";
     for spec in
         ["spec:\n  ports:\n  - port: {{ .Values.port }}\n", "spec: {ports: [{port: {{ .Values.port }}}]}\n"]
@@ -702,7 +720,7 @@ fn a_template_that_nobody_rendered_is_told_however_its_document_is_written() {
 }
 
 #[test]
-fn damage_in_a_json_file_is_told_as_a_parser_of_json_does() {
+fn json_syntax_error_is_reported_as_json() {
     let value: serde_json::Value = serde_saphyr::from_str(SERVICE).unwrap();
     let text = serde_json::to_string_pretty(&value).unwrap() + "\n";
     let after_port = 2 + text.lines().position(|line| line.contains("\"port\": 80,")).unwrap();
@@ -722,20 +740,20 @@ fn damage_in_a_json_file_is_told_as_a_parser_of_json_does() {
 
 /// Concatenated files from several authors may mix encodings.
 #[test]
-fn a_document_that_is_no_text_takes_no_other_with_it() {
+fn invalid_encoding_affects_only_its_document() {
     let service = |name: &str| SERVICE.replace("name: web", &format!("name: {name}"));
     let comment = format!("{}# f\u{fc}r\n", service("web"));
     let text = format!("{}---\n{comment}---\n{EXPORT}", service("cart"));
     let latin: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
     let (changes, problems) = read_as("a.yaml", &latin);
     assert_eq!(changes.len(), 2);
-    assert_eq!(places(&problems), [problem(2, Some("Service shop/web"), "")]);
+    assert_eq!(problem_locations(&problems), [problem(2, Some("Service shop/web"), "")]);
     let line = 1 + text.lines().position(|line| line.starts_with("# f")).unwrap();
     assert!(problems[0].reason.starts_with(&format!("line {line} is neither UTF-8")), "{problems:?}");
 }
 
 #[test]
-fn files_that_dos_put_together_are_read() {
+fn files_concatenated_by_dos_are_read() {
     for text in [format!("{SERVICE}---\n{EXPORT}\u{1a}"), format!("{SERVICE}\u{1a}{EXPORT}\u{1a}")] {
         let (changes, problems) = read_as("a.yaml", text.as_bytes());
         assert_eq!((changes.len(), problems), (2, vec![]), "{text}");
@@ -743,7 +761,7 @@ fn files_that_dos_put_together_are_read() {
 }
 
 #[test]
-fn a_field_is_named_exactly_however_its_document_is_written() {
+fn error_names_the_exact_field_in_any_style() {
     let block = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n";
     let table = [
         ("spec: {ports: [{port: 80, name: a}, {port: lots, name: b}]}\n", "spec.ports[1].port"),
@@ -764,7 +782,7 @@ fn a_field_is_named_exactly_however_its_document_is_written() {
 }
 
 #[test]
-fn of_two_mistakes_the_reason_of_one_is_not_told_of_the_field_of_the_other() {
+fn two_errors_do_not_mix_reason_and_field() {
     let text =
         "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {type: [a], ports: [{port: lots}]}\n";
     let (_, problems) = read_as("a.yaml", text.as_bytes());
@@ -781,8 +799,8 @@ fn a_large_file_is_read() {
 }
 
 #[test]
-fn there_is_room_for_all_that_a_cluster_may_export_in_many_files_or_few() {
-    let limits = sealane_core::state::Limits::default();
+fn limits_fit_a_full_cluster_in_many_files_or_few() {
+    let limits = sealane_core::state::CatalogLimits::default();
     let (services, namespaces) = (limits.services as usize, limits.namespaces as usize);
     // Each service needs four files: its Service, EndpointSlice, Pod and ServiceExport.
     assert!(MAX_FILES >= 4 * services + namespaces);
@@ -795,19 +813,19 @@ fn there_is_room_for_all_that_a_cluster_may_export_in_many_files_or_few() {
 }
 
 #[test]
-fn a_pipe_holds_nobody_up() {
+fn pipe_does_not_block() {
     let directory = tempfile::tempdir().unwrap();
     let made = std::process::Command::new("mkfifo").arg(directory.path().join("a.yaml")).status().unwrap();
     assert!(made.success());
     write(directory.path(), "b.yaml", &[SERVICE]);
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     files.scan().unwrap();
-    let (changes, problems) = told(files.take_events());
+    let (changes, problems) = summarize_events(files.take_events());
     assert_eq!((changes.len(), problems.unwrap()[0].reason.as_str()), (1, "is no regular file"));
 }
 
 #[test]
-fn a_mistake_in_a_list_is_told_by_its_place_and_spoils_no_other_item() {
+fn error_in_list_names_its_item_and_affects_no_other() {
     let broken = SERVICE.replace("port: 80", "port: lots");
     // A shell `&&` is not an anchor, which would keep the List from being split.
     let pod = POD.replace("containers: []", "containers: [{command: [sh, -c, a && b]}]");
@@ -821,7 +839,7 @@ fn a_mistake_in_a_list_is_told_by_its_place_and_spoils_no_other_item() {
 }
 
 #[test]
-fn a_damaged_document_keeps_its_own_object_alone_where_it_says_which_that_is() {
+fn damaged_document_retains_only_its_own_object_if_identifiable() {
     let json = |text: &str| {
         let value: serde_json::Value = serde_saphyr::from_str(text).unwrap();
         serde_json::to_string_pretty(&value).unwrap() + "\n"
@@ -850,10 +868,10 @@ fn a_damaged_document_keeps_its_own_object_alone_where_it_says_which_that_is() {
         (json(SERVICE).replace("  \"kind\"", "  \"kind\": \"Pod\",\n  \"kind\"").replace('}', ""), vec![]),
     ];
     for (damaged, gone) in table {
-        let (directory, mut files, path) = known(&[SERVICE, POD, EXPORT]);
+        let (directory, mut files, path) = loaded(&[SERVICE, POD, EXPORT]);
         write(directory.path(), "a.yaml", &[EXPORT, &damaged]);
         files.read(&path);
-        let (mut changes, problems) = told(files.take_events());
+        let (mut changes, problems) = summarize_events(files.take_events());
         changes.sort();
         assert_eq!(changes, gone, "{damaged}");
         assert_eq!(problems.unwrap().len(), 1, "{damaged}");
@@ -861,16 +879,16 @@ fn a_damaged_document_keeps_its_own_object_alone_where_it_says_which_that_is() {
 }
 
 #[test]
-fn what_a_link_leads_to_is_read_again_once_it_is_whole_and_stays_while_it_is_gone() {
+fn symlink_target_is_reread_when_complete_and_kept_while_missing() {
     let (directory, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let target = write(elsewhere.path(), "target", &[SERVICE]);
     std::os::unix::fs::symlink(&target, directory.path().join("a.yaml")).unwrap();
-    let mut files = Files::new(directory.path().to_owned());
+    let mut files = ManifestDirectory::new(directory.path().to_owned());
     files.scan().unwrap();
     let mut look = || {
-        let exchanged = files.exchanged();
+        let exchanged = files.changed_links();
         exchanged.iter().for_each(|path| files.read(path));
-        (exchanged.len(), told(files.take_events()).0)
+        (exchanged.len(), summarize_events(files.take_events()).0)
     };
     assert_eq!(look(), (0, vec!["+Service shop/web".to_owned()]));
     write(elsewhere.path(), "target", &[SERVICE, EXPORT]);
@@ -883,11 +901,11 @@ fn what_a_link_leads_to_is_read_again_once_it_is_whole_and_stays_while_it_is_gon
     assert_eq!((look(), look()), ((0, vec![]), (1, vec!["-ServiceExport shop/web".to_owned()])));
     fs::remove_file(directory.path().join("a.yaml")).unwrap();
     files.scan().unwrap();
-    assert_eq!(told(files.take_events()).0, ["-Service shop/web"]);
+    assert_eq!(summarize_events(files.take_events()).0, ["-Service shop/web"]);
 }
 
 #[test]
-fn subfolders_are_read_where_that_is_wanted_and_kept_over_a_restart() {
+fn subfolders_are_read_on_request_and_backed_up() {
     let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for folder in ["shop/web", "..data"] {
         fs::create_dir_all(directory.path().join(folder)).unwrap();
@@ -896,12 +914,12 @@ fn subfolders_are_read_where_that_is_wanted_and_kept_over_a_restart() {
     let path = write(directory.path(), "shop/web/a.yaml", &[SERVICE]);
     write(directory.path(), "b.yaml", &[EXPORT]);
     let start = |deep: bool| {
-        let files = Files::new(directory.path().to_owned());
+        let files = ManifestDirectory::new(directory.path().to_owned());
         let files = if deep { files.with_subfolders() } else { files };
-        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        let mut files = files.with_backups(copies.path().join("manifests")).unwrap();
         files.scan().unwrap();
-        let told = told(files.take_events()).0;
-        if let Some(copies) = files.copies() {
+        let told = summarize_events(files.take_events()).0;
+        if let Some(copies) = files.backup_job() {
             copies();
         }
         told
@@ -916,16 +934,16 @@ fn subfolders_are_read_where_that_is_wanted_and_kept_over_a_restart() {
 }
 
 #[tokio::test]
-async fn folders_and_links_that_come_are_followed() {
+async fn new_folders_and_symlinks_are_watched() {
     let (directory, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let root = fs::canonicalize(directory.path()).unwrap();
     let (sender, mut events) = mpsc::channel(64);
-    tokio::spawn(run(Files::new(root.clone()).with_subfolders(), sender));
+    tokio::spawn(run(ManifestDirectory::new(root.clone()).with_subfolders(), sender));
     let mut next = async |wanted: &str| {
         let found = tokio::time::timeout(Duration::from_secs(10), async {
             while let Some(event) = events.recv().await {
                 if let SourceEvent::Changed(_) = &event {
-                    return told(vec![event]).0;
+                    return summarize_events(vec![event]).0;
                 }
             }
             vec![]
@@ -952,14 +970,16 @@ async fn folders_and_links_that_come_are_followed() {
 
 /// The policy must still exist: without it every caller would be allowed.
 #[test]
-fn a_policy_with_a_slip_is_read_and_admits_nobody() {
+fn policy_with_typo_is_read_and_denies_all() {
     let text = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {name: all, namespace: shop}\nspec:\n  \
                 mode: Audit\n  rule: [{clusters: [west]}]\n";
     let parsed = documents::parse("policy.yaml", text, 1).unwrap();
-    let [(1, _, documents::Document::Part(Part::Policy(key, policy), flaws))] = &parsed[..] else {
+    let [(1, _, documents::ParsedDocument::Valid(IndexedObject::Policy(key, policy), field_errors))] =
+        &parsed[..]
+    else {
         panic!("{parsed:?}")
     };
-    assert_eq!((key.to_string().as_str(), policy.flaws.len()), ("shop/all", 1));
-    let fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+    assert_eq!((key.to_string().as_str(), policy.errors.len()), ("shop/all", 1));
+    let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
     assert_eq!(fields, ["spec.rule"]);
 }

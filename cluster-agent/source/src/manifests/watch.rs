@@ -3,7 +3,7 @@
 use super::scan::manifest_name;
 use notify::event::{AccessKind, AccessMode, CreateKind, ModifyKind, RemoveKind, RenameMode};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -13,19 +13,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
 /// On overflow, everything is rescanned instead.
-const NOTICES: usize = 1_024;
+const EVENT_QUEUE_CAPACITY: usize = 1_024;
 
-pub(super) const LOST: &str = "the directory was removed, renamed or replaced";
+pub(super) const DIRECTORY_LOST_REASON: &str = "the directory was removed, renamed or replaced";
 
 /// A change in the watched directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Noticed {
+pub(super) enum DirectoryChange {
     /// These files changed.
     Paths {
         /// Closed after writing, or renamed into place.
-        whole: BTreeSet<PathBuf>,
+        written: BTreeSet<PathBuf>,
         /// Deleted or renamed away, perhaps to be rewritten.
-        left: BTreeSet<PathBuf>,
+        removed: BTreeSet<PathBuf>,
     },
     /// Any file may have changed, so the whole directory must be read.
     Everything,
@@ -34,22 +34,22 @@ pub(super) enum Noticed {
 }
 
 /// A file system watch on one directory. Dropping it ends the watch.
-pub(super) struct Watch {
+pub(super) struct DirectoryWatcher {
     /// Absolute, like the paths in notifications.
     directory: PathBuf,
     /// The directory's identity when the watch began.
-    place: Place,
+    id: DirectoryId,
     /// The watched subfolders and their identities; `None` if recursion is off.
-    folders: Option<BTreeMap<PathBuf, Place>>,
-    notices: mpsc::Receiver<Event>,
+    folders: Option<BTreeMap<PathBuf, DirectoryId>>,
+    events: mpsc::Receiver<Event>,
     overflow: Arc<AtomicBool>,
     watcher: RecommendedWatcher,
 }
 
 /// A directory's device and inode numbers.
-type Place = (u64, u64);
+type DirectoryId = (u64, u64);
 
-fn place(directory: &Path) -> io::Result<Place> {
+fn directory_id(directory: &Path) -> io::Result<DirectoryId> {
     let metadata = std::fs::metadata(directory)?;
     if !metadata.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
@@ -58,7 +58,7 @@ fn place(directory: &Path) -> io::Result<Place> {
 }
 
 /// Describes a watch error. The kernel reports its inotify limits under misleading error codes.
-pub(super) fn why(error: &notify::Error) -> String {
+pub(super) fn describe_notify_error(error: &notify::Error) -> String {
     let is_full = |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error());
     match &error.kind {
         notify::ErrorKind::MaxFilesWatch => {
@@ -69,23 +69,23 @@ pub(super) fn why(error: &notify::Error) -> String {
              fs.inotify.max_user_instances, or the limit of open files (ulimit -n)"
                 .to_owned()
         }
-        notify::ErrorKind::Io(error) => system(error),
-        notify::ErrorKind::PathNotFound => system(&io::ErrorKind::NotFound.into()),
+        notify::ErrorKind::Io(error) => describe_io_error(error),
+        notify::ErrorKind::PathNotFound => describe_io_error(&io::ErrorKind::NotFound.into()),
         _ => error.to_string(),
     }
 }
 
-impl Watch {
+impl DirectoryWatcher {
     /// Watches a directory. Subfolders are added with [`DirectoryWatcher::watch_folders`].
     pub(super) fn begin(directory: &Path, with_subfolders: bool) -> notify::Result<Self> {
         let directory = std::path::absolute(directory)?;
-        let place = place(&directory)?;
-        let (sender, notices) = mpsc::channel(NOTICES);
+        let id = directory_id(&directory)?;
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let overflow = Arc::new(AtomicBool::new(false));
         let lost = Arc::clone(&overflow);
         let mut watcher = notify::recommended_watcher(move |result: notify::Result<Event>| {
             let delivered = match result {
-                Ok(event) if !(worth(&event) || (with_subfolders && is_of_folder(&event))) => true,
+                Ok(event) if !(is_relevant(&event) || (with_subfolders && is_of_folder(&event))) => true,
                 Ok(event) => !event.need_rescan() && sender.try_send(event).is_ok(),
                 Err(_) => false,
             };
@@ -97,9 +97,9 @@ impl Watch {
         })?;
         watcher.watch(&directory, RecursiveMode::NonRecursive)?;
         let folders = with_subfolders.then(BTreeMap::new);
-        let watch = Watch { directory, place, folders, notices, overflow, watcher };
+        let watch = DirectoryWatcher { directory, id, folders, events, overflow, watcher };
         // The directory may have been replaced while the watch was set up.
-        if watch.holds() {
+        if watch.is_current() {
             Ok(watch)
         } else {
             Err(io::Error::other("the directory was just replaced").into())
@@ -107,23 +107,23 @@ impl Watch {
     }
 
     /// Whether the path still leads to the watched directory.
-    pub(super) fn holds(&self) -> bool {
-        place(&self.directory).is_ok_and(|place| place == self.place)
+    pub(super) fn is_current(&self) -> bool {
+        directory_id(&self.directory).is_ok_and(|id| id == self.id)
     }
 
     /// Watches exactly these subfolders. Returns whether any is new.
-    pub(super) fn cover(&mut self, wanted: &BTreeSet<PathBuf>) -> bool {
+    pub(super) fn watch_folders(&mut self, wanted: &BTreeSet<PathBuf>) -> bool {
         let Some(folders) = &mut self.folders else { return false };
-        let wanted: BTreeMap<PathBuf, Place> =
-            wanted.iter().filter_map(|folder| Some((folder.clone(), place(folder).ok()?))).collect();
+        let wanted: BTreeMap<PathBuf, DirectoryId> =
+            wanted.iter().filter_map(|folder| Some((folder.clone(), directory_id(folder).ok()?))).collect();
         // Unwatch first, because a renamed folder keeps the same watch.
-        for folder in folders.iter().filter(|(folder, place)| wanted.get(*folder) != Some(place)) {
+        for folder in folders.iter().filter(|(folder, id)| wanted.get(*folder) != Some(id)) {
             // The watch may have ended with its folder.
             let _ = self.watcher.unwatch(folder.0);
         }
-        let (mut news, mut unwatched) = (false, None);
-        for folder in wanted.iter().filter(|(folder, place)| folders.get(*folder) != Some(place)) {
-            news = true;
+        let (mut added, mut unwatched) = (false, None);
+        for folder in wanted.iter().filter(|(folder, id)| folders.get(*folder) != Some(id)) {
+            added = true;
             if let Err(error) = self.watcher.watch(folder.0, RecursiveMode::NonRecursive) {
                 let first = || (folder.0.clone(), error, 0_usize);
                 unwatched.get_or_insert_with(first).2 += 1;
@@ -132,24 +132,24 @@ impl Watch {
         // Log once for all folders: the cause is most likely the kernel's limit.
         if let Some((first, error, folders)) = unwatched {
             tracing::warn!(
-                folder = %first.display(), folders, error = why(&error),
+                folder = %first.display(), folders, error = describe_notify_error(&error),
                 "cannot watch some folders: the agent rescans them once a minute"
             );
         }
         *folders = wanted;
-        news
+        added
     }
 
     /// Waits for the next change. Drains all queued events, so that writing many files is one change.
-    pub(super) async fn next(&mut self) -> Noticed {
-        let Some(mut event) = self.notices.recv().await else {
-            return Noticed::Lost("the watch on the directory ended".to_owned());
+    pub(super) async fn next(&mut self) -> DirectoryChange {
+        let Some(mut event) = self.events.recv().await else {
+            return DirectoryChange::Lost("the watch on the directory ended".to_owned());
         };
-        let (mut whole, mut left) = (BTreeSet::new(), BTreeSet::new());
+        let (mut written, mut removed) = (BTreeSet::new(), BTreeSet::new());
         let mut everything = false;
         loop {
             if self.is_end(&event) {
-                return Noticed::Lost(LOST.to_owned());
+                return DirectoryChange::Lost(DIRECTORY_LOST_REASON.to_owned());
             }
             // A Kubernetes volume swaps the link `..data`, which changes all files at once.
             everything |= event.paths.iter().any(|p| name(p).starts_with(".."));
@@ -158,25 +158,25 @@ impl Watch {
                 event.paths.iter().any(|p| p.file_name().is_some_and(|name| name.to_str().is_none()));
             everything |= self.folders.as_ref().is_some_and(|folders| touches_folder(&event, folders));
             let (now, before) =
-                if has_left(&event) { (&mut left, &mut whole) } else { (&mut whole, &mut left) };
+                if is_removal(&event) { (&mut removed, &mut written) } else { (&mut written, &mut removed) };
             // Skip the combined rename event; both sides were reported separately.
             for path in event.paths.into_iter().filter(|_| event.kind != RENAMED) {
                 before.remove(&path);
                 now.insert(path);
             }
-            match self.notices.try_recv() {
+            match self.events.try_recv() {
                 Ok(next) => event = next,
                 Err(_) => break,
             }
         }
         everything |= self.overflow.swap(false, Ordering::SeqCst);
-        if everything { Noticed::Everything } else { Noticed::Paths { whole, left } }
+        if everything { DirectoryChange::Everything } else { DirectoryChange::Paths { written, removed } }
     }
 
     fn is_end(&self, event: &Event) -> bool {
         let of_directory = event.paths.contains(&self.directory);
         let gone = matches!(event.kind, EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)));
-        of_directory && gone && !self.holds()
+        of_directory && gone && !self.is_current()
     }
 }
 
@@ -184,7 +184,7 @@ impl Watch {
 const RENAMED: EventKind = EventKind::Modify(ModifyKind::Name(RenameMode::Both));
 
 /// Whether files were deleted or renamed away.
-fn has_left(event: &Event) -> bool {
+fn is_removal(event: &Event) -> bool {
     matches!(event.kind, EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(RenameMode::From)))
 }
 
@@ -203,20 +203,19 @@ fn is_of_folder(event: &Event) -> bool {
 }
 
 /// Whether a watched folder disappeared or a new one appeared. A renamed file does not trigger a rescan.
-fn touches_folder(event: &Event, folders: &BTreeMap<PathBuf, Place>) -> bool {
+fn touches_folder(event: &Event, folders: &BTreeMap<PathBuf, DirectoryId>) -> bool {
     is_of_folder(event) && event.paths.iter().any(|path| folders.contains_key(path) || path.is_dir())
 }
 
 /// Whether a file is a symlink or hard link. These appear complete, without a close event.
-fn is_whole(path: &Path) -> bool {
+fn is_link(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|found| found.is_symlink() || found.nlink() > 1)
 }
 
 /// Whether an event needs handling. Writes in progress do not; the final close does.
-fn worth(event: &Event) -> bool {
+fn is_relevant(event: &Event) -> bool {
     event.need_rescan()
-        || (event.kind == EventKind::Create(CreateKind::File)
-            && event.paths.iter().any(|path| is_whole(path)))
+        || (event.kind == EventKind::Create(CreateKind::File) && event.paths.iter().any(|path| is_link(path)))
         || matches!(
             event.kind,
             EventKind::Access(AccessKind::Close(AccessMode::Write))

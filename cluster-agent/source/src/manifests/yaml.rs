@@ -1,7 +1,7 @@
 //! Parses YAML into a typed value within resource limits, with error messages for manifest authors.
 
 use super::field::field_at;
-use sealane_agent_model::index::{FieldError, other_type, wanted};
+use sealane_agent_model::index::{FieldError, describe_expected, type_mismatch};
 use serde::de::DeserializeOwned;
 use serde_saphyr::localizer::Localizer;
 use serde_saphyr::{Error, Location, MessageFormatter, UserMessageFormatter};
@@ -22,9 +22,9 @@ pub(super) fn untyped<T: DeserializeOwned>(text: &str) -> Result<T, FieldError> 
 fn parse<T: DeserializeOwned>(text: &str, options: serde_saphyr::Options) -> Result<T, FieldError> {
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
         let error = error.without_snippet();
-        let place = error.location().map(|l| (l.line(), l.column()));
-        let field = place.map(|(line, _)| field_at(text, line)).unwrap_or_default();
-        FieldError { field, reason: error.render_with_formatter(&Words) }
+        let position = error.location().map(|l| (l.line(), l.column()));
+        let field = position.map(|(line, _)| field_at(text, line)).unwrap_or_default();
+        FieldError { field, reason: error.render_with_formatter(&AuthorMessageFormatter) }
     })
 }
 
@@ -45,21 +45,21 @@ fn options() -> serde_saphyr::Options {
 }
 
 /// Rewrites the parser's programmer-oriented errors to say what the file must contain.
-struct Words;
+struct AuthorMessageFormatter;
 
-impl MessageFormatter for Words {
+impl MessageFormatter for AuthorMessageFormatter {
     fn localizer(&self) -> &dyn Localizer {
-        &Words
+        &AuthorMessageFormatter
     }
 
     fn format_message<'a>(&self, error: &'a Error) -> Cow<'a, str> {
         Cow::Owned(match error {
             Error::NullIntoString { .. } => "has no value: give it one, or leave it out".to_owned(),
-            Error::InvalidScalar { ty, .. } => format!("must be {}", wanted(ty)),
+            Error::InvalidScalar { ty, .. } => format!("must be {}", describe_expected(ty)),
             Error::InvalidBooleanStrict { .. } => "must be true or false".to_owned(),
-            Error::Unexpected { expected, .. } => format!("must be {}", wanted(expected)),
+            Error::Unexpected { expected, .. } => format!("must be {}", describe_expected(expected)),
             Error::SerdeInvalidType { unexpected, expected, .. }
-            | Error::SerdeInvalidValue { unexpected, expected, .. } => other_type(unexpected, expected),
+            | Error::SerdeInvalidValue { unexpected, expected, .. } => type_mismatch(unexpected, expected),
             Error::SerdeMissingField { field, .. } => format!("lacks the field `{field}`"),
             Error::DuplicateMappingKey { key: Some(key), .. } => format!("has the duplicate key `{key}`"),
             Error::ExternalMessage { msg, .. } => format!("is not valid YAML: {msg}"),
@@ -68,11 +68,11 @@ impl MessageFormatter for Words {
     }
 }
 
-impl Localizer for Words {
-    fn attach_location<'a>(&self, said: Cow<'a, str>, at: Location) -> Cow<'a, str> {
+impl Localizer for AuthorMessageFormatter {
+    fn attach_location<'a>(&self, message: Cow<'a, str>, at: Location) -> Cow<'a, str> {
         match at == Location::UNKNOWN {
-            true => said,
-            false => Cow::Owned(format!("{said} (line {}, column {})", at.line(), at.column())),
+            true => message,
+            false => Cow::Owned(format!("{message} (line {}, column {})", at.line(), at.column())),
         }
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Service;
 
     #[test]
-    fn a_mistake_is_told_by_what_must_stand_there() {
+    fn error_says_what_the_value_must_be() {
         let table = [
             (
                 "spec:\n  ports:\n  - port: lots\n",

@@ -7,43 +7,43 @@ use hickory_proto::rr::{Name, RecordType};
 use sealane_core::model::service::{Protocol, ServiceType};
 use tokio::task::JoinHandle;
 
-const SOON: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Running {
+struct TestDnsServer {
     address: SocketAddr,
-    zone: watch::Sender<Option<Arc<Zone>>>,
+    zone: watch::Sender<Option<Arc<DnsZone>>>,
     metrics: Arc<DnsMetrics>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Running {
+impl TestDnsServer {
     async fn start() -> Self {
-        let sockets = Sockets::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let sockets = DnsSockets::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let (zone, metrics, stop) =
             (watch::Sender::new(None), Arc::<DnsMetrics>::default(), CancellationToken::new());
         let address = sockets.address();
-        let server = Server { zone: zone.subscribe(), metrics: metrics.clone() };
+        let server = DnsServer { zone: zone.subscribe(), metrics: metrics.clone() };
         let task = tokio::spawn(serve(sockets, server, stop.clone()));
-        Running { address, zone, metrics, stop, task }
+        TestDnsServer { address, zone, metrics, stop, task }
     }
 
     async fn stream(&self) -> TcpStream {
         TcpStream::connect(self.address).await.unwrap()
     }
 
-    async fn ends(self) {
+    async fn shutdown(self) {
         self.stop.cancel();
-        tokio::time::timeout(SOON, self.task).await.unwrap().unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, self.task).await.unwrap().unwrap();
     }
 }
 
 /// A zone with one headless service of `count` endpoints.
-fn pets(count: u8) -> Arc<Zone> {
+fn pets(count: u8) -> Arc<DnsZone> {
     let candidates = (0..count).map(|n| dns::direct("west", None, &format!("10.2.0.{n}"))).collect();
     let ports = vec![dns::port("tcp", Protocol::Tcp, 42)];
     let pets = dns::outbound("shop/pets", ServiceType::Headless, ports, candidates, &[]);
-    Arc::new(Zone::new(dns::common(&["shop"], vec![pets]), &[]))
+    Arc::new(DnsZone::new(dns::common(&["shop"], vec![pets]), &[]))
 }
 
 fn query(id: u16) -> Vec<u8> {
@@ -62,13 +62,13 @@ async fn datagram(to: SocketAddr, packet: &[u8]) -> Message {
     socket.connect(to).await.unwrap();
     socket.send(packet).await.unwrap();
     let mut buffer = vec![0; 65_535];
-    let length = tokio::time::timeout(SOON, socket.recv(&mut buffer)).await.unwrap().unwrap();
+    let length = tokio::time::timeout(TEST_TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
     Message::from_vec(&buffer[..length]).unwrap()
 }
 
 async fn next(stream: &mut TcpStream) -> Message {
     let mut buffer = Vec::new();
-    assert!(tokio::time::timeout(SOON, read_any(stream, &mut buffer)).await.unwrap());
+    assert!(tokio::time::timeout(TEST_TIMEOUT, read_any(stream, &mut buffer)).await.unwrap());
     Message::from_vec(&buffer).unwrap()
 }
 
@@ -79,12 +79,12 @@ async fn read_any(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> bool {
 }
 
 async fn is_closed(stream: &mut TcpStream) -> bool {
-    tokio::time::timeout(SOON, read_any(stream, &mut Vec::new())).await.is_ok_and(|read| !read)
+    tokio::time::timeout(TEST_TIMEOUT, read_any(stream, &mut Vec::new())).await.is_ok_and(|read| !read)
 }
 
 #[tokio::test]
-async fn datagrams_and_streams_are_answered_from_the_zone_of_now() {
-    let running = Running::start().await;
+async fn udp_and_tcp_are_answered_from_the_current_zone() {
+    let running = TestDnsServer::start().await;
     let code = |m: &Message| (m.metadata.response_code, m.metadata.truncation, m.answers.len());
     assert_eq!(code(&datagram(running.address, &query(1)).await), (ResponseCode::ServFail, false, 0));
     running.zone.send_replace(Some(pets(200)));
@@ -106,7 +106,7 @@ async fn datagrams_and_streams_are_answered_from_the_zone_of_now() {
     running.zone.send_replace(Some(pets(0)));
     stream.write_all(&framed(&query(6))).await.unwrap();
     assert_eq!(code(&next(&mut stream).await), (ResponseCode::NXDomain, false, 0));
-    let absent = running.metrics.absent.told(now_ms());
+    let absent = running.metrics.unknown_services.report(now_ms());
     assert_eq!(
         (absent.len(), absent[0].service.to_string(), absent[0].count),
         (1, "shop/pets".to_owned(), 1)
@@ -127,13 +127,13 @@ async fn datagrams_and_streams_are_answered_from_the_zone_of_now() {
         line("udp", "SERVFAIL", 1),
     ];
     assert_eq!(counted, expected);
-    running.ends().await;
+    running.shutdown().await;
     assert!(is_closed(&mut stream).await);
 }
 
 #[tokio::test]
-async fn what_is_no_question_ends_a_stream_and_disturbs_nobody() {
-    let running = Running::start().await;
+async fn invalid_packet_closes_only_its_own_connection() {
+    let running = TestDnsServer::start().await;
     running.zone.send_replace(Some(pets(1)));
     let answer = datagram(running.address, &query(1)).await.to_vec().unwrap();
     for packet in [vec![0xff, 0xff], framed(b"short"), framed(&answer), framed(&[])] {
@@ -147,15 +147,15 @@ async fn what_is_no_question_ends_a_stream_and_disturbs_nobody() {
     }
     assert_eq!(datagram(running.address, &query(2)).await.metadata.id, 2);
     assert!(running.metrics.dropped.get() >= 3, "{}", running.metrics.dropped.get());
-    running.ends().await;
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn one_address_has_so_many_connections_and_no_more() {
-    let running = Running::start().await;
+async fn connections_are_limited_per_source() {
+    let running = TestDnsServer::start().await;
     running.zone.send_replace(Some(pets(1)));
     let mut streams = Vec::new();
-    for id in 0..u16::try_from(CONNECTIONS_EACH).unwrap() {
+    for id in 0..u16::try_from(MAX_CONNECTIONS_PER_SOURCE).unwrap() {
         let mut stream = running.stream().await;
         stream.write_all(&framed(&query(id))).await.unwrap();
         assert_eq!(next(&mut stream).await.metadata.id, id);
@@ -183,34 +183,35 @@ async fn one_address_has_so_many_connections_and_no_more() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(SOON, again).await.unwrap();
-    running.ends().await;
+    tokio::time::timeout(TEST_TIMEOUT, again).await.unwrap();
+    running.shutdown().await;
 }
 
 #[test]
-fn places_are_counted_by_address_and_in_all() {
-    let open = Open::default();
+fn limiter_counts_per_source_and_in_total() {
+    let open = DnsConnectionLimiter::default();
     let address = |n: usize| IpAddr::from([10, 0, 0, u8::try_from(n).unwrap()]);
-    let places: Vec<Place> =
-        (0..CONNECTIONS).map(|n| open.take(address(n / CONNECTIONS_EACH)).unwrap()).collect();
-    assert!(open.take(address(200)).is_none(), "all are taken");
+    let places: Vec<DnsConnectionPermit> = (0..MAX_CONNECTIONS)
+        .map(|n| open.try_acquire(address(n / MAX_CONNECTIONS_PER_SOURCE)).unwrap())
+        .collect();
+    assert!(open.try_acquire(address(200)).is_none(), "all are taken");
     drop(places);
-    assert!(open.take(address(200)).is_some());
+    assert!(open.try_acquire(address(200)).is_some());
     assert_eq!(open.0.lock().unwrap().len(), 0, "nothing is kept of those who left");
 }
 
 #[tokio::test]
-async fn who_is_silent_is_not_waited_for() {
+async fn idle_connection_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, _) = listener.accept().await.unwrap();
-    let server = Server { zone: watch::Sender::new(None).subscribe(), metrics: Arc::default() };
+    let server = DnsServer { zone: watch::Sender::new(None).subscribe(), metrics: Arc::default() };
     // The client sends half a request and then stalls.
     client.write_all(&framed(&query(1))[..9]).await.unwrap();
     let (began, idle) = (tokio::time::Instant::now(), Duration::from_millis(60));
     let stop = CancellationToken::new();
-    let conversed = converse(stream, &server, idle, &stop);
-    tokio::time::timeout(SOON, conversed).await.unwrap().unwrap();
+    let conversed = serve_connection(stream, &server, idle, &stop);
+    tokio::time::timeout(TEST_TIMEOUT, conversed).await.unwrap().unwrap();
     assert!(began.elapsed() >= idle, "{:?}", began.elapsed());
     assert!(is_closed(&mut client).await);
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 /// A change to the zone's inputs.
 #[derive(Debug, Clone)]
-enum Step {
+enum ZoneTestStep {
     /// Sets or deletes an import.
     Import(u8, Option<(bool, u8)>),
     /// A namespace is created or deleted.
@@ -14,11 +14,11 @@ enum Step {
     Address(u8, Option<u8>),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ZoneTestStep> {
     prop_oneof![
-        4 => (0u8..8, proptest::option::of((any::<bool>(), 0u8..3))).prop_map(|(at, what)| Step::Import(at, what)),
-        1 => (0u8..2).prop_map(Step::Namespace),
-        2 => (0u8..8, proptest::option::of(0u8..3)).prop_map(|(at, what)| Step::Address(at, what)),
+        4 => (0u8..8, proptest::option::of((any::<bool>(), 0u8..3))).prop_map(|(at, what)| ZoneTestStep::Import(at, what)),
+        1 => (0u8..2).prop_map(ZoneTestStep::Namespace),
+        2 => (0u8..8, proptest::option::of(0u8..3)).prop_map(|(at, what)| ZoneTestStep::Address(at, what)),
     ]
 }
 
@@ -31,47 +31,48 @@ fn candidates(count: u8) -> Vec<Candidate> {
 }
 
 #[derive(Default)]
-struct World {
-    common: Common,
+struct ZoneTestState {
+    common: SharedProxyConfig,
     interest: BTreeSet<sealane_core::name::Namespace>,
 }
 
-impl World {
-    fn take(&mut self, step: &Step) {
+impl ZoneTestState {
+    fn apply(&mut self, step: &ZoneTestStep) {
         match step {
-            Step::Import(at, None) => drop(self.common.outbound.remove(&key(*at))),
-            Step::Import(at, Some((headless, count))) => {
+            ZoneTestStep::Import(at, None) => drop(self.common.outbound.remove(&key(*at))),
+            ZoneTestStep::Import(at, Some((headless, count))) => {
                 let kind = if *headless { ServiceType::Headless } else { ServiceType::ClusterSetIp };
                 let (service, address) = (key(*at).to_string(), format!("127.9.0.{count}"));
                 let (key, value) = outbound(&service, kind, ports(), candidates(*count), &[&address]);
                 self.common.outbound.insert(key, value);
             }
-            Step::Namespace(at) => {
+            ZoneTestStep::Namespace(at) => {
                 let namespace = name(&format!("ns-{at}"));
                 if !self.interest.remove(&namespace) {
                     self.interest.insert(namespace);
                 }
             }
-            Step::Address(at, what) => {
+            ZoneTestStep::Address(at, what) => {
                 if let Some(outbound) = self.common.outbound.get_mut(&key(*at)) {
                     let addresses = what.map(|last| IpAddr::from([10, 96, 0, last])).into_iter().collect();
-                    let given = Given::so_far(addresses);
-                    *outbound = Arc::new(Outbound::of(outbound.import.clone(), given, outbound.traffic));
+                    let given = AssignedAddresses::provisional(addresses);
+                    *outbound =
+                        Arc::new(OutboundService::of(outbound.import.clone(), given, outbound.traffic));
                 }
             }
         }
     }
 
-    fn common(&self) -> Arc<Common> {
+    fn common(&self) -> Arc<SharedProxyConfig> {
         let mut common = self.common.clone();
         let interest = Arc::new(self.interest.clone());
-        common.catalog = Arc::new(Catalog { interest, ..Catalog::default() });
+        common.catalog = Arc::new(LocalCatalog { interest, ..LocalCatalog::default() });
         Arc::new(common)
     }
 }
 
-fn entries(zone: &Zone) -> Vec<Option<Entry>> {
-    (0..8).map(|at| zone.entry(&key(at)).map(|e| Entry::clone(e))).collect()
+fn entries(zone: &DnsZone) -> Vec<Option<ZoneEntry>> {
+    (0..8).map(|at| zone.entry(&key(at)).map(|e| ZoneEntry::clone(e))).collect()
 }
 
 proptest! {
@@ -79,13 +80,13 @@ proptest! {
     fn a_zone_that_follows_is_the_one_made_anew(
         steps in proptest::collection::vec((step(), any::<bool>()), 0..60)
     ) {
-        let mut world = World::default();
-        let mut zone = Zone::new(world.common(), &[]);
-        for (step, look) in steps {
-            world.take(&step);
-            if look {
+        let mut world = ZoneTestState::default();
+        let mut zone = DnsZone::new(world.common(), &[]);
+        for (step, check_now) in steps {
+            world.apply(&step);
+            if check_now {
                 zone = zone.next(world.common());
-                let anew = Zone::new(world.common(), &[]);
+                let anew = DnsZone::new(world.common(), &[]);
                 prop_assert_eq!(entries(&zone), entries(&anew));
                 prop_assert_eq!(zone.len(), anew.len());
             }
@@ -95,11 +96,16 @@ proptest! {
 
 /// The zone appears once its inputs are loaded, and then tracks them.
 #[tokio::test]
-async fn the_loop_waits_for_what_it_needs_and_follows_it() {
+async fn zone_updater_waits_for_inputs_and_tracks_them() {
     let (sender, common) = watch::channel(None);
     let (zone_sender, mut zone) = watch::channel(None);
     let (told, stop) = (watch::Sender::default(), CancellationToken::new());
-    let task = tokio::spawn(follow(Inputs { common, nameservers: vec![] }, zone_sender, told, stop.clone()));
+    let task = tokio::spawn(run_zone_updater(
+        ZoneInputs { common, nameservers: vec![] },
+        zone_sender,
+        told,
+        stop.clone(),
+    ));
     tokio::task::yield_now().await;
     assert!(zone.borrow().is_none(), "nothing is known");
     let with = |addresses: &[&str]| {
@@ -107,7 +113,8 @@ async fn the_loop_waits_for_what_it_needs_and_follows_it() {
         super::common(&["shop"], vec![cart])
     };
     let question = "cart.shop.svc.clusterset.local A";
-    let answer = |zone: &watch::Receiver<Option<Arc<Zone>>>| ask(zone.borrow().as_ref().unwrap(), question);
+    let answer =
+        |zone: &watch::Receiver<Option<Arc<DnsZone>>>| ask(zone.borrow().as_ref().unwrap(), question);
     sender.send_replace(Some(with(&[])));
     zone.changed().await.unwrap();
     assert_eq!(answer(&zone), "ServFail");

@@ -19,16 +19,16 @@ fn edns(payload: u16) -> Edns {
     edns
 }
 
-fn exchange(zone: Option<&Zone>, packet: &[u8], transport: Transport) -> Option<Message> {
+fn exchange(zone: Option<&DnsZone>, packet: &[u8], transport: DnsTransport) -> Option<Message> {
     respond(packet, zone, transport, 0).map(|reply| Message::from_vec(&reply.bytes).unwrap())
 }
 
-fn udp(zone: &Zone, message: &Message) -> Message {
-    exchange(Some(zone), &message.to_vec().unwrap(), Transport::Udp).unwrap()
+fn udp(zone: &DnsZone, message: &Message) -> Message {
+    exchange(Some(zone), &message.to_vec().unwrap(), DnsTransport::Udp).unwrap()
 }
 
 #[test]
-fn an_answer_is_the_questions_with_its_letters() {
+fn response_echoes_the_question_with_its_case() {
     let question = query("cArT.sHop.SVC.Clusterset.LOCAL.", RecordType::A);
     let answer = udp(&shop(), &question);
     let mut expected = question.clone();
@@ -42,10 +42,10 @@ fn an_answer_is_the_questions_with_its_letters() {
 }
 
 #[test]
-fn before_a_view_is_known_nothing_is_said_to_be_absent() {
+fn no_negative_answer_before_view_is_loaded() {
     let ask = |name: &str| {
         let packet = query(name, RecordType::A).to_vec().unwrap();
-        exchange(None, &packet, Transport::Udp).unwrap().metadata.response_code
+        exchange(None, &packet, DnsTransport::Udp).unwrap().metadata.response_code
     };
     assert_eq!(ask("cart.shop.svc.clusterset.local."), ResponseCode::ServFail);
     assert_eq!(ask("clusterset.local."), ResponseCode::ServFail);
@@ -53,7 +53,7 @@ fn before_a_view_is_known_nothing_is_said_to_be_absent() {
 }
 
 #[test]
-fn what_can_not_be_answered_is_told_why() {
+fn unsupported_requests_get_the_right_rcode() {
     let zone = shop();
     let cart = "cart.shop.svc.clusterset.local.";
     let code = |message: &Message| {
@@ -83,7 +83,7 @@ fn what_is_malformed_is_refused_or_dropped() {
     let zone = shop();
     let good = query("cart.shop.svc.clusterset.local.", RecordType::A).to_vec().unwrap();
     let code = |packet: &[u8]| {
-        exchange(Some(&zone), packet, Transport::Udp).map(|m| (m.metadata.id, m.metadata.response_code))
+        exchange(Some(&zone), packet, DnsTransport::Udp).map(|m| (m.metadata.id, m.metadata.response_code))
     };
     let refused = Some((0xbeef, ResponseCode::FormErr));
     for length in 0..12 {
@@ -108,16 +108,16 @@ fn what_is_malformed_is_refused_or_dropped() {
     assert_eq!(code(&[with(11, 1), opt.to_vec()].concat()), Some((0xbeef, ResponseCode::NoError)));
 }
 
-fn many(count: u8) -> Zone {
+fn many(count: u8) -> DnsZone {
     let pets = (0..count).map(|n| direct("west", Some(&format!("pet-{n}")), &format!("10.2.0.{n}")));
     zone(vec![outbound("shop/pets", ServiceType::Headless, ports(), pets.collect(), &[])])
 }
 
 #[test]
-fn what_is_too_large_for_a_datagram_says_so_and_comes_whole_by_tcp() {
+fn large_udp_response_is_truncated_and_complete_over_tcp() {
     let zone = many(200);
     let pets = "pets.shop.svc.clusterset.local.";
-    let sizes = |edns: Option<Edns>, kind: RecordType, transport: Transport| {
+    let sizes = |edns: Option<Edns>, kind: RecordType, transport: DnsTransport| {
         let mut question = query(pets, kind);
         question.edns = edns;
         let reply = respond(&question.to_vec().unwrap(), Some(&zone), transport, 0).unwrap();
@@ -131,28 +131,28 @@ fn what_is_too_large_for_a_datagram_says_so_and_comes_whole_by_tcp() {
     };
     for kind in [RecordType::A, RecordType::SRV] {
         for (said, limit) in [(None, 512), (Some(0), 512), (Some(900), 900), (Some(65_535), 1_232)] {
-            let (length, truncated, full, empty) = sizes(said.map(edns), kind, Transport::Udp);
+            let (length, truncated, full, empty) = sizes(said.map(edns), kind, DnsTransport::Udp);
             assert!(length <= limit && length + 100 > limit, "{length} of {limit}");
             assert_eq!((truncated, full, empty), (true, false, false));
         }
-        let (length, truncated, full, _) = sizes(None, kind, Transport::Tcp);
+        let (length, truncated, full, _) = sizes(None, kind, DnsTransport::Tcp);
         assert!(length > 1_232);
         assert_eq!((truncated, full), (false, true));
     }
 }
 
 #[test]
-fn the_welcome_is_left_out_before_the_needed() {
+fn additional_records_are_dropped_before_answers() {
     let zone = many(7);
     let question = query("pets.shop.svc.clusterset.local.", RecordType::SRV);
     let answer = udp(&zone, &question);
     assert_eq!((answer.answers.len(), answer.additionals.len(), answer.metadata.truncation), (7, 0, false));
-    let whole = exchange(Some(&zone), &question.to_vec().unwrap(), Transport::Tcp).unwrap();
+    let whole = exchange(Some(&zone), &question.to_vec().unwrap(), DnsTransport::Tcp).unwrap();
     assert_eq!((whole.answers.len(), whole.additionals.len()), (7, 7));
 }
 
 #[test]
-fn more_than_a_message_holds_is_a_part_of_it() {
+fn oversized_tcp_response_is_partial() {
     let long = "h".repeat(57);
     let pets = (0..1_000u16).map(|n| {
         let [high, low] = n.to_be_bytes();
@@ -160,14 +160,14 @@ fn more_than_a_message_holds_is_a_part_of_it() {
     });
     let zone = zone(vec![outbound("shop/pets", ServiceType::Headless, ports(), pets.collect(), &[])]);
     let packet = query("pets.shop.svc.clusterset.local.", RecordType::SRV).to_vec().unwrap();
-    let reply = respond(&packet, Some(&zone), Transport::Tcp, 0).unwrap();
+    let reply = respond(&packet, Some(&zone), DnsTransport::Tcp, 0).unwrap();
     let answer = Message::from_vec(&reply.bytes).unwrap();
     assert!(reply.bytes.len() > 65_000 && answer.answers.len() > 400, "{}", answer.answers.len());
     assert!(!answer.metadata.truncation, "there is nothing larger to ask by");
 }
 
 /// A valid packet with some bytes changed, removed or added.
-fn nearly() -> impl Strategy<Value = Vec<u8>> {
+fn mutated_packet() -> impl Strategy<Value = Vec<u8>> {
     let names = prop_oneof![
         Just("cart.shop.svc.clusterset.local."),
         Just("_tcp._tcp.pets.shop.svc.clusterset.local."),
@@ -202,7 +202,7 @@ proptest! {
     }
 
     #[test]
-    fn no_packet_that_is_nearly_right_does_harm(packet in nearly()) {
+    fn no_packet_that_is_nearly_right_does_harm(packet in mutated_packet()) {
         check(Some(&shop()), &packet);
         check(None, &packet);
     }

@@ -4,8 +4,8 @@
 //! Invariant: each agent replica reports on the gateways connected to it, whether or not it is the leader. So every refusal
 //! is reported by one replica.
 
-use sealane_agent_k8s::Bell;
-use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
+use sealane_agent_k8s::AgentEventRecorder;
+use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
 use sealane_core::time::Millis;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
@@ -16,63 +16,67 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// How often a refusal is reported again, and its maximum age. An API server keeps Events for an hour.
-const AGAIN_MS: u64 = 3_600_000;
+const REPEAT_INTERVAL_MS: u64 = 3_600_000;
 /// Keeps a caller with many addresses from flooding the cluster with Events.
-const MOST: usize = 64;
+const MAX_REPORTS_PER_INTERVAL: usize = 64;
 /// Throttles the checks, because proxies report constantly.
-const REST: Duration = Duration::from_secs(1);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When each refusal was last reported.
-type Told = BTreeMap<Refused, Millis>;
+type ReportedRefusals = BTreeMap<RefusedCall, Millis>;
 
 /// A call to an import that a gateway refused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Refused {
+struct RefusedCall {
     service: String,
     caller: String,
     reason: String,
 }
 
 /// Reports refused calls until stopped.
-pub async fn keep_telling_refused(
+pub async fn run_refused_call_reporter(
     mut proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    bell: Option<Bell>,
+    recorder: Option<AgentEventRecorder>,
     stop: CancellationToken,
 ) {
-    let mut told = Told::new();
+    let mut reported = ReportedRefusals::new();
     loop {
         let due = {
             let proxies = proxies.borrow_and_update();
-            due(proxies.values().flat_map(|proxy| &proxy.judged), &mut told, clock::now())
+            take_due(proxies.values().flat_map(|proxy| &proxy.judged), &mut reported, clock::now())
         };
-        for Refused { service, caller, reason } in due {
+        for RefusedCall { service, caller, reason } in due {
             tracing::warn!(service, caller, reason, "a gateway refused the call of a pod without a sidecar");
-            if let Some(bell) = &bell {
+            if let Some(recorder) = &recorder {
                 let message = format!("a gateway refused a call from {caller} to {service}: {reason}");
-                bell.warn("CallRefused", &message).await;
+                recorder.warn("CallRefused", &message).await;
             }
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = watch_ext::next(&mut proxies) => {}
+            () = watch_ext::next_change(&mut proxies) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(REST) => {}
+            () = sleep(MIN_CHECK_INTERVAL) => {}
         }
     }
 }
 
 /// Returns the refusals to report now, and marks them as reported.
-fn due<'a>(judged: impl Iterator<Item = &'a Judged>, told: &mut Told, now: Millis) -> Vec<Refused> {
-    told.retain(|_, at| now.since(*at) < AGAIN_MS);
+fn take_due<'a>(
+    denied_calls: impl Iterator<Item = &'a DeniedCalls>,
+    reported: &mut ReportedRefusals,
+    now: Millis,
+) -> Vec<RefusedCall> {
+    reported.retain(|_, at| now.since(*at) < REPEAT_INTERVAL_MS);
     let mut due = Vec::new();
-    for call in judged.filter(|call| now.since(Millis(call.last_ms)) < AGAIN_MS) {
+    for call in denied_calls.filter(|call| now.since(Millis(call.last_ms)) < REPEAT_INTERVAL_MS) {
         let (Some(service), Some(reason)) = (&call.service, &call.reason) else { continue };
         let (service, caller, reason) = (service.clone(), call.caller.clone(), reason.clone());
-        let refused = Refused { service, caller, reason };
-        if told.len() < MOST && !told.contains_key(&refused) {
-            told.insert(refused.clone(), now);
+        let refused = RefusedCall { service, caller, reason };
+        if reported.len() < MAX_REPORTS_PER_INTERVAL && !reported.contains_key(&refused) {
+            reported.insert(refused.clone(), now);
             due.push(refused);
         }
     }
@@ -83,8 +87,8 @@ fn due<'a>(judged: impl Iterator<Item = &'a Judged>, told: &mut Told, now: Milli
 mod tests {
     use super::*;
 
-    fn call(caller: &str, reason: Option<&str>, last_ms: u64) -> Judged {
-        Judged {
+    fn call(caller: &str, reason: Option<&str>, last_ms: u64) -> DeniedCalls {
+        DeniedCalls {
             service: Some("shop/cart".to_owned()),
             caller: caller.to_owned(),
             policy: String::new(),
@@ -96,23 +100,27 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_caller_is_named_once_an_hour_for_as_long_as_it_calls() {
-        let mut told = Told::new();
-        let mut callers = |calls: &[Judged], now: u64| -> Vec<String> {
-            due(calls.iter(), &mut told, Millis(now)).into_iter().map(|refused| refused.caller).collect()
+    fn refused_caller_is_reported_once_an_hour() {
+        let mut reported = ReportedRefusals::new();
+        let mut callers = |calls: &[DeniedCalls], now: u64| -> Vec<String> {
+            take_due(calls.iter(), &mut reported, Millis(now))
+                .into_iter()
+                .map(|refused| refused.caller)
+                .collect()
         };
         let calls = |last_ms| [call("a", Some("no pod"), last_ms), call("b", None, last_ms)];
         assert_eq!(callers(&calls(0), 0), ["a"], "a policy says itself whom it refuses");
-        assert!(callers(&calls(1), AGAIN_MS - 1).is_empty());
-        assert_eq!(callers(&calls(1), AGAIN_MS), ["a"]);
-        assert!(callers(&calls(1), 2 * AGAIN_MS).is_empty(), "it has not called since");
+        assert!(callers(&calls(1), REPEAT_INTERVAL_MS - 1).is_empty());
+        assert_eq!(callers(&calls(1), REPEAT_INTERVAL_MS), ["a"]);
+        assert!(callers(&calls(1), 2 * REPEAT_INTERVAL_MS).is_empty(), "it has not called since");
     }
 
     #[test]
-    fn who_calls_from_many_addresses_is_not_told_for_each() {
-        let calls: Vec<Judged> = (0..2 * MOST).map(|n| call(&n.to_string(), Some("no pod"), 0)).collect();
-        let mut told = Told::new();
-        assert_eq!(due(calls.iter(), &mut told, Millis(0)).len(), MOST);
-        assert!(due(calls.iter(), &mut told, Millis(1)).is_empty());
+    fn reports_are_capped_for_many_callers() {
+        let calls: Vec<DeniedCalls> =
+            (0..2 * MAX_REPORTS_PER_INTERVAL).map(|n| call(&n.to_string(), Some("no pod"), 0)).collect();
+        let mut reported = ReportedRefusals::new();
+        assert_eq!(take_due(calls.iter(), &mut reported, Millis(0)).len(), MAX_REPORTS_PER_INTERVAL);
+        assert!(take_due(calls.iter(), &mut reported, Millis(1)).is_empty());
     }
 }

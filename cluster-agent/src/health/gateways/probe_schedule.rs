@@ -3,72 +3,78 @@
 //! Invariant: a port is probed with backoff until it is open, then rarely while the pod stays the same. A gateway is
 //! published only after all its ports were probed once, so a new leader does not remove a working gateway.
 
-use super::system_pods::Ready;
-use sealane_agent_model::gateway_ports::Listening;
+use super::system_pods::ReadyGateways;
+use sealane_agent_model::gateway_ports::OpenGatewayPorts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often an open port is probed again. A gateway with a thousand ports gets 34 probes a second.
-const BELIEVED: Duration = Duration::from_secs(30);
+const OPEN_PORT_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// The first retry delay for a closed port. A gateway learns of a new port at the same time as the prober, and needs a
 /// moment to open it.
-const FIRST: Duration = Duration::from_millis(100);
+const INITIAL_PROBE_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest retry delay. It bounds how long a port that opened late stays unused.
-const LAST: Duration = Duration::from_secs(2);
+const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A probe of one port of one gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Question {
+pub(super) struct PortProbe {
     /// The gateway's address.
     pub(super) gateway: IpAddr,
     /// The gateway port.
-    pub(super) door: u16,
+    pub(super) port: u16,
     /// Distinguishes successive pods with the same address.
-    number: u64,
+    incarnation: u64,
 }
 
 /// The state of one probe.
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct PortProbeState {
     /// The last result.
     listens: Option<bool>,
     /// The delay after the next failure.
-    pause: Duration,
+    backoff: Duration,
     /// When to probe again; `None` while a probe is in flight.
     due: Option<Instant>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Gateway {
+struct ProbeTarget {
     pod: Option<String>,
-    number: u64,
+    incarnation: u64,
     /// Whether every port was probed at least once.
-    is_met: bool,
+    is_fully_probed: bool,
 }
 
 /// The probe results and the queue of due probes.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
-    gateways: BTreeMap<IpAddr, Gateway>,
-    doors: BTreeSet<u16>,
-    known: BTreeMap<Question, Known>,
-    due: BTreeSet<(Instant, Question)>,
+pub(super) struct PortProbeSchedule {
+    gateways: BTreeMap<IpAddr, ProbeTarget>,
+    ports: BTreeSet<u16>,
+    states: BTreeMap<PortProbe, PortProbeState>,
+    due: BTreeSet<(Instant, PortProbe)>,
     /// The counter for pod incarnations.
     pods: u64,
-    has_news: bool,
+    changed: bool,
 }
 
-impl Asking {
+impl PortProbeSchedule {
     /// Sets the ready gateways and the ports to probe.
-    pub(super) fn follow(&mut self, now: Instant, ready: &Ready, doors: &BTreeSet<u16>) {
-        let former = std::mem::take(&mut self.gateways);
-        let former_doors = std::mem::replace(&mut self.doors, doors.clone());
-        for (address, gateway) in &former {
+    pub(super) fn update(&mut self, now: Instant, ready: &ReadyGateways, gateway_ports: &BTreeSet<u16>) {
+        let previous = std::mem::take(&mut self.gateways);
+        let previous_ports = std::mem::replace(&mut self.ports, gateway_ports.clone());
+        for (address, gateway) in &previous {
             let stays = ready.get(address) == Some(&gateway.pod);
-            for door in former_doors.iter().filter(|door| !stays || !doors.contains(*door)) {
-                self.forget(Question { gateway: *address, door: *door, number: gateway.number });
+            for gateway_port in
+                previous_ports.iter().filter(|gateway_port| !stays || !gateway_ports.contains(*gateway_port))
+            {
+                self.forget(PortProbe {
+                    gateway: *address,
+                    port: *gateway_port,
+                    incarnation: gateway.incarnation,
+                });
             }
             if stays {
                 self.gateways.insert(*address, gateway.clone());
@@ -78,39 +84,43 @@ impl Asking {
             let stays = self.gateways.contains_key(address);
             if !stays {
                 self.pods += 1;
-                let gateway = Gateway { pod: pod.clone(), number: self.pods, is_met: false };
+                let gateway =
+                    ProbeTarget { pod: pod.clone(), incarnation: self.pods, is_fully_probed: false };
                 self.gateways.insert(*address, gateway);
             }
-            let number = self.gateways[address].number;
-            for door in doors.iter().filter(|door| !stays || !former_doors.contains(*door)) {
-                self.add(now, Question { gateway: *address, door: *door, number });
+            let incarnation = self.gateways[address].incarnation;
+            for gateway_port in
+                gateway_ports.iter().filter(|gateway_port| !stays || !previous_ports.contains(*gateway_port))
+            {
+                self.add(now, PortProbe { gateway: *address, port: *gateway_port, incarnation });
             }
         }
-        self.has_news = true;
+        self.changed = true;
     }
 
-    fn add(&mut self, now: Instant, question: Question) {
-        self.known.insert(question, Known { listens: None, pause: FIRST, due: Some(now) });
-        self.due.insert((now, question));
+    fn add(&mut self, now: Instant, probe: PortProbe) {
+        self.states
+            .insert(probe, PortProbeState { listens: None, backoff: INITIAL_PROBE_BACKOFF, due: Some(now) });
+        self.due.insert((now, probe));
     }
 
-    fn forget(&mut self, question: Question) {
-        if let Some(due) = self.known.remove(&question).and_then(|known| known.due) {
-            self.due.remove(&(due, question));
+    fn forget(&mut self, probe: PortProbe) {
+        if let Some(due) = self.states.remove(&probe).and_then(|known| known.due) {
+            self.due.remove(&(due, probe));
         }
     }
 
     /// Takes up to `limit` due probes and marks them in flight.
-    pub(super) fn next(&mut self, now: Instant, most: usize) -> Vec<Question> {
-        let due: Vec<(Instant, Question)> =
-            self.due.iter().take_while(|(at, _)| *at <= now).take(most).copied().collect();
+    pub(super) fn next(&mut self, now: Instant, limit: usize) -> Vec<PortProbe> {
+        let due: Vec<(Instant, PortProbe)> =
+            self.due.iter().take_while(|(at, _)| *at <= now).take(limit).copied().collect();
         for entry in &due {
             self.due.remove(entry);
-            if let Some(known) = self.known.get_mut(&entry.1) {
+            if let Some(known) = self.states.get_mut(&entry.1) {
                 known.due = None;
             }
         }
-        due.into_iter().map(|(_, question)| question).collect()
+        due.into_iter().map(|(_, probe)| probe).collect()
     }
 
     /// When the next probe is due.
@@ -120,29 +130,35 @@ impl Asking {
     }
 
     /// Records a result. Ignores results for a removed pod or port.
-    pub(super) fn answer(&mut self, now: Instant, question: Question, listens: bool) {
-        let Some(known) = self.known.get_mut(&question).filter(|known| known.due.is_none()) else { return };
-        self.has_news |= known.listens != Some(listens);
+    pub(super) fn record_result(&mut self, now: Instant, probe: PortProbe, listens: bool) {
+        let Some(known) = self.states.get_mut(&probe).filter(|known| known.due.is_none()) else { return };
+        self.changed |= known.listens != Some(listens);
         known.listens = Some(listens);
-        let wait = if listens { BELIEVED } else { known.pause };
-        known.pause = if listens { FIRST } else { (known.pause * 2).min(LAST) };
+        let wait = if listens { OPEN_PORT_PROBE_INTERVAL } else { known.backoff };
+        known.backoff =
+            if listens { INITIAL_PROBE_BACKOFF } else { (known.backoff * 2).min(MAX_PROBE_BACKOFF) };
         known.due = Some(now + wait);
-        self.due.insert((now + wait, question));
+        self.due.insert((now + wait, probe));
     }
 
     /// The open ports of each gateway, if they may have changed since the last call.
-    pub(super) fn news(&mut self) -> Option<Listening> {
-        if !std::mem::take(&mut self.has_news) {
+    pub(super) fn take_changes(&mut self) -> Option<OpenGatewayPorts> {
+        if !std::mem::take(&mut self.changed) {
             return None;
         }
-        let mut listening = Listening::new();
+        let mut listening = OpenGatewayPorts::new();
         for (address, gateway) in &mut self.gateways {
-            let at = |door| Question { gateway: *address, door, number: gateway.number };
-            let answers = || self.known.range(at(0)..=at(u16::MAX));
-            gateway.is_met |= !self.doors.is_empty() && answers().all(|(_, known)| known.listens.is_some());
-            if gateway.is_met {
+            let at = |gateway_port| PortProbe {
+                gateway: *address,
+                port: gateway_port,
+                incarnation: gateway.incarnation,
+            };
+            let answers = || self.states.range(at(0)..=at(u16::MAX));
+            gateway.is_fully_probed |=
+                !self.ports.is_empty() && answers().all(|(_, known)| known.listens.is_some());
+            if gateway.is_fully_probed {
                 let open = answers().filter(|(_, known)| known.listens == Some(true));
-                listening.insert(*address, open.map(|(question, _)| question.door).collect());
+                listening.insert(*address, open.map(|(probe, _)| probe.port).collect());
             }
         }
         Some(listening)
@@ -154,111 +170,113 @@ mod tests {
     use super::*;
 
     /// A probe schedule on a manual clock.
-    struct World {
-        begun: Instant,
-        asking: Asking,
+    struct ScheduleFixture {
+        start: Instant,
+        schedule: PortProbeSchedule,
     }
 
-    fn ready(gateways: &[(&str, &str)]) -> Ready {
+    fn ready(gateways: &[(&str, &str)]) -> ReadyGateways {
         gateways.iter().map(|(ip, pod)| (ip.parse().unwrap(), Some((*pod).to_owned()))).collect()
     }
 
-    impl World {
+    impl ScheduleFixture {
         fn new() -> Self {
-            World { begun: Instant::now(), asking: Asking::default() }
+            ScheduleFixture { start: Instant::now(), schedule: PortProbeSchedule::default() }
         }
 
         fn at(&self, ms: u64) -> Instant {
-            self.begun + Duration::from_millis(ms)
+            self.start + Duration::from_millis(ms)
         }
 
-        fn follow(&mut self, ms: u64, gateways: &[(&str, &str)], doors: &[u16]) {
+        fn update(&mut self, ms: u64, gateways: &[(&str, &str)], gateway_ports: &[u16]) {
             let now = self.at(ms);
-            self.asking.follow(now, &ready(gateways), &doors.iter().copied().collect());
+            self.schedule.update(now, &ready(gateways), &gateway_ports.iter().copied().collect());
         }
 
-        fn next(&mut self, ms: u64) -> Vec<Question> {
+        fn next(&mut self, ms: u64) -> Vec<PortProbe> {
             let now = self.at(ms);
-            self.asking.next(now, 32)
+            self.schedule.next(now, 32)
         }
 
         /// Runs the due probes and returns their ports.
-        fn ask(&mut self, ms: u64, listens: impl Fn(u16) -> bool) -> Vec<u16> {
-            let (now, questions) = (self.at(ms), self.next(ms));
-            questions.iter().for_each(|asked| self.asking.answer(now, *asked, listens(asked.door)));
-            questions.into_iter().map(|asked| asked.door).collect()
+        fn probe(&mut self, ms: u64, listens: impl Fn(u16) -> bool) -> Vec<u16> {
+            let (now, probes) = (self.at(ms), self.next(ms));
+            probes.iter().for_each(|probe| self.schedule.record_result(now, *probe, listens(probe.port)));
+            probes.into_iter().map(|probe| probe.port).collect()
         }
 
-        fn news(&mut self) -> Option<Vec<(String, Vec<u16>)>> {
-            let listening = self.asking.news()?;
-            let shown = |(ip, doors): (IpAddr, BTreeSet<u16>)| (ip.to_string(), doors.into_iter().collect());
+        fn take_changes(&mut self) -> Option<Vec<(String, Vec<u16>)>> {
+            let listening = self.schedule.take_changes()?;
+            let shown = |(ip, gateway_ports): (IpAddr, BTreeSet<u16>)| {
+                (ip.to_string(), gateway_ports.into_iter().collect())
+            };
             Some(listening.into_iter().map(shown).collect())
         }
     }
 
-    fn at(gateway: &str, doors: &[u16]) -> (String, Vec<u16>) {
-        (gateway.to_owned(), doors.to_vec())
+    fn at(gateway: &str, gateway_ports: &[u16]) -> (String, Vec<u16>) {
+        (gateway.to_owned(), gateway_ports.to_vec())
     }
 
     const ONE: (&str, &str) = ("10.0.0.1", "a");
 
     #[test]
-    fn a_gateway_that_listens_is_believed_for_a_while_and_one_that_does_not_is_asked_again_soon() {
-        let mut world = World::new();
-        world.follow(0, &[ONE], &[20_000, 20_001]);
-        assert_eq!(world.news(), Some(vec![]), "it was not asked yet");
-        assert_eq!(world.ask(0, |door| door == 20_000), [20_000, 20_001]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000])]));
-        let mut asked = Vec::new();
+    fn open_port_is_probed_rarely_and_closed_port_with_backoff() {
+        let mut fixture = ScheduleFixture::new();
+        fixture.update(0, &[ONE], &[20_000, 20_001]);
+        assert_eq!(fixture.take_changes(), Some(vec![]), "it was not asked yet");
+        assert_eq!(fixture.probe(0, |gateway_port| gateway_port == 20_000), [20_000, 20_001]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000])]));
+        let mut probe = Vec::new();
         for ms in (0..8_000).step_by(100) {
-            if !world.ask(ms, |_| false).is_empty() {
-                asked.push(ms);
+            if !fixture.probe(ms, |_| false).is_empty() {
+                probe.push(ms);
             }
         }
-        assert_eq!(asked, [100, 300, 700, 1_500, 3_100, 5_100, 7_100]);
-        assert_eq!(world.news(), None, "nothing changed");
-        assert_eq!(world.ask(9_100, |_| true), [20_001]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000, 20_001])]));
-        assert_eq!(world.asking.due(), Some(world.at(30_000)));
-        assert_eq!(world.ask(30_000, |_| false), [20_000]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_001])]));
+        assert_eq!(probe, [100, 300, 700, 1_500, 3_100, 5_100, 7_100]);
+        assert_eq!(fixture.take_changes(), None, "nothing changed");
+        assert_eq!(fixture.probe(9_100, |_| true), [20_001]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000, 20_001])]));
+        assert_eq!(fixture.schedule.due(), Some(fixture.at(30_000)));
+        assert_eq!(fixture.probe(30_000, |_| false), [20_000]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_001])]));
     }
 
     #[test]
-    fn a_gateway_that_is_not_ready_leaves_at_once_and_a_new_pod_at_its_address_is_asked_anew() {
-        let mut world = World::new();
+    fn unready_gateway_is_removed_and_its_replacement_is_probed_again() {
+        let mut fixture = ScheduleFixture::new();
         let other = ("10.0.0.2", "b");
-        world.follow(0, &[ONE, other], &[20_000]);
-        world.ask(0, |_| true);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000]), at("10.0.0.2", &[20_000])]));
-        world.follow(1, &[ONE], &[20_000]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000])]));
+        fixture.update(0, &[ONE, other], &[20_000]);
+        fixture.probe(0, |_| true);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000]), at("10.0.0.2", &[20_000])]));
+        fixture.update(1, &[ONE], &[20_000]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000])]));
 
         // The pod is replaced during a probe: the result must not apply to the new pod.
-        let late = world.next(30_000);
-        world.follow(30_000, &[("10.0.0.1", "c")], &[20_000]);
-        assert_eq!((late.len(), world.news()), (1, Some(vec![])));
-        let now = world.at(30_001);
-        world.asking.answer(now, late[0], true);
-        assert_eq!(world.news(), None);
-        assert_eq!(world.ask(30_001, |_| true), [20_000]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000])]));
+        let late = fixture.next(30_000);
+        fixture.update(30_000, &[("10.0.0.1", "c")], &[20_000]);
+        assert_eq!((late.len(), fixture.take_changes()), (1, Some(vec![])));
+        let now = fixture.at(30_001);
+        fixture.schedule.record_result(now, late[0], true);
+        assert_eq!(fixture.take_changes(), None);
+        assert_eq!(fixture.probe(30_001, |_| true), [20_000]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000])]));
     }
 
     #[test]
-    fn a_gateway_is_shown_once_it_was_asked_at_every_door_and_stays_when_another_one_comes() {
-        let mut world = World::new();
-        world.follow(0, &[ONE], &[]);
-        assert_eq!(world.news(), Some(vec![]), "which doors there are is not known yet");
-        let doors: Vec<u16> = (20_000..20_040).collect();
-        world.follow(0, &[ONE], &doors);
-        assert_eq!(world.ask(0, |_| true).len(), 32);
-        assert_eq!(world.news(), Some(vec![]));
-        assert_eq!(world.ask(0, |_| true).len(), 8);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &doors)]));
-        world.follow(1, &[ONE], &[20_000, 20_050]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000])]));
-        assert_eq!(world.ask(1, |_| true), [20_050]);
-        assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000, 20_050])]));
+    fn gateway_is_published_after_first_full_probe_and_stays_on_new_port() {
+        let mut fixture = ScheduleFixture::new();
+        fixture.update(0, &[ONE], &[]);
+        assert_eq!(fixture.take_changes(), Some(vec![]), "which doors there are is not known yet");
+        let gateway_ports: Vec<u16> = (20_000..20_040).collect();
+        fixture.update(0, &[ONE], &gateway_ports);
+        assert_eq!(fixture.probe(0, |_| true).len(), 32);
+        assert_eq!(fixture.take_changes(), Some(vec![]));
+        assert_eq!(fixture.probe(0, |_| true).len(), 8);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &gateway_ports)]));
+        fixture.update(1, &[ONE], &[20_000, 20_050]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000])]));
+        assert_eq!(fixture.probe(1, |_| true), [20_050]);
+        assert_eq!(fixture.take_changes(), Some(vec![at("10.0.0.1", &[20_000, 20_050])]));
     }
 }

@@ -3,7 +3,7 @@
 //! The agent half-closes each connection (RFC 9293, section 3.6) and waits for data or a close. The kernel accepts
 //! connections even for a hung process, but only a running process closes one.
 
-use super::state::{Answer, Manner, Question};
+use super::state::{EndpointProbe, ProbeMode, ProbeResponse};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -14,69 +14,73 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 /// How long an endpoint may take to accept and close a connection: slightly less than the probe interval.
-const ANSWER: Duration = Duration::from_millis(900);
+const ROUTINE_PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 /// The timeout of a decisive probe, which is sent only once. It allows for a TCP retransmission after a second.
-const LOOK: Duration = Duration::from_secs(2);
+const DECISIVE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many decisive probes start immediately, and the delay after which the others start if no process has responded.
-const FIRST: usize = 3;
-const HEAD_START: Duration = Duration::from_millis(300);
+const INITIAL_DECISIVE_PROBES: usize = 3;
+const HEDGE_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs all probes. Once a process responds, the remaining decisive probes are cancelled.
-pub(super) async fn round(questions: Vec<Question>, room: &Semaphore) -> Vec<(Question, Answer)> {
-    let mut gentle = questions.iter().filter(|question| question.manner == Manner::Gently).count();
-    let mut earnest = 0;
-    let mut asked: FuturesUnordered<_> = questions
+pub(super) async fn probe_round(
+    questions: Vec<EndpointProbe>,
+    permits: &Semaphore,
+) -> Vec<(EndpointProbe, ProbeResponse)> {
+    let mut routine = questions.iter().filter(|question| question.mode == ProbeMode::Routine).count();
+    let mut decisive = 0;
+    let mut pending: FuturesUnordered<_> = questions
         .into_iter()
         .map(|question| {
-            earnest += usize::from(question.manner == Manner::InEarnest);
-            let waits = question.manner == Manner::InEarnest && earnest > FIRST;
-            let pause = if waits { HEAD_START } else { Duration::ZERO };
+            decisive += usize::from(question.mode == ProbeMode::Decisive);
+            let waits = question.mode == ProbeMode::Decisive && decisive > INITIAL_DECISIVE_PROBES;
+            let pause = if waits { HEDGE_DELAY } else { Duration::ZERO };
             async move {
                 sleep(pause).await;
-                (question, ask(question, room).await)
+                (question, probe(question, permits).await)
             }
         })
         .collect();
-    let (mut answers, mut spoken) = (Vec::new(), false);
-    while let Some((question, answer)) = asked.next().await {
-        gentle -= usize::from(question.manner == Manner::Gently);
-        spoken |= matches!(answer, Answer::Speech(_));
+    let (mut answers, mut responded) = (Vec::new(), false);
+    while let Some((question, answer)) = pending.next().await {
+        routine -= usize::from(question.mode == ProbeMode::Routine);
+        responded |= matches!(answer, ProbeResponse::Responded(_));
         answers.push((question, answer));
-        if spoken && gentle == 0 {
+        if responded && routine == 0 {
             break;
         }
     }
     answers
 }
 
-async fn ask(question: Question, room: &Semaphore) -> Answer {
-    let Ok(_place) = room.acquire().await else { return Answer::Silence };
-    let patience = if question.manner == Manner::InEarnest { LOOK } else { ANSWER };
-    timeout(patience, connect(question.address())).await.unwrap_or(Answer::Silence)
+async fn probe(question: EndpointProbe, permits: &Semaphore) -> ProbeResponse {
+    let Ok(_place) = permits.acquire().await else { return ProbeResponse::NoResponse };
+    let patience =
+        if question.mode == ProbeMode::Decisive { DECISIVE_PROBE_TIMEOUT } else { ROUTINE_PROBE_TIMEOUT };
+    timeout(patience, connect(question.address())).await.unwrap_or(ProbeResponse::NoResponse)
 }
 
-async fn connect(target: SocketAddr) -> Answer {
+async fn connect(target: SocketAddr) -> ProbeResponse {
     let began = Instant::now();
     let connected = TcpStream::connect(target).await;
     let time = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
     match connected {
         Ok(stream) => {
-            if ends(stream).await {
-                Answer::Speech(time)
+            if responds_to_close(stream).await {
+                ProbeResponse::Responded(time)
             } else {
-                Answer::Silence
+                ProbeResponse::NoResponse
             }
         }
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Answer::Refusal(time),
-        Err(_) => Answer::Silence,
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => ProbeResponse::Refused(time),
+        Err(_) => ProbeResponse::NoResponse,
     }
 }
 
 /// Half-closes the connection. Returns whether the peer sends data or closes too.
-async fn ends(mut stream: TcpStream) -> bool {
-    let ours = stream.shutdown().await;
+async fn responds_to_close(mut stream: TcpStream) -> bool {
+    let shutdown = stream.shutdown().await;
     // Read a possible greeting: closing with unread data would reset the connection.
-    match ours.and(stream.read(&mut [0; 512]).await) {
+    match shutdown.and(stream.read(&mut [0; 512]).await) {
         Ok(_) => true,
         Err(error) => matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::NotConnected),
     }
@@ -85,26 +89,29 @@ async fn ends(mut stream: TcpStream) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::peer_probe::targets::{Place, Program};
+    use crate::health::peer_probe::targets::{ProbeEndpoint, ProbeTolerance};
     use tokio::net::TcpListener;
 
-    fn question(at: SocketAddr, manner: Manner) -> Question {
-        Question { place: Place { at, program: Program::Delicate }, manner }
+    fn question(at: SocketAddr, mode: ProbeMode) -> EndpointProbe {
+        EndpointProbe { target: ProbeEndpoint { at, program: ProbeTolerance::Delicate }, mode }
     }
 
-    async fn answer(at: SocketAddr, manner: Manner) -> Answer {
-        let round = round(vec![question(at, manner)], &Semaphore::new(1)).await;
+    async fn answer(at: SocketAddr, mode: ProbeMode) -> ProbeResponse {
+        let round = probe_round(vec![question(at, mode)], &Semaphore::new(1)).await;
         let [(_, answer)] = &round[..] else { panic!("{round:?}") };
         *answer
     }
 
     #[tokio::test]
-    async fn a_program_speaks_a_kernel_refuses_and_a_connection_that_nobody_takes_is_no_answer() {
+    async fn probe_distinguishes_response_refusal_and_unaccepted_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        assert!(matches!(answer(address, Manner::Gently).await, Answer::Refusal(_)), "port 0 is nobody's");
+        assert!(
+            matches!(answer(address, ProbeMode::Routine).await, ProbeResponse::Refused(_)),
+            "port 0 is nobody's"
+        );
         // The kernel accepts the connection although the process does not.
-        assert_eq!(answer(address, Manner::InEarnest).await, Answer::Silence);
+        assert_eq!(answer(address, ProbeMode::Decisive).await, ProbeResponse::NoResponse);
         let closing = async {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -113,16 +120,16 @@ mod tests {
             }
         };
         let heard = tokio::select! {
-            () = closing => Answer::Silence,
-            heard = answer(address, Manner::InEarnest) => heard,
+            () = closing => ProbeResponse::NoResponse,
+            heard = answer(address, ProbeMode::Decisive) => heard,
         };
-        assert!(matches!(heard, Answer::Speech(_)), "{heard:?}");
+        assert!(matches!(heard, ProbeResponse::Responded(_)), "{heard:?}");
         drop(listener);
-        assert!(matches!(answer(address, Manner::InEarnest).await, Answer::Refusal(_)));
+        assert!(matches!(answer(address, ProbeMode::Decisive).await, ProbeResponse::Refused(_)));
     }
 
     #[tokio::test]
-    async fn when_one_program_has_answered_the_others_are_left_alone() {
+    async fn remaining_probes_are_cancelled_after_first_response() {
         let greeting = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let spared = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (first, last) = (greeting.local_addr().unwrap(), spared.local_addr().unwrap());
@@ -131,15 +138,15 @@ mod tests {
                 greeting.accept().await.unwrap().0.write_all(b"hello").await.unwrap();
             }
         };
-        let mut questions = vec![question(first, Manner::InEarnest); FIRST];
-        questions.push(question(last, Manner::InEarnest));
-        let room = Semaphore::new(8);
+        let mut questions = vec![question(first, ProbeMode::Decisive); INITIAL_DECISIVE_PROBES];
+        questions.push(question(last, ProbeMode::Decisive));
+        let permits = Semaphore::new(8);
         let answers = tokio::select! {
             () = greets => Vec::new(),
-            answers = round(questions, &room) => answers,
+            answers = probe_round(questions, &permits) => answers,
         };
-        assert!(matches!(answers[..], [(_, Answer::Speech(_))]), "{answers:?}");
-        let came = timeout(HEAD_START * 2, spared.accept()).await;
+        assert!(matches!(answers[..], [(_, ProbeResponse::Responded(_))]), "{answers:?}");
+        let came = timeout(HEDGE_DELAY * 2, spared.accept()).await;
         assert!(came.is_err(), "{came:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Saves and loads the probe targets that answered, in the state directory.
 
-use super::{Memories, Memory};
+use super::{ProbeHistories, ProbeHistory};
 use sealane_agent_identity::state_dir::{StateDir, StateError, read_json, write_json};
 use sealane_core::name::{ClusterName, NameError};
 use serde::Deserialize;
@@ -10,17 +10,17 @@ use std::net::SocketAddr;
 /// What is kept of a cluster that the agent asks itstate.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum AnsweredFile {
-    Known(Memory),
+enum ProbeHistoryFile {
+    Known(ProbeHistory),
     /// The legacy format of version 0647be0: the addresses that responded.
     Addresses(Vec<SocketAddr>),
 }
 
-impl From<AnsweredFile> for Memory {
-    fn from(file: AnsweredFile) -> Self {
+impl From<ProbeHistoryFile> for ProbeHistory {
+    fn from(file: ProbeHistoryFile) -> Self {
         match file {
-            AnsweredFile::Known(memory) => memory,
-            AnsweredFile::Addresses(addresses) => Memory::of_addresses(&addresses),
+            ProbeHistoryFile::Known(memory) => memory,
+            ProbeHistoryFile::Addresses(addresses) => ProbeHistory::of_addresses(&addresses),
         }
     }
 }
@@ -29,11 +29,12 @@ impl From<AnsweredFile> for Memory {
 ///
 /// # Errors
 /// When the file is there and can not be read.
-pub(super) fn answered(state: &StateDir) -> Result<Option<Memories>, StateError> {
-    let path = state.answered_path();
-    let Some(file) = read_json::<BTreeMap<String, AnsweredFile>>(&path)? else { return Ok(None) };
-    let named = file.into_iter().map(|(name, known)| Ok((ClusterName::parse(&name)?, Memory::from(known))));
-    let known: Result<Memories, NameError> = named.collect();
+pub(super) fn answered(state: &StateDir) -> Result<Option<ProbeHistories>, StateError> {
+    let path = state.probe_history_path();
+    let Some(file) = read_json::<BTreeMap<String, ProbeHistoryFile>>(&path)? else { return Ok(None) };
+    let named =
+        file.into_iter().map(|(name, known)| Ok((ClusterName::parse(&name)?, ProbeHistory::from(known))));
+    let known: Result<ProbeHistories, NameError> = named.collect();
     known.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
 }
 
@@ -41,9 +42,10 @@ pub(super) fn answered(state: &StateDir) -> Result<Option<Memories>, StateError>
 ///
 /// # Errors
 /// When it can not be written.
-pub(super) fn set_answered(state: &StateDir, known: &Memories) -> Result<(), StateError> {
-    let file: BTreeMap<&str, &Memory> = known.iter().map(|(name, known)| (name.as_str(), known)).collect();
-    write_json(&state.answered_path(), &file)
+pub(super) fn set_answered(state: &StateDir, known: &ProbeHistories) -> Result<(), StateError> {
+    let file: BTreeMap<&str, &ProbeHistory> =
+        known.iter().map(|(name, known)| (name.as_str(), known)).collect();
+    write_json(&state.probe_history_path(), &file)
 }
 
 #[cfg(test)]
@@ -51,14 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_answered_is_known_again_also_where_only_addresses_were_kept() {
+    fn probe_history_is_read_in_current_and_legacy_format() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
         assert_eq!(answered(&state).unwrap(), None);
-        std::fs::write(state.answered_path(), r#"{"west": ["10.0.0.1:3306"], "edge": []}"#).unwrap();
-        let known = Memories::from([
-            ("west".parse().unwrap(), Memory::of_addresses(&["10.0.0.1:3306".parse().unwrap()])),
-            ("edge".parse().unwrap(), Memory::default()),
+        std::fs::write(state.probe_history_path(), r#"{"west": ["10.0.0.1:3306"], "edge": []}"#).unwrap();
+        let known = ProbeHistories::from([
+            ("west".parse().unwrap(), ProbeHistory::of_addresses(&["10.0.0.1:3306".parse().unwrap()])),
+            ("edge".parse().unwrap(), ProbeHistory::default()),
         ]);
         assert_eq!(answered(&state).unwrap().as_ref(), Some(&known));
         set_answered(&state, &known).unwrap();

@@ -2,21 +2,21 @@
 //!
 //! This module is pure: it does no I/O.
 
-use sealane_agent_model::proxy_config::{Common, Outbound};
-use sealane_agent_model::view::Held;
+use sealane_agent_model::proxy_config::{OutboundService, SharedProxyConfig};
+use sealane_agent_model::view::CachedView;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::ClusterName;
-use sealane_core::view::Path;
+use sealane_core::view::CandidateRoute;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-const OFFERED: usize = 64;
+const MAX_TARGETS_PER_CLUSTER: usize = 64;
 
 /// How the process behind a port tolerates a connection that closes without sending data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Program {
+pub(super) enum ProbeTolerance {
     /// Unharmed: an inbound proxy, or a port declared as HTTP/1.1. Browsers open such idle connections routinely, whereas a
     /// request would be logged, counted and perhaps rejected.
     Robust,
@@ -26,83 +26,91 @@ pub(super) enum Program {
 
 /// An endpoint that can be probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct ProbeEndpoint {
     /// The address on which its process listens.
     pub(super) at: SocketAddr,
     /// How its process tolerates probes.
-    pub(super) program: Program,
+    pub(super) program: ProbeTolerance,
 }
 
 /// The probe endpoints of each cluster, robust ones first.
-pub(super) type Offers = BTreeMap<ClusterName, Vec<Place>>;
+pub(super) type ProbeEndpointsByCluster = BTreeMap<ClusterName, Vec<ProbeEndpoint>>;
 
 /// Selects endpoints in the clusters that no gateway-to-gateway probe covers: at most [`MAX_TARGETS_PER_CLUSTER`] each, one
 /// per IP address. Every Service contributes one endpoint before any contributes a second, so that one hung Service does not
 /// look like a dead cluster. An address that several clusters export, such as an external database, proves nothing and is
 /// dropped.
 #[must_use]
-pub(super) fn offered(held: &Held, common: &Common) -> Offers {
+pub(super) fn select_endpoints(
+    cached_view: &CachedView,
+    common: &SharedProxyConfig,
+) -> ProbeEndpointsByCluster {
     let gateways = common.peers.values().any(|peer| peer.own && !peer.probes.is_empty());
-    let peers = held.peers().filter(|peer| peer.exports_to_us && (!gateways || peer.probes.is_empty()));
-    let mut first: Offers = peers.map(|peer| (peer.name.clone(), Vec::new())).collect();
+    let peers =
+        cached_view.peers().filter(|peer| peer.exports_to_us && (!gateways || peer.probes.is_empty()));
+    let mut first: ProbeEndpointsByCluster = peers.map(|peer| (peer.name.clone(), Vec::new())).collect();
     let mut more = first.clone();
     for outbound in common.outbound.values() {
         let mut seen = BTreeSet::new();
-        for (cluster, place) in endpoints(outbound) {
+        for (cluster, target) in endpoints(outbound) {
             let pool = if seen.insert(cluster) { &mut first } else { &mut more };
             if let Some(found) = pool.get_mut(cluster) {
-                add(found, place);
+                add(found, target);
             }
         }
-        if first.values().all(|found| found.len() == OFFERED) {
+        if first.values().all(|found| found.len() == MAX_TARGETS_PER_CLUSTER) {
             break;
         }
     }
     for (cluster, found) in &mut first {
-        more.remove(cluster).into_iter().flatten().for_each(|place| add(found, place));
-        found.sort_by_key(|place| place.program);
+        more.remove(cluster).into_iter().flatten().for_each(|target| add(found, target));
+        found.sort_by_key(|target| target.program);
     }
     drop_shared(&mut first);
     first
 }
 
-fn add(found: &mut Vec<Place>, place: Place) {
-    if found.len() == OFFERED {
+fn add(found: &mut Vec<ProbeEndpoint>, target: ProbeEndpoint) {
+    if found.len() == MAX_TARGETS_PER_CLUSTER {
         return;
     }
-    match found.iter_mut().find(|known| known.at.ip() == place.at.ip()) {
-        Some(known) if place.program < known.program => *known = place,
+    match found.iter_mut().find(|known| known.at.ip() == target.at.ip()) {
+        Some(known) if target.program < known.program => *known = target,
         Some(_) => {}
-        None => found.push(place),
+        None => found.push(target),
     }
 }
 
-fn drop_shared(offers: &mut Offers) {
+fn drop_shared(targets_by_cluster: &mut ProbeEndpointsByCluster) {
     let (mut seen, mut shared) = (BTreeSet::<IpAddr>::new(), BTreeSet::new());
-    for place in offers.values().flatten() {
-        if !seen.insert(place.at.ip()) {
-            shared.insert(place.at.ip());
+    for target in targets_by_cluster.values().flatten() {
+        if !seen.insert(target.at.ip()) {
+            shared.insert(target.at.ip());
         }
     }
     if !shared.is_empty() {
-        offers.values_mut().for_each(|found| found.retain(|place| !shared.contains(&place.at.ip())));
+        targets_by_cluster
+            .values_mut()
+            .for_each(|found| found.retain(|target| !shared.contains(&target.at.ip())));
     }
 }
 
-fn endpoints(outbound: &Outbound) -> impl Iterator<Item = (&ClusterName, Place)> {
+fn endpoints(outbound: &OutboundService) -> impl Iterator<Item = (&ClusterName, ProbeEndpoint)> {
     let import = &outbound.import;
     // Skip draining endpoints, which may close at any moment.
     import.candidates.iter().filter(|candidate| !candidate.draining).filter_map(|candidate| {
-        let Path::Direct { address, ports, inbound_port, .. } = &candidate.path else { return None };
+        let CandidateRoute::Direct { address, ports, inbound_port, .. } = &candidate.path else {
+            return None;
+        };
         let tcp = || import.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
         let robust = inbound_port.or_else(|| {
             tcp().filter(|port| speaks_http(port)).find_map(|port| ports.get(&port.name).copied())
         });
         let (number, program) = match robust {
-            Some(number) => (number, Program::Robust),
-            None => (tcp().find_map(|port| ports.get(&port.name).copied())?, Program::Delicate),
+            Some(number) => (number, ProbeTolerance::Robust),
+            None => (tcp().find_map(|port| ports.get(&port.name).copied())?, ProbeTolerance::Delicate),
         };
-        Some((&candidate.cluster, Place { at: SocketAddr::new(*address, number), program }))
+        Some((&candidate.cluster, ProbeEndpoint { at: SocketAddr::new(*address, number), program }))
     })
 }
 
@@ -125,24 +133,24 @@ mod tests {
     use sealane_core::view::{Candidate, Import, ViewItem};
     use std::sync::Arc;
 
-    fn common(held: &Held) -> Common {
-        let mut world = testing::World::new(held.clone(), testing::catalog(&[]));
-        world.make(&Common::default())
+    fn common(cached_view: &CachedView) -> SharedProxyConfig {
+        let mut world = testing::ConfigTestState::new(cached_view.clone(), testing::catalog(&[]));
+        world.build(&SharedProxyConfig::default())
     }
 
     #[test]
-    fn the_agent_asks_endpoints_unless_gateways_of_both_sides_do_it() {
+    fn agent_probes_endpoints_unless_both_sides_have_gateways() {
         let gateway = GatewayAddress { host: GatewayHost::Ip([10, 9, 0, 1].into()), port: 15443 };
         let asks = |ours: bool, theirs: bool| {
             let web = testing::import("shop/web", vec![testing::direct("west", Tier::Remote)]);
             let ViewItem::Peer(mut peer) = testing::peer("west") else { panic!() };
             Arc::make_mut(&mut peer).probes = Arc::new(theirs.then(|| gateway.clone()).into_iter().collect());
-            let held = testing::held(1, vec![ViewItem::Import(web), ViewItem::Peer(peer)]);
-            let mut common = common(&held);
+            let cached_view = testing::held(1, vec![ViewItem::Import(web), ViewItem::Peer(peer)]);
+            let mut common = common(&cached_view);
             let mut own = TrustedPeer::clone(&common.peers[&testing::own().cluster]);
             own.probes.extend(ours.then(|| gateway.clone()));
             common.peers.insert(own.name.clone(), Arc::new(own));
-            offered(&held, &common).contains_key(&testing::name("west"))
+            select_endpoints(&cached_view, &common).contains_key(&testing::name("west"))
         };
         assert_eq!(
             [asks(false, false), asks(true, false), asks(false, true), asks(true, true)],
@@ -151,9 +159,9 @@ mod tests {
     }
 
     /// An endpoint without an inbound proxy, at this address.
-    fn bare(cluster: &str, address: &str) -> Candidate {
+    fn endpoint_without_proxy(cluster: &str, address: &str) -> Candidate {
         let mut candidate = testing::direct(cluster, Tier::Remote);
-        if let Path::Direct { address: own, inbound_port, .. } = &mut candidate.path {
+        if let CandidateRoute::Direct { address: own, inbound_port, .. } = &mut candidate.path {
             (*own, *inbound_port) = (address.parse().unwrap(), None);
         }
         candidate
@@ -165,23 +173,24 @@ mod tests {
         import.ports[0].name = testing::name(name);
         import.ports[0].app_protocol = protocol.map(str::to_owned);
         for candidate in &mut import.candidates {
-            if let Path::Direct { ports, .. } = &mut candidate.path {
+            if let CandidateRoute::Direct { ports, .. } = &mut candidate.path {
                 *ports = BTreeMap::from([(testing::name(name), 8080)]);
             }
         }
         ViewItem::Import(Arc::new(import))
     }
 
-    fn of(held: &Held, cluster: &str) -> Vec<(String, Program)> {
-        let offers = offered(held, &common(held));
-        let offered = offers[&testing::name::<ClusterName>(cluster)].iter();
-        offered.map(|place| (place.at.to_string(), place.program)).collect()
+    fn of(cached_view: &CachedView, cluster: &str) -> Vec<(String, ProbeTolerance)> {
+        let targets_by_cluster = select_endpoints(cached_view, &common(cached_view));
+        let offered = targets_by_cluster[&testing::name::<ClusterName>(cluster)].iter();
+        offered.map(|target| (target.at.to_string(), target.program)).collect()
     }
 
     #[test]
     fn only_inbound_proxies_and_declared_http_count_as_robust() {
         let program = |name: &str, protocol: Option<&str>| {
-            let import = declared("data/one", name, protocol, vec![bare("west", "10.0.0.1")]);
+            let import =
+                declared("data/one", name, protocol, vec![endpoint_without_proxy("west", "10.0.0.1")]);
             of(&testing::held(1, vec![import, testing::peer("west")]), "west")[0].1
         };
         for (name, protocol) in [
@@ -191,7 +200,7 @@ mod tests {
             ("web", Some("HTTP")),
             ("web", Some("kubernetes.io/ws")),
         ] {
-            assert_eq!(program(name, protocol), Program::Robust, "{name} {protocol:?}");
+            assert_eq!(program(name, protocol), ProbeTolerance::Robust, "{name} {protocol:?}");
         }
         for (name, protocol) in [
             ("", None),
@@ -203,20 +212,21 @@ mod tests {
             ("http", Some("kubernetes.io/h2c")),
             ("http", Some("example.com/http")),
         ] {
-            assert_eq!(program(name, protocol), Program::Delicate, "{name} {protocol:?}");
+            assert_eq!(program(name, protocol), ProbeTolerance::Delicate, "{name} {protocol:?}");
         }
         let proxied = declared("data/one", "mysql", None, vec![testing::direct("west", Tier::Remote)]);
-        let held = testing::held(1, vec![proxied, testing::peer("west")]);
-        assert_eq!(of(&held, "west"), [("10.0.0.1:15008".to_owned(), Program::Robust)]);
+        let cached_view = testing::held(1, vec![proxied, testing::peer("west")]);
+        assert_eq!(of(&cached_view, "west"), [("10.0.0.1:15008".to_owned(), ProbeTolerance::Robust)]);
     }
 
     #[test]
-    fn an_address_is_offered_once_by_its_most_robust_port_and_not_where_clusters_share_it() {
-        let at =
-            |addresses: &[&str]| addresses.iter().map(|address| bare("west", address)).collect::<Vec<_>>();
+    fn address_is_selected_once_by_most_robust_port_and_not_if_shared() {
+        let at = |addresses: &[&str]| {
+            addresses.iter().map(|address| endpoint_without_proxy("west", address)).collect::<Vec<_>>()
+        };
         let mut mysql = at(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
-        mysql.push(bare("edge", "10.0.0.3"));
-        let held = testing::held(
+        mysql.push(endpoint_without_proxy("edge", "10.0.0.3"));
+        let cached_view = testing::held(
             1,
             vec![
                 declared("data/mysql", "mysql", None, mysql),
@@ -225,16 +235,18 @@ mod tests {
                 testing::peer("edge"),
             ],
         );
-        let expected = [("10.0.0.2:8080", Program::Robust), ("10.0.0.1:8080", Program::Delicate)];
-        assert_eq!(of(&held, "west"), expected.map(|(at, program)| (at.to_owned(), program)));
-        assert!(of(&held, "edge").is_empty());
+        let expected =
+            [("10.0.0.2:8080", ProbeTolerance::Robust), ("10.0.0.1:8080", ProbeTolerance::Delicate)];
+        assert_eq!(of(&cached_view, "west"), expected.map(|(at, program)| (at.to_owned(), program)));
+        assert!(of(&cached_view, "edge").is_empty());
     }
 
     #[test]
-    fn what_speaks_no_tcp_is_not_offered() {
-        let mut import = Import::clone(&testing::import("shop/dns", vec![bare("west", "10.0.0.1")]));
+    fn non_tcp_ports_are_not_probed() {
+        let mut import =
+            Import::clone(&testing::import("shop/dns", vec![endpoint_without_proxy("west", "10.0.0.1")]));
         import.ports[0].protocol = Protocol::Udp;
-        let held = testing::held(1, vec![ViewItem::Import(Arc::new(import)), testing::peer("west")]);
-        assert!(of(&held, "west").is_empty());
+        let cached_view = testing::held(1, vec![ViewItem::Import(Arc::new(import)), testing::peer("west")]);
+        assert!(of(&cached_view, "west").is_empty());
     }
 }

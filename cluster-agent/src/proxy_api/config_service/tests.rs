@@ -1,17 +1,23 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
 use super::*;
-use crate::connection_stats::Sources;
-use sealane_agent_identity::ca::{Ca, Gate};
-use sealane_agent_identity::state_dir::{Serving, StateDir};
-use sealane_agent_identity::token_grant::Claim;
-use sealane_agent_identity::workload::{Grants, IdentityService, Pods, write_workload_token};
-use sealane_agent_model::index::policy::{Access, Mode};
-use sealane_agent_model::index::{Change, Node, Part, PartKey, Pod, Policy, Workload};
-use sealane_agent_model::proxy_config::testing::{World, catalog, exported, held, name, own, pod, shard};
-use sealane_agent_model::view::Held;
-use sealane_agent_source::Findings;
-use sealane_core::diagnostics::summary::{Experience, Side, Traffic};
+use crate::connection_stats::SummarySources;
+use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
+use sealane_agent_identity::state_dir::{ServingInfo, StateDir};
+use sealane_agent_identity::token_grant::TokenSubject;
+use sealane_agent_identity::workload::{
+    IdentityService, PodAttestor, WorkloadTokenStore, write_workload_token,
+};
+use sealane_agent_model::index::policy::{AccessPolicyMode, PolicyRules};
+use sealane_agent_model::index::{
+    IndexChange, IndexedObject, IndexedObjectKey, IndexedPolicy, NodeInfo, PodInfo, WorkloadIdentity,
+};
+use sealane_agent_model::proxy_config::testing::{
+    ConfigTestState, catalog, exported, held, name, own, pod, shard,
+};
+use sealane_agent_model::view::CachedView;
+use sealane_agent_source::SourceStatusPublisher;
+use sealane_core::diagnostics::summary::{ConnectionSide, ProxyStatsReport, TrafficStats};
 use sealane_core::name::PodUid;
 use sealane_proto::agent::v1::config_client::ConfigClient;
 use sealane_proto::agent::v1::config_server::ConfigServer;
@@ -22,112 +28,129 @@ use sealane_runtime::grpc::{DialOptions, channel, serve};
 use sealane_trust::CertificateDer;
 use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::{self, FederationPeers, Identity};
+use sealane_trust::tls::{self, TlsIdentity, TrustDomainPolicy};
 use tonic::Code;
 use tonic::transport::Channel;
 
-struct Agent {
+struct ConfigServiceFixture {
     directory: tempfile::TempDir,
     address: String,
-    ca: Arc<Ca>,
-    common: watch::Sender<Option<Arc<Common>>>,
-    origins: watch::Sender<Origins>,
+    ca: Arc<ClusterCa>,
+    common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
+    origins: watch::Sender<WorkloadOrigins>,
     drain: watch::Sender<Option<u32>>,
-    index: Arc<RwLock<Index>>,
-    world: World,
+    index: Arc<RwLock<ClusterIndex>>,
+    world: ConfigTestState,
     probes: mpsc::Receiver<LaneEvent>,
-    summaries: Sources,
+    summaries: SummarySources,
     stop: CancellationToken,
 }
 
-impl Drop for Agent {
+impl Drop for ConfigServiceFixture {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-impl Agent {
-    async fn begin() -> Self {
+impl ConfigServiceFixture {
+    async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
-        let ca = Arc::new(Ca::open(&state, &name("east.fed"), None).unwrap());
+        let ca = Arc::new(ClusterCa::open(&state, &name("east.fed"), None).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (trust_domain, root) = ("east.fed".to_owned(), ca.root_pem());
         let agent = vec![address.clone()];
-        state.set_serving(&Serving { agent, trust_domain, root, api_server: None }).unwrap();
-        let mut index = Index::default();
-        let cart = Pod {
+        state.set_serving(&ServingInfo { agent, trust_domain, root, api_server: None }).unwrap();
+        let mut index = ClusterIndex::default();
+        let cart = PodInfo {
             uid: None,
             account: Some(name("cart")),
             ips: vec![],
-            on_host: false,
+            host_network: false,
             ready: true,
             node: Some("n1".to_owned()),
             inbound_port: None,
-            past_sidecar: Default::default(),
+            bypass: Default::default(),
             injection: Default::default(),
             network: None,
             labels: Default::default(),
             started: sealane_core::time::Millis(0),
             notes: vec![],
         };
-        index.apply(Change::Put(Part::Pod(pod("cart-0"), cart)));
-        let mut world = World::new(
+        index.apply(IndexChange::Put(IndexedObject::Pod(pod("cart-0"), cart)));
+        let mut world = ConfigTestState::new(
             held(1, vec![exported("shop/cart", &["west"])]),
             catalog(&[("shop/cart", shard(&["cart-0"]))]),
         );
-        let common = watch::Sender::new(Some(Arc::new(world.make(&Common::default()))));
-        let (probes_to, probes) = mpsc::channel(PROBES);
+        let common = watch::Sender::new(Some(Arc::new(world.build(&SharedProxyConfig::default()))));
+        let (probes_to, probes) = mpsc::channel(PROBE_QUEUE_CAPACITY);
         let stop = CancellationToken::new();
         let (origins, drain) = (watch::Sender::default(), watch::Sender::default());
         let index = Arc::new(RwLock::new(index));
-        let (findings, proxies) = (Findings::default(), Proxies::default());
+        let (findings, proxies) = (SourceStatusPublisher::default(), ProxyRegistry::default());
         findings.ready();
-        let summaries = Sources {
-            experiences: Experiences::default(),
+        let summaries = SummarySources {
+            connection_stats: ProxyStatsCollector::default(),
             proxies: proxies.subscribe(),
-            reading: findings.reading(),
+            sync_state: findings.sync_state(),
             dns: Arc::default(),
             index: index.clone(),
             network: name("east"),
         };
         let config = ConfigService {
-            own: Arc::new(Own { on_kubernetes: true, ..own() }),
+            own: Arc::new(LocalCluster { on_kubernetes: true, ..own() }),
             common: common.subscribe(),
             origins: origins.subscribe(),
             drain: drain.subscribe(),
             index: index.clone(),
             probes: probes_to,
             proxies,
-            experiences: summaries.experiences.clone(),
+            connection_stats: summaries.connection_stats.clone(),
             stop: stop.clone(),
             connections: Arc::default(),
         };
         let identity = IdentityService {
             ca: ca.clone(),
-            grants: Arc::new(Grants::new(state)),
-            pods: Pods::new(index.clone(), findings.reading(), None, &name("east.fed")),
+            tokens: Arc::new(WorkloadTokenStore::new(state)),
+            pods: PodAttestor::new(index.clone(), findings.sync_state(), None, &name("east.fed")),
             trust_domain: name("east.fed"),
             ttl: Duration::from_secs(600),
             issued: Default::default(),
         };
         let own_identity = ca.own_identity(Duration::from_secs(600)).unwrap();
-        let acceptor = crate::proxy_api::listener::proxies(listener, &Gate::of(&ca), &own_identity, &stop);
+        let acceptor = crate::proxy_api::listener::proxy_acceptor(
+            listener,
+            &ProxyAuthenticator::new(&ca),
+            &own_identity,
+            &stop,
+        );
         let routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
         tokio::spawn(serve(acceptor, routes));
-        Agent { directory, address, ca, common, origins, drain, index, world, probes, summaries, stop }
+        ConfigServiceFixture {
+            directory,
+            address,
+            ca,
+            common,
+            origins,
+            drain,
+            index,
+            world,
+            probes,
+            summaries,
+            stop,
+        }
     }
 
-    fn dial(&self, identity: Option<&Identity>) -> Channel {
+    fn dial(&self, identity: Option<&TlsIdentity>) -> Channel {
         let agent = SpiffeId::cluster_agent(&name("east.fed"));
-        let policy = FederationPeers::matching(self.ca.bundle(), move |s| s.spiffe_id == agent);
+        let policy = TrustDomainPolicy::matching(self.ca.bundle(), move |s| s.spiffe_id == agent);
         let tls = tls::client_config(identity, Arc::new(policy), &[tls::ALPN_H2]);
         channel(std::slice::from_ref(&self.address), tls, &DialOptions::default()).unwrap()
     }
 
-    async fn token(&self, claim: Claim) -> Vec<u8> {
+    async fn token(&self, claim: TokenSubject) -> Vec<u8> {
         let out = self.directory.path().join("token");
         write_workload_token(self.directory.path(), claim, Duration::from_secs(60), &out).await.unwrap();
         let token: serde_json::Value = serde_json::from_slice(&std::fs::read(&out).unwrap()).unwrap();
@@ -135,21 +158,21 @@ impl Agent {
         data_encoding::BASE64URL_NOPAD.decode(token["secret"].as_str().unwrap().as_bytes()).unwrap()
     }
 
-    async fn identity(&self, claim: Claim) -> Identity {
+    async fn identity(&self, claim: TokenSubject) -> TlsIdentity {
         let token = self.token(claim).await;
         let key = PrivateKey::generate().unwrap();
         let csr = Csr::create(&key).unwrap().der().to_vec();
         let issue = wire::IssueRequest { token, csr };
         let reply = IdentityClient::new(self.dial(None)).issue(issue).await.unwrap().into_inner();
         let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
-        let identity = Identity::new(chain, &key).unwrap();
+        let identity = TlsIdentity::new(chain, &key).unwrap();
         assert_eq!(identity.current().spiffe_id.to_string(), reply.spiffe_id);
         identity
     }
 
     async fn watch(
         &self,
-        identity: Option<&Identity>,
+        identity: Option<&TlsIdentity>,
         role: wire::Role,
         pod: &str,
     ) -> Result<(mpsc::Sender<wire::ProxyRequest>, Streaming<wire::ProxyReply>), Refusal> {
@@ -158,7 +181,7 @@ impl Agent {
 
     async fn watch_with(
         &self,
-        identity: Option<&Identity>,
+        identity: Option<&TlsIdentity>,
         role: wire::Role,
         pod: &str,
         features: &[&str],
@@ -179,8 +202,8 @@ impl Agent {
     }
 }
 
-fn cart() -> Claim {
-    Claim::workload(&name("shop"), &name("cart"))
+fn cart() -> TokenSubject {
+    TokenSubject::workload(&name("shop"), &name("cart"))
 }
 
 async fn next(replies: &mut Streaming<wire::ProxyReply>) -> Reply {
@@ -196,7 +219,7 @@ async fn delta_of(replies: &mut Streaming<wire::ProxyReply>) -> wire::ProxyDelta
 }
 
 #[test]
-fn a_sidecar_that_does_not_listen_where_its_pod_says_is_told() {
+fn sidecar_port_mismatch_is_reported() {
     let unreached = |said, address| unreached(&pod("cart-0"), said, address);
     assert_eq!(unreached(Some(15008), "10.0.0.1:15008"), None);
     let told = unreached(Some(15008), "[::1]:15009").unwrap();
@@ -206,12 +229,12 @@ fn a_sidecar_that_does_not_listen_where_its_pod_says_is_told() {
 }
 
 #[tokio::test]
-async fn a_certificate_entitles_to_its_own_part() {
-    let agent = Agent::begin().await;
+async fn certificate_authorizes_only_its_own_role() {
+    let agent = ConfigServiceFixture::start().await;
     let (gateway, cart, other) = (
-        agent.identity(Claim::Gateway).await,
+        agent.identity(TokenSubject::Gateway).await,
         agent.identity(cart()).await,
-        agent.identity(Claim::workload(&name("shop"), &name("other"))).await,
+        agent.identity(TokenSubject::workload(&name("shop"), &name("other"))).await,
     );
     let table = [
         (None, wire::Role::Gateway, "", Some(Code::Unauthenticated)),
@@ -231,11 +254,11 @@ async fn a_certificate_entitles_to_its_own_part() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_opens_its_renewal_and_nothing_else() {
-    let agent = Agent::begin().await;
+async fn expired_certificate_allows_only_renewal() {
+    let agent = ConfigServiceFixture::start().await;
     let (key, id) = (PrivateKey::generate().unwrap(), SpiffeId::gateway(&name("east.fed")));
     let issued = agent.ca.issue(key.public(), id.clone(), Duration::from_secs(1)).unwrap();
-    let identity = Identity::new(issued.chain, &key).unwrap();
+    let identity = TlsIdentity::new(issued.chain, &key).unwrap();
     while !identity.current().is_expired(sealane_trust::clock::now()) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -253,28 +276,28 @@ async fn an_expired_certificate_opens_its_renewal_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_proxy_gets_all_then_changes_and_reports_back() {
-    let mut agent = Agent::begin().await;
-    let identity = agent.identity(Claim::Gateway).await;
+async fn proxy_gets_snapshot_then_deltas_and_acknowledges() {
+    let mut agent = ConfigServiceFixture::start().await;
+    let identity = agent.identity(TokenSubject::Gateway).await;
     let (sender, mut replies) = agent.watch(Some(&identity), wire::Role::Gateway, "").await.unwrap();
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
     assert_eq!((welcome.cluster.as_str(), welcome.trust_domain.as_str()), ("east", "east.fed"));
     assert!(welcome.on_kubernetes);
     let first = delta_of(&mut replies).await;
     assert_eq!((first.version, first.full, first.upserts.len(), first.deletes.len()), (1, true, 2, 0));
-    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Join(Reporter(0))));
+    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Join(ProbeReporterId(0))));
 
     // A revision that does not affect the proxy sends nothing; its next message is the next change.
     let before = agent.common.borrow().clone().unwrap();
     agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
-    let second = Arc::new(agent.world.make(&before));
+    let second = Arc::new(agent.world.build(&before));
     agent.common.send_replace(Some(second.clone()));
     agent.world.held = held(
         3,
         vec![exported("shop/cart", &["west"]), sealane_agent_model::proxy_config::testing::peer("west")],
     );
     agent.world.catalog = catalog(&[]);
-    agent.common.send_replace(Some(Arc::new(agent.world.make(&second))));
+    agent.common.send_replace(Some(Arc::new(agent.world.build(&second))));
     let change = delta_of(&mut replies).await;
     assert_eq!((change.version, change.full, change.upserts.len(), change.deletes.len()), (2, false, 1, 1));
     assert_eq!(change.revision, Some(Revision { generation: 1, index: 3 }.to_wire()));
@@ -290,23 +313,23 @@ async fn a_proxy_gets_all_then_changes_and_reports_back() {
         vec![probe("west", false), probe("west", true), probe("east", false), probe("nobody", false)];
     let report = Request::Probes(wire::ProbeReport { results });
     sender.send(wire::ProxyRequest { kind: Some(report) }).await.unwrap();
-    let counted = Probe { cluster: name("west"), result: Ok(7) };
-    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Report(Reporter(0), vec![counted])));
+    let counted = LaneProbeResult { cluster: name("west"), result: Ok(7) };
+    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Report(ProbeReporterId(0), vec![counted])));
     drop(sender);
-    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Leave(Reporter(0))));
+    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Leave(ProbeReporterId(0))));
 }
 
 #[tokio::test]
-async fn what_a_proxy_experiences_is_in_the_summary() {
-    let agent = Agent::begin().await;
+async fn proxy_connection_stats_appear_in_summary() {
+    let agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
     let (sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
-    assert!(hello::has(&welcome.hello.unwrap(), hello::SUMMARIES));
-    let cart = Traffic::none(Some(name("shop/cart")), Side::Called, Some(name("west")));
-    let cart = Traffic { connections: 3, sent: 5, ..cart };
+    assert!(hello::has_feature(&welcome.hello.unwrap(), hello::FEATURE_SUMMARIES));
+    let cart = TrafficStats::empty(Some(name("shop/cart")), ConnectionSide::Called, Some(name("west")));
+    let cart = TrafficStats { connections: 3, sent: 5, ..cart };
     let version = "9.9".to_owned();
-    let said = Experience { traffic: vec![cart.clone()], version, ..Experience::default() };
+    let said = ProxyStatsReport { traffic: vec![cart.clone()], version, ..ProxyStatsReport::default() };
     for said in [summary::Experience { failures: vec![Default::default()], ..said.to_wire() }, said.to_wire()]
     {
         // The first report is invalid: it is ignored and does not end the stream.
@@ -314,7 +337,7 @@ async fn what_a_proxy_experiences_is_in_the_summary() {
     }
     let summed_up = async {
         loop {
-            let summary = agent.summaries.summary(&Held::nothing(), true);
+            let summary = agent.summaries.summary(&CachedView::empty(), true);
             if !summary.traffic.is_empty() {
                 return summary;
             }
@@ -324,24 +347,27 @@ async fn what_a_proxy_experiences_is_in_the_summary() {
     let summary = tokio::time::timeout(Duration::from_secs(10), summed_up).await.unwrap();
     assert_eq!(summary.traffic, [cart]);
     let proxy = &summary.proxies[0];
-    assert_eq!((proxy.pod.as_str(), proxy.version.as_str(), proxy.lost_ms), ("shop/cart-0", "9.9", None));
+    assert_eq!(
+        (proxy.pod.as_str(), proxy.version.as_str(), proxy.disconnected_ms),
+        ("shop/cart-0", "9.9", None)
+    );
 }
 
 #[tokio::test]
-async fn a_gateway_for_pods_without_a_proxy_is_told_who_calls_from_where_and_a_released_one_is_not() {
-    let agent = Agent::begin().await;
-    let identity = agent.identity(Claim::Gateway).await;
-    let features = [hello::GATEWAY_PORTS];
+async fn only_gateways_with_gateway_port_support_receive_origins() {
+    let agent = ConfigServiceFixture::start().await;
+    let identity = agent.identity(TokenSubject::Gateway).await;
+    let features = [hello::FEATURE_GATEWAY_PORTS];
     let asked = agent.watch_with(Some(&identity), wire::Role::Gateway, "", &features).await;
     let (_sender, mut replies) = asked.unwrap();
     let (_other, mut released) = agent.watch(Some(&identity), wire::Role::Gateway, "").await.unwrap();
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
-    assert!(hello::has(&welcome.hello.unwrap(), hello::GATEWAY_PORTS));
+    assert!(hello::has_feature(&welcome.hello.unwrap(), hello::FEATURE_GATEWAY_PORTS));
     assert_eq!(delta_of(&mut replies).await.origins, Some(wire::Origins::default()), "no pod is known yet");
 
-    let cart = Workload { namespace: name("shop"), account: name("cart") };
+    let cart = WorkloadIdentity { namespace: name("shop"), account: name("cart") };
     let owners = [("10.1.0.1".parse::<std::net::IpAddr>().unwrap(), cart)].into_iter().collect();
-    agent.origins.send_replace(Origins { watched: true, owners, agent: None });
+    agent.origins.send_replace(WorkloadOrigins { watched: true, owners, agent: None });
     let change = delta_of(&mut replies).await;
     let workload = wire::Workload { namespace: "shop".to_owned(), service_account: "cart".to_owned() };
     let upserts = vec![wire::Origin { address: vec![10, 1, 0, 1], workload: Some(workload) }];
@@ -353,14 +379,14 @@ async fn a_gateway_for_pods_without_a_proxy_is_told_who_calls_from_where_and_a_r
 }
 
 #[tokio::test]
-async fn a_sidecar_is_told_the_zone_of_its_node_whenever_that_is_known() {
-    let agent = Agent::begin().await;
+async fn sidecar_receives_its_zone_once_known() {
+    let agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
     let known = agent.common.send_replace(None);
     let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
     let stand = |zone: &str| {
-        let node = Node { zone: Some(name(zone)), ..Node::default() };
-        agent.index.write().unwrap().apply(Change::Put(Part::Node("n1".to_owned(), node)));
+        let node = NodeInfo { zone: Some(name(zone)), ..NodeInfo::default() };
+        agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Node("n1".to_owned(), node)));
     };
     // The proxy connected before the nodes were read.
     stand("a");
@@ -377,34 +403,35 @@ async fn a_sidecar_is_told_the_zone_of_its_node_whenever_that_is_known() {
 }
 
 #[tokio::test]
-async fn a_strict_pod_stays_strict_while_its_sidecar_outlives_it() {
-    let mut agent = Agent::begin().await;
+async fn strict_mtls_persists_after_pod_deletion() {
+    let mut agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
-    let access = Access { name: "shop/strict".to_owned(), mode: Mode::Enforce, rules: vec![] };
-    let policy = Policy {
+    let access =
+        PolicyRules { name: "shop/strict".to_owned(), mode: AccessPolicyMode::Enforce, rules: vec![] };
+    let policy = IndexedPolicy {
         selector: Default::default(),
         access: Arc::new(access),
-        mtls: Some(Mtls::Strict),
-        flaws: vec![],
+        mtls: Some(PodMtlsMode::Strict),
+        errors: vec![],
         generation: None,
     };
     let key = PolicyKey { namespace: name("shop"), name: "strict".to_owned() };
-    agent.index.write().unwrap().apply(Change::Put(Part::Policy(key, policy)));
+    agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Policy(key, policy)));
     let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
     let Reply::Welcome(_) = next(&mut replies).await else { panic!("no welcome") };
     let strict = i32::from(wire::Mtls::Strict);
     assert_eq!(delta_of(&mut replies).await.mtls, strict);
 
-    agent.index.write().unwrap().apply(Change::Remove(PartKey::Pod(pod("cart-0"))));
+    agent.index.write().unwrap().apply(IndexChange::Remove(IndexedObjectKey::Pod(pod("cart-0"))));
     let before = agent.common.borrow().clone().unwrap();
     agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
-    agent.common.send_replace(Some(Arc::new(agent.world.make(&before))));
+    agent.common.send_replace(Some(Arc::new(agent.world.build(&before))));
     assert_eq!(delta_of(&mut replies).await.mtls, strict);
 }
 
 #[tokio::test]
-async fn a_proxy_hears_how_long_the_gateways_drain_and_when_that_changes() {
-    let agent = Agent::begin().await;
+async fn proxy_receives_gateway_drain_period_and_changes() {
+    let agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
     let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
     let Reply::Welcome(_) = next(&mut replies).await else { panic!("no welcome") };
@@ -416,8 +443,8 @@ async fn a_proxy_hears_how_long_the_gateways_drain_and_when_that_changes() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_renewed_by_itself_alone() {
-    let agent = Agent::begin().await;
+async fn certificate_renews_only_its_own_identity() {
+    let agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
     let key = PrivateKey::generate().unwrap();
     let csr = || Csr::create(&key).unwrap().der().to_vec();
@@ -440,10 +467,10 @@ async fn a_certificate_is_renewed_by_itself_alone() {
 }
 
 #[tokio::test]
-async fn a_gateway_alone_gets_certificates_on_behalf_of_workloads_and_those_renew_nothing() {
-    let agent = Agent::begin().await;
+async fn only_gateways_get_delegated_certificates_which_cannot_renew() {
+    let agent = ConfigServiceFixture::start().await;
     let key = PrivateKey::generate().unwrap();
-    let ask = async |identity: &Identity, account: Option<&str>| {
+    let ask = async |identity: &TlsIdentity, account: Option<&str>| {
         let workload = |account: &str| wire::Workload {
             namespace: "shop".to_owned(),
             service_account: account.to_owned(),
@@ -452,11 +479,11 @@ async fn a_gateway_alone_gets_certificates_on_behalf_of_workloads_and_those_rene
         let request = wire::RenewRequest { csr, behalf: account.map(workload) };
         IdentityClient::new(agent.dial(Some(identity))).renew(request).await
     };
-    let gateway = agent.identity(Claim::Gateway).await;
+    let gateway = agent.identity(TokenSubject::Gateway).await;
     let issued = ask(&gateway, Some("cart")).await.unwrap().into_inner();
     assert_eq!(issued.spiffe_id, "spiffe://east.fed/sealane/gateway/ns/shop/sa/cart");
     let chain = issued.chain.into_iter().map(CertificateDer::from).collect();
-    let for_cart = Identity::new(chain, &key).unwrap();
+    let for_cart = TlsIdentity::new(chain, &key).unwrap();
     let sidecar = agent.identity(cart()).await;
     let table = [
         (&gateway, Some("nobody"), Code::Unavailable),
@@ -472,21 +499,21 @@ async fn a_gateway_alone_gets_certificates_on_behalf_of_workloads_and_those_rene
 
 #[tokio::test]
 async fn a_certificate_that_was_issued_to_a_pod_is_renewed_while_that_pod_exists() {
-    let agent = Agent::begin().await;
+    let agent = ConfigServiceFixture::start().await;
     let mut cart = agent.index.read().unwrap().pods[&pod("cart-0")].clone();
     cart.uid = Some("u-1".to_owned());
-    agent.index.write().unwrap().apply(Change::Put(Part::Pod(pod("cart-1"), cart)));
+    agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Pod(pod("cart-1"), cart)));
     let (key, uid) = (PrivateKey::generate().unwrap(), PodUid::parse("u-1").unwrap());
     let id = SpiffeId::workload(&name("east.fed"), &name("shop"), &name("cart"));
     let issued = agent.ca.issue_to_pod(key.public(), id, &uid, Duration::from_secs(600)).unwrap();
-    let identity = Identity::new(issued.chain, &key).unwrap();
+    let identity = TlsIdentity::new(issued.chain, &key).unwrap();
     let renew = async || {
         let csr = Csr::create(&key).unwrap().der().to_vec();
         IdentityClient::new(agent.dial(Some(&identity))).renew(wire::RenewRequest { csr, behalf: None }).await
     };
     let renewed = renew().await.unwrap().into_inner().chain.into_iter().map(CertificateDer::from).collect();
-    assert_eq!(Identity::new(renewed, &key).unwrap().current().pod, Some(uid), "it still states the pod");
-    agent.index.write().unwrap().apply(Change::Remove(PartKey::Pod(pod("cart-1"))));
+    assert_eq!(TlsIdentity::new(renewed, &key).unwrap().current().pod, Some(uid), "it still states the pod");
+    agent.index.write().unwrap().apply(IndexChange::Remove(IndexedObjectKey::Pod(pod("cart-1"))));
     let refused = renew().await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert!(refused.message().contains("was deleted or has ended"), "{refused}");

@@ -1,30 +1,30 @@
 use super::*;
-use sealane_agent_model::index::{Change, Part, Pod};
-use sealane_agent_model::proxy_config::Judged;
+use sealane_agent_model::index::{IndexChange, IndexedObject, PodInfo};
+use sealane_agent_model::proxy_config::DeniedCalls;
 use sealane_agent_model::proxy_config::testing::{catalog, name, pod, shard};
 use serde_json::{Value, json};
 
 const WEB: &str = "spiffe://east.fed/ns/shop/sa/web";
-const NOW: Millis = Millis(LATELY_MS);
+const NOW: Millis = Millis(RECENT_CALL_WINDOW_MS);
 
 /// Builds an index with the pod `shop/a` and the given policies.
-fn index(policies: &[(&str, &str, Value)]) -> Index {
+fn index(policies: &[(&str, &str, Value)]) -> ClusterIndex {
     let metadata = json!({ "namespace": "shop", "name": "a" });
     let object = serde_json::from_value(json!({ "metadata": metadata })).unwrap();
-    let (key, facts) = Pod::reduce(object, &mut Vec::new()).unwrap().unwrap();
-    let mut index = Index::default();
-    index.apply(Change::Put(Part::Pod(key, facts)));
+    let (key, facts) = PodInfo::reduce(object, &mut Vec::new()).unwrap().unwrap();
+    let mut index = ClusterIndex::default();
+    index.apply(IndexChange::Put(IndexedObject::Pod(key, facts)));
     for (namespace, name, spec) in policies {
         let metadata = json!({ "namespace": namespace, "name": name });
         let object = serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
-        let (key, policy) = Policy::reduce(object, &mut Vec::new()).unwrap();
-        index.apply(Change::Put(Part::Policy(key, policy)));
+        let (key, policy) = IndexedPolicy::reduce(object, &mut Vec::new()).unwrap();
+        index.apply(IndexChange::Put(IndexedObject::Policy(key, policy)));
     }
     index
 }
 
-fn judged(service: Option<&str>, caller: &str, policy: &str, passed: bool) -> Judged {
-    Judged {
+fn denied_calls(service: Option<&str>, caller: &str, policy: &str, passed: bool) -> DeniedCalls {
+    DeniedCalls {
         service: service.map(str::to_owned),
         caller: caller.to_owned(),
         policy: policy.to_owned(),
@@ -35,7 +35,7 @@ fn judged(service: Option<&str>, caller: &str, policy: &str, passed: bool) -> Ju
     }
 }
 
-fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<Judged>) -> ProxyStatus {
+fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<DeniedCalls>) -> ProxyStatus {
     ProxyStatus {
         role,
         spiffe_id: String::new(),
@@ -54,14 +54,15 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<Judged>) -> ProxySta
 }
 
 /// The report lines for `shop/cart`, which the pod `shop/a` serves.
-fn told(index: &Index, proxies: &[ProxyStatus], now: Millis) -> Vec<String> {
-    let lines = lines(index, &catalog(&[("shop/cart", shard(&["a"]))]), &Calls::of(proxies.iter(), now));
+fn lines_for_cart(index: &ClusterIndex, proxies: &[ProxyStatus], now: Millis) -> Vec<String> {
+    let lines =
+        lines(index, &catalog(&[("shop/cart", shard(&["a"]))]), &RecentDenials::of(proxies.iter(), now));
     assert!(lines.iter().all(|(service, _)| *service == name::<ServiceKey>("shop/cart")));
-    lines.into_iter().map(|(_, said)| said).collect()
+    lines.into_iter().map(|(_, line)| line).collect()
 }
 
 #[test]
-fn callers_that_are_kept_out_are_told_with_the_reason_before_the_policies() {
+fn denied_callers_are_listed_with_reason_before_the_policies() {
     let rules = json!([{ "namespaces": ["billing"] }]);
     let index = index(&[
         ("shop", "cart", json!({ "rules": rules, "mtls": "Strict" })),
@@ -71,10 +72,10 @@ fn callers_that_are_kept_out_are_told_with_the_reason_before_the_policies() {
         ("sealane-system", "mtls", json!({ "mtls": "Audit" })),
     ]);
     let sidecar = vec![
-        judged(Some("shop/cart"), WEB, "shop/cart", false),
-        judged(Some("shop/cart"), WEB, "shop/next", true),
-        judged(None, "10.0.0.9", "shop/cart", false),
-        judged(None, "10.0.0.8", "sealane-system/mtls", true),
+        denied_calls(Some("shop/cart"), WEB, "shop/cart", false),
+        denied_calls(Some("shop/cart"), WEB, "shop/next", true),
+        denied_calls(None, "10.0.0.9", "shop/cart", false),
+        denied_calls(None, "10.0.0.8", "sealane-system/mtls", true),
     ];
     let expected = [
         "refused 10.0.0.9: it sent plaintext (mtls: Strict in shop/cart)".to_owned(),
@@ -85,59 +86,63 @@ fn callers_that_are_kept_out_are_told_with_the_reason_before_the_policies() {
          shop/next (audit mode), shop/odd (invalid, so it admits nobody)"
             .to_owned(),
     ];
-    assert_eq!(told(&index, &[proxy("sidecar", Some("shop/a"), sidecar)], NOW), expected);
+    assert_eq!(lines_for_cart(&index, &[proxy("sidecar", Some("shop/a"), sidecar)], NOW), expected);
 }
 
 #[test]
-fn only_what_was_lately_and_what_a_proxy_may_speak_of_is_told() {
+fn only_recent_and_authorized_reports_are_listed() {
     let index = index(&[("shop", "cart", json!({ "rules": [{ "namespaces": ["billing"] }] }))]);
     let applies = "these AccessPolicies apply: shop/cart".to_owned();
-    let refused = || vec![judged(Some("shop/cart"), WEB, "shop/cart", false)];
-    let said = vec![format!("refused {WEB}: no rule of shop/cart named it"), applies.clone()];
-    assert_eq!(told(&index, &[proxy("gateway", None, refused())], NOW), said);
+    let refused = || vec![denied_calls(Some("shop/cart"), WEB, "shop/cart", false)];
+    let line = vec![format!("refused {WEB}: no rule of shop/cart named it"), applies.clone()];
+    assert_eq!(lines_for_cart(&index, &[proxy("gateway", None, refused())], NOW), line);
     assert_eq!(
-        told(&index, &[proxy("gateway", None, refused())], Millis(NOW.0 + 1)),
+        lines_for_cart(&index, &[proxy("gateway", None, refused())], Millis(NOW.0 + 1)),
         std::slice::from_ref(&applies)
     );
     assert_eq!(
-        told(&index, &[proxy("sidecar", Some("other/a"), refused())], NOW),
+        lines_for_cart(&index, &[proxy("sidecar", Some("other/a"), refused())], NOW),
         std::slice::from_ref(&applies)
     );
-    let gone = vec![judged(Some("shop/cart"), WEB, "shop/gone", false)];
-    assert_eq!(told(&index, &[proxy("gateway", None, gone)], NOW), [applies]);
-    assert_eq!(told(&self::index(&[]), &[proxy("gateway", None, refused())], NOW), Vec::<String>::new());
+    let gone = vec![denied_calls(Some("shop/cart"), WEB, "shop/gone", false)];
+    assert_eq!(lines_for_cart(&index, &[proxy("gateway", None, gone)], NOW), [applies]);
+    assert_eq!(
+        lines_for_cart(&self::index(&[]), &[proxy("gateway", None, refused())], NOW),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
-fn of_many_callers_some_are_told_and_how_many_more_there_are() {
+fn many_callers_are_truncated_with_a_count() {
     let index = index(&[("shop", "cart", json!({ "rules": [{ "namespaces": ["billing"] }] }))]);
-    let calls =
-        (0..CALLERS + 2).map(|n| judged(Some("shop/cart"), &format!("{WEB}-{n}"), "shop/cart", false));
-    let said = told(&index, &[proxy("gateway", None, calls.collect())], NOW);
-    let mut expected: Vec<String> =
-        (0..CALLERS).map(|n| format!("refused {WEB}-{n}: no rule of shop/cart named it")).collect();
+    let calls = (0..MAX_CALLERS_PER_SERVICE + 2)
+        .map(|n| denied_calls(Some("shop/cart"), &format!("{WEB}-{n}"), "shop/cart", false));
+    let line = lines_for_cart(&index, &[proxy("gateway", None, calls.collect())], NOW);
+    let mut expected: Vec<String> = (0..MAX_CALLERS_PER_SERVICE)
+        .map(|n| format!("refused {WEB}-{n}: no rule of shop/cart named it"))
+        .collect();
     expected.extend(["and 2 more callers", "these AccessPolicies apply: shop/cart"].map(str::to_owned));
-    assert_eq!(said, expected);
+    assert_eq!(line, expected);
 }
 
 #[test]
-fn calls_that_gateways_do_not_lead_on_are_told_of_imports_too_whatever_policies_there_are() {
+fn gateway_refusals_are_reported_for_imports_without_policies() {
     let calls = |callers: usize| {
-        let call = |n: usize| Judged {
+        let call = |n: usize| DeniedCalls {
             reason: Some("its address belongs to no pod".to_owned()),
-            ..judged(Some("shop/import"), &format!("10.0.0.{n}"), "", false)
+            ..denied_calls(Some("shop/import"), &format!("10.0.0.{n}"), "", false)
         };
         let gateway = proxy("gateway", None, (0..callers).map(call).collect());
-        Calls::of([gateway].iter(), NOW)
+        RecentDenials::of([gateway].iter(), NOW)
     };
-    let told = |calls: &Calls| -> Vec<String> {
-        let lines = lines(&index(&[]), &Catalog::default(), calls);
-        lines.into_iter().map(|(service, said)| format!("{service}: {said}")).collect()
+    let told = |calls: &RecentDenials| -> Vec<String> {
+        let lines = lines(&index(&[]), &LocalCatalog::default(), calls);
+        lines.into_iter().map(|(service, line)| format!("{service}: {line}")).collect()
     };
     let expected = "shop/import: a gateway refused 10.0.0.0: its address belongs to no pod";
     assert_eq!(told(&calls(1)), [expected]);
-    let many = told(&calls(CALLERS + 2));
-    assert_eq!(many.len(), CALLERS + 1);
+    let many = told(&calls(MAX_CALLERS_PER_SERVICE + 2));
+    assert_eq!(many.len(), MAX_CALLERS_PER_SERVICE + 1);
     assert_eq!(many.last().map(String::as_str), Some("shop/import: gateways refused 2 more callers"));
 }
 
@@ -148,21 +153,21 @@ fn an_export_without_a_pod_has_the_policies_of_its_namespace() {
     for backend in made.backends.values_mut() {
         assert_eq!(backend.pod.take(), Some(pod("a")));
     }
-    let lines = lines(&index, &catalog(&[("shop/cart", made)]), &Calls::default());
+    let lines = lines(&index, &catalog(&[("shop/cart", made)]), &RecentDenials::default());
     assert_eq!(lines, [(name::<ServiceKey>("shop/cart"), "these AccessPolicies apply: shop/all".to_owned())]);
 }
 
 #[test]
-fn what_proxies_report_to_another_replica_is_told_too() {
+fn reports_from_other_replicas_are_included() {
     let policies = [("shop", "cart", json!({ "rules": [{ "namespaces": ["billing"] }] }))];
-    let refused = vec![judged(Some("shop/cart"), WEB, "shop/cart", false)];
-    let mut access = AccessLoop {
+    let refused = vec![denied_calls(Some("shop/cart"), WEB, "shop/cart", false)];
+    let mut access = AccessReporter {
         index: Arc::new(RwLock::new(index(&policies))),
         catalog: watch::Sender::new(Some(catalog(&[("shop/cart", shard(&["a"]))]))).subscribe(),
         proxies: watch::Sender::default().subscribe(),
         others: watch::Sender::new(vec![proxy("sidecar", Some("shop/a"), refused)]).subscribe(),
-        told: watch::Sender::default(),
+        lines: watch::Sender::default(),
     };
     let expected = format!("refused {WEB}: no rule of shop/cart named it");
-    assert_eq!(access.look(NOW).first(), Some(&(name("shop/cart"), expected)));
+    assert_eq!(access.build_lines(NOW).first(), Some(&(name("shop/cart"), expected)));
 }

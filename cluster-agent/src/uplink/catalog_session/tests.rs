@@ -1,6 +1,6 @@
 use super::*;
-use sealane_agent_model::catalog::Own;
-use sealane_agent_model::gateway_state::Living;
+use sealane_agent_model::catalog::LocalCluster;
+use sealane_agent_model::gateway_state::GatewayLiveness;
 use sealane_agent_model::proxy_config::testing::{catalog, name, own, shard};
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::EndpointId;
@@ -11,12 +11,17 @@ use sealane_proto::types::v1 as wire_types;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-fn upward(shards: &[(&str, sealane_agent_model::catalog::Shard)]) -> Upward {
-    Upward { own: Arc::new(own()), catalog: catalog(shards), lanes: Arc::default(), gateways: Vec::new() }
+fn upload(shards: &[(&str, sealane_agent_model::catalog::ExportShard)]) -> CatalogUpload {
+    CatalogUpload {
+        own: Arc::new(own()),
+        catalog: catalog(shards),
+        lanes: Arc::default(),
+        gateways: Vec::new(),
+    }
 }
 
 /// Short descriptions of the changes in a write.
-fn said(write: Option<wire::Write>) -> Vec<String> {
+fn summarize_write(write: Option<wire::Write>) -> Vec<String> {
     let changes = write.into_iter().flat_map(|w| w.changes);
     let short = |c: wire_types::CatalogChange| match CatalogChange::from_wire(c).unwrap() {
         CatalogChange::PutExport { service, .. } => format!("export {service}"),
@@ -41,105 +46,115 @@ fn written(sequence: u64, refused: Vec<(u32, Refusal)>) -> wire::Written {
 }
 
 #[test]
-fn a_session_answers_the_store_and_then_says_what_changes() {
-    let start = upward(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&["b-0"]))]);
+fn session_answers_want_and_then_sends_changes() {
+    let start = upload(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&["b-0"]))]);
     let want = wire::Want {
         shards: vec![name::<ServiceKey>("shop/b").to_wire()],
         bundle: true,
         interest: true,
         ..wire::Want::default()
     };
-    let mut session = Session::begin(start.clone(), want).unwrap();
-    let first = session.next(&start);
+    let mut session = CatalogUploadSession::begin(start.clone(), want).unwrap();
+    let first = session.next_write(&start);
     let all =
         ["lanes 0", "bundle", "interest", "export shop/b", "retain shop/b 1", "put shop/b 1", "synced 2"];
-    assert_eq!(said(first), all);
+    assert_eq!(summarize_write(first), all);
 
     // Several changes happen meanwhile. They are coalesced into one write after the first is acknowledged.
-    let mut later = upward(&[("shop/a", shard(&["a-0", "a-1"])), ("shop/c", shard(&[]))]);
+    let mut later = upload(&[("shop/a", shard(&["a-0", "a-1"])), ("shop/c", shard(&[]))]);
     later.lanes = Arc::new([(name("west"), (LaneVerdict::Down, None))].into());
-    assert_eq!(session.next(&later), None);
+    assert_eq!(session.next_write(&later), None);
     let done = session.on_written(written(1, vec![])).unwrap();
     assert_eq!((done.synced, done.services), (true, [(name("shop/b"), None)].into()));
-    let second = session.next(&later).unwrap();
+    let second = session.next_write(&later).unwrap();
     assert_eq!(second.sequence, 2);
-    assert_eq!(said(Some(second)), ["remove shop/b", "put shop/a 1", "export shop/c", "lanes 1"]);
+    assert_eq!(summarize_write(Some(second)), ["remove shop/b", "put shop/a 1", "export shop/c", "lanes 1"]);
     session.on_written(written(2, vec![])).unwrap();
-    assert_eq!(session.next(&later), None, "nothing changed");
+    assert_eq!(session.next_write(&later), None, "nothing changed");
     later.lanes = Arc::default();
-    assert_eq!(said(session.next(&later)), ["no lanes 1"], "what nobody says any more is taken back");
+    assert_eq!(
+        summarize_write(session.next_write(&later)),
+        ["no lanes 1"],
+        "what nobody says any more is taken back"
+    );
     assert!(session.on_written(written(9, vec![])).is_err());
 }
 
 #[test]
-fn other_roots_are_told_to_an_open_session_and_count_once_the_store_has_them() {
-    let start = upward(&[]);
-    let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
-    session.next(&start).unwrap();
-    assert_eq!(session.stored(&start.own.bundle), None);
+fn new_roots_are_sent_and_count_once_acknowledged() {
+    let start = upload(&[]);
+    let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
+    session.next_write(&start).unwrap();
+    assert_eq!(session.stored_revision(&start.own.bundle), None);
     session.on_written(written(1, vec![])).unwrap();
-    assert_eq!(session.stored(&start.own.bundle), Some(Revision { generation: 1, index: 1 }));
+    assert_eq!(session.stored_revision(&start.own.bundle), Some(Revision { generation: 1, index: 1 }));
     let bundle = Bundle { sequence: 2, ..start.own.bundle.clone() };
-    let next = Upward { own: start.own.with_roots(&bundle), ..start };
-    assert_eq!(said(session.next(&next)), ["bundle"]);
-    assert_eq!(session.stored(&bundle), None);
+    let next = CatalogUpload { own: start.own.with_roots(&bundle), ..start };
+    assert_eq!(summarize_write(session.next_write(&next)), ["bundle"]);
+    assert_eq!(session.stored_revision(&bundle), None);
     let refusal = Refusal { code: RefusalCode::Invalid, message: "an older number".to_owned() };
     session.on_written(written(2, vec![(0, refusal)])).unwrap();
-    assert_eq!(session.stored(&bundle), None, "the store refused them");
+    assert_eq!(session.stored_revision(&bundle), None, "the store refused them");
 }
 
 #[test]
-fn a_gateway_that_died_is_told_to_an_open_session() {
+fn dead_gateway_is_sent_on_an_open_session() {
     let address = GatewayAddress { host: GatewayHost::Ip("10.0.0.1".parse().unwrap()), port: 15443 };
-    let own = Arc::new(Own { gateways: vec![address], ..own() });
-    let with = |living: Living| Upward { gateways: own.gateway_records(&living), ..upward(&[]) };
-    let (unknown, dead) = (with(Living::default()), with(Living { complete: true, ..Living::default() }));
+    let own = Arc::new(LocalCluster { gateways: vec![address], ..own() });
+    let with =
+        |living: GatewayLiveness| CatalogUpload { gateways: own.gateway_records(&living), ..upload(&[]) };
+    let (unknown, dead) = (
+        with(GatewayLiveness::default()),
+        with(GatewayLiveness { complete: true, ..GatewayLiveness::default() }),
+    );
     assert!(unknown.gateways[0].ready && !dead.gateways[0].ready);
-    let mut session = Session::begin(unknown.clone(), wire::Want::default()).unwrap();
-    session.next(&unknown).unwrap();
+    let mut session = CatalogUploadSession::begin(unknown.clone(), wire::Want::default()).unwrap();
+    session.next_write(&unknown).unwrap();
     session.on_written(written(1, vec![])).unwrap();
-    assert_eq!(said(session.next(&dead)), ["gateways"]);
+    assert_eq!(summarize_write(session.next_write(&dead)), ["gateways"]);
     session.on_written(written(2, vec![])).unwrap();
-    assert_eq!(session.next(&dead), None);
+    assert_eq!(session.next_write(&dead), None);
 }
 
 #[test]
 fn more_gateways_than_probes_do_not_get_the_profile_refused() {
     let address = |port| GatewayAddress { host: GatewayHost::Ip("10.0.0.1".parse().unwrap()), port };
-    let own = Arc::new(Own { gateways: (1..=20).map(address).collect(), ..own() });
-    let many = Upward { gateways: own.gateway_records(&Living::default()), own, ..upward(&[]) };
-    let changes = many.answer(wire::Want { profile: true, ..wire::Want::default() }).unwrap();
+    let own = Arc::new(LocalCluster { gateways: (1..=20).map(address).collect(), ..own() });
+    let many =
+        CatalogUpload { gateways: own.gateway_records(&GatewayLiveness::default()), own, ..upload(&[]) };
+    let changes = many.initial_changes(wire::Want { profile: true, ..wire::Want::default() }).unwrap();
     let CatalogChange::PutProfile { network, locality, probes } = &changes[1] else { panic!("{changes:?}") };
     assert_eq!((probes.len(), many.gateways.len()), (sealane_core::apply::MAX_PROBES, 20));
     assert_eq!(many.digests().profile, sealane_proto::digest::profile(network, locality, probes));
 }
 
 #[test]
-fn gateways_that_are_reached_elsewhere_are_told_to_an_open_session() {
+fn changed_gateway_addresses_are_sent_on_an_open_session() {
     let address = GatewayAddress { host: GatewayHost::Ip("10.0.0.1".parse().unwrap()), port: 15443 };
-    let start = upward(&[]);
+    let start = upload(&[]);
     let own = start.own.with_gateways(&[address]);
-    let moved = Upward { gateways: own.gateway_records(&Living::default()), own, ..start.clone() };
-    let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
-    session.next(&start).unwrap();
+    let moved =
+        CatalogUpload { gateways: own.gateway_records(&GatewayLiveness::default()), own, ..start.clone() };
+    let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
+    session.next_write(&start).unwrap();
     session.on_written(written(1, vec![])).unwrap();
-    assert_eq!(said(session.next(&moved)), ["profile", "gateways"]);
+    assert_eq!(summarize_write(session.next_write(&moved)), ["profile", "gateways"]);
     session.on_written(written(2, vec![])).unwrap();
-    assert_eq!(session.next(&moved), None);
+    assert_eq!(session.next_write(&moved), None);
 }
 
 #[test]
-fn a_refusal_is_its_services_and_the_first_one_counts() {
+fn refusal_is_per_service_and_first_reason_wins() {
     let refusal = |message: &str| Refusal { code: RefusalCode::Forbidden, message: message.to_owned() };
-    let start = upward(&[("shop/a", shard(&["a-0"]))]);
+    let start = upload(&[("shop/a", shard(&["a-0"]))]);
     let want = wire::Want {
         shards: vec![name::<ServiceKey>("shop/a").to_wire()],
         gateways: true,
         ..wire::Want::default()
     };
-    let mut session = Session::begin(start.clone(), want).unwrap();
+    let mut session = CatalogUploadSession::begin(start.clone(), want).unwrap();
     assert_eq!(
-        said(session.next(&start)),
+        summarize_write(session.next_write(&start)),
         ["lanes 0", "gateways", "export shop/a", "retain shop/a 1", "put shop/a 1", "synced 1"]
     );
     let refused = vec![(1, refusal("too many")), (2, refusal("not granted")), (3, refusal("no such export"))];
@@ -147,98 +162,101 @@ fn a_refusal_is_its_services_and_the_first_one_counts() {
     assert_eq!(done.services, [(name("shop/a"), Some(refusal("not granted")))].into());
     assert_eq!(done.parts["gateways"], Some(refusal("too many")));
     assert_eq!((&done.parts["lanes"], done.parts.len()), (&None, 3));
-    assert_eq!(done.whole, Some([name("shop/a")].into()));
+    assert_eq!(done.all_refused, Some([name("shop/a")].into()));
     // A refused service is resent whole once it changes.
-    let more = upward(&[("shop/a", shard(&["a-0", "a-1"]))]);
-    assert_eq!(said(session.next(&more)), ["export shop/a", "retain shop/a 2", "put shop/a 2"]);
-    assert_eq!(session.on_written(written(2, vec![])).unwrap().whole, None);
-    assert_eq!(said(session.next(&start)), ["drop shop/a 1"]);
+    let more = upload(&[("shop/a", shard(&["a-0", "a-1"]))]);
+    assert_eq!(
+        summarize_write(session.next_write(&more)),
+        ["export shop/a", "retain shop/a 2", "put shop/a 2"]
+    );
+    assert_eq!(session.on_written(written(2, vec![])).unwrap().all_refused, None);
+    assert_eq!(summarize_write(session.next_write(&start)), ["drop shop/a 1"]);
     session.on_written(written(3, vec![])).unwrap();
     // One refused change of two marks the part as refused.
     let lane = |cluster| {
         let lanes = Arc::new([(name(cluster), (LaneVerdict::Down, None))].into());
-        Upward { lanes, ..start.clone() }
+        CatalogUpload { lanes, ..start.clone() }
     };
-    assert_eq!(said(session.next(&lane("west"))), ["lanes 1"]);
+    assert_eq!(summarize_write(session.next_write(&lane("west"))), ["lanes 1"]);
     session.on_written(written(4, vec![])).unwrap();
-    assert_eq!(said(session.next(&lane("north"))), ["lanes 1", "no lanes 1"]);
+    assert_eq!(summarize_write(session.next_write(&lane("north"))), ["lanes 1", "no lanes 1"]);
     let done = session.on_written(written(5, vec![(0, refusal("too many"))])).unwrap();
     assert_eq!(done.parts["lanes"], Some(refusal("too many")));
 }
 
 #[test]
-fn what_found_no_room_is_tried_again_when_asked_to_and_what_is_forbidden_is_not() {
+fn quota_refusals_are_retried_and_forbidden_ones_are_not() {
     let refusal = |code, message: &str| Refusal { code, message: message.to_owned() };
     let full = refusal(RefusalCode::Invalid, "it is full");
-    let start = upward(&[("shop/a", shard(&["a-0"]))]);
-    let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
-    session.next(&start);
+    let start = upload(&[("shop/a", shard(&["a-0"]))]);
+    let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
+    session.next_write(&start);
     session.on_written(written(1, vec![])).unwrap();
     // Rounds without a refusal do not increase the backoff.
-    (0..5).for_each(|_| session.again());
-    let more = upward(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
-    assert_eq!(said(session.next(&more)), ["export shop/b", "export shop/c"]);
+    (0..5).for_each(|_| session.retry_due());
+    let more = upload(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
+    assert_eq!(summarize_write(session.next_write(&more)), ["export shop/b", "export shop/c"]);
     let refused = vec![(0, refusal(RefusalCode::Forbidden, "not granted")), (1, full.clone())];
     session.on_written(written(2, refused)).unwrap();
-    assert_eq!(session.next(&more), None);
+    assert_eq!(session.next_write(&more), None);
     // The retries come after 1, 2, 4, 8, 16 and 32 rounds.
     let (mut sequence, mut rounds) = (2, Vec::new());
     for round in 1..=40 {
-        session.again();
-        let Some(write) = session.next(&more) else { continue };
+        session.retry_due();
+        let Some(write) = session.next_write(&more) else { continue };
         rounds.push(round);
-        assert_eq!(said(Some(write)), ["export shop/c", "retain shop/c 0"]);
-        assert_eq!(session.next(&more), None);
+        assert_eq!(summarize_write(Some(write)), ["export shop/c", "retain shop/c 0"]);
+        assert_eq!(session.next_write(&more), None);
         sequence += 1;
         let done = session.on_written(written(sequence, vec![(0, full.clone())])).unwrap();
         assert_eq!(done.services, [(name("shop/c"), Some(full.clone()))].into());
     }
     assert_eq!(rounds, [1, 2, 4, 8, 16, 32]);
     // A removed export frees quota.
-    let less = upward(&[("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
-    assert_eq!(said(session.next(&less)), ["remove shop/a"]);
+    let less = upload(&[("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
+    assert_eq!(summarize_write(session.next_write(&less)), ["remove shop/a"]);
     session.on_written(written(sequence + 1, vec![])).unwrap();
-    session.again();
-    assert_eq!(said(session.next(&less)), ["export shop/c", "retain shop/c 0"]);
+    session.retry_due();
+    assert_eq!(summarize_write(session.next_write(&less)), ["export shop/c", "retain shop/c 0"]);
     let done = session.on_written(written(sequence + 2, vec![])).unwrap();
     assert_eq!(done.services, [(name("shop/c"), None)].into());
-    session.again();
-    assert_eq!(session.next(&less), None, "there was room");
+    session.retry_due();
+    assert_eq!(session.next_write(&less), None, "there was room");
 }
 
 #[test]
-fn namespaces_that_found_no_room_are_tried_again() {
-    let start = upward(&[]);
+fn namespaces_over_quota_are_retried() {
+    let start = upload(&[]);
     let want = wire::Want { interest: true, ..wire::Want::default() };
-    let mut session = Session::begin(start.clone(), want).unwrap();
-    assert_eq!(said(session.next(&start)), ["lanes 0", "interest", "synced 0"]);
+    let mut session = CatalogUploadSession::begin(start.clone(), want).unwrap();
+    assert_eq!(summarize_write(session.next_write(&start)), ["lanes 0", "interest", "synced 0"]);
     let full = Refusal { code: RefusalCode::Invalid, message: "it is full".to_owned() };
     session.on_written(written(1, vec![(1, full)])).unwrap();
-    assert_eq!(session.next(&start), None);
-    session.again();
-    assert_eq!(said(session.next(&start)), ["interest"]);
+    assert_eq!(session.next_write(&start), None);
+    session.retry_due();
+    assert_eq!(summarize_write(session.next_write(&start)), ["interest"]);
     session.on_written(written(2, vec![])).unwrap();
-    session.again();
-    assert_eq!(session.next(&start), None, "there was room");
+    session.retry_due();
+    assert_eq!(session.next_write(&start), None, "there was room");
 }
 
 #[test]
-fn a_service_of_several_writes_is_refused_or_not_once_all_of_it_was_said() {
+fn service_spanning_writes_gets_its_result_after_the_last() {
     let pods: Vec<String> = (0..4_000).map(|n| format!("a-{n}")).collect();
-    let start = upward(&[]);
-    let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
-    session.next(&start);
+    let start = upload(&[]);
+    let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
+    session.next_write(&start);
     session.on_written(written(1, vec![])).unwrap();
     let large = shard(&pods.iter().map(String::as_str).collect::<Vec<_>>());
-    let desired = upward(&[("shop/a", large), ("shop/b", shard(&[]))]);
+    let desired = upload(&[("shop/a", large), ("shop/b", shard(&[]))]);
     let refusal = Refusal { code: RefusalCode::Forbidden, message: "not granted".to_owned() };
-    let first = said(session.next(&desired));
+    let first = summarize_write(session.next_write(&desired));
     assert!(
         first[0] == "export shop/a" && !first.iter().any(|change| change == "export shop/b"),
         "{first:?}"
     );
     assert_eq!(session.on_written(written(2, vec![(0, refusal.clone())])).unwrap().services, BTreeMap::new());
-    assert_eq!(said(session.next(&desired)).last().unwrap(), "export shop/b");
+    assert_eq!(summarize_write(session.next_write(&desired)).last().unwrap(), "export shop/b");
     assert_eq!(
         session.on_written(written(3, vec![])).unwrap().services,
         [(name("shop/a"), Some(refusal)), (name("shop/b"), None)].into()
@@ -246,37 +264,37 @@ fn a_service_of_several_writes_is_refused_or_not_once_all_of_it_was_said() {
 }
 
 #[test]
-fn what_takes_endpoints_out_is_never_the_last_change_of_a_write() {
+fn endpoint_removal_is_never_the_last_change_of_a_write() {
     let services: Vec<String> = (0..600).map(|n| format!("shop/s-{n}")).collect();
     let all = |pod: &str| services.iter().map(|s| (s.as_str(), shard(&[pod]))).collect::<Vec<_>>();
-    let before = upward(&all("old"));
+    let before = upload(&all("old"));
     // One extra change makes each service's pair of changes straddle the limit.
-    let after = upward(&[vec![("shop/a", shard(&[]))], all("new")].concat());
-    let mut session = Session::begin(before.clone(), wire::Want::default()).unwrap();
-    session.next(&before);
+    let after = upload(&[vec![("shop/a", shard(&[]))], all("new")].concat());
+    let mut session = CatalogUploadSession::begin(before.clone(), wire::Want::default()).unwrap();
+    session.next_write(&before);
     session.on_written(written(1, vec![])).unwrap();
     let mut sequence = 1;
     let mut changes = 0;
-    while let Some(write) = session.next(&after) {
+    while let Some(write) = session.next_write(&after) {
         sequence += 1;
         changes += write.changes.len();
-        assert!(said(Some(write)).last().unwrap().starts_with("put"));
+        assert!(summarize_write(Some(write)).last().unwrap().starts_with("put"));
         session.on_written(written(sequence, vec![])).unwrap();
     }
     assert_eq!((changes, sequence), (1201, 3));
 }
 
 #[test]
-fn what_is_gone_makes_room_for_what_comes_and_goes_not_without_it() {
+fn removals_precede_additions_in_the_same_write() {
     let pods = |kind: &str| (0..600).map(|n| format!("{kind}-{n}")).collect::<Vec<_>>();
     let (old, new) = (pods("old"), pods("new"));
     let named = |names: &[String]| shard(&names.iter().map(String::as_str).collect::<Vec<_>>());
-    let before = upward(&[("shop/a", named(&old))]);
-    let mut session = Session::begin(before.clone(), wire::Want::default()).unwrap();
-    session.next(&before);
+    let before = upload(&[("shop/a", named(&old))]);
+    let mut session = CatalogUploadSession::begin(before.clone(), wire::Want::default()).unwrap();
+    session.next_write(&before);
     session.on_written(written(1, vec![])).unwrap();
-    let after = upward(&[("shop/a", named(&new))]);
-    let first = said(session.next(&after));
+    let after = upload(&[("shop/a", named(&new))]);
+    let first = summarize_write(session.next_write(&after));
     assert_eq!(first[..2], ["drop shop/a 600", "put shop/a 100"]);
 }
 
@@ -284,23 +302,23 @@ fn what_is_gone_makes_room_for_what_comes_and_goes_not_without_it() {
 fn large_shards_go_in_chunks_and_writes_are_bounded() {
     let names: Vec<String> = (0..250).map(|n| format!("p-{n}")).collect();
     let pods: Vec<&str> = names.iter().map(String::as_str).collect();
-    let start = upward(&[]);
-    let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
-    assert_eq!(said(session.next(&start)), ["lanes 0", "synced 0"]);
+    let start = upload(&[]);
+    let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
+    assert_eq!(summarize_write(session.next_write(&start)), ["lanes 0", "synced 0"]);
     session.on_written(written(1, vec![])).unwrap();
     let services: Vec<String> = (0..600).map(|n| format!("shop/s-{n}")).collect();
-    let mut shards: Vec<(&str, sealane_agent_model::catalog::Shard)> =
+    let mut shards: Vec<(&str, sealane_agent_model::catalog::ExportShard)> =
         services.iter().map(|s| (s.as_str(), shard(&[]))).collect();
     shards[0].1 = shard(&pods);
     shards.iter_mut().skip(1).for_each(|(_, s)| {
         s.export.spec.as_mut().unwrap().annotations.insert("x".to_owned(), "y".repeat(4_000));
     });
-    let desired = upward(&shards);
+    let desired = upload(&shards);
     let (mut sequence, mut exports, mut put) = (1, 0, BTreeSet::<EndpointId>::new());
-    while let Some(write) = session.next(&desired) {
+    while let Some(write) = session.next_write(&desired) {
         sequence += 1;
         assert_eq!(write.sequence, sequence);
-        assert!(write.changes.iter().map(Message::encoded_len).sum::<usize>() <= WRITE_BYTES);
+        assert!(write.changes.iter().map(Message::encoded_len).sum::<usize>() <= MAX_WRITE_BYTES);
         for change in write.changes {
             match CatalogChange::from_wire(change).unwrap() {
                 CatalogChange::PutExport { .. } => exports += 1,
@@ -318,25 +336,25 @@ fn large_shards_go_in_chunks_and_writes_are_bounded() {
 }
 
 #[test]
-fn what_the_store_has_as_a_whole_is_told_once_and_a_change_that_is_none_to_it_at_once() {
-    let start = upward(&[("shop/a", shard(&["a-0"]))]);
-    let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
+fn acknowledged_catalog_is_reported_once_and_noop_change_immediately() {
+    let start = upload(&[("shop/a", shard(&["a-0"]))]);
+    let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
     assert_eq!(
-        (said(session.next(&start)), session.settle()),
+        (summarize_write(session.next_write(&start)), session.take_acknowledged()),
         (vec!["lanes 0".to_owned(), "synced 1".to_owned()], None)
     );
     session.on_written(written(1, vec![])).unwrap();
     let at = |index| Revision { generation: 1, index };
-    assert_eq!(session.settle(), Some((start.catalog.clone(), at(1))));
-    assert_eq!((session.next(&start), session.settle()), (None, None));
+    assert_eq!(session.take_acknowledged(), Some((start.catalog.clone(), at(1))));
+    assert_eq!((session.next_write(&start), session.take_acknowledged()), (None, None));
 
-    let renamed = sealane_agent_model::catalog::Shard { generation: Some(9), ..shard(&["a-0"]) };
-    let edited = upward(&[("shop/a", renamed)]);
-    assert_eq!(said(session.next(&edited)), Vec::<String>::new());
-    assert_eq!(session.settle(), Some((edited.catalog.clone(), at(1))));
+    let renamed = sealane_agent_model::catalog::ExportShard { generation: Some(9), ..shard(&["a-0"]) };
+    let edited = upload(&[("shop/a", renamed)]);
+    assert_eq!(summarize_write(session.next_write(&edited)), Vec::<String>::new());
+    assert_eq!(session.take_acknowledged(), Some((edited.catalog.clone(), at(1))));
 
-    let more = upward(&[("shop/a", shard(&["a-0", "a-1"]))]);
-    assert!(session.next(&more).is_some() && session.settle().is_none());
+    let more = upload(&[("shop/a", shard(&["a-0", "a-1"]))]);
+    assert!(session.next_write(&more).is_some() && session.take_acknowledged().is_none());
     session.on_written(written(2, vec![])).unwrap();
-    assert_eq!(session.settle(), Some((more.catalog.clone(), at(2))));
+    assert_eq!(session.take_acknowledged(), Some((more.catalog.clone(), at(2))));
 }

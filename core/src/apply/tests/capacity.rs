@@ -4,36 +4,36 @@ use super::code;
 use crate::command::{Action, CatalogChange};
 use crate::identity::ServerId;
 use crate::reply::{RefusalCode, Reply};
-use crate::testing::{World, agent, endpoint, http, interest, key, put, put_endpoints, scope};
+use crate::testing::{TestFederation, agent, endpoint, http, interest, key, put, put_endpoints, scope};
 use crate::time::Millis;
 
-fn say(world: &mut World, id: u64, bytes: u64) -> Reply {
+fn put_capacity(world: &mut TestFederation, id: u64, bytes: u64) -> Reply {
     world.run(None, Action::PutCapacity { id: ServerId(id), bytes }).reply
 }
 
 /// A federation of two servers, the second exactly at capacity.
-fn full() -> World {
-    let mut world = World::of(&["east"]);
+fn full() -> TestFederation {
+    let mut world = TestFederation::of(&["east"]);
     world.put("east", vec![put("shop/cart", http()), put("shop/till", http())]);
     for id in [1, 2] {
         let (address, status_address) = (format!("127.0.0.1:{id}"), "127.0.0.1:9".to_owned());
         let server = Action::PutServer { id: ServerId(id), address, status_address };
         assert_eq!(world.run(None, server).reply, Reply::Done);
     }
-    let weight = world.state.weight();
-    assert_eq!(say(&mut world, 1, weight * 2), Reply::Done);
-    assert_eq!(say(&mut world, 2, weight), Reply::Done);
+    let weight = world.state.estimated_bytes();
+    assert_eq!(put_capacity(&mut world, 1, weight * 2), Reply::Done);
+    assert_eq!(put_capacity(&mut world, 2, weight), Reply::Done);
     assert_eq!(world.state.capacity(), Some((ServerId(2), weight)));
     world
 }
 
 /// Applies a change and returns its refusal message, if any.
-fn refused(world: &mut World, change: CatalogChange) -> Option<String> {
+fn refused(world: &mut TestFederation, change: CatalogChange) -> Option<String> {
     world.write("east", vec![change]).refused.pop().map(|(_, refusal)| refusal.message)
 }
 
 #[test]
-fn what_would_be_more_than_a_server_can_hold_is_refused() {
+fn additions_above_capacity_are_refused() {
     let mut world = full();
     let said = refused(&mut world, put("shop/bank", http())).unwrap();
     assert!(said.contains("that server 2 can hold"), "{said}");
@@ -42,11 +42,11 @@ fn what_would_be_more_than_a_server_can_hold_is_refused() {
     let token = world.token(scope("west"));
     let join = Action::Join { token, key: [1; 32], not_after: Millis(1 << 40) };
     assert_eq!(code(&world.run(None, join).reply), RefusalCode::Invalid);
-    assert_eq!(code(&say(&mut world, 3, 1)), RefusalCode::NotFound);
+    assert_eq!(code(&put_capacity(&mut world, 3, 1)), RefusalCode::NotFound);
 }
 
 #[test]
-fn what_renews_or_takes_away_passes_and_makes_room() {
+fn renewals_and_removals_pass_at_capacity() {
     let mut world = full();
     let cluster = world.id("east");
     let renew = Action::Renew { cluster, key: [2; 32], not_after: Millis(1 << 40) };
@@ -58,7 +58,7 @@ fn what_renews_or_takes_away_passes_and_makes_room() {
 }
 
 #[test]
-fn a_server_that_moves_can_hold_as_much_as_before() {
+fn address_change_keeps_server_capacity() {
     let mut world = full();
     let before = world.state.capacity();
     let (address, status_address) = ("127.0.0.2:2".to_owned(), "127.0.0.1:9".to_owned());

@@ -3,18 +3,18 @@
 use crate::command::{AdminAction, CatalogChange};
 use crate::identity::SpiffeId;
 use crate::model::endpoint::Endpoint;
-use crate::model::service::Invalid;
+use crate::model::service::InvalidExportReason;
 use crate::name::NetworkName;
 use crate::reply::{RefusalCode, Reply};
-use crate::state::{Grant, LaneVerdict, TokenScope};
+use crate::state::{LaneVerdict, NamespaceGrant, TokenScope};
 use crate::testing::{
-    World, address, bundle, domain, endpoint, endpoint_id, export, gateway, http, instance, interest, key,
-    lanes, name, port, put, put_endpoints, spec,
+    TestFederation, address, bundle, domain, endpoint, endpoint_id, export, gateway, http, instance,
+    interest, key, lanes, name, port, put, put_endpoints, spec,
 };
 use std::collections::BTreeSet;
 
 /// Returns the refusal codes of one change, and asserts that only the session changed.
-fn refused(world: &mut World, change: CatalogChange) -> Vec<RefusalCode> {
+fn refused(world: &mut TestFederation, change: CatalogChange) -> Vec<RefusalCode> {
     let before = (world.state.shards.clone(), world.state.exported.clone());
     let dated = world.state.cluster_named(&name("east")).unwrap().clone();
     let result = world.write("east", vec![change]);
@@ -31,12 +31,12 @@ fn refused(world: &mut World, change: CatalogChange) -> Vec<RefusalCode> {
 
 #[test]
 fn an_export_outside_its_grant_is_refused_by_name() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     let scope = TokenScope::Cluster {
         name: name("east"),
         trust_domain: domain("east"),
-        exports: Grant { namespaces: vec!["shop*".to_owned(), "bank".to_owned()] },
-        imports: Grant::all(),
+        exports: NamespaceGrant { namespaces: vec!["shop*".to_owned(), "bank".to_owned()] },
+        imports: NamespaceGrant::all(),
     };
     let hash = [90; 32];
     let expires = crate::time::Millis(world.at + 1_000);
@@ -56,8 +56,8 @@ fn an_export_outside_its_grant_is_refused_by_name() {
 }
 
 #[test]
-fn ports_are_sound_or_refused() {
-    let mut world = World::of(&["east"]);
+fn invalid_ports_are_refused() {
+    let mut world = TestFederation::of(&["east"]);
     let many = (0u16..101).map(|n| port(&format!("p{n}"), 1000 + n)).collect();
     for ports in [
         vec![port("http", 0)],
@@ -78,8 +78,8 @@ fn ports_are_sound_or_refused() {
 }
 
 #[test]
-fn limits_are_kept_and_what_is_there_stays() {
-    let mut world = World::of(&["east"]);
+fn limits_refuse_additions_and_keep_existing_entries() {
+    let mut world = TestFederation::of(&["east"]);
     world.state.meta.limits.services = 1;
     world.state.meta.limits.endpoints = 2;
     world.state.meta.limits.gateways = 1;
@@ -95,8 +95,8 @@ fn limits_are_kept_and_what_is_there_stays() {
 }
 
 #[test]
-fn endpoints_are_their_clusters_own() {
-    let mut world = World::of(&["east"]);
+fn endpoints_are_validated_against_their_cluster() {
+    let mut world = TestFederation::of(&["east"]);
     world.put("east", vec![put("shop/cart", http())]);
     let changed = |change: &dyn Fn(&mut Endpoint)| {
         let mut endpoint = endpoint("east", 1);
@@ -121,11 +121,11 @@ fn endpoints_are_their_clusters_own() {
 }
 
 #[test]
-fn endpoints_come_change_and_go() {
-    let mut world = World::of(&["east"]);
+fn endpoints_are_added_updated_and_removed() {
+    let mut world = TestFederation::of(&["east"]);
     let all = vec![endpoint("east", 1), endpoint("east", 2), endpoint("east", 3)];
     world.put("east", vec![put("shop/cart", http()), put_endpoints("shop/cart", all)]);
-    let ids = |world: &World| {
+    let ids = |world: &TestFederation| {
         let shard = world.state.shard(&key("shop/cart"), world.id("east")).unwrap();
         shard.endpoints.keys().cloned().collect::<Vec<_>>()
     };
@@ -144,15 +144,16 @@ fn endpoints_come_change_and_go() {
 }
 
 #[test]
-fn an_export_that_went_and_came_is_a_younger_one() {
-    let mut world = World::of(&["east", "west"]);
+fn recreated_export_counts_as_newer() {
+    let mut world = TestFederation::of(&["east", "west"]);
     world.put("east", vec![put("shop/cart", http())]);
     world.put("west", vec![put("shop/cart", http())]);
-    let age =
-        |world: &World, cluster| world.state.shard(&key("shop/cart"), world.id(cluster)).unwrap().observed;
+    let age = |world: &TestFederation, cluster| {
+        world.state.shard(&key("shop/cart"), world.id(cluster)).unwrap().observed
+    };
     assert!(age(&world, "east") < age(&world, "west"));
     let mut broken = http();
-    broken.spec = Err(Invalid::NoService);
+    broken.spec = Err(InvalidExportReason::NoService);
     world.put("east", vec![put("shop/cart", broken), put("shop/cart", http())]);
     assert!(age(&world, "east") < age(&world, "west"), "an invalid moment does not make it younger");
     world.put(
@@ -163,10 +164,11 @@ fn an_export_that_went_and_came_is_a_younger_one() {
 }
 
 #[test]
-fn a_bundle_is_of_its_own_trust_domain_and_goes_forward() {
-    let mut world = World::of(&["east"]);
+fn bundle_needs_own_trust_domain_and_higher_sequence() {
+    let mut world = TestFederation::of(&["east"]);
     let put = |bundle| CatalogChange::PutBundle { bundle };
-    let held = |world: &World| world.state.cluster_named(&name("east")).unwrap().bundle.clone().unwrap();
+    let held =
+        |world: &TestFederation| world.state.cluster_named(&name("east")).unwrap().bundle.clone().unwrap();
     assert_eq!(refused(&mut world, put(bundle("west", 2))), [RefusalCode::Forbidden]);
     assert_eq!(refused(&mut world, put(bundle("east", 0))), [RefusalCode::Invalid]);
     let mut other = bundle("east", 1);
@@ -183,8 +185,8 @@ fn a_bundle_is_of_its_own_trust_domain_and_goes_forward() {
 }
 
 #[test]
-fn roots_with_the_number_of_a_clock_that_was_ahead_keep_no_later_ones_out() {
-    let mut world = World::of(&["east"]);
+fn bundle_sequence_from_future_clock_does_not_block_updates() {
+    let mut world = TestFederation::of(&["east"]);
     let put = |sequence| CatalogChange::PutBundle { bundle: bundle("east", sequence) };
     let (day, year) = (86_400_000, 365 * 86_400_000);
     assert_eq!(refused(&mut world, put(day)), []);
@@ -203,7 +205,7 @@ fn roots_with_the_number_of_a_clock_that_was_ahead_keep_no_later_ones_out() {
 
 #[test]
 fn gateways_and_probes_can_be_dialled() {
-    let mut world = World::of(&["east"]);
+    let mut world = TestFederation::of(&["east"]);
     let mut zero = gateway("n", 1, 1);
     zero.address.port = 0;
     let gateways = |gateways| CatalogChange::PutGateways { gateways };
@@ -221,8 +223,8 @@ fn gateways_and_probes_can_be_dialled() {
 }
 
 #[test]
-fn lanes_lead_to_other_members_and_a_stranger_spoils_none() {
-    let mut world = World::of(&["east", "west"]);
+fn lane_to_non_member_is_refused_and_others_apply() {
+    let mut world = TestFederation::of(&["east", "west"]);
     let result = world.write(
         "east",
         vec![lanes(&[("gone", LaneVerdict::Up), ("west", LaneVerdict::Down), ("east", LaneVerdict::Up)])],
@@ -254,8 +256,8 @@ fn lanes_lead_to_other_members_and_a_stranger_spoils_none() {
 }
 
 #[test]
-fn a_cluster_has_its_part_of_the_servers_memory_and_no_more() {
-    let mut world = World::of(&["east", "west"]);
+fn export_memory_is_limited_per_cluster() {
+    let mut world = TestFederation::of(&["east", "west"]);
     let importers = (0..10_000).map(|n| name(&format!("c{n}"))).collect();
     let heavy = crate::model::service::Export { importers: Some(importers), ..http() };
     let heavy = |n: usize| vec![put(&format!("shop/s{n}"), heavy.clone())];

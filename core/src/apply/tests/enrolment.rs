@@ -3,29 +3,29 @@
 use super::code;
 use crate::command::{Action, AdminAction};
 use crate::identity::{ClusterId, ServerId};
-use crate::reply::{Joined, RefusalCode, Reply};
+use crate::reply::{JoinOutcome, RefusalCode, Reply};
 use crate::state::LaneVerdict;
-use crate::state::{CertificateRecord, Grant, Hash, TokenScope};
-use crate::testing::{World, admin, agent, domain, http, lanes, name, put, scope};
+use crate::state::{CertificateRecord, Hash, NamespaceGrant, TokenScope};
+use crate::testing::{TestFederation, admin, agent, domain, http, lanes, name, put, scope};
 use crate::time::Millis;
 
-fn join(world: &mut World, token: Hash, key: u8) -> Reply {
+fn join(world: &mut TestFederation, token: Hash, key: u8) -> Reply {
     world.run(None, Action::Join { token, key: [key; 32], not_after: Millis(77_000) }).reply
 }
 
-fn create(world: &mut World, scope: TokenScope, expires: u64) -> Reply {
+fn create(world: &mut TestFederation, scope: TokenScope, expires: u64) -> Reply {
     let hash = [world.state.tokens.len() as u8 + 100; 32];
     world.admin(AdminAction::CreateToken { hash, scope, expires: Millis(expires) })
 }
 
 fn joined(id: u64, cluster: &str) -> Reply {
     let (name, trust_domain) = (name(cluster), domain(cluster));
-    Reply::Joined(Joined::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
+    Reply::JoinOutcome(JoinOutcome::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
 }
 
 #[test]
 fn a_token_is_consumed_by_one_key_which_may_retry() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     let token = world.token(scope("east"));
     assert_eq!(join(&mut world, token, 1), joined(1, "east"));
     assert_eq!(code(&join(&mut world, token, 2)), RefusalCode::Consumed);
@@ -38,8 +38,8 @@ fn a_token_is_consumed_by_one_key_which_may_retry() {
 }
 
 #[test]
-fn a_token_runs_out_by_the_logs_time() {
-    let mut world = World::new();
+fn token_expires_by_log_time() {
+    let mut world = TestFederation::new();
     let token = world.token(scope("east"));
     world.at += 60_000;
     assert_eq!(code(&join(&mut world, token, 1)), RefusalCode::Expired);
@@ -50,8 +50,8 @@ fn a_token_runs_out_by_the_logs_time() {
 }
 
 #[test]
-fn nobody_with_a_certificate_joins_by_a_token() {
-    let mut world = World::of(&["west"]);
+fn join_is_refused_to_authenticated_clients() {
+    let mut world = TestFederation::of(&["west"]);
     let token = world.token(scope("east"));
     let action = Action::Join { token, key: [1; 32], not_after: Millis(1) };
     assert_eq!(code(&world.run(agent("west"), action).reply), RefusalCode::Forbidden);
@@ -59,13 +59,13 @@ fn nobody_with_a_certificate_joins_by_a_token() {
 
 #[test]
 fn a_name_and_a_trust_domain_belong_to_one_member() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     let (early, twin) = (world.token(scope("east")), world.token(scope("east")));
     let alias = |name_: &str, domain_: &str| TokenScope::Cluster {
         name: name(name_),
         trust_domain: domain_.parse().unwrap(),
-        exports: Grant::all(),
-        imports: Grant::all(),
+        exports: NamespaceGrant::all(),
+        imports: NamespaceGrant::all(),
     };
     let thief = world.token(alias("other", "east.fed"));
     assert_eq!(join(&mut world, early, 1), joined(1, "east"));
@@ -84,15 +84,15 @@ fn a_name_and_a_trust_domain_belong_to_one_member() {
     let odd = TokenScope::Cluster {
         name: name("new"),
         trust_domain: domain("new"),
-        exports: Grant { namespaces: vec!["Shop?".to_owned()] },
-        imports: Grant::all(),
+        exports: NamespaceGrant { namespaces: vec!["Shop?".to_owned()] },
+        imports: NamespaceGrant::all(),
     };
     assert_eq!(code(&create(&mut world, odd, later)), RefusalCode::Invalid);
 }
 
 #[test]
-fn a_name_that_comes_back_has_another_id_and_the_old_certificate_says_nothing() {
-    let mut world = World::of(&["east"]);
+fn reused_name_gets_new_id_and_old_certificate_is_rejected() {
+    let mut world = TestFederation::of(&["east"]);
     let old = world.id("east");
     assert_eq!(world.remove("east"), Reply::Done);
     world.member("east");
@@ -103,7 +103,7 @@ fn a_name_that_comes_back_has_another_id_and_the_old_certificate_says_nothing() 
 
 #[test]
 fn a_removed_cluster_leaves_nothing_behind() {
-    let mut world = World::of(&["east", "west"]);
+    let mut world = TestFederation::of(&["east", "west"]);
     world.put("west", vec![put("shop/cart", http())]);
     world.put("east", vec![lanes(&[("west", LaneVerdict::Up)])]);
     let west = world.id("west");
@@ -119,14 +119,14 @@ fn a_removed_cluster_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_removed_cluster_can_not_come_back_by_a_token_that_is_left() {
-    let mut world = World::of(&["west"]);
+fn removed_cluster_cannot_rejoin_with_leftover_token() {
+    let mut world = TestFederation::of(&["west"]);
     let [first, second, other] = ["east", "east", "edge"].map(|to| world.token(scope(to)));
     let join = |token| Action::Join { token, key: [1; 32], not_after: Millis(1 << 40) };
-    assert!(matches!(world.run(None, join(first)).reply, Reply::Joined(_)));
+    assert!(matches!(world.run(None, join(first)).reply, Reply::JoinOutcome(_)));
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, join(second)).reply), RefusalCode::NotFound);
-    assert!(matches!(world.run(None, join(other)).reply, Reply::Joined(_)));
+    assert!(matches!(world.run(None, join(other)).reply, Reply::JoinOutcome(_)));
     // Removal also revokes unused tokens.
     let unused = world.token(scope("east"));
     assert_eq!(world.remove("east"), Reply::Done);
@@ -136,7 +136,7 @@ fn a_removed_cluster_can_not_come_back_by_a_token_that_is_left() {
 
 #[test]
 fn a_certificate_is_renewed_by_its_own_cluster() {
-    let mut world = World::of(&["east", "west"]);
+    let mut world = TestFederation::of(&["east", "west"]);
     let renew = |cluster| Action::Renew { cluster, key: [5; 32], not_after: Millis(99_000) };
     let east = world.id("east");
     assert_eq!(code(&world.run(agent("west"), renew(east)).reply), RefusalCode::Forbidden);
@@ -146,10 +146,10 @@ fn a_certificate_is_renewed_by_its_own_cluster() {
 }
 
 #[test]
-fn a_servers_id_is_given_once() {
-    let mut world = World::new();
+fn server_id_is_never_reused() {
+    let mut world = TestFederation::new();
     let later = world.at + 10_000;
-    let server = |id| TokenScope::Server { id: ServerId(id) };
+    let server = |id| TokenScope::ServerRecord { id: ServerId(id) };
     let created = |id| Reply::TokenCreated { server: Some(ServerId(id)) };
     assert_eq!(create(&mut world, server(0), later), created(1));
     assert_eq!(create(&mut world, server(0), later), created(2));
@@ -157,17 +157,17 @@ fn a_servers_id_is_given_once() {
     assert_eq!(code(&create(&mut world, server(3), later)), RefusalCode::Exists);
     assert_eq!(create(&mut world, server(0), later), created(8));
     let token = world.state.tokens.values().next().unwrap().hash;
-    assert_eq!(join(&mut world, token, 1), Reply::Joined(Joined::Server { id: ServerId(1) }));
-    assert_eq!(join(&mut world, token, 1), Reply::Joined(Joined::Server { id: ServerId(1) }));
+    assert_eq!(join(&mut world, token, 1), Reply::JoinOutcome(JoinOutcome::Server { id: ServerId(1) }));
+    assert_eq!(join(&mut world, token, 1), Reply::JoinOutcome(JoinOutcome::Server { id: ServerId(1) }));
     assert_eq!(code(&join(&mut world, token, 2)), RefusalCode::Consumed);
 }
 
 #[test]
-fn a_server_that_was_admitted_and_never_ran_is_removed_by_its_token() {
+fn removing_server_that_never_ran_revokes_its_token() {
     for joins in [true, false] {
-        let mut world = World::new();
-        let token = world.token(TokenScope::Server { id: ServerId(0) });
-        let admitted = Reply::Joined(Joined::Server { id: ServerId(1) });
+        let mut world = TestFederation::new();
+        let token = world.token(TokenScope::ServerRecord { id: ServerId(0) });
+        let admitted = Reply::JoinOutcome(JoinOutcome::Server { id: ServerId(1) });
         assert!(!joins || join(&mut world, token, 1) == admitted);
         let remove = || Action::RemoveServer { id: ServerId(1) };
         assert_eq!(world.run(admin(), remove()).reply, Reply::Done);
@@ -181,8 +181,8 @@ fn a_server_that_was_admitted_and_never_ran_is_removed_by_its_token() {
 }
 
 #[test]
-fn expired_tokens_are_forgotten_in_the_end() {
-    let mut world = World::new();
+fn expired_tokens_are_eventually_pruned() {
+    let mut world = TestFederation::new();
     let old = world.token(scope("east"));
     world.at += 60_000 + 24 * 3_600_000 + 1;
     world.token(scope("west"));

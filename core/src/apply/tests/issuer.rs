@@ -1,15 +1,16 @@
 //! Tests of joining with issuer tokens, and of cluster UIDs.
 
 use super::code;
-use crate::apply::Fatal;
-use crate::command::{Action, AddCluster, AdminAction, Command, Proof};
+use crate::apply::FatalApplyError;
+use crate::command::{Action, AddCluster, AdminAction, Command, IssuerTokenProof};
 use crate::identity::ClusterId;
 use crate::model::endpoint::Endpoint;
 use crate::name::ClusterUid;
-use crate::reply::{Joined, OtherCluster, RefusalCode, Reply, SessionError};
-use crate::state::{Admission, Grant, Hash, Issuer, RecordKey, State, TokenScope, UsedToken};
+use crate::reply::{ClusterUidMismatch, JoinOutcome, RefusalCode, Reply, SessionError};
+use crate::state::{Admission, Hash, NamespaceGrant, RecordKey, State, TokenIssuer, TokenScope, UsedToken};
 use crate::testing::{
-    World, added, admin, agent, domain, endpoint, http, instance, name, put, put_endpoints, scope, session,
+    TestFederation, added, admin, agent, domain, endpoint, http, instance, name, put, put_endpoints, scope,
+    session,
 };
 use crate::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,28 +19,28 @@ const TOKEN: Hash = [20; 32];
 const OTHER: Hash = [21; 32];
 const LATER: Millis = Millis(77_000);
 
-fn add(world: &mut World, add: AddCluster) -> Reply {
+fn add(world: &mut TestFederation, add: AddCluster) -> Reply {
     world.admin(AdminAction::AddCluster(add))
 }
 
-fn of(cluster: &str) -> World {
-    let mut world = World::new();
+fn of(cluster: &str) -> TestFederation {
+    let mut world = TestFederation::new();
     assert_eq!(add(&mut world, added(cluster)), Reply::Done);
     world
 }
 
-fn join(world: &mut World, proof: Proof, key: u8) -> Reply {
+fn join(world: &mut TestFederation, proof: IssuerTokenProof, key: u8) -> Reply {
     world.run(None, Action::JoinByIssuer { proof, key: [key; 32], not_after: LATER }).reply
 }
 
-fn enter(world: &mut World, token: Hash, key: u8) -> Reply {
+fn enter(world: &mut TestFederation, token: Hash, key: u8) -> Reply {
     let proof = world.proof("east", token);
     join(world, proof, key)
 }
 
 fn joined(id: u64) -> Reply {
     let (name, trust_domain) = (name("east"), domain("east"));
-    Reply::Joined(Joined::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
+    Reply::JoinOutcome(JoinOutcome::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
 }
 
 fn uid(n: u8) -> ClusterUid {
@@ -62,8 +63,8 @@ fn an_added_cluster_joins_and_joins_again_as_the_same_member() {
     let expected = Admission {
         cluster: name("east"),
         trust_domain: domain("east"),
-        exports: Grant::exports(),
-        imports: Grant::all(),
+        exports: NamespaceGrant::exports(),
+        imports: NamespaceGrant::all(),
         issuer,
         subject,
         put,
@@ -104,8 +105,8 @@ fn the_tokens_of_one_cluster_are_bounded() {
 }
 
 #[test]
-fn who_was_not_added_or_was_removed_or_changed_meanwhile_is_refused() {
-    let mut world = World::new();
+fn missing_removed_or_changed_admission_is_refused() {
+    let mut world = TestFederation::new();
     assert_eq!(code(&enter(&mut world, TOKEN, 1)), RefusalCode::NotFound);
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     let looked_at = world.proof("east", TOKEN);
@@ -125,7 +126,7 @@ fn who_was_not_added_or_was_removed_or_changed_meanwhile_is_refused() {
 }
 
 #[test]
-fn nobody_but_servers_and_administrators_says_so() {
+fn admissions_and_issuer_joins_need_admin_or_server() {
     let mut world = of("east");
     let proof = world.proof("east", TOKEN);
     let action = Action::JoinByIssuer { proof, key: [1; 32], not_after: LATER };
@@ -140,8 +141,8 @@ fn nobody_but_servers_and_administrators_says_so() {
 }
 
 #[test]
-fn a_cluster_has_one_way_in() {
-    let mut world = World::new();
+fn admission_and_join_token_exclude_each_other() {
+    let mut world = TestFederation::new();
     let early = world.token(scope("east"));
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     let by_token = Action::Join { token: early, key: [1; 32], not_after: LATER };
@@ -152,8 +153,8 @@ fn a_cluster_has_one_way_in() {
 }
 
 #[test]
-fn a_member_is_added_as_what_it_is() {
-    let mut world = World::of(&["east"]);
+fn admission_of_member_keeps_its_trust_domain_and_grants() {
+    let mut world = TestFederation::of(&["east"]);
     let id = world.id("east");
     let stating = |change: fn(&mut AddCluster)| {
         let mut add = added("east");
@@ -162,7 +163,7 @@ fn a_member_is_added_as_what_it_is() {
     };
     let other = stating(|add| add.trust_domain = Some(domain("other")));
     assert_eq!(code(&add(&mut world, other)), RefusalCode::Exists);
-    let less = stating(|add| add.exports = Some(Grant { namespaces: vec!["shop".to_owned()] }));
+    let less = stating(|add| add.exports = Some(NamespaceGrant { namespaces: vec!["shop".to_owned()] }));
     assert_eq!(code(&add(&mut world, less)), RefusalCode::Exists);
     assert_eq!(add(&mut world, stating(|add| add.trust_domain = None)), Reply::Done);
     assert_eq!(enter(&mut world, TOKEN, 7), joined(id.0));
@@ -170,16 +171,19 @@ fn a_member_is_added_as_what_it_is() {
 }
 
 #[test]
-fn what_is_added_is_sound_and_nobody_elses() {
-    let mut world = World::of(&["west"]);
+fn invalid_or_conflicting_admission_is_refused() {
+    let mut world = TestFederation::of(&["west"]);
     let stating = |change: fn(&mut AddCluster)| {
         let mut add = added("east");
         change(&mut add);
         add
     };
     for (bad, expected) in [
-        (stating(|a| a.issuer = Issuer::Keys { name: None, keys: Vec::new() }), RefusalCode::Invalid),
-        (stating(|a| a.exports = Some(Grant { namespaces: vec!["Shop".to_owned()] })), RefusalCode::Invalid),
+        (stating(|a| a.issuer = TokenIssuer::Keys { name: None, keys: Vec::new() }), RefusalCode::Invalid),
+        (
+            stating(|a| a.exports = Some(NamespaceGrant { namespaces: vec!["Shop".to_owned()] })),
+            RefusalCode::Invalid,
+        ),
         (stating(|a| a.trust_domain = Some(domain("west"))), RefusalCode::Exists),
         (stating(|a| a.trust_domain = Some("fed".parse().unwrap())), RefusalCode::Exists),
     ] {
@@ -195,7 +199,10 @@ fn what_is_added_is_sound_and_nobody_elses() {
 #[test]
 fn a_second_cluster_under_the_same_name_is_refused() {
     let mut world = of("east");
-    let as_uid = |world: &World, token, n| Proof { uid: Some(uid(n)), ..world.proof("east", token) };
+    let as_uid = |world: &TestFederation, token, n| IssuerTokenProof {
+        uid: Some(uid(n)),
+        ..world.proof("east", token)
+    };
     let first = as_uid(&world, TOKEN, 1);
     assert_eq!(join(&mut world, first, 1), joined(1));
     let before = world.state.clone();
@@ -210,7 +217,7 @@ fn a_second_cluster_under_the_same_name_is_refused() {
         "{:?}",
         applied.reply
     );
-    assert_eq!(applied.dirty, BTreeSet::from([RecordKey::Meta]));
+    assert_eq!(applied.dirty, BTreeSet::from([RecordKey::FederationMeta]));
     assert_eq!((&world.state.clusters, &world.state.admissions), (&before.clusters, &before.admissions));
     // An agent that states no UID is not treated as another cluster.
     assert_eq!(enter(&mut world, OTHER, 3), joined(1));
@@ -218,10 +225,10 @@ fn a_second_cluster_under_the_same_name_is_refused() {
 }
 
 #[test]
-fn a_session_records_which_cluster_it_is_and_another_opens_none() {
-    let mut world = World::of(&["east"]);
+fn session_records_cluster_uid_and_refuses_other_uid() {
+    let mut world = TestFederation::of(&["east"]);
     let id = world.id("east");
-    let open = |world: &mut World, n: u8, uid: Option<ClusterUid>| {
+    let open = |world: &mut TestFederation, n: u8, uid: Option<ClusterUid>| {
         let action = Action::OpenSession { cluster: id, session: session(n), instance: instance(1), uid };
         match world.run(agent("east"), action).reply {
             Reply::Session(result) => result,
@@ -232,21 +239,21 @@ fn a_session_records_which_cluster_it_is_and_another_opens_none() {
     assert_eq!(open(&mut world, 100, Some(uid(1))), Ok(()));
     assert_eq!(world.state.clusters[&id].uid, Some(uid(1)));
     let before = world.state.clusters.clone();
-    let other = OtherCluster { name: name("east"), known: uid(1), stated: uid(2) };
-    assert_eq!(open(&mut world, 101, Some(uid(2))), Err(SessionError::OtherCluster(other)));
+    let other = ClusterUidMismatch { name: name("east"), known: uid(1), stated: uid(2) };
+    assert_eq!(open(&mut world, 101, Some(uid(2))), Err(SessionError::ClusterUidMismatch(other)));
     assert_eq!(world.state.clusters, before);
     assert_eq!(open(&mut world, 102, None), Ok(()));
     assert_eq!(world.state.clusters[&id].uid, Some(uid(1)));
 }
 
 #[test]
-fn what_is_new_needs_its_version() {
+fn new_commands_need_their_command_version() {
     let key = [1; 16];
     let add = Action::Admin { key, action: AdminAction::AddCluster(added("east")) };
     let removal = Action::Admin { key, action: AdminAction::RemoveCluster { name: name("east") } };
     let open =
         |uid| Action::OpenSession { cluster: ClusterId(1), session: session(1), instance: instance(1), uid };
-    let proof = World::new().proof("east", TOKEN);
+    let proof = TestFederation::new().proof("east", TOKEN);
     let enter = Action::JoinByIssuer { proof, key: [1; 32], not_after: LATER };
     let write = |draining| {
         let endpoint = Endpoint { ready: false, draining, ..endpoint("east", 1) };
@@ -262,34 +269,34 @@ fn what_is_new_needs_its_version() {
     let all = [&add, &enter, &open(Some(uid(1))), &open(None), &removal, &drains, &idle];
     assert_eq!(all.map(Action::version), [2, 2, 2, 1, 1, 4, 1]);
     // Changes that an older federation does not support are dropped, and the rest of the write applies.
-    assert_eq!((write(true).within(3), write(true).within(4)), (write(false), write(true)));
+    assert_eq!((write(true).downgrade_to(3), write(true).downgrade_to(4)), (write(false), write(true)));
     // A federation at version 1 accepts none of these commands, from any proposer.
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     world.state.meta.cluster_version = 1;
     let index = world.index + 1;
     let command = Command { min_version: 2, at: Millis(1), principal: admin(), action: add };
     assert_eq!(
         world.state.apply(index, &command),
-        Err(Fatal::AboveClusterVersion { index, needs: 2, at: 1 })
+        Err(FatalApplyError::AboveClusterVersion { index, needs: 2, at: 1 })
     );
 }
 
 #[test]
-fn a_token_scope_names_no_added_cluster_after_its_removal_either() {
+fn removal_leaves_no_token_scope_for_added_cluster() {
     let mut world = of("east");
     assert_eq!(world.remove("east"), Reply::Done);
     let token = world.token(TokenScope::Cluster {
         name: name("east"),
         trust_domain: domain("east"),
-        exports: Grant::all(),
-        imports: Grant::all(),
+        exports: NamespaceGrant::all(),
+        imports: NamespaceGrant::all(),
     });
     assert_eq!(world.run(None, Action::Join { token, key: [1; 32], not_after: LATER }).reply, joined(1));
 }
 
 /// Servers at version 4 would drop the `declared` flag and stop at `EndAdmission`.
 #[test]
-fn admissions_that_follow_objects_need_the_version_that_has_them() {
+fn declared_admissions_need_command_version() {
     let version = |action| Action::Admin { key: [1; 16], action }.version();
     let (long, declared) = (name(&"a".repeat(41)), AddCluster { declared: true, ..added("east") });
     assert_eq!(version(AdminAction::AddCluster(added("east"))), 2);
@@ -300,8 +307,8 @@ fn admissions_that_follow_objects_need_the_version_that_has_them() {
 }
 
 #[test]
-fn an_admission_that_followed_an_object_ends_with_it_and_the_member_stays() {
-    let end = |world: &mut World| world.admin(AdminAction::EndAdmission { name: name("east") });
+fn ending_declared_admission_keeps_the_member() {
+    let end = |world: &mut TestFederation| world.admin(AdminAction::EndAdmission { name: name("east") });
     let mut world = of("east");
     assert_eq!(code(&end(&mut world)), RefusalCode::NotFound, "somebody added it by hand");
     assert_eq!(add(&mut world, AddCluster { declared: true, ..added("east") }), Reply::Done);

@@ -1,38 +1,43 @@
 //! Tests of readmitting members with a join token.
 
 use super::code;
-use crate::apply::Fatal;
-use crate::command::{Action, AdminAction, Command, FormerKey, VERSION};
+use crate::apply::FatalApplyError;
+use crate::command::{Action, AdminAction, COMMAND_VERSION, Command, PreviousKey};
 use crate::identity::ClusterId;
-use crate::reply::{Joined, RefusalCode, Reply};
+use crate::reply::{JoinOutcome, RefusalCode, Reply};
 use crate::state::{CertificateRecord, Cluster, Hash, Session, TokenScope};
-use crate::testing::{World, added, admin, agent, domain, http, instance, name, put, scope};
+use crate::testing::{TestFederation, added, admin, agent, domain, http, instance, name, put, scope};
 use crate::time::Millis;
 
 const LATER: Millis = Millis(1 << 41);
 
 fn readmit(token: Hash, (cluster, generation): (ClusterId, u32), key: u8) -> Action {
-    Action::Readmit { token, former: FormerKey { cluster, generation }, key: [key; 32], not_after: LATER }
+    Action::Readmit { token, former: PreviousKey { cluster, generation }, key: [key; 32], not_after: LATER }
 }
 
 fn readmitted(id: ClusterId, generation: u32) -> Reply {
-    Reply::Joined(Joined::Cluster { id, name: name("east"), trust_domain: domain("east"), generation })
+    Reply::JoinOutcome(JoinOutcome::Cluster {
+        id,
+        name: name("east"),
+        trust_domain: domain("east"),
+        generation,
+    })
 }
 
-fn east(world: &World) -> Cluster {
+fn east(world: &TestFederation) -> Cluster {
     (**world.state.cluster_named(&name("east")).unwrap()).clone()
 }
 
 /// A federation in which the exports of `east` are older than those of `west`.
-fn world() -> World {
-    let mut world = World::of(&["east", "west"]);
+fn world() -> TestFederation {
+    let mut world = TestFederation::of(&["east", "west"]);
     world.put("east", vec![put("shop/cart", http())]);
     world.put("west", vec![put("shop/cart", http())]);
     world
 }
 
 #[test]
-fn a_member_that_was_away_for_long_comes_back_as_it_was_and_its_former_keys_end() {
+fn readmission_keeps_member_and_revokes_previous_keys() {
     let mut world = world();
     world.lapse("east");
     world.at += 40 * 24 * 3_600_000;
@@ -45,7 +50,11 @@ fn a_member_that_was_away_for_long_comes_back_as_it_was_and_its_former_keys_end(
     let expected = Cluster { certificate, generation: 1, session, ..before.clone() };
     assert_eq!(east(&world), expected);
     assert_eq!(world.state.shards, shards, "its exports keep their age");
-    assert!(expected.has_ended(0) && !expected.has_ended(1) && !expected.has_ended(2));
+    assert!(
+        expected.is_generation_revoked(0)
+            && !expected.is_generation_revoked(1)
+            && !expected.is_generation_revoked(2)
+    );
     assert_eq!(world.open("east", instance(7)), Ok(()));
 
     // The same key may retry after a lost reply. Another key is refused.
@@ -58,7 +67,7 @@ fn a_member_that_was_away_for_long_comes_back_as_it_was_and_its_former_keys_end(
 }
 
 #[test]
-fn a_token_for_a_member_opens_nothing_for_anybody_else() {
+fn readmission_token_works_only_for_its_member() {
     let mut world = world();
     let (east, west) = (world.id("east"), world.id("west"));
     let token = world.token(TokenScope::Member { id: east });
@@ -81,14 +90,14 @@ fn a_token_for_a_member_opens_nothing_for_anybody_else() {
 
 #[test]
 fn a_member_does_not_use_up_a_token_for_a_new_cluster() {
-    let mut world = World::of(&["west"]);
+    let mut world = TestFederation::of(&["west"]);
     let (west, token) = (world.id("west"), world.token(scope("east")));
     assert_eq!(code(&world.run(None, readmit(token, (west, 0), 9)).reply), RefusalCode::Forbidden);
     assert!(world.state.tokens[&token].consumed.is_none());
 }
 
 #[test]
-fn a_token_for_a_member_runs_out_and_goes_with_it() {
+fn readmission_token_expires_and_is_removed_with_member() {
     let mut world = world();
     let id = world.id("east");
     let late = world.token(TokenScope::Member { id });
@@ -122,7 +131,7 @@ fn a_member_that_joins_by_tokens_of_its_issuer_needs_no_other_and_keeps_its_gene
 }
 
 #[test]
-fn a_state_that_was_recovered_from_an_old_disk_gives_no_generation_twice() {
+fn recovered_state_never_reuses_a_key_generation() {
     let mut world = world();
     let id = world.id("east");
     let token = world.token(TokenScope::Member { id });
@@ -131,16 +140,16 @@ fn a_state_that_was_recovered_from_an_old_disk_gives_no_generation_twice() {
 
 /// After the backup, `east` joined, had its key stolen and was removed. The restored servers know none of this.
 #[test]
-fn an_id_that_is_given_again_after_a_restore_opens_nothing_for_the_keys_that_had_it() {
-    let saved = World::of(&["west"]).state;
+fn id_reused_after_restore_rejects_previous_owners_keys() {
+    let saved = TestFederation::of(&["west"]).state;
     let restored = |version| {
-        let mut world = World::of(&["west"]);
+        let mut world = TestFederation::of(&["west"]);
         world.state = saved.clone();
-        world.state.part(Millis(1_797_000_000_000));
+        world.state.start_generation(Millis(1_797_000_000_000));
         world.state.meta.cluster_version = version;
         world
     };
-    let mut world = restored(VERSION);
+    let mut world = restored(COMMAND_VERSION);
     let token = world.token(scope("east"));
     let join = || Action::Join { token, key: [9; 32], not_after: LATER };
     let id = ClusterId(saved.meta.next_cluster);
@@ -148,13 +157,13 @@ fn an_id_that_is_given_again_after_a_restore_opens_nothing_for_the_keys_that_had
     for _ in 0..2 {
         assert_eq!(world.run(None, join()).reply, readmitted(id, 1_797_000_000));
     }
-    assert!(east(&world).has_ended(0) && !east(&world).has_ended(1_797_000_000));
+    assert!(east(&world).is_generation_revoked(0) && !east(&world).is_generation_revoked(1_797_000_000));
     let again = world.token(TokenScope::Member { id });
     assert_eq!(code(&world.run(None, readmit(again, (id, 0), 8)).reply), RefusalCode::Forbidden);
     // Members in the backup stay members.
-    assert!(!world.state.cluster_named(&name("west")).unwrap().has_ended(0));
+    assert!(!world.state.cluster_named(&name("west")).unwrap().is_generation_revoked(0));
 
-    let mut world = restored(VERSION);
+    let mut world = restored(COMMAND_VERSION);
     assert_eq!(world.admin(AdminAction::AddCluster(added("east"))), Reply::Done);
     let proof = world.proof("east", [40; 32]);
     let entered = Action::JoinByIssuer { proof, key: [3; 32], not_after: LATER };
@@ -179,6 +188,6 @@ fn readmission_needs_its_version() {
     let command = Command { min_version: 4, at: Millis(1), principal: admin(), action: create };
     assert_eq!(
         world.state.apply(index, &command),
-        Err(Fatal::AboveClusterVersion { index, needs: 4, at: 3 })
+        Err(FatalApplyError::AboveClusterVersion { index, needs: 4, at: 3 })
     );
 }

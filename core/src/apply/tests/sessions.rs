@@ -1,20 +1,20 @@
 //! Tests of sessions, fencing, leases and exactly-once writes.
 
 use super::code;
-use crate::apply::FENCE_MS;
+use crate::apply::FENCE_PERIOD_MS;
 use crate::command::{Action, CatalogChange};
 use crate::reply::{CatalogError, CatalogResult, RefusalCode, Reply, SessionError};
 use crate::state::{LaneVerdict, Lease};
-use crate::testing::{World, agent, http, instance, key, lanes, name, put, session};
+use crate::testing::{TestFederation, agent, http, instance, key, lanes, name, put, session};
 use crate::time::Millis;
 use std::collections::BTreeSet;
 
-fn write(world: &mut World, by: u8, sequence: u64, changes: Vec<CatalogChange>) -> Reply {
+fn write(world: &mut TestFederation, by: u8, sequence: u64, changes: Vec<CatalogChange>) -> Reply {
     let cluster = world.id("east");
     world.run(agent("east"), Action::Catalog { cluster, session: session(by), sequence, changes }).reply
 }
 
-fn open(world: &mut World, by: u8) -> Reply {
+fn open(world: &mut TestFederation, by: u8) -> Reply {
     let cluster = world.id("east");
     world
         .run(
@@ -24,13 +24,13 @@ fn open(world: &mut World, by: u8) -> Reply {
         .reply
 }
 
-fn services(world: &World) -> Vec<String> {
+fn services(world: &TestFederation) -> Vec<String> {
     world.state.services().iter().map(ToString::to_string).collect()
 }
 
 #[test]
 fn a_write_takes_effect_once() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     world.join("east");
     assert_eq!(open(&mut world, 50), Reply::Session(Ok(())));
     let done = Reply::Catalog(Ok(CatalogResult::default()));
@@ -50,8 +50,8 @@ fn a_write_takes_effect_once() {
 }
 
 #[test]
-fn a_late_copy_of_an_older_opening_opens_nothing() {
-    let mut world = World::new();
+fn delayed_duplicate_open_does_not_replace_session() {
+    let mut world = TestFederation::new();
     world.join("east");
     assert_eq!(open(&mut world, 50), Reply::Session(Ok(())));
     assert_eq!(open(&mut world, 51), Reply::Session(Ok(())));
@@ -63,8 +63,8 @@ fn a_late_copy_of_an_older_opening_opens_nothing() {
 }
 
 #[test]
-fn a_refused_change_is_answered_again_as_it_was() {
-    let mut world = World::new();
+fn retried_refused_change_gets_same_reply() {
+    let mut world = TestFederation::new();
     world.join("east");
     open(&mut world, 50);
     let bad = vec![
@@ -82,8 +82,8 @@ fn a_refused_change_is_answered_again_as_it_was() {
 }
 
 #[test]
-fn a_newer_session_shuts_the_older_one_out() {
-    let mut world = World::new();
+fn newer_session_fences_older_one() {
+    let mut world = TestFederation::new();
     world.join("east");
     open(&mut world, 50);
     open(&mut world, 51);
@@ -96,7 +96,7 @@ fn a_newer_session_shuts_the_older_one_out() {
 
 #[test]
 fn only_the_clusters_own_agent_writes_its_catalog() {
-    let mut world = World::of(&["east", "west"]);
+    let mut world = TestFederation::of(&["east", "west"]);
     let east = world.state.cluster_named(&name("east")).unwrap().clone();
     let current = east.session.as_ref().unwrap();
     let changes = vec![put("shop/cart", http())];
@@ -122,19 +122,20 @@ fn only_the_clusters_own_agent_writes_its_catalog() {
 
 #[test]
 fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     world.join("east");
-    let current = |world: &World| world.state.cluster_named(&name("east")).unwrap().session.clone().unwrap();
+    let current =
+        |world: &TestFederation| world.state.cluster_named(&name("east")).unwrap().session.clone().unwrap();
     assert_eq!(world.open("east", instance(1)), Ok(()));
     let held = current(&world);
     let opened = held.opened.0;
     // Repeated attempts never replace the session holder. Only the record of the refusal changes.
     for turn in 1..=3 {
-        world.at = opened + turn * 2 * FENCE_MS;
+        world.at = opened + turn * 2 * FENCE_PERIOD_MS;
         let refused = world.open("east", instance(2));
-        let since_ms = turn * 2 * FENCE_MS;
+        let since_ms = turn * 2 * FENCE_PERIOD_MS;
         assert_eq!(refused, Err(SessionError::Fenced { by: instance(1), since_ms }));
-        let refused = Some((instance(2), Millis(opened + 2 * FENCE_MS)));
+        let refused = Some((instance(2), Millis(opened + 2 * FENCE_PERIOD_MS)));
         assert_eq!(current(&world), crate::state::Session { refused, ..held.clone() });
     }
     // The session holder can reopen immediately, because it is the same process.
@@ -144,9 +145,9 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
 
 #[test]
 fn the_next_instance_takes_over_once_the_stream_ended_or_the_lease_lapsed() {
-    let ends: [fn(&mut World); 2] = [World::close, |world| world.lapse("east")];
+    let ends: [fn(&mut TestFederation); 2] = [TestFederation::close, |world| world.lapse("east")];
     for end in ends {
-        let mut world = World::new();
+        let mut world = TestFederation::new();
         world.join("east");
         assert_eq!(world.open("east", instance(1)), Ok(()));
         assert!(matches!(world.open("east", instance(2)), Err(SessionError::Fenced { .. })));
@@ -164,7 +165,7 @@ fn the_next_instance_takes_over_once_the_stream_ended_or_the_lease_lapsed() {
 
 #[test]
 fn a_fenced_instance_stays_out_for_one_ttl() {
-    let mut world = World::new();
+    let mut world = TestFederation::new();
     world.join("east");
     assert_eq!(world.open("east", instance(1)), Ok(()));
     world.close();
@@ -172,7 +173,7 @@ fn a_fenced_instance_stays_out_for_one_ttl() {
     let (_, fenced_at) =
         world.state.cluster_named(&name("east")).unwrap().session.as_ref().unwrap().fenced.unwrap();
     world.close();
-    world.at = fenced_at.0 + FENCE_MS - 1;
+    world.at = fenced_at.0 + FENCE_PERIOD_MS - 1;
     assert!(matches!(world.open("east", instance(1)), Err(SessionError::Fenced { .. })));
     assert_eq!(world.open("east", instance(1)), Ok(()));
     let now = world.state.meta.now;
@@ -182,7 +183,7 @@ fn a_fenced_instance_stays_out_for_one_ttl() {
 
 #[test]
 fn closing_withdraws_nothing_and_only_a_server_closes() {
-    let mut world = World::of(&["east", "west"]);
+    let mut world = TestFederation::of(&["east", "west"]);
     world.put("east", vec![put("shop/cart", http()), lanes(&[("west", LaneVerdict::Up)])]);
     let east = world.state.cluster_named(&name("east")).unwrap().clone();
     let session = east.session.clone().unwrap();
@@ -199,15 +200,17 @@ fn closing_withdraws_nothing_and_only_a_server_closes() {
 
 #[test]
 fn an_older_catalog_stays_until_the_new_one_is_synced() {
-    let mut world = World::of(&["east"]);
+    let mut world = TestFederation::of(&["east"]);
     world.put("east", vec![put("shop/cart", http()), put("shop/till", http())]);
-    let age = |world: &World| world.state.shard(&key("shop/cart"), world.id("east")).unwrap().observed;
+    let age =
+        |world: &TestFederation| world.state.shard(&key("shop/cart"), world.id("east")).unwrap().observed;
     let first_observed = age(&world);
     world.open("east", instance(1)).unwrap();
     world.put("east", vec![put("shop/cart", http())]);
     assert_eq!(services(&world), ["shop/cart", "shop/till"]);
-    let synced =
-        |world: &World| world.state.cluster_named(&name("east")).unwrap().session.as_ref().unwrap().synced;
+    let synced = |world: &TestFederation| {
+        world.state.cluster_named(&name("east")).unwrap().session.as_ref().unwrap().synced
+    };
     assert!(!synced(&world));
     world.put("east", vec![CatalogChange::Synced { services: BTreeSet::from([key("shop/cart")]) }]);
     assert!(synced(&world));
@@ -217,9 +220,9 @@ fn an_older_catalog_stays_until_the_new_one_is_synced() {
 
 #[test]
 fn a_lease_follows_the_current_session_only() {
-    let mut world = World::of(&["east"]);
+    let mut world = TestFederation::of(&["east"]);
     let cluster = world.id("east");
-    let lease = |world: &World| world.state.cluster_named(&name("east")).unwrap().lease;
+    let lease = |world: &TestFederation| world.state.cluster_named(&name("east")).unwrap().lease;
     let current = world.state.cluster_named(&name("east")).unwrap().session.as_ref().unwrap().id;
     world.run(None, Action::Lapse { cluster, session: session(99) });
     assert!(matches!(lease(&world), Lease::Live { .. }));
@@ -239,7 +242,7 @@ fn a_lease_follows_the_current_session_only() {
 
 #[test]
 fn a_new_agents_session_clears_the_lanes_and_revives_the_lease() {
-    let mut world = World::of(&["east", "west"]);
+    let mut world = TestFederation::of(&["east", "west"]);
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     world.lapse("east");
     world.open("east", instance(201)).unwrap();
@@ -248,11 +251,11 @@ fn a_new_agents_session_clears_the_lanes_and_revives_the_lease() {
 }
 
 #[test]
-fn what_an_agent_says_of_others_outlasts_its_connection_until_it_says_more() {
-    let mut world = World::of(&["east", "west", "edge"]);
+fn lane_reports_survive_reconnect_until_replaced() {
+    let mut world = TestFederation::of(&["east", "west", "edge"]);
     let own = world.state.cluster_named(&name("east")).unwrap().session.as_ref().unwrap().instance;
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down), ("edge", LaneVerdict::Up)])]);
-    let known = |world: &World| {
+    let known = |world: &TestFederation| {
         let lanes = &world.state.cluster_named(&name("east")).unwrap().lanes;
         lanes.iter().map(|(id, lane)| (*id, lane.verdict)).collect::<Vec<_>>()
     };

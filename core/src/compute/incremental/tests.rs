@@ -1,33 +1,33 @@
 use super::affected;
-use crate::apply::events::Events;
+use crate::apply::events::StateEvents;
 use crate::command::{CatalogChange, Command};
-use crate::compute::{Computation, compute};
+use crate::compute::{ViewComputation, compute};
 use crate::diagnostics::invariants::{check, check_view};
 use crate::identity::ClusterId;
 use crate::state::{LaneVerdict, State};
-use crate::testing::histories::{Step, steps};
+use crate::testing::histories::{HistoryStep, steps};
 use crate::testing::{
-    World, bundle, endpoint, gateway, http, interest, key, lanes, name, put, put_endpoints,
+    TestFederation, bundle, endpoint, gateway, http, interest, key, lanes, name, put, put_endpoints,
 };
 use crate::view::{Standing, View, ViewKey};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Views as a publisher caches them, updated only through `affected`.
-struct Held(BTreeMap<ClusterId, View>);
+struct CachedViews(BTreeMap<ClusterId, View>);
 
-impl Held {
+impl CachedViews {
     fn of(state: &State) -> Self {
-        let computation = Computation::new(state);
-        Held(state.clusters.keys().map(|id| (*id, computation.view(*id))).collect())
+        let computation = ViewComputation::new(state);
+        CachedViews(state.clusters.keys().map(|id| (*id, computation.view(*id))).collect())
     }
 
-    fn forward(&mut self, before: &State, after: &State, events: &Events) {
+    fn forward(&mut self, before: &State, after: &State, events: &StateEvents) {
         self.0.retain(|id, _| after.clusters.contains_key(id));
         for id in after.clusters.keys() {
             self.0.entry(*id).or_default();
         }
-        let computation = Computation::new(after);
+        let computation = ViewComputation::new(after);
         for (cluster, key) in affected(before, after, events) {
             let items = &mut self.0.get_mut(&cluster).unwrap().items;
             match computation.item(cluster, &key) {
@@ -40,10 +40,10 @@ impl Held {
 
 /// Runs a history. After every `batch` commands, the cached views must equal the full computation and all invariants must
 /// hold.
-fn hold(steps: &[Step], batch: usize) -> Result<(), TestCaseError> {
-    let mut world = World::busy();
-    let (mut held, mut last): (_, Option<Command>) = (Held::of(&world.state), None);
-    let (mut before, mut events, mut pending) = (world.state.clone(), Events::default(), 0);
+fn check_history(steps: &[HistoryStep], batch: usize) -> Result<(), TestCaseError> {
+    let mut world = TestFederation::busy();
+    let (mut held, mut last): (_, Option<Command>) = (CachedViews::of(&world.state), None);
+    let (mut before, mut events, mut pending) = (world.state.clone(), StateEvents::default(), 0);
     for step in steps {
         // A join also creates its token, which affects no view.
         let Some(command) = world.next(step, last.as_ref()) else { continue };
@@ -52,8 +52,8 @@ fn hold(steps: &[Step], batch: usize) -> Result<(), TestCaseError> {
         prop_assert!(
             world.state.meta.revision > earlier.meta.revision && world.state.meta.now >= earlier.meta.now
         );
-        no_more_changed_than_told(&earlier, &world.state, &applied.dirty)?;
-        if matches!(step, Step::Again) {
+        only_dirty_records_changed(&earlier, &world.state, &applied.dirty)?;
+        if matches!(step, HistoryStep::RepeatLast) {
             once_only(&earlier, &world.state)?;
         }
         events.merge(applied.events);
@@ -61,7 +61,7 @@ fn hold(steps: &[Step], batch: usize) -> Result<(), TestCaseError> {
         if pending >= batch {
             held.forward(&before, &world.state, &events);
             full(&held, &world.state)?;
-            (before, events, pending) = (world.state.clone(), Events::default(), 0);
+            (before, events, pending) = (world.state.clone(), StateEvents::default(), 0);
         }
     }
     let rebuilt = State::from_records(world.state.records()).unwrap();
@@ -69,7 +69,7 @@ fn hold(steps: &[Step], batch: usize) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn full(held: &Held, state: &State) -> Result<(), TestCaseError> {
+fn full(held: &CachedViews, state: &State) -> Result<(), TestCaseError> {
     prop_assert_eq!(check(state), vec![]);
     prop_assert_eq!(held.0.len(), state.clusters.len());
     for (id, view) in &held.0 {
@@ -81,7 +81,7 @@ fn full(held: &Held, state: &State) -> Result<(), TestCaseError> {
 }
 
 /// Checks that writing the dirty records over the earlier state yields the later state. The store relies on this.
-fn no_more_changed_than_told(
+fn only_dirty_records_changed(
     before: &State,
     after: &State,
     dirty: &BTreeSet<crate::state::RecordKey>,
@@ -111,12 +111,12 @@ proptest! {
 
     #[test]
     fn what_is_held_is_what_a_full_computation_gives(steps in steps(), batch in 1usize..4) {
-        hold(&steps, batch)?;
+        check_history(&steps, batch)?;
     }
 
     #[test]
     fn the_same_history_gives_the_same_state(steps in steps()) {
-        let (mut world, mut last) = (World::busy(), None);
+        let (mut world, mut last) = (TestFederation::busy(), None);
         for step in &steps {
             if let Some(command) = world.next(step, last.as_ref()) {
                 world.run(command.principal.clone(), command.action.clone());
@@ -135,13 +135,13 @@ proptest! {
     }
 }
 
-fn set(world: &World, items: &[(&str, ViewKey)]) -> BTreeSet<(ClusterId, ViewKey)> {
+fn set(world: &TestFederation, items: &[(&str, ViewKey)]) -> BTreeSet<(ClusterId, ViewKey)> {
     items.iter().map(|(cluster, key)| (world.id(cluster), key.clone())).collect()
 }
 
 /// A federation of four members in which `west` exports `shop/cart`. Only `east`, `west` and `edge` have the namespace.
-fn shop() -> World {
-    let mut world = World::of(&["east", "west", "edge", "idle"]);
+fn shop() -> TestFederation {
+    let mut world = TestFederation::of(&["east", "west", "edge", "idle"]);
     world.put("idle", vec![interest(&[])]);
     let gateways = CatalogChange::PutGateways { gateways: vec![gateway("west", 1, 1)] };
     world.put(
@@ -152,7 +152,11 @@ fn shop() -> World {
     world
 }
 
-fn touched(world: &mut World, cluster: &str, changes: Vec<CatalogChange>) -> BTreeSet<(ClusterId, ViewKey)> {
+fn touched(
+    world: &mut TestFederation,
+    cluster: &str,
+    changes: Vec<CatalogChange>,
+) -> BTreeSet<(ClusterId, ViewKey)> {
     let before = world.state.clone();
     let applied = world.applied(cluster, changes);
     affected(&before, &world.state, &applied.events)
@@ -179,7 +183,7 @@ fn a_lane_touches_its_reporter_alone_while_the_verdict_stands() {
 }
 
 #[test]
-fn a_verdict_that_turns_touches_all_who_deal_with_the_cluster() {
+fn standing_change_affects_all_related_clusters() {
     let mut world = shop();
     world.lapse("west");
     let items = touched(&mut world, "east", vec![lanes(&[("west", LaneVerdict::Down)])]);
@@ -192,7 +196,7 @@ fn a_verdict_that_turns_touches_all_who_deal_with_the_cluster() {
 }
 
 #[test]
-fn an_export_that_goes_takes_its_witness_along() {
+fn removing_last_export_removes_its_witness() {
     let mut world = shop();
     let only =
         |importer: &str| crate::model::service::Export { importers: Some([name(importer)].into()), ..http() };
@@ -229,22 +233,22 @@ fn a_first_bundle_touches_the_imports_that_waited_for_it() {
 
 #[test]
 fn a_batch_is_recomputed_as_one() {
-    let mut events = Events::default();
+    let mut events = StateEvents::default();
     let shard = |existed, export| crate::apply::events::ShardEvent { existed, export };
     for (existed, export) in [(false, true), (true, false), (true, true)] {
-        let mut next = Events::default();
+        let mut next = StateEvents::default();
         next.shards.insert((key("shop/cart"), ClusterId(1)), shard(existed, export));
         next.lanes.insert((ClusterId(1), ClusterId(2)));
         events.merge(next);
     }
-    let mut expected = Events::default();
+    let mut expected = StateEvents::default();
     expected.shards.insert((key("shop/cart"), ClusterId(1)), shard(false, true));
     expected.lanes.insert((ClusterId(1), ClusterId(2)));
     assert_eq!(events, expected);
 }
 
 #[test]
-fn a_write_that_says_nothing_new_touches_nothing() {
+fn unchanged_write_affects_nothing() {
     let mut world = shop();
     let before = world.state.shard(&key("shop/cart"), world.id("west")).unwrap().clone();
     let again = vec![
@@ -253,6 +257,6 @@ fn a_write_that_says_nothing_new_touches_nothing() {
         interest(&["shop"]),
     ];
     let applied = world.applied("west", again);
-    assert_eq!(applied.events, Events::default());
+    assert_eq!(applied.events, StateEvents::default());
     assert_eq!(*world.state.shard(&key("shop/cart"), world.id("west")).unwrap(), before);
 }

@@ -1,9 +1,9 @@
 use super::*;
-use crate::testing::{World, http, interest, lanes, name, put};
+use crate::testing::{TestFederation, http, interest, lanes, name, put};
 
 /// What a witness reports.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Word {
+enum WitnessReport {
     Up,
     Down,
     Silent,
@@ -11,21 +11,24 @@ enum Word {
     Lapsed,
 }
 
-const WORDS: [Word; 4] = [Word::Up, Word::Down, Word::Silent, Word::Lapsed];
+const REPORTS: [WitnessReport; 4] =
+    [WitnessReport::Up, WitnessReport::Down, WitnessReport::Silent, WitnessReport::Lapsed];
 const WITNESSES: [&str; 3] = ["w1", "w2", "w3"];
 
 /// West exports a service, its lease is expired or live, and the witnesses report.
-fn scene(words: &[Word], lapsed: bool) -> World {
-    let mut world = World::of(&["west"]);
+fn world_with_reports(reports: &[WitnessReport], lapsed: bool) -> TestFederation {
+    let mut world = TestFederation::of(&["west"]);
     world.put("west", vec![put("shop/cart", http())]);
-    for (witness, word) in WITNESSES.iter().zip(words) {
+    for (witness, word) in WITNESSES.iter().zip(reports) {
         world.member(witness);
         match word {
-            Word::Up => world.put(witness, vec![lanes(&[("west", LaneVerdict::Up)])]),
-            Word::Down | Word::Lapsed => world.put(witness, vec![lanes(&[("west", LaneVerdict::Down)])]),
-            Word::Silent => {}
+            WitnessReport::Up => world.put(witness, vec![lanes(&[("west", LaneVerdict::Up)])]),
+            WitnessReport::Down | WitnessReport::Lapsed => {
+                world.put(witness, vec![lanes(&[("west", LaneVerdict::Down)])])
+            }
+            WitnessReport::Silent => {}
         }
-        if *word == Word::Lapsed {
+        if *word == WitnessReport::Lapsed {
             world.lapse(witness);
         }
     }
@@ -35,17 +38,17 @@ fn scene(words: &[Word], lapsed: bool) -> World {
     world
 }
 
-fn verdict_of(world: &World) -> Liveness {
+fn verdict_of(world: &TestFederation) -> Liveness {
     verdict(&world.state, world.id("west"))
 }
 
 /// Every unordered combination of `n` reports, each in sorted order.
-fn choices(n: usize) -> Vec<Vec<Word>> {
+fn choices(n: usize) -> Vec<Vec<WitnessReport>> {
     let mut all = vec![vec![]];
     for _ in 0..n {
-        let longer = all.iter().flat_map(|words: &Vec<Word>| {
-            let from = words.last().map_or(0, |last| WORDS.iter().position(|w| w == last).unwrap());
-            WORDS[from..].iter().map(|word| [&words[..], &[*word]].concat()).collect::<Vec<_>>()
+        let longer = all.iter().flat_map(|reports: &Vec<WitnessReport>| {
+            let from = reports.last().map_or(0, |last| REPORTS.iter().position(|w| w == last).unwrap());
+            REPORTS[from..].iter().map(|word| [&reports[..], &[*word]].concat()).collect::<Vec<_>>()
         });
         all = longer.collect();
     }
@@ -55,9 +58,10 @@ fn choices(n: usize) -> Vec<Vec<Word>> {
 /// One line per combination of reports: the witnesses, their reports, and the standing of a cluster with an expired lease.
 fn table() -> String {
     let mut text = String::new();
-    for words in (0..=3).flat_map(choices) {
-        let found = verdict_of(&scene(&words, true));
-        let said = words.iter().map(|word| format!("{word:?}").to_lowercase()).collect::<Vec<_>>().join(" ");
+    for reports in (0..=3).flat_map(choices) {
+        let found = verdict_of(&world_with_reports(&reports, true));
+        let said =
+            reports.iter().map(|word| format!("{word:?}").to_lowercase()).collect::<Vec<_>>().join(" ");
         let line = format!("{said:24} {} up {} down  {:?}", found.up, found.down, found.standing);
         text.push_str(&line);
         text.push('\n');
@@ -68,7 +72,7 @@ fn table() -> String {
 /// The full truth table. `silent` has not reported; `lapsed` reports down with its own lease expired. One false report
 /// against two others neither withdraws nor keeps a cluster.
 #[test]
-fn every_row_of_the_verdict() {
+fn standing_truth_table() {
     assert_eq!(table(), include_str!("verdict.txt"));
 }
 
@@ -76,28 +80,37 @@ fn every_row_of_the_verdict() {
 fn neither_order_nor_names_matter_and_a_live_lease_decides_alone() {
     for n in 0..=3u32 {
         for scene_number in 0..4usize.pow(n) {
-            let words: Vec<Word> = (0..n).map(|i| WORDS[scene_number / 4usize.pow(i) % 4]).collect();
-            let found = verdict_of(&scene(&words, true));
-            let said = |word| words.iter().filter(|w| **w == word).count();
+            let reports: Vec<WitnessReport> =
+                (0..n).map(|i| REPORTS[scene_number / 4usize.pow(i) % 4]).collect();
+            let found = verdict_of(&world_with_reports(&reports, true));
+            let said = |word| reports.iter().filter(|w| **w == word).count();
             assert_eq!(
                 (found.up as usize, found.down as usize),
-                (said(Word::Up), said(Word::Down)),
-                "{words:?}"
+                (said(WitnessReport::Up), said(WitnessReport::Down)),
+                "{reports:?}"
             );
-            assert_eq!(found.standing == Standing::Withdrawn, said(Word::Down) > said(Word::Up), "{words:?}");
-            assert_eq!(verdict_of(&scene(&words, false)).standing, Standing::Live, "{words:?}");
+            assert_eq!(
+                found.standing == Standing::Withdrawn,
+                said(WitnessReport::Down) > said(WitnessReport::Up),
+                "{reports:?}"
+            );
+            assert_eq!(
+                verdict_of(&world_with_reports(&reports, false)).standing,
+                Standing::Live,
+                "{reports:?}"
+            );
         }
     }
 }
 
 #[test]
 fn the_evidence_is_shown_whole() {
-    let world = scene(&[Word::Up, Word::Silent, Word::Lapsed], true);
+    let world = world_with_reports(&[WitnessReport::Up, WitnessReport::Silent, WitnessReport::Lapsed], true);
     let found = verdict_of(&world);
     let since = world.state.cluster_named(&name("w1")).unwrap().lanes[&world.id("west")].since;
     let lease = world.state.cluster_named(&name("west")).unwrap().lease;
     assert!(matches!(lease, Lease::Lapsed { .. }));
-    let witness = |cluster: &str, says| Witness { cluster: name(cluster), says };
+    let witness = |cluster: &str, report| Witness { cluster: name(cluster), report };
     assert_eq!(
         found,
         Liveness {
@@ -105,8 +118,8 @@ fn the_evidence_is_shown_whole() {
             lease,
             witnesses: vec![
                 witness("w1", Ok((LaneVerdict::Up, since))),
-                witness("w2", Err(NoWitness::NoReport)),
-                witness("w3", Err(NoWitness::NoLease)),
+                witness("w2", Err(WitnessExclusion::NoReport)),
+                witness("w3", Err(WitnessExclusion::NoLease)),
             ],
             up: 1,
             down: 0,
@@ -115,8 +128,8 @@ fn the_evidence_is_shown_whole() {
 }
 
 #[test]
-fn who_does_not_import_from_a_cluster_is_no_witness_of_it() {
-    let mut world = scene(&[Word::Down], true);
+fn only_importers_are_witnesses() {
+    let mut world = world_with_reports(&[WitnessReport::Down], true);
     assert_eq!(verdict_of(&world).standing, Standing::Withdrawn);
     world.put("w1", vec![interest(&["elsewhere"])]);
     let found = verdict_of(&world);
@@ -124,8 +137,8 @@ fn who_does_not_import_from_a_cluster_is_no_witness_of_it() {
 }
 
 #[test]
-fn it_returns_on_a_renewed_lease_or_when_the_word_turns() {
-    let mut world = scene(&[Word::Down, Word::Silent], true);
+fn cluster_returns_on_renewed_lease_or_changed_reports() {
+    let mut world = world_with_reports(&[WitnessReport::Down, WitnessReport::Silent], true);
     assert_eq!(verdict_of(&world).standing, Standing::Withdrawn);
     world.put("w2", vec![lanes(&[("west", LaneVerdict::Up)])]);
     assert_eq!(verdict_of(&world).standing, Standing::Suspect);
@@ -136,8 +149,8 @@ fn it_returns_on_a_renewed_lease_or_when_the_word_turns() {
 }
 
 #[test]
-fn a_witness_whose_agent_is_another_one_has_not_spoken_yet() {
-    let mut world = scene(&[Word::Down], true);
+fn new_agent_instance_has_no_witness_report() {
+    let mut world = world_with_reports(&[WitnessReport::Down], true);
     world.open("w1", crate::testing::instance(1)).unwrap();
     assert_eq!(verdict_of(&world).standing, Standing::Withdrawn, "a new connection is no news");
     world.lapse("w1");
@@ -146,8 +159,8 @@ fn a_witness_whose_agent_is_another_one_has_not_spoken_yet() {
 }
 
 #[test]
-fn who_never_opened_a_session_is_not_live_and_not_withdrawn() {
-    let mut world = World::new();
+fn cluster_without_session_is_neither_live_nor_withdrawn() {
+    let mut world = TestFederation::new();
     world.join("west");
     assert_eq!(verdict_of(&world).standing, Standing::Suspect);
     assert_eq!(verdict(&world.state, ClusterId(99)).lease, Lease::Never);
@@ -155,12 +168,12 @@ fn who_never_opened_a_session_is_not_live_and_not_withdrawn() {
 
 /// After an importer's last gateway dies, its last report must not keep a cluster in use forever.
 #[test]
-fn evidence_that_is_taken_back_keeps_nothing() {
-    let mut world = scene(&[Word::Down, Word::Up], true);
+fn retracted_report_does_not_prevent_withdrawal() {
+    let mut world = world_with_reports(&[WitnessReport::Down, WitnessReport::Up], true);
     assert_eq!(verdict_of(&world).standing, Standing::Suspect, "a tie");
     let targets = [name("west"), name("gone")].into();
     world.put("w2", vec![crate::command::CatalogChange::RemoveLanes { targets }]);
     let found = verdict_of(&world);
     assert_eq!((found.standing, found.up, found.down), (Standing::Withdrawn, 0, 1));
-    assert_eq!(found.witnesses[1].says, Err(NoWitness::NoReport));
+    assert_eq!(found.witnesses[1].report, Err(WitnessExclusion::NoReport));
 }

@@ -1,14 +1,14 @@
 //! Tests that import counts match the views.
 
 use super::names;
-use crate::compute::{Computation, Importable};
-use crate::model::service::{Export, Invalid};
-use crate::testing::{World, http, interest, put};
+use crate::compute::{ImportCounter, ViewComputation};
+use crate::model::service::{Export, InvalidExportReason};
+use crate::testing::{TestFederation, http, interest, put};
 use crate::view::ViewKey;
 
 #[test]
 fn imports_are_counted_as_the_views_have_them() {
-    let mut world = World::of(&["east", "edge", "west"]);
+    let mut world = TestFederation::of(&["east", "edge", "west"]);
     world.put("west", vec![interest(&["shop", "bank"])]);
     world.put("edge", vec![interest(&["bank", "shop"])]);
     let only = |importers: &[&str]| Export { importers: Some(names(importers)), ..http() };
@@ -18,11 +18,11 @@ fn imports_are_counted_as_the_views_have_them() {
             put("bank/vault", http()),
             put("shop/cart", http()),
             put("shop/desk", only(&["edge"])),
-            put("shop/none", Export { spec: Err(Invalid::NoService), ..http() }),
+            put("shop/none", Export { spec: Err(InvalidExportReason::NoService), ..http() }),
         ],
     );
     world.put("east", vec![put("shop/cart", only(&[])), put("shop/own", only(&[]))]);
-    let (computation, importable) = (Computation::new(&world.state), Importable::of(&world.state));
+    let (computation, importable) = (ViewComputation::new(&world.state), ImportCounter::of(&world.state));
     let counts = ["east", "edge", "west"].map(|name| {
         let id = world.id(name);
         let view = computation.view(id);

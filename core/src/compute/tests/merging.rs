@@ -2,11 +2,11 @@
 
 use crate::compute::merge;
 use crate::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, Invalid, IpFamily, Port, Protocol, ServiceType,
-    SessionAffinity, TRAFFIC, Traffic,
+    Export, ExportSpec, InternalTrafficPolicy, InvalidExportReason, IpFamily, Port, Protocol, ServiceType,
+    SessionAffinity, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy,
 };
 use crate::name::ClusterName;
-use crate::testing::{World, export, http, name, port, put, spec};
+use crate::testing::{TestFederation, export, http, name, port, put, spec};
 use crate::view::{Conflict, ConflictField};
 
 /// Merges `specs` as the exports of the clusters c1, c2, …, oldest first.
@@ -37,7 +37,7 @@ fn ports(lists: &[&[&Port]]) -> (Vec<Port>, bool) {
 }
 
 #[test]
-fn ports_are_united_by_protocol_and_number() {
+fn ports_are_merged_by_protocol_and_number() {
     let (a, b, c) = (port("a", 80), port("b", 81), port("c", 80));
     let (a81, b80, unnamed, other) = (port("a", 81), port("b", 80), port("", 70), port("", 71));
     let udp = Port { protocol: Protocol::Udp, ..port("u", 80) };
@@ -79,11 +79,11 @@ fn ports_are_united_by_protocol_and_number() {
 }
 
 #[test]
-fn a_conflict_of_ports_says_who_calls_what_how() {
+fn port_conflict_message_names_clusters_and_port_names() {
     let message = |lists: &[Vec<Port>]| {
         let (_, conflicts) = merged(&lists.iter().cloned().map(spec).collect::<Vec<_>>());
-        let (_, told) = conflicts[0].message.split_once("clusters disagree.").unwrap();
-        told.to_owned()
+        let (_, described) = conflicts[0].message.split_once("clusters disagree.").unwrap();
+        described.to_owned()
     };
     let (http, web, unnamed) = (port("http", 80), port("web", 80), port("", 80));
     assert_eq!(
@@ -110,24 +110,25 @@ fn a_conflict_of_ports_says_who_calls_what_how() {
 }
 
 #[test]
-fn who_does_not_say_where_callers_go_first_contradicts_nobody() {
+fn export_without_traffic_policy_does_not_conflict() {
     let choosing = |traffic: &str| {
         let mut spec = spec(vec![port("http", 80)]);
-        let chosen = (!traffic.is_empty()).then(|| (TRAFFIC.to_owned(), traffic.to_owned()));
+        let chosen =
+            (!traffic.is_empty()).then(|| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_owned()));
         spec.annotations.extend(chosen);
         spec
     };
     let effect = |choices: &[&str]| {
         let (merged, conflicts) =
             merged(&choices.iter().map(|traffic| choosing(traffic)).collect::<Vec<_>>());
-        let told = conflicts.into_iter().map(|c| (c.field, c.message)).next();
-        (Traffic::chosen(&merged.annotations), told)
+        let described = conflicts.into_iter().map(|c| (c.field, c.message)).next();
+        (TrafficPolicy::from_annotations(&merged.annotations), described)
     };
-    assert_eq!(effect(&["spread", ""]), (Some(Traffic::Spread), None));
-    assert_eq!(effect(&["spread", "spread"]), (Some(Traffic::Spread), None));
-    for (oldest, chosen) in [("", None), ("zone", Some(Traffic::Zone))] {
-        let (found, told) = effect(&[oldest, "spread", ""]);
-        let (field, message) = told.unwrap();
+    assert_eq!(effect(&["spread", ""]), (Some(TrafficPolicy::Spread), None));
+    assert_eq!(effect(&["spread", "spread"]), (Some(TrafficPolicy::Spread), None));
+    for (oldest, chosen) in [("", None), ("zone", Some(TrafficPolicy::Zone))] {
+        let (found, described) = effect(&[oldest, "spread", ""]);
+        let (field, message) = described.unwrap();
         assert_eq!((found, field), (chosen, ConflictField::Annotations));
         let said = "1/3 clusters disagree. sealane.dev/traffic=spread in c2 has no effect: the oldest service export decides.";
         assert!(message.ends_with(said), "{message}");
@@ -178,7 +179,7 @@ fn every_property_has_its_conflict() {
 }
 
 #[test]
-fn affinity_is_nothing_to_a_headless_import() {
+fn affinity_never_conflicts_for_headless_import() {
     let mut oldest = spec(vec![]);
     oldest.service_type = ServiceType::Headless;
     let mut other = oldest.clone();
@@ -219,8 +220,8 @@ fn a_conflict_of_families_names_the_export_whose_families_are_used() {
 }
 
 #[test]
-fn an_invalid_export_has_no_say() {
-    let broken = Export { spec: Err(Invalid::NoService), ..http() };
+fn invalid_export_is_not_merged() {
+    let broken = Export { spec: Err(InvalidExportReason::NoService), ..http() };
     let (c1, c2) = (name("c1"), name("c2"));
     assert_eq!(merge(&[(&c1, &broken)]), None);
     let merged = merge(&[(&c1, &broken), (&c2, &http())]).unwrap();
@@ -228,11 +229,11 @@ fn an_invalid_export_has_no_say() {
 }
 
 #[test]
-fn every_constituent_export_is_told_of_the_conflict() {
-    let mut world = World::of(&["east", "west", "edge"]);
+fn conflict_is_reported_to_every_exporter() {
+    let mut world = TestFederation::of(&["east", "west", "edge"]);
     world.put("east", vec![put("shop/cart", http())]);
     world.put("west", vec![put("shop/cart", export(spec(vec![port("http", 81)])))]);
-    world.put("edge", vec![put("shop/cart", Export { spec: Err(Invalid::NoService), ..http() })]);
+    world.put("edge", vec![put("shop/cart", Export { spec: Err(InvalidExportReason::NoService), ..http() })]);
     let message = "Conflicting ports. Using \"http 80/TCP\" merged from all service exports, oldest first from the one in \"east\". 1/2 clusters disagree. \"http\" is 80/TCP in east and 81/TCP in west: 81/TCP is left out.";
     let conflicts = vec![Conflict { field: ConflictField::Port, message: message.to_owned() }];
     for cluster in ["east", "west"] {

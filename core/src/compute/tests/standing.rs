@@ -3,16 +3,16 @@
 use super::cart;
 use crate::command::CatalogChange;
 use crate::compute::explain;
-use crate::compute::report::{Outcome, Rejection};
+use crate::compute::report::{RejectionReason, SelectionOutcome};
 use crate::model::endpoint::Locality;
 use crate::model::service::Tier;
 use crate::name::NetworkName;
 use crate::state::LaneVerdict::{Down, Up};
-use crate::testing::{World, endpoint, http, key, lanes, name, put, put_endpoints};
+use crate::testing::{TestFederation, endpoint, http, key, lanes, name, put, put_endpoints};
 use crate::view::Standing;
 
 /// A flat network in which `east`, `edge` and `far` import from `west`.
-fn flat() -> World {
+fn flat() -> TestFederation {
     let mut world = cart(&["east", "west", "edge", "far"]);
     for cluster in ["east", "west", "edge", "far"] {
         let network = NetworkName::parse("flat").unwrap();
@@ -24,7 +24,7 @@ fn flat() -> World {
     world
 }
 
-fn tiers(world: &World, importer: &str) -> Vec<(String, Tier)> {
+fn tiers(world: &TestFederation, importer: &str) -> Vec<(String, Tier)> {
     let candidates = world.import(importer, "shop/cart").unwrap().candidates;
     candidates.iter().map(|candidate| (candidate.cluster.to_string(), candidate.tier)).collect()
 }
@@ -53,7 +53,7 @@ fn one_importer_that_can_not_reach_a_live_cluster_avoids_it_alone() {
 }
 
 #[test]
-fn a_cluster_that_lapsed_and_is_outvoted_is_withdrawn_from_all_but_itself_and_those_who_reach_it() {
+fn withdrawn_cluster_stays_visible_only_to_itself_and_importers_that_reach_it() {
     let mut world = flat();
     world.lapse("west");
     world.put("east", vec![lanes(&[("west", Down)])]);
@@ -74,7 +74,7 @@ fn a_cluster_that_lapsed_and_is_outvoted_is_withdrawn_from_all_but_itself_and_th
     assert!(nowhere.message.contains("west: withdrawn"), "{}", nowhere.message);
     assert!(reach("far").is_ok());
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
-    assert_eq!(report.decisions[0].outcome, Outcome::Rejected(Rejection::ClusterWithdrawn));
+    assert_eq!(report.decisions[0].outcome, SelectionOutcome::Rejected(RejectionReason::ClusterWithdrawn));
     assert_eq!((report.exports[0].liveness.up, report.exports[0].liveness.down), (1, 2));
     world.revive("west");
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
@@ -85,7 +85,7 @@ fn a_cluster_that_lapsed_and_is_outvoted_is_withdrawn_from_all_but_itself_and_th
 
 /// East's view of west, by west's lease, east's own lane report and the two other witnesses' reports.
 #[test]
-fn every_row_of_what_an_importer_sees() {
+fn importer_view_truth_table() {
     let (remote, avoided, gone) = (west(Tier::Remote), west(Tier::Avoided), vec![]);
     let rows = [
         // Columns: whether the lease expired, the lanes of east, edge and far, and east's expected view.
@@ -152,7 +152,7 @@ fn an_importer_without_evidence_of_its_own_follows_the_verdict() {
 }
 
 #[test]
-fn a_withdrawn_oldest_export_still_rules_the_properties() {
+fn withdrawn_oldest_export_still_decides_properties() {
     let mut world = flat();
     let mut younger = http();
     younger.spec.as_mut().unwrap().ports[0].port = 81;

@@ -1,8 +1,8 @@
 //! History entries for exports and their endpoints.
 
-use super::{Change, Kind, Told, count, few};
+use super::{CommandChanges, HistoryChange, Kind, count, truncated_list};
 use crate::apply::events::ShardEvent;
-use crate::diagnostics::problem::Subject;
+use crate::diagnostics::problem::AffectedObject;
 use crate::identity::ClusterId;
 use crate::model::endpoint::Endpoint;
 use crate::model::service::{Export, ExportSpec};
@@ -30,7 +30,7 @@ pub struct EndpointChange {
     /// The total number of endpoints after the change.
     pub all: u32,
     /// Whether the cluster lost its last ready endpoint of the service, or got its first.
-    pub is_turn: bool,
+    pub availability_changed: bool,
 }
 
 impl EndpointChange {
@@ -40,26 +40,26 @@ impl EndpointChange {
         self.removed = self.removed.saturating_add(later.removed);
         self.changed = self.changed.saturating_add(later.changed);
         (self.ready, self.all) = (later.ready, later.all);
-        self.is_turn |= later.is_turn;
+        self.availability_changed |= later.availability_changed;
     }
 
     /// Describes the change for the history.
     #[must_use]
-    pub fn told(&self) -> Change {
+    pub fn to_change(&self) -> HistoryChange {
         let Self { service, cluster, added, removed, changed, ready, all, .. } = self;
         let counts = [(added, "came"), (removed, "went"), (changed, "changed")];
         let counts = counts.into_iter().filter(|(n, _)| **n > 0).map(|(n, what)| format!("{n} {what}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
-        Change {
+        HistoryChange {
             kind: Kind::EndpointsChanged,
-            subject: Subject::Service(service.clone(), Some(cluster.clone())),
-            what: format!("endpoints of {service} in {cluster}: {counts}; {ready} of {all} are ready"),
+            subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
+            message: format!("endpoints of {service} in {cluster}: {counts}; {ready} of {all} are ready"),
         }
     }
 }
 
-pub(super) fn tell(
-    told: &mut Told,
+pub(super) fn describe_shard(
+    described: &mut CommandChanges,
     (before, after): (&State, &State),
     service: &ServiceKey,
     id: ClusterId,
@@ -67,23 +67,23 @@ pub(super) fn tell(
 ) {
     // A removed cluster's exports get no entries of their own.
     let Some(cluster) = after.clusters.get(&id).map(|cluster| &cluster.name) else { return };
-    let subject = || Subject::Service(service.clone(), Some(cluster.clone()));
+    let subject = || AffectedObject::Service(service.clone(), Some(cluster.clone()));
     match (before.shard(service, id), after.shard(service, id)) {
         (None, Some(now)) => {
-            let what = format!("{cluster} exports {service}{}", described(&now.export));
-            told.say(Kind::ExportAdded, subject(), what);
-            told.endpoints.extend(endpoints(service, cluster, &OrdMap::new(), now));
+            let what = format!("{cluster} exports {service}{}", export_summary(&now.export));
+            described.push(Kind::ExportAdded, subject(), what);
+            described.endpoints.extend(endpoints(service, cluster, &OrdMap::new(), now));
         }
         (Some(_), None) => {
-            told.say(Kind::ExportRemoved, subject(), format!("{cluster} no longer exports {service}"));
+            described.push(Kind::ExportRemoved, subject(), format!("{cluster} no longer exports {service}"));
         }
         (Some(then), Some(now)) => {
             let differences = if event.export { differences(&then.export, &now.export) } else { Vec::new() };
             if !differences.is_empty() {
                 let what = format!("{cluster} changed its export of {service}: {}", differences.join("; "));
-                told.say(Kind::ExportChanged, subject(), what);
+                described.push(Kind::ExportChanged, subject(), what);
             }
-            told.endpoints.extend(endpoints(service, cluster, &then.endpoints, now));
+            described.endpoints.extend(endpoints(service, cluster, &then.endpoints, now));
         }
         (None, None) => {}
     }
@@ -112,14 +112,14 @@ fn endpoints(
         changed,
         ready: count(now.endpoints.values().filter(|endpoint| endpoint.ready).count()),
         all: count(now.endpoints.len()),
-        is_turn: any_ready(then) != any_ready(&now.endpoints),
+        availability_changed: any_ready(then) != any_ready(&now.endpoints),
     })
 }
 
 /// Summarizes a new export.
-fn described(export: &Export) -> String {
+fn export_summary(export: &Export) -> String {
     let ports = match &export.spec {
-        Ok(spec) => format!(", ports {}", few(&spec.ports)),
+        Ok(spec) => format!(", ports {}", truncated_list(&spec.ports)),
         Err(why) => format!(", which is not valid ({})", why.reason()),
     };
     let importers =
@@ -131,7 +131,7 @@ fn importers(export: &Export) -> String {
     match &export.importers {
         None => "every cluster may import it".to_owned(),
         Some(names) if names.is_empty() => "no other cluster may import it".to_owned(),
-        Some(names) => format!("only {} may import it", few(names)),
+        Some(names) => format!("only {} may import it", truncated_list(names)),
     }
 }
 
@@ -139,7 +139,7 @@ fn importers(export: &Export) -> String {
 fn differences(then: &Export, now: &Export) -> Vec<String> {
     let mut all = match (&then.spec, &now.spec) {
         (Ok(then), Ok(now)) => specs(then, now),
-        (Err(_), Ok(now)) => vec![format!("it is now valid, with the ports {}", few(&now.ports))],
+        (Err(_), Ok(now)) => vec![format!("it is now valid, with the ports {}", truncated_list(&now.ports))],
         (then, Err(why)) if then.as_ref().err() != Some(why) => {
             vec![format!("it is not valid ({})", why.reason())]
         }
@@ -154,7 +154,7 @@ fn differences(then: &Export, now: &Export) -> Vec<String> {
 fn specs(then: &ExportSpec, now: &ExportSpec) -> Vec<String> {
     let mut all = Vec::new();
     if then.ports != now.ports {
-        all.push(format!("its ports are {} now", few(&now.ports)));
+        all.push(format!("its ports are {} now", truncated_list(&now.ports)));
     }
     if then.service_type != now.service_type {
         all.push(format!("its type is now {}", now.service_type.as_str()));

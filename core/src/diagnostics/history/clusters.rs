@@ -1,15 +1,15 @@
 //! History entries for clusters: membership, lease, locality, gateways, roots, namespaces and lanes.
 
-use super::{Kind, Told, few};
-use crate::apply::events::{ClusterFact, Events};
+use super::{CommandChanges, Kind, truncated_list};
+use crate::apply::events::{ClusterFact, StateEvents};
 use crate::identity::ClusterId;
 use crate::model::endpoint::Gateway;
 use crate::name::{ClusterName, Namespace};
 use crate::state::{Cluster, LaneVerdict, Lease, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn tell(
-    told: &mut Told,
+pub(super) fn describe_cluster(
+    described: &mut CommandChanges,
     before: &State,
     after: &State,
     id: ClusterId,
@@ -18,16 +18,16 @@ pub(super) fn tell(
     match (before.clusters.get(&id), after.clusters.get(&id)) {
         (None, Some(cluster)) => {
             let name = &cluster.name;
-            told.of_cluster(Kind::ClusterJoined, name, format!("cluster {name} joined"));
+            described.push_cluster(Kind::ClusterJoined, name, format!("cluster {name} joined"));
         }
         (Some(cluster), None) => {
             let name = &cluster.name;
-            told.of_cluster(Kind::ClusterRemoved, name, format!("cluster {name} was removed"));
+            described.push_cluster(Kind::ClusterRemoved, name, format!("cluster {name} was removed"));
         }
         (Some(then), Some(now)) => {
             for fact in facts {
                 if let Some((kind, what)) = changed(*fact, then, now) {
-                    told.of_cluster(kind, &now.name, what);
+                    described.push_cluster(kind, &now.name, what);
                 }
             }
         }
@@ -81,23 +81,25 @@ fn gateways(name: &ClusterName, gateways: &[Gateway]) -> String {
     let each = gateways
         .iter()
         .map(|gateway| format!("{}{}", gateway.address, if gateway.ready { "" } else { " (not ready)" }));
-    format!("{ready} of {} gateways of {name} are ready: {}", gateways.len(), few(each))
+    format!("{ready} of {} gateways of {name} are ready: {}", gateways.len(), truncated_list(each))
 }
 
 fn namespaces(then: &BTreeSet<Namespace>, now: &BTreeSet<Namespace>) -> Option<String> {
     let (more, less) = (now.difference(then), then.difference(now));
     match (now.is_subset(then), then.is_subset(now)) {
         (true, true) => None,
-        (false, true) => Some(format!("imports into the namespaces {} too", few(more))),
-        (true, false) => Some(format!("no longer imports into the namespaces {}", few(less))),
-        (false, false) => {
-            Some(format!("imports into the namespaces {}, and no longer into {}", few(more), few(less)))
-        }
+        (false, true) => Some(format!("imports into the namespaces {} too", truncated_list(more))),
+        (true, false) => Some(format!("no longer imports into the namespaces {}", truncated_list(less))),
+        (false, false) => Some(format!(
+            "imports into the namespaces {}, and no longer into {}",
+            truncated_list(more),
+            truncated_list(less)
+        )),
     }
 }
 
 /// Describes lanes that changed verdict. A first report is recorded only if it is `down`. Removed clusters are skipped.
-pub(super) fn lanes(told: &mut Told, before: &State, after: &State, events: &Events) {
+pub(super) fn lanes(described: &mut CommandChanges, before: &State, after: &State, events: &StateEvents) {
     let mut turned: BTreeMap<(&ClusterName, bool), Vec<&ClusterName>> = BTreeMap::new();
     for (reporter, target) in &events.lanes {
         let verdict =
@@ -114,9 +116,9 @@ pub(super) fn lanes(told: &mut Told, before: &State, after: &State, events: &Eve
     }
     for ((reporter, is_up), targets) in turned {
         let (kind, what) = match is_up {
-            true => (Kind::LaneUp, format!("{reporter} reaches {} again", few(targets))),
-            false => (Kind::LaneDown, format!("{reporter} does not reach {}", few(targets))),
+            true => (Kind::LaneUp, format!("{reporter} reaches {} again", truncated_list(targets))),
+            false => (Kind::LaneDown, format!("{reporter} does not reach {}", truncated_list(targets))),
         };
-        told.of_cluster(kind, reporter, what);
+        described.push_cluster(kind, reporter, what);
     }
 }

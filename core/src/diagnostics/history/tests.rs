@@ -1,48 +1,51 @@
-use super::{Kind, Told, Withdrawn, tell};
+use super::{CommandChanges, Kind, WithdrawnClusters, describe_command};
 use crate::command::{Action, AdminAction, CatalogChange, Command};
 use crate::identity::Principal;
 use crate::model::service::{ExportSpec, IpFamily};
 use crate::state::LaneVerdict;
-use crate::testing::histories::{Step, steps};
+use crate::testing::histories::{HistoryStep, steps};
 use crate::testing::{
-    World, admin, endpoint, gateway, http, interest, lanes, name, port, put, put_endpoints, scope, spec,
+    TestFederation, admin, endpoint, gateway, http, interest, lanes, name, port, put, put_endpoints, scope,
+    spec,
 };
 use proptest::prelude::*;
 
-impl World {
+impl TestFederation {
     /// Applies a command and returns its history entries.
-    fn told(&mut self, principal: Option<Principal>, action: Action) -> Told {
+    fn run_described(&mut self, principal: Option<Principal>, action: Action) -> CommandChanges {
         let before = self.state.clone();
         let applied = self.run(principal, action);
         let (_, command) = self.log.last().unwrap();
-        tell(&before, command, &self.state, &applied.events)
+        describe_command(&before, command, &self.state, &applied.events)
     }
 
-    fn told_of(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> Told {
+    fn write_described(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> CommandChanges {
         let before = self.state.clone();
         let applied = self.applied(cluster, changes);
         let (_, command) = self.log.last().unwrap();
-        tell(&before, command, &self.state, &applied.events)
+        describe_command(&before, command, &self.state, &applied.events)
     }
 }
 
 /// Formats the entries with their author, one per line.
-fn lines(told: &Told) -> Vec<String> {
-    let endpoints = told.endpoints.iter().map(|change| change.told());
-    let all = told.changes.iter().cloned().chain(endpoints);
-    all.map(|change| format!("{} [{}] {}: {}", told.by, change.kind, change.subject, change.what)).collect()
+fn lines(described: &CommandChanges) -> Vec<String> {
+    let endpoints = described.endpoints.iter().map(|change| change.to_change());
+    let all = described.changes.iter().cloned().chain(endpoints);
+    all.map(|change| format!("{} [{}] {}: {}", described.by, change.kind, change.subject, change.message))
+        .collect()
 }
 
 #[test]
-fn an_export_and_its_endpoints_are_told_with_who_did_it() {
-    let mut world = World::of(&["east", "west"]);
-    let exported = world.told_of("east", vec![put("shop/cart", http())]);
+fn export_and_endpoint_changes_are_recorded_with_author() {
+    let mut world = TestFederation::of(&["east", "west"]);
+    let exported = world.write_described("east", vec![put("shop/cart", http())]);
     let said =
         "agent of east [export-added] service shop/cart in east: east exports shop/cart, ports http 80/TCP";
     assert_eq!(lines(&exported), [said]);
     let mut slow = endpoint("east", 2);
     slow.ready = false;
-    let filled = world.told_of("east", vec![put_endpoints("shop/cart", vec![endpoint("east", 1), slow])]);
+    let filled =
+        world.write_described("east", vec![put_endpoints("shop/cart", vec![endpoint("east", 1), slow])]);
     let said = "agent of east [endpoints-changed] service shop/cart in east: endpoints of shop/cart in east: 2 came; \
                 1 of 2 are ready";
     assert_eq!(lines(&filled), [said]);
@@ -50,65 +53,68 @@ fn an_export_and_its_endpoints_are_told_with_who_did_it() {
     changed.importers = Some([name("west")].into());
     let said = "agent of east [export-changed] service shop/cart in east: east changed its export of shop/cart: its ports \
                 are http 81/TCP now; only west may import it";
-    assert_eq!(lines(&world.told_of("east", vec![put("shop/cart", changed)])), [said]);
+    assert_eq!(lines(&world.write_described("east", vec![put("shop/cart", changed)])), [said]);
     let gone = CatalogChange::RemoveExport { service: "shop/cart".parse().unwrap() };
     let said = "agent of east [export-removed] service shop/cart in east: east no longer exports shop/cart";
-    assert_eq!(lines(&world.told_of("east", vec![gone])), [said]);
+    assert_eq!(lines(&world.write_described("east", vec![gone])), [said]);
 }
 
 #[test]
 fn ip_families_that_go_with_the_last_endpoint_are_no_change_of_the_export() {
-    let mut world = World::of(&["east"]);
+    let mut world = TestFederation::of(&["east"]);
     world.put("east", vec![put("shop/cart", http())]);
-    let mut told = |ip_families| {
+    let mut described = |ip_families| {
         let export = crate::testing::export(ExportSpec { ip_families, ..spec(vec![port("http", 80)]) });
-        lines(&world.told_of("east", vec![put("shop/cart", export)])).concat()
+        lines(&world.write_described("east", vec![put("shop/cart", export)])).concat()
     };
-    assert_eq!([told(Vec::new()), told(vec![IpFamily::V4])], ["", ""]);
-    assert!(told(vec![IpFamily::V6]).ends_with("its IP families changed"));
+    assert_eq!([described(Vec::new()), described(vec![IpFamily::V4])], ["", ""]);
+    assert!(described(vec![IpFamily::V6]).ends_with("its IP families changed"));
 }
 
 #[test]
 fn endpoint_changes_add_up_to_what_is_there_now() {
-    let mut world = World::of(&["east"]);
+    let mut world = TestFederation::of(&["east"]);
     world.put("east", vec![put("shop/cart", http())]);
     let mut sum = world
-        .told_of("east", vec![put_endpoints("shop/cart", vec![endpoint("east", 1)])])
+        .write_described("east", vec![put_endpoints("shop/cart", vec![endpoint("east", 1)])])
         .endpoints
         .remove(0);
     let mut unready = endpoint("east", 1);
     unready.ready = false;
     let both = put_endpoints("shop/cart", vec![unready, endpoint("east", 2)]);
-    sum.add(&world.told_of("east", vec![both]).endpoints[0]);
-    assert_eq!(sum.told().what, "endpoints of shop/cart in east: 2 came, 1 changed; 1 of 2 are ready");
+    sum.add(&world.write_described("east", vec![both]).endpoints[0]);
+    assert_eq!(
+        sum.to_change().message,
+        "endpoints of shop/cart in east: 2 came, 1 changed; 1 of 2 are ready"
+    );
 }
 
 #[test]
-fn what_administrators_do_is_told_without_the_secret() {
-    let mut world = World::of(&["east"]);
+fn admin_actions_are_recorded_without_secret() {
+    let mut world = TestFederation::of(&["east"]);
     let (key, hash, expires) = (world.admin_key(), [9; 32], crate::time::Millis(1 << 40));
     let create =
         Action::Admin { key, action: AdminAction::CreateToken { hash, scope: scope("west"), expires } };
     let said = "ada [token-created] cluster west: a join token was created for cluster west";
-    assert_eq!(lines(&world.told(admin(), create.clone())), [said]);
-    assert!(world.told(admin(), create).is_empty(), "the same command again changes nothing");
+    assert_eq!(lines(&world.run_described(admin(), create.clone())), [said]);
+    assert!(world.run_described(admin(), create).is_empty(), "the same command again changes nothing");
     let key = world.admin_key();
     let remove = Action::Admin { key, action: AdminAction::RemoveCluster { name: name("east") } };
     assert_eq!(
-        lines(&world.told(admin(), remove)),
+        lines(&world.run_described(admin(), remove)),
         ["ada [cluster-removed] cluster east: cluster east was removed"]
     );
 }
 
 #[test]
-fn gateways_and_namespaces_are_told_as_they_are_now() {
-    let mut world = World::of(&["east"]);
+fn gateway_and_namespace_changes_record_new_values() {
+    let mut world = TestFederation::of(&["east"]);
     let mut second = gateway("east", 2, 1);
     second.ready = false;
     let gateways = CatalogChange::PutGateways { gateways: vec![gateway("east", 1, 1), second] };
-    let told = world.told_of("east", vec![gateways, interest(&["bank"])]);
+    let described = world.write_described("east", vec![gateways, interest(&["bank"])]);
     assert_eq!(
-        lines(&told),
+        lines(&described),
         [
             "agent of east [gateways-changed] cluster east: 1 of 2 gateways of east are ready: 192.0.2.1:15443, \
              192.0.2.2:15443 (not ready)",
@@ -118,36 +124,36 @@ fn gateways_and_namespaces_are_told_as_they_are_now() {
 }
 
 #[test]
-fn a_cluster_is_withdrawn_by_the_word_of_others() {
-    let mut world = World::of(&["east", "west"]);
+fn withdrawal_by_witnesses_is_recorded() {
+    let mut world = TestFederation::of(&["east", "west"]);
     world.put("west", vec![put("shop/cart", http())]);
-    let mut withdrawn = Withdrawn::of(&world.state);
+    let mut withdrawn = WithdrawnClusters::of(&world.state);
     let member = world.state.cluster_named(&name("west")).unwrap().clone();
     let session = member.session.as_ref().unwrap().id;
-    let lapsed = world.told(None, Action::Lapse { cluster: member.id, session });
+    let lapsed = world.run_described(None, Action::Lapse { cluster: member.id, session });
     assert_eq!(lapsed.by, "the servers");
     assert_eq!(lapsed.changes[0].kind, Kind::LeaseExpired);
-    assert_eq!(withdrawn.turn(&world.state, &lapsed.doubtful), []);
-    let down = world.told_of("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
+    assert_eq!(withdrawn.update(&world.state, &lapsed.standings_to_recheck), []);
+    let down = world.write_described("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     assert_eq!(lines(&down), ["agent of east [lane-down] cluster east: east does not reach west"]);
-    let turned = withdrawn.turn(&world.state, &down.doubtful);
+    let turned = withdrawn.update(&world.state, &down.standings_to_recheck);
     assert_eq!(turned.iter().map(|change| change.kind).collect::<Vec<_>>(), [Kind::ClusterWithdrawn]);
-    assert_eq!(withdrawn, Withdrawn::of(&world.state));
-    let back = world.told(None, Action::Revive { cluster: member.id, session });
-    let turned = withdrawn.turn(&world.state, &back.doubtful);
-    assert_eq!(turned[0].what, "other clusters call west again");
+    assert_eq!(withdrawn, WithdrawnClusters::of(&world.state));
+    let back = world.run_described(None, Action::Revive { cluster: member.id, session });
+    let turned = withdrawn.update(&world.state, &back.standings_to_recheck);
+    assert_eq!(turned[0].message, "other clusters call west again");
 }
 
 #[test]
-fn a_lease_casts_doubt_only_on_its_cluster_and_those_that_it_reports_on() {
-    let mut world = World::of(&["east", "north", "west"]);
+fn lease_change_rechecks_only_its_cluster_and_lane_targets() {
+    let mut world = TestFederation::of(&["east", "north", "west"]);
     world.put("west", vec![put("shop/cart", http())]);
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     let mut lapse = |cluster: &str| {
         let member = world.state.cluster_named(&name(cluster)).unwrap().clone();
         let session = member.session.as_ref().unwrap().id;
-        let told = world.told(None, Action::Lapse { cluster: member.id, session });
-        let names = told.doubtful.iter().map(|id| world.state.clusters[id].name.to_string());
+        let described = world.run_described(None, Action::Lapse { cluster: member.id, session });
+        let names = described.standings_to_recheck.iter().map(|id| world.state.clusters[id].name.to_string());
         names.collect::<Vec<_>>().join(" ")
     };
     assert_eq!([lapse("west"), lapse("north"), lapse("east")], ["west", "north", "east west"]);
@@ -165,17 +171,17 @@ proptest! {
     /// Incrementally rechecked standings match those of the whole state, and a repeated command yields no entry.
     #[test]
     fn nothing_is_missed_and_nothing_is_told_twice(steps in steps()) {
-        let (mut world, mut last): (_, Option<Command>) = (World::busy(), None);
-        let mut withdrawn = Withdrawn::of(&world.state);
+        let (mut world, mut last): (_, Option<Command>) = (TestFederation::busy(), None);
+        let mut withdrawn = WithdrawnClusters::of(&world.state);
         for step in &steps {
             let Some(command) = world.next(step, last.as_ref()) else { continue };
-            let told = world.told(command.principal.clone(), command.action.clone());
-            if matches!(step, Step::Again) {
-                prop_assert_eq!(&told.changes, &vec![]);
-                prop_assert_eq!(&told.endpoints, &vec![]);
+            let described = world.run_described(command.principal.clone(), command.action.clone());
+            if matches!(step, HistoryStep::RepeatLast) {
+                prop_assert_eq!(&described.changes, &vec![]);
+                prop_assert_eq!(&described.endpoints, &vec![]);
             }
-            withdrawn.turn(&world.state, &told.doubtful);
-            prop_assert_eq!(&withdrawn, &Withdrawn::of(&world.state));
+            withdrawn.update(&world.state, &described.standings_to_recheck);
+            prop_assert_eq!(&withdrawn, &WithdrawnClusters::of(&world.state));
             last = Some(command);
         }
     }

@@ -1,9 +1,9 @@
 //! Tracks withdrawn clusters for the history. Withdrawal follows from many witness reports, so no single command records it.
 
-use super::{Change, Kind};
-use crate::apply::events::{ClusterFact, Events};
+use super::{HistoryChange, Kind};
+use crate::apply::events::{ClusterFact, StateEvents};
 use crate::compute::liveness;
-use crate::diagnostics::problem::Subject;
+use crate::diagnostics::problem::AffectedObject;
 use crate::identity::ClusterId;
 use crate::state::{Lease, State};
 use crate::view::Standing;
@@ -11,52 +11,56 @@ use std::collections::BTreeSet;
 
 /// The withdrawn clusters, as of the last state that the history processed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Withdrawn(BTreeSet<ClusterId>);
+pub struct WithdrawnClusters(BTreeSet<ClusterId>);
 
-impl Withdrawn {
+impl WithdrawnClusters {
     /// The withdrawn clusters of a state.
     #[must_use]
     pub fn of(state: &State) -> Self {
-        let mut withdrawn = Withdrawn::default();
+        let mut withdrawn = WithdrawnClusters::default();
         let lapsed = state.clusters.keys().copied().filter(|id| has_lapsed(state, *id));
         let lapsed: BTreeSet<ClusterId> = lapsed.collect();
         // Discard the entries: earlier withdrawals are not changes.
-        withdrawn.turn(state, &lapsed);
+        withdrawn.update(state, &lapsed);
         withdrawn
     }
 
     /// Rechecks these clusters against `state`, and returns entries for those that were withdrawn or returned.
-    pub fn turn(&mut self, state: &State, doubtful: &BTreeSet<ClusterId>) -> Vec<Change> {
+    pub fn update(&mut self, state: &State, to_recheck: &BTreeSet<ClusterId>) -> Vec<HistoryChange> {
         let mut changes = Vec::new();
-        for id in doubtful {
+        for id in to_recheck {
             let Some(cluster) = state.clusters.get(id) else {
                 self.0.remove(id);
                 continue;
             };
             let (name, standing) = (&cluster.name, liveness::standing(state, *id));
-            let (kind, what) = match standing {
+            let (kind, message) = match standing {
                 Standing::Withdrawn if self.0.insert(*id) => {
                     let verdict = liveness::verdict(state, *id);
-                    let what = format!(
+                    let message = format!(
                         "other clusters no longer call {name}: its agent is silent, and {} of them do not \
                          reach it, while {} do",
                         verdict.down, verdict.up
                     );
-                    (Kind::ClusterWithdrawn, what)
+                    (Kind::ClusterWithdrawn, message)
                 }
                 Standing::Live | Standing::Suspect if self.0.remove(id) => {
                     (Kind::ClusterReturned, format!("other clusters call {name} again"))
                 }
                 _ => continue,
             };
-            changes.push(Change { kind, subject: Subject::Cluster(name.clone()), what });
+            changes.push(HistoryChange { kind, subject: AffectedObject::Cluster(name.clone()), message });
         }
         changes
     }
 }
 
 /// The clusters whose standing may have changed with these events. Witnesses matter only for an expired lease.
-pub(super) fn doubtful(before: &State, after: &State, events: &Events) -> BTreeSet<ClusterId> {
+pub(super) fn standings_to_recheck(
+    before: &State,
+    after: &State,
+    events: &StateEvents,
+) -> BTreeSet<ClusterId> {
     let in_doubt = |id: &ClusterId| has_lapsed(before, *id) || has_lapsed(after, *id);
     let is_witness = |fact: &ClusterFact| {
         matches!(fact, ClusterFact::Membership | ClusterFact::Interest | ClusterFact::Lease)

@@ -1,16 +1,16 @@
 //! State invariants, one function each.
 
-use super::{Note, error};
-use crate::state::{ADMIN_RESULTS, Cluster, State, Tally};
+use super::{InvariantViolation, error};
+use crate::state::{Cluster, ExportTally, MAX_ADMIN_RESULTS, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(super) const PROPERTIES: &[fn(&State) -> Vec<Note>] = &[
+pub(super) const STATE_INVARIANTS: &[fn(&State) -> Vec<InvariantViolation>] = &[
     names_are_indexed,
     trust_domains_are_indexed,
     interests_are_indexed,
     exports_are_indexed,
-    exports_are_weighed,
+    export_sizes_are_tallied,
     shards_belong_to_members,
     exports_are_granted,
     lanes_join_members,
@@ -24,40 +24,40 @@ pub(super) const PROPERTIES: &[fn(&State) -> Vec<Note>] = &[
     limits_are_kept,
 ];
 
-fn names_are_indexed(state: &State) -> Vec<Note> {
+fn names_are_indexed(state: &State) -> Vec<InvariantViolation> {
     let built: imbl::OrdMap<_, _> = state.clusters.values().map(|c| (c.name.clone(), c.id)).collect();
-    same(built == state.by_name && built.len() == state.clusters.len(), "by_name")
+    check_index(built == state.by_name && built.len() == state.clusters.len(), "by_name")
 }
 
-fn trust_domains_are_indexed(state: &State) -> Vec<Note> {
+fn trust_domains_are_indexed(state: &State) -> Vec<InvariantViolation> {
     let built: imbl::OrdMap<_, _> = state.clusters.values().map(|c| (c.trust_domain.clone(), c.id)).collect();
-    same(built == state.by_trust_domain && built.len() == state.clusters.len(), "by_trust_domain")
+    check_index(built == state.by_trust_domain && built.len() == state.clusters.len(), "by_trust_domain")
 }
 
-fn interests_are_indexed(state: &State) -> Vec<Note> {
+fn interests_are_indexed(state: &State) -> Vec<InvariantViolation> {
     let of = |c: &Arc<Cluster>| c.interest.iter().map(|n| (n.clone(), c.id)).collect::<Vec<_>>();
     let built: imbl::OrdSet<_> = state.clusters.values().flat_map(of).collect();
-    same(built == state.interested, "interested")
+    check_index(built == state.interested, "interested")
 }
 
-fn exports_are_indexed(state: &State) -> Vec<Note> {
+fn exports_are_indexed(state: &State) -> Vec<InvariantViolation> {
     let built: imbl::OrdSet<_> = state.shards.keys().map(|(service, id)| (*id, service.clone())).collect();
-    same(built == state.exported, "exported")
+    check_index(built == state.exported, "exported")
 }
 
-fn exports_are_weighed(state: &State) -> Vec<Note> {
-    let mut built = std::collections::BTreeMap::<_, Tally>::new();
+fn export_sizes_are_tallied(state: &State) -> Vec<InvariantViolation> {
+    let mut built = std::collections::BTreeMap::<_, ExportTally>::new();
     for ((_, id), shard) in &state.shards {
         let tally = built.entry(*id).or_default();
         *tally = tally.with(None, Some(shard));
     }
     let weight: u64 = built.values().map(|tally| tally.bytes).sum();
-    let mut notes = same(built.iter().eq(&state.tallies), "tallies");
-    notes.extend(same(weight == state.exports_weight, "exports_weight"));
+    let mut notes = check_index(built.iter().eq(&state.tallies), "tallies");
+    notes.extend(check_index(weight == state.exports_bytes, "exports_weight"));
     notes
 }
 
-fn same(holds: bool, index: &str) -> Vec<Note> {
+fn check_index(holds: bool, index: &str) -> Vec<InvariantViolation> {
     if holds {
         Vec::new()
     } else {
@@ -65,14 +65,14 @@ fn same(holds: bool, index: &str) -> Vec<Note> {
     }
 }
 
-fn shards_belong_to_members(state: &State) -> Vec<Note> {
+fn shards_belong_to_members(state: &State) -> Vec<InvariantViolation> {
     let orphans = state.shards.keys().filter(|(_, id)| !state.clusters.contains_key(id));
     orphans
         .map(|(service, id)| error(service, format!("exported by cluster {id}, which is not a member")))
         .collect()
 }
 
-fn exports_are_granted(state: &State) -> Vec<Note> {
+fn exports_are_granted(state: &State) -> Vec<InvariantViolation> {
     let granted = |service: &crate::name::ServiceKey, id| {
         state.clusters.get(id).is_none_or(|cluster| cluster.exports.covers(&service.namespace))
     };
@@ -80,7 +80,7 @@ fn exports_are_granted(state: &State) -> Vec<Note> {
     beyond.map(|(service, id)| error(service, format!("outside the export grant of cluster {id}"))).collect()
 }
 
-fn lanes_join_members(state: &State) -> Vec<Note> {
+fn lanes_join_members(state: &State) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
     for cluster in state.clusters.values() {
         for target in cluster.lanes.keys() {
@@ -93,7 +93,7 @@ fn lanes_join_members(state: &State) -> Vec<Note> {
     notes
 }
 
-fn ids_are_below_their_counters(state: &State) -> Vec<Note> {
+fn ids_are_below_their_counters(state: &State) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
     if state.clusters.keys().any(|id| id.0 >= state.meta.next_cluster) {
         notes.push(error("next_cluster", "an id would be assigned twice"));
@@ -107,7 +107,7 @@ fn ids_are_below_their_counters(state: &State) -> Vec<Note> {
     notes
 }
 
-fn observations_are_unique(state: &State) -> Vec<Note> {
+fn observations_are_unique(state: &State) -> Vec<InvariantViolation> {
     let mut seen = BTreeSet::new();
     let twice = state.shards.iter().filter(|(_, shard)| !seen.insert(shard.observed));
     twice
@@ -120,18 +120,18 @@ fn observations_are_unique(state: &State) -> Vec<Note> {
         .collect()
 }
 
-fn bundles_are_of_their_clusters(state: &State) -> Vec<Note> {
-    let strange = state.clusters.values().filter(|cluster| {
+fn bundles_are_of_their_clusters(state: &State) -> Vec<InvariantViolation> {
+    let invalid = state.clusters.values().filter(|cluster| {
         cluster.bundle.as_ref().is_some_and(|bundle| bundle.trust_domain != cluster.trust_domain)
     });
-    strange
+    invalid
         .map(|cluster| {
             error(format!("cluster {}", cluster.name), "its bundle belongs to another trust domain")
         })
         .collect()
 }
 
-fn endpoints_are_of_their_clusters(state: &State) -> Vec<Note> {
+fn endpoints_are_of_their_clusters(state: &State) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
     for ((service, id), shard) in &state.shards {
         let Some(cluster) = state.clusters.get(id) else { continue };
@@ -148,35 +148,35 @@ fn endpoints_are_of_their_clusters(state: &State) -> Vec<Note> {
     notes
 }
 
-fn tokens_point_to_members(state: &State) -> Vec<Note> {
+fn tokens_point_to_members(state: &State) -> Vec<InvariantViolation> {
     let joined = state.tokens.values().filter_map(|token| token.consumed.as_ref()?.cluster);
-    let strange = joined.filter(|id| !state.clusters.contains_key(id));
-    strange
+    let invalid = joined.filter(|id| !state.clusters.contains_key(id));
+    invalid
         .map(|id| error("tokens", format!("a token was consumed by cluster {id}, which is no member")))
         .collect()
 }
 
-fn admissions_are_of_their_clusters(state: &State) -> Vec<Note> {
-    let strange = state.admissions.iter().filter(|(name, admission)| {
+fn admissions_are_of_their_clusters(state: &State) -> Vec<InvariantViolation> {
+    let invalid = state.admissions.iter().filter(|(name, admission)| {
         let member = state.cluster_named(name);
         admission.cluster != **name || member.is_some_and(|m| m.trust_domain != admission.trust_domain)
     });
-    strange
+    invalid
         .map(|(name, _)| {
             error(format!("admission of {name}"), "it belongs to another cluster or trust domain")
         })
         .collect()
 }
 
-fn results_are_bounded(state: &State) -> Vec<Note> {
+fn results_are_bounded(state: &State) -> Vec<InvariantViolation> {
     let keys: BTreeSet<_> = state.admin_results.values().map(|result| (&result.by, result.key)).collect();
-    if state.admin_results.len() > ADMIN_RESULTS || keys.len() != state.admin_results.len() {
+    if state.admin_results.len() > MAX_ADMIN_RESULTS || keys.len() != state.admin_results.len() {
         return vec![error("admin results", "there are too many, or an idempotency key occurs twice")];
     }
     Vec::new()
 }
 
-fn limits_are_kept(state: &State) -> Vec<Note> {
+fn limits_are_kept(state: &State) -> Vec<InvariantViolation> {
     let limits = &state.meta.limits;
     let mut notes = Vec::new();
     for cluster in state.clusters.values() {

@@ -1,21 +1,21 @@
 //! Tests that every check can fail: each corrupted state or view is detected by the invariant it breaks.
 
 use super::{check, check_view};
-use crate::compute::report::Outcome;
+use crate::compute::report::SelectionOutcome;
 use crate::identity::ClusterId;
 use crate::model::service::Tier;
 use crate::name::Namespace;
 use crate::state::{Cluster, Lane, LaneVerdict, State};
-use crate::testing::{World, bundle, endpoint, gateway, http, key, name, put, put_endpoints};
+use crate::testing::{TestFederation, bundle, endpoint, gateway, http, key, name, put, put_endpoints};
 use crate::time::Millis;
-use crate::view::{Import, Path, View, ViewItem, ViewKey};
+use crate::view::{CandidateRoute, Import, View, ViewItem, ViewKey};
 use std::sync::Arc;
 
 /// The expected finding, and the corruption that causes it.
-type Damage<'a, T> = (&'a str, &'a dyn Fn(&mut T));
+type CorruptionCase<'a, T> = (&'a str, &'a dyn Fn(&mut T));
 
-fn world() -> World {
-    let mut world = World::of(&["east", "west"]);
+fn world() -> TestFederation {
+    let mut world = TestFederation::of(&["east", "west"]);
     let doors = crate::command::CatalogChange::PutGateways { gateways: vec![gateway("west", 1, 1)] };
     world.put(
         "west",
@@ -31,12 +31,12 @@ fn cluster(state: &mut State, id: u64, change: impl FnOnce(&mut Cluster)) {
 
 #[test]
 fn a_broken_state_is_noticed() {
-    let broken: [Damage<'_, State>; 12] = [
+    let broken: [CorruptionCase<'_, State>; 12] = [
         ("index by_name", &|s| s.by_name.clear()),
         ("index by_trust_domain", &|s| s.by_trust_domain.clear()),
         ("index exported", &|s| s.exported.clear()),
         ("index tallies", &|s| s.tallies.clear()),
-        ("index exports_weight", &|s| s.exports_weight += 1),
+        ("index exports_weight", &|s| s.exports_bytes += 1),
         ("shop/cart", &|s| cluster(s, 1, |c| c.exports.namespaces.clear())),
         ("cluster east", &|s| {
             let lane = Lane { verdict: LaneVerdict::Up, since: Millis(0), rtt_us: None };
@@ -74,22 +74,24 @@ fn a_broken_view_is_noticed() {
     let east = world.id("east");
     let (sound, report) = crate::compute::compute(&world.state, east);
     assert_eq!(check_view(&world.state, east, &sound, &report), []);
-    let broken: [Damage<'_, View>; 7] = [
+    let broken: [CorruptionCase<'_, View>; 7] = [
         ("are not the report's chosen ones", &|v| import(v, |i| drop(i.candidates.pop()))),
         ("out of order", &|v| import(v, |i| i.candidates.reverse())),
         ("wrong tier", &|v| import(v, |i| i.candidates[0].tier = Tier::Remote)),
         ("share", &|v| {
             import(v, |i| match &mut i.candidates[1].path {
-                Path::Gateway { weights, .. } => weights.values_mut().for_each(|share| *share += 1),
-                Path::Direct { .. } => panic!("not by a gateway"),
+                CandidateRoute::Gateway { weights, .. } => weights.values_mut().for_each(|share| *share += 1),
+                CandidateRoute::Direct { .. } => panic!("not by a gateway"),
             });
         }),
         ("no bundle of west", &|v| drop(v.items.remove(&ViewKey::Peer(name("west"))))),
         ("does not export it", &|v| import(v, |i| i.candidates[1].cluster = name("idle"))),
         ("not of cluster west", &|v| {
             import(v, |i| match &mut i.candidates[1].path {
-                Path::Gateway { identities, .. } => identities.extend(endpoint("east", 1).spiffe_id),
-                Path::Direct { .. } => panic!("not by a gateway"),
+                CandidateRoute::Gateway { identities, .. } => {
+                    identities.extend(endpoint("east", 1).spiffe_id)
+                }
+                CandidateRoute::Direct { .. } => panic!("not by a gateway"),
             });
         }),
     ];
@@ -97,7 +99,7 @@ fn a_broken_view_is_noticed() {
         let mut view = sound.clone();
         damage(&mut view);
         let notes = check_view(&world.state, east, &view, &report);
-        assert!(notes.iter().any(|note| note.sentence.contains(sentence)), "{sentence}: {notes:?}");
+        assert!(notes.iter().any(|note| note.message.contains(sentence)), "{sentence}: {notes:?}");
     }
     let mut partial = report.clone();
     partial
@@ -105,7 +107,7 @@ fn a_broken_view_is_noticed() {
         .get_mut(&key("shop/cart"))
         .unwrap()
         .decisions
-        .retain(|d| matches!(d.outcome, Outcome::Chosen(_)));
+        .retain(|d| matches!(d.outcome, SelectionOutcome::Chosen(_)));
     assert!(!check_view(&world.state, east, &sound, &partial).is_empty(), "a place without a decision");
     let mut narrow = world.state.clone();
     cluster(&mut narrow, 1, |c| c.interest = Arc::new([Namespace::parse("bank").unwrap()].into()));

@@ -1,33 +1,33 @@
 //! Invariants of a view and its report, one function each. They derive their answers from the state independently of
 //! `compute`.
 
-use super::{Note, error};
-use crate::compute::effective;
-use crate::compute::report::{Outcome, Rejection, Report, Subject};
+use super::{InvariantViolation, error};
+use crate::compute::effective_locality;
+use crate::compute::report::{DecisionSubject, RejectionReason, SelectionOutcome, ViewExplanation};
 use crate::identity::SpiffeId;
 use crate::model::endpoint::Endpoint;
 use crate::model::service::{Protocol, ServiceType, Tier};
 use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceKey};
 use crate::state::{Cluster, LaneVerdict, Shard, State};
-use crate::view::{Candidate, Import, MILLI, Path, Peer, Standing, View, ViewItem};
+use crate::view::{Candidate, CandidateRoute, Import, MILLI_WEIGHT, Peer, Standing, View, ViewItem};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A view with the state and report it is checked against.
-pub(super) struct Seen<'a> {
+pub(super) struct ViewCheckInput<'a> {
     pub(super) state: &'a State,
     pub(super) own: &'a Cluster,
     pub(super) view: &'a View,
-    pub(super) report: &'a Report,
+    pub(super) report: &'a ViewExplanation,
 }
 
-pub(super) const PROPERTIES: &[fn(&Seen<'_>) -> Vec<Note>] = &[
+pub(super) const VIEW_INVARIANTS: &[fn(&ViewCheckInput<'_>) -> Vec<InvariantViolation>] = &[
     candidates_are_the_chosen_ones,
-    every_place_has_its_decision,
+    every_target_has_one_decision,
     imports_are_wanted,
     candidates_belong_to_exporters,
     candidates_are_in_order,
     the_own_cluster_is_local,
-    local_places_are_never_withdrawn,
+    local_endpoints_are_never_withdrawn,
     withdrawn_clusters_serve_nothing,
     shares_sum_to_ready_endpoints,
     nothing_remote_is_unverifiable,
@@ -38,7 +38,7 @@ pub(super) const PROPERTIES: &[fn(&Seen<'_>) -> Vec<Note>] = &[
     importers_are_members,
 ];
 
-impl<'a> Seen<'a> {
+impl<'a> ViewCheckInput<'a> {
     fn imports(&self) -> impl Iterator<Item = &'a Import> {
         self.view.items.values().filter_map(|item| match item {
             ViewItem::Import(import) => Some(&**import),
@@ -63,15 +63,15 @@ impl<'a> Seen<'a> {
     }
 }
 
-fn candidates_are_the_chosen_ones(seen: &Seen<'_>) -> Vec<Note> {
+fn candidates_are_the_chosen_ones(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let mut shown: BTreeMap<&ServiceKey, Vec<&Candidate>> = BTreeMap::new();
-    for (import, candidate) in seen.candidates() {
+    for (import, candidate) in input.candidates() {
         shown.entry(&import.service).or_default().push(candidate);
     }
     let mut chosen: BTreeMap<&ServiceKey, Vec<&Candidate>> = BTreeMap::new();
-    for (service, report) in &seen.report.services {
+    for (service, report) in &input.report.services {
         for decision in &report.decisions {
-            if let Outcome::Chosen(candidate) = &decision.outcome {
+            if let SelectionOutcome::Chosen(candidate) = &decision.outcome {
                 chosen.entry(service).or_default().push(candidate);
             }
         }
@@ -82,10 +82,11 @@ fn candidates_are_the_chosen_ones(seen: &Seen<'_>) -> Vec<Note> {
     differ.map(|service| error(service, "the view's candidates are not the report's chosen ones")).collect()
 }
 
-fn every_place_has_its_decision(seen: &Seen<'_>) -> Vec<Note> {
+fn every_target_has_one_decision(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
-    for ((service, id), shard) in &seen.state.shards {
-        let (Some(cluster), Some(report)) = (seen.state.clusters.get(id), seen.report.services.get(service))
+    for ((service, id), shard) in &input.state.shards {
+        let (Some(cluster), Some(report)) =
+            (input.state.clusters.get(id), input.report.services.get(service))
         else {
             notes.push(error(service, "it has no report"));
             continue;
@@ -94,8 +95,8 @@ fn every_place_has_its_decision(seen: &Seen<'_>) -> Vec<Note> {
         let (mut endpoints, mut gateways): (Vec<&EndpointId>, Vec<&String>) = (Vec::new(), Vec::new());
         for decision in mine {
             match &decision.subject {
-                Subject::Endpoint { id, .. } => endpoints.push(id),
-                Subject::Gateway { address, .. } => gateways.push(address),
+                DecisionSubject::Endpoint { id, .. } => endpoints.push(id),
+                DecisionSubject::Gateway { address, .. } => gateways.push(address),
             }
         }
         let expected: Vec<String> =
@@ -112,32 +113,32 @@ fn every_place_has_its_decision(seen: &Seen<'_>) -> Vec<Note> {
     notes
 }
 
-fn imports_are_wanted(seen: &Seen<'_>) -> Vec<Note> {
-    let unwanted = seen.imports().filter(|import| {
+fn imports_are_wanted(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let unwanted = input.imports().filter(|import| {
         let namespace = &import.service.namespace;
-        !seen.own.interest.contains(namespace) || !seen.own.imports.covers(namespace)
+        !input.own.interest.contains(namespace) || !input.own.imports.covers(namespace)
     });
     unwanted.map(|import| error(&import.service, "imported without interest or grant")).collect()
 }
 
-fn candidates_belong_to_exporters(seen: &Seen<'_>) -> Vec<Note> {
-    let strange = seen.candidates().filter(|(import, candidate)| {
-        seen.exporter(&import.service, &candidate.cluster).is_none()
+fn candidates_belong_to_exporters(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let invalid = input.candidates().filter(|(import, candidate)| {
+        input.exporter(&import.service, &candidate.cluster).is_none()
             || !import.clusters.contains(&candidate.cluster)
     });
-    strange
+    invalid
         .map(|(import, c)| error(&import.service, format!("cluster {} does not export it", c.cluster)))
         .collect()
 }
 
-fn candidates_are_in_order(seen: &Seen<'_>) -> Vec<Note> {
-    let unordered = seen.imports().filter(|import| !import.candidates.is_sorted_by(|a, b| a < b));
+fn candidates_are_in_order(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let unordered = input.imports().filter(|import| !import.candidates.is_sorted_by(|a, b| a < b));
     unordered.map(|import| error(&import.service, "its candidates are out of order or duplicated")).collect()
 }
 
-fn the_own_cluster_is_local(seen: &Seen<'_>) -> Vec<Note> {
-    let wrong = seen.candidates().filter(|(_, c)| {
-        let local = c.cluster == seen.own.name && matches!(c.path, Path::Direct { .. });
+fn the_own_cluster_is_local(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let wrong = input.candidates().filter(|(_, c)| {
+        let local = c.cluster == input.own.name && matches!(c.path, CandidateRoute::Direct { .. });
         local != (c.tier == Tier::Local)
     });
     wrong
@@ -145,14 +146,18 @@ fn the_own_cluster_is_local(seen: &Seen<'_>) -> Vec<Note> {
         .collect()
 }
 
-fn local_places_are_never_withdrawn(seen: &Seen<'_>) -> Vec<Note> {
+fn local_endpoints_are_never_withdrawn(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
-    for (service, report) in &seen.report.services {
-        let own = report.decisions.iter().filter(|decision| decision.cluster == seen.own.name);
-        let barred = |outcome: &Outcome| {
+    for (service, report) in &input.report.services {
+        let own = report.decisions.iter().filter(|decision| decision.cluster == input.own.name);
+        let barred = |outcome: &SelectionOutcome| {
             matches!(
                 outcome,
-                Outcome::Rejected(Rejection::ClusterWithdrawn | Rejection::NoBundle | Rejection::NoGateway)
+                SelectionOutcome::Rejected(
+                    RejectionReason::ClusterWithdrawn
+                        | RejectionReason::NoBundle
+                        | RejectionReason::NoGateway
+                )
             )
         };
         if own.into_iter().any(|decision| barred(&decision.outcome)) {
@@ -165,13 +170,13 @@ fn local_places_are_never_withdrawn(seen: &Seen<'_>) -> Vec<Note> {
     notes
 }
 
-fn withdrawn_clusters_serve_nothing(seen: &Seen<'_>) -> Vec<Note> {
+fn withdrawn_clusters_serve_nothing(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
-    for (import, candidate) in seen.candidates().filter(|(_, c)| c.tier != Tier::Local) {
-        let Some(cluster) = seen.state.cluster_named(&candidate.cluster) else { continue };
-        let lane = seen.own.lanes.get(&cluster.id).map(|lane| lane.verdict);
+    for (import, candidate) in input.candidates().filter(|(_, c)| c.tier != Tier::Local) {
+        let Some(cluster) = input.state.cluster_named(&candidate.cluster) else { continue };
+        let lane = input.own.lanes.get(&cluster.id).map(|lane| lane.verdict);
         let withdrawn =
-            crate::compute::liveness::verdict(seen.state, cluster.id).standing == Standing::Withdrawn;
+            crate::compute::liveness::verdict(input.state, cluster.id).standing == Standing::Withdrawn;
         if withdrawn && lane != Some(LaneVerdict::Up) {
             notes.push(error(&import.service, format!("cluster {} is withdrawn", cluster.name)));
         }
@@ -183,30 +188,38 @@ fn withdrawn_clusters_serve_nothing(seen: &Seen<'_>) -> Vec<Note> {
 }
 
 /// The summed gateway shares, by service, cluster, port and whether the endpoints behind them are draining.
-type Shares<'a> = BTreeMap<(&'a ServiceKey, &'a ClusterName, &'a PortName, bool), u32>;
+type GatewayShareSums<'a> = BTreeMap<(&'a ServiceKey, &'a ClusterName, &'a PortName, bool), u32>;
 
-fn shares_sum_to_ready_endpoints(seen: &Seen<'_>) -> Vec<Note> {
-    let mut given: Shares<'_> = BTreeMap::new();
-    for (import, candidate) in seen.candidates() {
-        let Path::Gateway { address, weights, milli_weights, .. } = &candidate.path else { continue };
+fn shares_sum_to_ready_endpoints(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let mut given: GatewayShareSums<'_> = BTreeMap::new();
+    for (import, candidate) in input.candidates() {
+        let CandidateRoute::Gateway { address, weights, milli_weights, .. } = &candidate.path else {
+            continue;
+        };
         let mut gateways =
-            seen.state.cluster_named(&candidate.cluster).into_iter().flat_map(|c| c.gateways.iter());
+            input.state.cluster_named(&candidate.cluster).into_iter().flat_map(|c| c.gateways.iter());
         // Draining gateways are a last resort, so their shares do not count towards the total.
         if gateways.any(|gateway| gateway.address == *address && gateway.is_draining()) {
             continue;
         }
         for (port, weight) in weights {
-            let milli = milli_weights.get(port).copied().unwrap_or(weight.saturating_mul(MILLI));
+            let milli = milli_weights.get(port).copied().unwrap_or(weight.saturating_mul(MILLI_WEIGHT));
             let sum =
                 given.entry((&import.service, &candidate.cluster, port, candidate.draining)).or_default();
             *sum = sum.saturating_add(milli);
         }
     }
-    given.values_mut().for_each(|milli| *milli /= MILLI);
+    given.values_mut().for_each(|milli| *milli /= MILLI_WEIGHT);
     let wrong = given.into_iter().filter(|((service, name, port, draining), share)| {
-        let behind = seen.exporter(service, name).and_then(|(cluster, shard)| {
-            let import = seen.imports().find(|import| import.service == **service)?;
-            Some(far(seen, (cluster, shard), import, own_name(import, shard, port)?, *draining))
+        let behind = input.exporter(service, name).and_then(|(cluster, shard)| {
+            let import = input.imports().find(|import| import.service == **service)?;
+            Some(count_endpoints_behind_gateways(
+                input,
+                (cluster, shard),
+                import,
+                exporter_port_name(import, shard, port)?,
+                *draining,
+            ))
         });
         behind != Some(*share)
     });
@@ -223,18 +236,22 @@ fn shares_sum_to_ready_endpoints(seen: &Seen<'_>) -> Vec<Note> {
         .collect()
 }
 
-fn no_share_is_zero(seen: &Seen<'_>) -> Vec<Note> {
-    let empty = |import: &Import, path: &Path| match path {
-        Path::Gateway { weights, .. } => weights.is_empty() || weights.values().any(|share| *share == 0),
-        Path::Direct { ports, .. } => ports.is_empty() && import.service_type != ServiceType::Headless,
+fn no_share_is_zero(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let empty = |import: &Import, path: &CandidateRoute| match path {
+        CandidateRoute::Gateway { weights, .. } => {
+            weights.is_empty() || weights.values().any(|share| *share == 0)
+        }
+        CandidateRoute::Direct { ports, .. } => {
+            ports.is_empty() && import.service_type != ServiceType::Headless
+        }
     };
-    let idle = seen.candidates().filter(|(import, candidate)| empty(import, &candidate.path));
+    let idle = input.candidates().filter(|(import, candidate)| empty(import, &candidate.path));
     idle.map(|(import, c)| error(&import.service, format!("a candidate of {} serves no port", c.cluster)))
         .collect()
 }
 
 /// The exporter's own name for a port of the import.
-fn own_name<'a>(import: &Import, shard: &'a Shard, port: &PortName) -> Option<&'a PortName> {
+fn exporter_port_name<'a>(import: &Import, shard: &'a Shard, port: &PortName) -> Option<&'a PortName> {
     let merged = import.ports.iter().find(|merged| merged.name == *port)?;
     let own = shard.export.spec.as_ref().ok()?.ports.iter();
     own.filter(|own| (own.protocol, own.port) == (merged.protocol, merged.port)).map(|own| &own.name).next()
@@ -242,8 +259,8 @@ fn own_name<'a>(import: &Import, shard: &'a Shard, port: &PortName) -> Option<&'
 
 /// Counts a port's endpoints behind a serving gateway: the ready ones, or the draining ones in a network with no ready
 /// endpoint.
-fn far(
-    seen: &Seen<'_>,
+fn count_endpoints_behind_gateways(
+    input: &ViewCheckInput<'_>,
     (cluster, shard): (&Cluster, &Shard),
     import: &Import,
     port: &PortName,
@@ -253,42 +270,43 @@ fn far(
         cluster.gateways.iter().any(|g| g.ready && g.weight > 0 && g.network == *network)
     };
     let tcp = import.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-    let carried: BTreeSet<&PortName> = tcp.filter_map(|port| own_name(import, shard, &port.name)).collect();
+    let carried: BTreeSet<&PortName> =
+        tcp.filter_map(|port| exporter_port_name(import, shard, &port.name)).collect();
     let network = |endpoint: &Endpoint| endpoint.network.clone().unwrap_or_else(|| cluster.network.clone());
     let carries = |endpoint: &Endpoint| endpoint.ports.keys().any(|port| carried.contains(port));
-    let led = |endpoint: &&Endpoint| !(shard.strict && endpoint.stray);
-    let endpoints = || shard.endpoints.values().map(|endpoint| &**endpoint).filter(led);
+    let routable = |endpoint: &&Endpoint| !(shard.strict && endpoint.stray);
+    let endpoints = || shard.endpoints.values().map(|endpoint| &**endpoint).filter(routable);
     let live: BTreeSet<NetworkName> = endpoints().filter(|e| e.ready && carries(e)).map(network).collect();
     let mut count = 0;
     for endpoint in endpoints().filter(|endpoint| endpoint.ports.contains_key(port)) {
         let network = network(endpoint);
         let taken = if draining { endpoint.draining && !live.contains(&network) } else { endpoint.ready };
-        count += u32::from(taken && network != seen.own.network && serves(&network));
+        count += u32::from(taken && network != input.own.network && serves(&network));
     }
     count
 }
 
-fn nothing_remote_is_unverifiable(seen: &Seen<'_>) -> Vec<Note> {
-    let blind = seen.candidates().filter(|(_, c)| {
-        c.tier != Tier::Local && !seen.peers().any(|peer| peer.name == c.cluster && peer.bundle.is_some())
+fn nothing_remote_is_unverifiable(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let blind = input.candidates().filter(|(_, c)| {
+        c.tier != Tier::Local && !input.peers().any(|peer| peer.name == c.cluster && peer.bundle.is_some())
     });
     blind
         .map(|(import, c)| error(&import.service, format!("the view has no trust bundle of {}", c.cluster)))
         .collect()
 }
 
-fn identities_are_the_exporters_own(seen: &Seen<'_>) -> Vec<Note> {
+fn identities_are_the_exporters_own(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
-    for (import, candidate) in seen.candidates() {
-        let Some(cluster) = seen.state.cluster_named(&candidate.cluster) else { continue };
+    for (import, candidate) in input.candidates() {
+        let Some(cluster) = input.state.cluster_named(&candidate.cluster) else { continue };
         let (identities, locality): (Vec<&SpiffeId>, _) = match &candidate.path {
-            Path::Direct { spiffe_id, locality, .. } => (spiffe_id.iter().collect(), locality),
-            Path::Gateway { identities, locality, .. } => (identities.iter().collect(), locality),
+            CandidateRoute::Direct { spiffe_id, locality, .. } => (spiffe_id.iter().collect(), locality),
+            CandidateRoute::Gateway { identities, locality, .. } => (identities.iter().collect(), locality),
         };
         if identities.iter().any(|id| *id.trust_domain() != cluster.trust_domain) {
             notes.push(error(&import.service, format!("an identity is not of cluster {}", cluster.name)));
         }
-        if effective(locality, &cluster.locality) != *locality {
+        if effective_locality(locality, &cluster.locality) != *locality {
             notes.push(error(
                 &import.service,
                 format!("a candidate of cluster {} lost its locality", cluster.name),
@@ -298,22 +316,23 @@ fn identities_are_the_exporters_own(seen: &Seen<'_>) -> Vec<Note> {
     notes
 }
 
-fn peers_are_members(seen: &Seen<'_>) -> Vec<Note> {
-    let strange = seen.peers().filter(|peer| {
-        let current = seen.state.cluster_named(&peer.name).is_some_and(|cluster| cluster.id == peer.id);
-        !current || peer.id == seen.own.id
+fn peers_are_members(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let invalid = input.peers().filter(|peer| {
+        let current = input.state.cluster_named(&peer.name).is_some_and(|cluster| cluster.id == peer.id);
+        !current || peer.id == input.own.id
     });
-    let strange = strange.map(|peer| error(format!("peer {}", peer.name), "it is not another member"));
-    let told = |peer: &&Peer| peer.bundle.is_some() || !peer.gateways.is_empty() || !peer.probes.is_empty();
-    let beyond = seen.peers().filter(|peer| !peer.is_partner()).filter(told);
+    let invalid = invalid.map(|peer| error(format!("peer {}", peer.name), "it is not another member"));
+    let described =
+        |peer: &&Peer| peer.bundle.is_some() || !peer.gateways.is_empty() || !peer.probes.is_empty();
+    let beyond = input.peers().filter(|peer| !peer.is_partner()).filter(described);
     let beyond = beyond.map(|peer| error(format!("peer {}", peer.name), "it is unrelated to this cluster"));
-    strange.chain(beyond).collect()
+    invalid.chain(beyond).collect()
 }
 
-fn partners_are_peers(seen: &Seen<'_>) -> Vec<Note> {
+fn partners_are_peers(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let from: BTreeSet<&ClusterName> =
-        seen.imports().flat_map(|i| &i.clusters).filter(|n| **n != seen.own.name).collect();
-    let to: BTreeSet<&ClusterName> = seen
+        input.imports().flat_map(|i| &i.clusters).filter(|n| **n != input.own.name).collect();
+    let to: BTreeSet<&ClusterName> = input
         .view
         .items
         .values()
@@ -323,31 +342,31 @@ fn partners_are_peers(seen: &Seen<'_>) -> Vec<Note> {
         })
         .flatten()
         .collect();
-    let told =
-        |flag: fn(&Peer) -> bool| seen.peers().filter(|p| flag(p)).map(|p| &p.name).collect::<BTreeSet<_>>();
+    let described =
+        |flag: fn(&Peer) -> bool| input.peers().filter(|p| flag(p)).map(|p| &p.name).collect::<BTreeSet<_>>();
     let mut notes = Vec::new();
-    if from != told(|peer| peer.exports_to_us) {
+    if from != described(|peer| peer.exports_to_us) {
         notes.push(error(
-            format!("cluster {}", seen.own.name),
+            format!("cluster {}", input.own.name),
             "its peers do not match the clusters that it imports from",
         ));
     }
-    if to != told(|peer| peer.imports_from_us) {
+    if to != described(|peer| peer.imports_from_us) {
         notes.push(error(
-            format!("cluster {}", seen.own.name),
+            format!("cluster {}", input.own.name),
             "its peers do not match the clusters that import from it",
         ));
     }
     notes
 }
 
-fn importers_are_members(seen: &Seen<'_>) -> Vec<Note> {
+fn importers_are_members(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
-    for item in seen.view.items.values() {
+    for item in input.view.items.values() {
         let ViewItem::Export(export) = item else { continue };
-        let strange =
-            |name: &&ClusterName| **name == seen.own.name || seen.state.cluster_named(name).is_none();
-        for name in export.importers.iter().filter(strange) {
+        let invalid =
+            |name: &&ClusterName| **name == input.own.name || input.state.cluster_named(name).is_none();
+        for name in export.importers.iter().filter(invalid) {
             notes.push(error(
                 &export.service,
                 format!("{name} is listed as an importer but is not another member"),

@@ -3,9 +3,9 @@
 //! Invariant: one problem explains each failed call. The first problem to take a failure keeps it, so later problems do not
 //! report it again.
 
-use super::context::Scene;
-use super::formatting::{list, some};
-use crate::diagnostics::summary::{Failure, Reason, Side, Summary};
+use super::context::DiagnosisContext;
+use super::formatting::{list, pluralize};
+use crate::diagnostics::summary::{CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide};
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::Cluster;
 use crate::time::Millis;
@@ -13,175 +13,197 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 /// Failures older than this are ignored.
-const RECENT_MS: u64 = 60_000;
+const FAILURE_WINDOW_MS: u64 = 60_000;
 /// A failure is ongoing if it recurred within this window. Proxies report every five seconds, and agents every ten.
-pub const LASTING_MS: u64 = 20_000;
+pub const ONGOING_FAILURE_WINDOW_MS: u64 = 20_000;
 /// Fewer broken calls per minute are normal: pods are replaced and clients disconnect.
-pub(super) const ORDINARY: u64 = 3;
+pub(super) const MIN_BROKEN_CALLS: u64 = 3;
 
 /// One failure per this many connections is normal: a busy federation constantly replaces pods and loses packets.
-const RARE: u64 = 100;
+const CONNECTIONS_PER_TOLERATED_FAILURE: u64 = 100;
 
 /// A group of failed calls that one cluster reports.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Told<'a> {
+pub(super) struct ReportedFailure<'a> {
     /// The reporting cluster.
-    pub(super) by: &'a ClusterName,
+    pub(super) reporter: &'a ClusterName,
     /// The reported failure.
-    pub(super) failure: &'a Failure,
+    pub(super) failure: &'a CallFailure,
     /// When the first call failed.
     pub(super) began: Millis,
     /// The time of the last failed call.
     pub(super) ended: Millis,
     /// Whether the failure is ongoing. A past failure is still shown for a minute, because an application may be called
     /// rarely.
-    pub(super) lasts: bool,
+    pub(super) ongoing: bool,
 }
 
-impl<'a> Told<'a> {
+impl<'a> ReportedFailure<'a> {
     /// The target cluster of the failed calls, if known.
     pub(super) fn called(&self) -> Option<&'a ClusterName> {
         match self.failure.side {
-            Side::Calling => self.failure.cluster.as_ref(),
-            Side::Called => Some(self.by),
+            ConnectionSide::Calling => self.failure.cluster.as_ref(),
+            ConnectionSide::Called => Some(self.reporter),
         }
     }
 
     /// The address that the failed calls tried to connect to.
     pub(super) fn address(&self) -> Option<SocketAddr> {
-        self.failure.place.split(' ').next()?.parse().ok()
+        self.failure.address.split(' ').next()?.parse().ok()
     }
 
     /// The pod at the failed address, if the called side's agent reported it.
     pub(super) fn pod(&self) -> Option<&'a str> {
-        let named = self.failure.place.split_once(" (pod ")?.1.strip_suffix(')');
-        named.filter(|_| self.failure.side == Side::Called)
+        let named = self.failure.address.split_once(" (pod ")?.1.strip_suffix(')');
+        named.filter(|_| self.failure.side == ConnectionSide::Called)
     }
 
     /// The pod whose sidecar or application failed, if these calls name one.
-    fn at_pod(&self) -> Option<Pod<'a>> {
-        let reasons = [Reason::ApplicationRefused, Reason::ApplicationHangs, Reason::PlaceUnreachable];
+    fn at_pod(&self) -> Option<FailedPodKey<'a>> {
+        let reasons = [
+            CallFailureReason::ApplicationRefused,
+            CallFailureReason::ApplicationHangs,
+            CallFailureReason::PlaceUnreachable,
+        ];
         let address = self.address().filter(|_| reasons.contains(&self.failure.reason))?;
         Some((&self.failure.service, self.called()?, address.ip()))
     }
 
     /// Whether the reporter is in front of the cluster's pods: a caller, or the cluster's gateway after a sidecar rejected
     /// it.
-    pub(super) fn is_before(&self, cluster: &ClusterName) -> bool {
+    pub(super) fn is_upstream_of(&self, cluster: &ClusterName) -> bool {
         match self.failure.side {
-            Side::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
-            Side::Called => self.by == cluster && self.failure.reason == Reason::FarEnd,
+            ConnectionSide::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
+            ConnectionSide::Called => {
+                self.reporter == cluster && self.failure.reason == CallFailureReason::FarEnd
+            }
         }
     }
 
     /// Whether a caller reports that it could not reach this cluster.
     pub(super) fn is_towards(&self, cluster: &ClusterName) -> bool {
-        self.failure.side == Side::Calling && self.failure.cluster.as_ref() == Some(cluster)
+        self.failure.side == ConnectionSide::Calling && self.failure.cluster.as_ref() == Some(cluster)
     }
 }
 
 /// Identifies a pod by its service, cluster and IP address.
-type Pod<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
+type FailedPodKey<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
 
-struct Call<'a> {
-    told: Told<'a>,
+struct TrackedFailure<'a> {
+    report: ReportedFailure<'a>,
     explained: bool,
     /// Whether a problem took this failure although it names no cause. Several problems may then share it.
     is_shared: bool,
 }
 
 /// All failures of the last minute.
-pub(super) struct Calls<'a> {
-    all: Vec<Call<'a>>,
+pub(super) struct FailureIndex<'a> {
+    all: Vec<TrackedFailure<'a>>,
     /// Indices into `all`, by service.
     of_service: BTreeMap<&'a ServiceKey, Vec<usize>>,
     /// Indices into `all`, by the cluster at the other end.
     towards: BTreeMap<&'a ClusterName, Vec<usize>>,
     /// Indices into `all`, by the reporting cluster.
-    told_by: BTreeMap<&'a ClusterName, Vec<usize>>,
+    by_reporter: BTreeMap<&'a ClusterName, Vec<usize>>,
     /// Indices into `all`, by the failing pod.
-    at_pod: BTreeMap<Pod<'a>, Vec<usize>>,
+    at_pod: BTreeMap<FailedPodKey<'a>, Vec<usize>>,
 }
 
-impl<'a> Calls<'a> {
-    pub(super) fn of(scene: &Scene<'a>) -> Self {
-        let mut calls = Calls {
+impl<'a> FailureIndex<'a> {
+    pub(super) fn of(context: &DiagnosisContext<'a>) -> Self {
+        let mut calls = FailureIndex {
             all: Vec::new(),
             of_service: BTreeMap::new(),
             towards: BTreeMap::new(),
-            told_by: BTreeMap::new(),
+            by_reporter: BTreeMap::new(),
             at_pod: BTreeMap::new(),
         };
-        for (cluster, summary, age) in scene.summaries() {
+        for (cluster, summary, age) in context.summaries() {
             for failure in &summary.failures {
                 let last = age.saturating_add(failure.last_ms);
-                if failure.count > 0 && last <= RECENT_MS && !is_rare(summary, failure) {
-                    let (began, ended) = (scene.ago(age.saturating_add(failure.first_ms)), scene.ago(last));
-                    calls.add(Told { by: &cluster.name, failure, began, ended, lasts: last <= LASTING_MS });
+                if failure.count > 0 && last <= FAILURE_WINDOW_MS && !is_rare(summary, failure) {
+                    let (began, ended) =
+                        (context.ago(age.saturating_add(failure.first_ms)), context.ago(last));
+                    calls.add(ReportedFailure {
+                        reporter: &cluster.name,
+                        failure,
+                        began,
+                        ended,
+                        ongoing: last <= ONGOING_FAILURE_WINDOW_MS,
+                    });
                 }
             }
         }
         // A sidecar that reports on its application is running, so its report supersedes older ones.
-        let is_of_application = |told: &Told<'_>| {
-            told.failure.side == Side::Called && told.failure.reason != Reason::PlaceUnreachable
+        let is_of_application = |report: &ReportedFailure<'_>| {
+            report.failure.side == ConnectionSide::Called
+                && report.failure.reason != CallFailureReason::PlaceUnreachable
         };
-        for told in calls.left().filter(is_of_application).collect::<Vec<_>>() {
-            calls.replace_by(&told);
+        for report in calls.unexplained().filter(is_of_application).collect::<Vec<_>>() {
+            calls.supersede_with(&report);
         }
         calls
     }
 
-    fn add(&mut self, told: Told<'a>) {
-        let place = self.all.len();
-        self.of_service.entry(&told.failure.service).or_default().push(place);
-        self.told_by.entry(told.by).or_default().push(place);
-        if let Some(cluster) = &told.failure.cluster {
-            self.towards.entry(cluster).or_default().push(place);
+    fn add(&mut self, report: ReportedFailure<'a>) {
+        let index = self.all.len();
+        self.of_service.entry(&report.failure.service).or_default().push(index);
+        self.by_reporter.entry(report.reporter).or_default().push(index);
+        if let Some(cluster) = &report.failure.cluster {
+            self.towards.entry(cluster).or_default().push(index);
         }
-        if let Some(pod) = told.at_pod() {
-            self.at_pod.entry(pod).or_default().push(place);
+        if let Some(pod) = report.at_pod() {
+            self.at_pod.entry(pod).or_default().push(index);
         }
-        self.all.push(Call { told, explained: false, is_shared: false });
+        self.all.push(TrackedFailure { report, explained: false, is_shared: false });
     }
 
     /// The failures that no problem explains yet.
-    pub(super) fn left(&self) -> impl Iterator<Item = Told<'a>> {
-        self.all.iter().filter(|call| !call.explained).map(|call| call.told)
+    pub(super) fn unexplained(&self) -> impl Iterator<Item = ReportedFailure<'a>> {
+        self.all.iter().filter(|call| !call.explained).map(|call| call.report)
     }
 
     /// Whether calls to or from a cluster still fail, whichever problem explains them.
     pub(super) fn are_failing(&self, cluster: &ClusterName) -> bool {
-        let places = self.towards.get(cluster).into_iter().flatten();
-        places.filter_map(|place| self.all.get(*place)).any(|call| call.told.lasts)
+        let indices = self.towards.get(cluster).into_iter().flatten();
+        indices.filter_map(|index| self.all.get(*index)).any(|call| call.report.ongoing)
     }
 
     /// The services that each cluster's programs requested and did not get: by name lookup, or by an unexplained failed
     /// call.
-    pub(super) fn wanted(&self, scene: &Scene<'a>) -> Vec<(&'a Cluster, &'a ServiceKey)> {
-        let unknown = scene.summaries().flat_map(|(cluster, summary, _)| {
-            summary.unknown.iter().map(move |unknown| (cluster, &unknown.service))
+    pub(super) fn requested_services(
+        &self,
+        context: &DiagnosisContext<'a>,
+    ) -> Vec<(&'a Cluster, &'a ServiceKey)> {
+        let unknown = context.summaries().flat_map(|(cluster, summary, _)| {
+            summary.unknown_services.iter().map(move |unknown| (cluster, &unknown.service))
         });
-        let lost = self
-            .left()
-            .filter(|call| call.failure.side == Side::Calling && call.failure.reason == Reason::NowhereToGo);
+        let lost = self.unexplained().filter(|call| {
+            call.failure.side == ConnectionSide::Calling
+                && call.failure.reason == CallFailureReason::NowhereToGo
+        });
         let lost = lost.filter_map(|call| {
-            let cluster = scene.facts.state.cluster_named(call.by)?;
+            let cluster = context.facts.state.cluster_named(call.reporter)?;
             Some((&**cluster, &call.failure.service))
         });
         unknown.chain(lost).collect()
     }
 
     /// Marks older failures at the same pod with a different reason as explained, because their cause is over.
-    pub(super) fn replace_by(&mut self, newer: &Told<'a>) {
-        let places = newer.at_pod().and_then(|pod| self.at_pod.get(&pod));
-        take(&mut self.all, places.map(Vec::as_slice), |older| {
+    pub(super) fn supersede_with(&mut self, newer: &ReportedFailure<'a>) {
+        let indices = newer.at_pod().and_then(|pod| self.at_pod.get(&pod));
+        take(&mut self.all, indices.map(Vec::as_slice), |older| {
             older.failure.reason != newer.failure.reason
-                && (older.ended < newer.began || (newer.lasts && !older.lasts))
+                && (older.ended < newer.began || (newer.ongoing && !older.ongoing))
         });
     }
 
     /// Marks matching failed calls to a service as explained, and returns their impact.
-    pub(super) fn take_of(&mut self, service: &ServiceKey, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
+    pub(super) fn take_of(
+        &mut self,
+        service: &ServiceKey,
+        explains: impl Fn(&ReportedFailure<'a>) -> bool,
+    ) -> FailureImpact<'a> {
         take(&mut self.all, self.of_service.get(service).map(Vec::as_slice), explains)
     }
 
@@ -193,29 +215,35 @@ impl<'a> Calls<'a> {
         &mut self,
         service: &ServiceKey,
         cluster: &ClusterName,
-        names_it: impl Fn(&Told<'a>) -> bool,
-    ) -> Hit<'a> {
-        let mut hit = self.take_of(service, names_it);
-        for place in self.of_service.get(service).into_iter().flatten() {
-            let Some(call) = self.all.get_mut(*place) else { continue };
-            let failure = call.told.failure;
-            let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo)
-                && (hit.lasts || !call.told.lasts);
-            if !is_vague || !call.told.is_before(cluster) || (call.explained && !call.is_shared) {
+        names_cause: impl Fn(&ReportedFailure<'a>) -> bool,
+    ) -> FailureImpact<'a> {
+        let mut impact = self.take_of(service, names_cause);
+        for index in self.of_service.get(service).into_iter().flatten() {
+            let Some(call) = self.all.get_mut(*index) else { continue };
+            let failure = call.report.failure;
+            let is_vague = matches!(
+                failure.reason,
+                CallFailureReason::FarEnd | CallFailureReason::Broken | CallFailureReason::NowhereToGo
+            ) && (impact.ongoing || !call.report.ongoing);
+            if !is_vague || !call.report.is_upstream_of(cluster) || (call.explained && !call.is_shared) {
                 continue;
             }
             (call.explained, call.is_shared) = (true, true);
-            if failure.side == Side::Calling {
-                let (own, _) = hit.callers.entry(Some(call.told.by)).or_default();
+            if failure.side == ConnectionSide::Calling {
+                let (own, _) = impact.callers.entry(Some(call.report.reporter)).or_default();
                 *own = (*own).max(1);
             }
         }
-        hit
+        impact
     }
 
     /// Takes failed calls that a cluster reports.
-    pub(super) fn take_by(&mut self, cluster: &ClusterName, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
-        take(&mut self.all, self.told_by.get(cluster).map(Vec::as_slice), explains)
+    pub(super) fn take_by(
+        &mut self,
+        cluster: &ClusterName,
+        explains: impl Fn(&ReportedFailure<'a>) -> bool,
+    ) -> FailureImpact<'a> {
+        take(&mut self.all, self.by_reporter.get(cluster).map(Vec::as_slice), explains)
     }
 
     /// Marks matching failed calls as explained if their other end is, or would have been, in this cluster. Returns their
@@ -223,74 +251,78 @@ impl<'a> Calls<'a> {
     pub(super) fn take_towards(
         &mut self,
         cluster: &ClusterName,
-        explains: impl Fn(&Told<'a>) -> bool,
-    ) -> Hit<'a> {
+        explains: impl Fn(&ReportedFailure<'a>) -> bool,
+    ) -> FailureImpact<'a> {
         take(&mut self.all, self.towards.get(cluster).map(Vec::as_slice), explains)
     }
 }
 
 /// Whether far more connections between the same two ends succeeded in the same minute.
-fn is_rare(summary: &Summary, failure: &Failure) -> bool {
+fn is_rare(summary: &ClusterHealthSummary, failure: &CallFailure) -> bool {
     // A gateway does not know the caller's identity.
-    let is_of_anybody = failure.side == Side::Called && failure.cluster.is_none();
+    let is_of_anybody = failure.side == ConnectionSide::Called && failure.cluster.is_none();
     let between = summary.traffic.iter().filter(|traffic| {
         traffic.service.as_ref() == Some(&failure.service)
             && traffic.side == failure.side
             && (traffic.cluster == failure.cluster || is_of_anybody)
     });
     let made = between.fold(0, |sum: u64, traffic| sum.saturating_add(traffic.connections));
-    failure.count.saturating_mul(RARE) < made
+    failure.count.saturating_mul(CONNECTIONS_PER_TOLERATED_FAILURE) < made
 }
 
-fn take<'a>(all: &mut [Call<'a>], places: Option<&[usize]>, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
-    let mut hit = Hit::default();
-    for place in places.into_iter().flatten() {
-        let Some(call) = all.get_mut(*place) else { continue };
-        if !call.explained && explains(&call.told) {
+fn take<'a>(
+    all: &mut [TrackedFailure<'a>],
+    indices: Option<&[usize]>,
+    explains: impl Fn(&ReportedFailure<'a>) -> bool,
+) -> FailureImpact<'a> {
+    let mut impact = FailureImpact::default();
+    for index in indices.into_iter().flatten() {
+        let Some(call) = all.get_mut(*index) else { continue };
+        if !call.explained && explains(&call.report) {
             call.explained = true;
-            hit.add(&call.told);
+            impact.add(&call.report);
         }
     }
-    hit
+    impact
 }
 
 /// The callers that a problem affected in the last minute.
 #[derive(Debug, Default)]
-pub(super) struct Hit<'a> {
+pub(super) struct FailureImpact<'a> {
     /// Failure counts by calling cluster, as (reported by the caller, reported by the called side). Both count the same
     /// calls.
     callers: BTreeMap<Option<&'a ClusterName>, (u64, u64)>,
     /// The time of the first failed call.
     pub(super) since: Option<Millis>,
     /// Whether the failures are ongoing.
-    pub(super) lasts: bool,
+    pub(super) ongoing: bool,
 }
 
-impl<'a> Hit<'a> {
-    pub(super) fn add(&mut self, told: &Told<'a>) {
-        let count = told.failure.count;
-        match told.failure.side {
-            Side::Calling => {
-                let known = self.callers.entry(Some(told.by)).or_default();
+impl<'a> FailureImpact<'a> {
+    pub(super) fn add(&mut self, report: &ReportedFailure<'a>) {
+        let count = report.failure.count;
+        match report.failure.side {
+            ConnectionSide::Calling => {
+                let known = self.callers.entry(Some(report.reporter)).or_default();
                 known.0 = known.0.saturating_add(count);
             }
-            Side::Called => {
-                let known = self.callers.entry(told.failure.cluster.as_ref()).or_default();
+            ConnectionSide::Called => {
+                let known = self.callers.entry(report.failure.cluster.as_ref()).or_default();
                 known.1 = known.1.saturating_add(count);
             }
         }
-        self.since = Some(self.since.map_or(told.began, |since| since.min(told.began)));
-        self.lasts |= told.lasts;
+        self.since = Some(self.since.map_or(report.began, |since| since.min(report.began)));
+        self.ongoing |= report.ongoing;
     }
 
     /// Combines two impacts.
-    pub(super) fn and(mut self, other: Hit<'a>) -> Self {
+    pub(super) fn merge(mut self, other: FailureImpact<'a>) -> Self {
         for (caller, (own, called)) in other.callers {
             let known = self.callers.entry(caller).or_default();
             *known = (known.0.saturating_add(own), known.1.saturating_add(called));
         }
         self.since = self.since.into_iter().chain(other.since).min();
-        self.lasts |= other.lasts;
+        self.ongoing |= other.ongoing;
         self
     }
 
@@ -305,7 +337,7 @@ impl<'a> Hit<'a> {
 
     /// Whether callers themselves report failures. The called side also reports attempts that callers abandoned for a better
     /// endpoint.
-    pub(super) fn is_felt(&self) -> bool {
+    pub(super) fn affects_callers(&self) -> bool {
         self.callers.values().any(|(own, _)| *own > 0)
     }
 
@@ -318,17 +350,17 @@ impl<'a> Hit<'a> {
     }
 
     /// Describes the impact. Empty if no call failed.
-    pub(super) fn sentence(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         if self.is_empty() {
             return String::new();
         }
         let callers = list(self.callers());
         let from = if callers.is_empty() { String::new() } else { format!(" from {callers}") };
-        let failed = format!("{}{from} failed in the last minute", some(self.count(), "call"));
-        if self.lasts {
+        let failed = format!("{}{from} failed in the last minute", pluralize(self.count(), "call"));
+        if self.ongoing {
             failed
         } else {
-            format!("{failed}, but none in the last {} seconds", LASTING_MS / 1_000)
+            format!("{failed}, but none in the last {} seconds", ONGOING_FAILURE_WINDOW_MS / 1_000)
         }
     }
 }

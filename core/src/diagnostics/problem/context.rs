@@ -1,9 +1,9 @@
 //! Context shared by all problem checks: which clusters are usable, and which services only one cluster serves.
 
-use super::{Facts, Seen};
-use crate::compute::Computation;
+use super::{ClusterObservation, DiagnosisInput};
+use crate::compute::ViewComputation;
 use crate::compute::liveness::{self, Liveness};
-use crate::diagnostics::summary::Summary;
+use crate::diagnostics::summary::ClusterHealthSummary;
 use crate::identity::ClusterId;
 use crate::model::endpoint::Endpoint;
 use crate::name::{ClusterName, ServiceKey};
@@ -13,39 +13,42 @@ use crate::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// While the servers suspect themselves, an agent without a heartbeat for this long counts as silent.
-const SILENT_MS: u64 = 3_000;
+const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
 /// Older summaries are ignored as stale. Agents send one about every ten seconds.
-const OLD_MS: u64 = 60_000;
+const MAX_SUMMARY_AGE_MS: u64 = 60_000;
 
 /// The diagnosis input, with derived facts that several checks need.
-pub(super) struct Scene<'a> {
-    pub(super) facts: &'a Facts<'a>,
-    pub(super) computation: Computation<'a>,
+pub(super) struct DiagnosisContext<'a> {
+    pub(super) facts: &'a DiagnosisInput<'a>,
+    pub(super) computation: ViewComputation<'a>,
     /// The liveness of each cluster whose lease has expired.
     lapsed: BTreeMap<ClusterId, Liveness>,
     /// The clusters that went silent at once, and whose leases are therefore kept from expiring.
     pub(super) silent: BTreeSet<ClusterId>,
     /// The silent clusters that other clusters probe and none reaches.
-    pub(super) cut: BTreeSet<ClusterId>,
+    pub(super) cut_off: BTreeSet<ClusterId>,
 }
 
-impl<'a> Scene<'a> {
-    pub(super) fn new(facts: &'a Facts<'a>) -> Self {
+impl<'a> DiagnosisContext<'a> {
+    pub(super) fn new(facts: &'a DiagnosisInput<'a>) -> Self {
         let clusters = || facts.state.clusters.values();
         let lapsed = clusters().filter(|c| matches!(c.lease, Lease::Lapsed { .. }));
         let lapsed = lapsed.map(|c| (c.id, liveness::verdict(facts.state, c.id))).collect();
         let unheard = |c: &Cluster| {
-            let heard = facts.clusters.get(&c.id).and_then(|seen| seen.heard_ms);
-            facts.suspected.is_some() && is_live(c) && heard.is_none_or(|ms| ms > SILENT_MS)
+            let heard = facts.clusters.get(&c.id).and_then(|observation| observation.last_seen_ms);
+            facts.self_suspicion_since.is_some()
+                && is_live(c)
+                && heard.is_none_or(|ms| ms > AGENT_SILENCE_TIMEOUT_MS)
         };
         let silent: BTreeSet<ClusterId> = clusters().filter(|c| unheard(c)).map(|c| c.id).collect();
-        let says = |id: &ClusterId, verdict: LaneVerdict| {
+        let any_lane_is = |id: &ClusterId, verdict: LaneVerdict| {
             let heard = clusters().filter(|c| is_live(c) && !silent.contains(&c.id));
             heard.filter_map(|c| c.lanes.get(id)).any(|lane| lane.verdict == verdict)
         };
-        let is_cut = |id: &&ClusterId| says(id, LaneVerdict::Down) && !says(id, LaneVerdict::Up);
-        let cut = silent.iter().filter(is_cut).copied().collect();
-        Scene { facts, computation: Computation::new(facts.state), lapsed, silent, cut }
+        let is_cut =
+            |id: &&ClusterId| any_lane_is(id, LaneVerdict::Down) && !any_lane_is(id, LaneVerdict::Up);
+        let cut_off = silent.iter().filter(is_cut).copied().collect();
+        DiagnosisContext { facts, computation: ViewComputation::new(facts.state), lapsed, silent, cut_off }
     }
 
     /// The liveness of a cluster, if its lease has expired.
@@ -54,14 +57,14 @@ impl<'a> Scene<'a> {
     }
 
     /// Whether the servers receive heartbeats from a cluster's agent.
-    pub(super) fn is_heard(&self, cluster: &Cluster) -> bool {
+    pub(super) fn is_connected(&self, cluster: &Cluster) -> bool {
         is_live(cluster) && !self.silent.contains(&cluster.id)
     }
 
     /// Whether calls can go to a cluster.
-    pub(super) fn is_there(&self, cluster: ClusterId) -> bool {
+    pub(super) fn is_usable(&self, cluster: ClusterId) -> bool {
         let withdrawn = self.verdict(cluster).is_some_and(|verdict| verdict.standing == Standing::Withdrawn);
-        !withdrawn && !self.cut.contains(&cluster)
+        !withdrawn && !self.cut_off.contains(&cluster)
     }
 
     /// Looks up a cluster by ID.
@@ -72,22 +75,22 @@ impl<'a> Scene<'a> {
     /// The clusters with connected agents.
     pub(super) fn clusters(&self) -> impl Iterator<Item = &'a Cluster> {
         let clusters = self.facts.state.clusters.values().map(|cluster| &**cluster);
-        clusters.filter(move |cluster| self.is_heard(cluster))
+        clusters.filter(move |cluster| self.is_connected(cluster))
     }
 
     /// The clusters with connected agents, with their observations.
-    pub(super) fn heard(&self) -> impl Iterator<Item = (&'a Cluster, &'a Seen)> {
-        let seen = &self.facts.clusters;
-        self.clusters().filter_map(move |cluster| Some((cluster, seen.get(&cluster.id)?)))
+    pub(super) fn observations(&self) -> impl Iterator<Item = (&'a Cluster, &'a ClusterObservation)> {
+        let observation = &self.facts.clusters;
+        self.clusters().filter_map(move |cluster| Some((cluster, observation.get(&cluster.id)?)))
     }
 
     /// The recent summaries of connected clusters, with their ages in milliseconds.
-    pub(super) fn summaries(&self) -> impl Iterator<Item = (&'a Cluster, &'a Summary, u64)> {
-        let told = self.heard().filter_map(|(cluster, seen)| {
-            let (summary, age) = seen.summary.as_ref()?;
+    pub(super) fn summaries(&self) -> impl Iterator<Item = (&'a Cluster, &'a ClusterHealthSummary, u64)> {
+        let summaries = self.observations().filter_map(|(cluster, observation)| {
+            let (summary, age) = observation.summary.as_ref()?;
             Some((cluster, &**summary, *age))
         });
-        told.filter(|(_, _, age)| *age <= OLD_MS)
+        summaries.filter(|(_, _, age)| *age <= MAX_SUMMARY_AGE_MS)
     }
 
     /// The endpoints that a cluster exports for a service.
@@ -102,16 +105,16 @@ impl<'a> Scene<'a> {
     }
 
     /// The services that only this cluster can currently serve.
-    pub(super) fn only_of(&self, cluster: ClusterId) -> Vec<&'a ServiceKey> {
+    pub(super) fn exclusive_services(&self, cluster: ClusterId) -> Vec<&'a ServiceKey> {
         let services = self.facts.state.services_of(cluster);
-        services.filter(|service| self.is_alone(cluster, service)).collect()
+        services.filter(|service| self.is_sole_exporter(cluster, service)).collect()
     }
 
-    fn is_alone(&self, cluster: ClusterId, service: &ServiceKey) -> bool {
+    fn is_sole_exporter(&self, cluster: ClusterId, service: &ServiceKey) -> bool {
         let state = self.facts.state;
         let mut shards = state.shards_of(service);
         state.shard(service, cluster).is_some_and(|shard| is_served(shard))
-            && !shards.any(|(id, shard)| id != cluster && is_served(shard) && self.is_there(id))
+            && !shards.any(|(id, shard)| id != cluster && is_served(shard) && self.is_usable(id))
     }
 
     /// The time `ms` milliseconds ago.

@@ -1,45 +1,49 @@
 //! Problems with exports: a missing Service, no ready endpoints, or conflicts between clusters.
 
-use super::calls::{Calls, Told};
-use super::context::{Scene, is_served};
-use super::formatting::{joined, list, some};
-use super::{Code, Problem, Severity, Subject};
-use crate::diagnostics::summary::{Reason, Side};
+use super::calls::{FailureIndex, ReportedFailure};
+use super::context::{DiagnosisContext, is_served};
+use super::formatting::{join_nonempty, list, pluralize};
+use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::diagnostics::summary::{CallFailureReason, ConnectionSide};
 use crate::identity::ClusterId;
-use crate::model::service::{ExportSpec, Invalid};
+use crate::model::service::{ExportSpec, InvalidExportReason};
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::{Cluster, Shard, State};
-use crate::text::{is_near, one_line};
+use crate::text::{is_likely_typo, one_line};
 use crate::view::ConflictField;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One export of a service.
-type Export<'a> = (&'a ServiceKey, ClusterId, &'a Shard);
+type ExportRef<'a> = (&'a ServiceKey, ClusterId, &'a Shard);
 
 /// The findings of one pass over all exports.
-pub(super) struct Survey<'a> {
+pub(super) struct ExportSurvey<'a> {
     /// Exports without an exportable Service.
-    invalid: BTreeMap<(&'a ServiceKey, ClusterId), Invalid>,
+    invalid: BTreeMap<(&'a ServiceKey, ClusterId), InvalidExportReason>,
     /// Services with no serving endpoint, with their exporters.
-    idle: BTreeMap<&'a ServiceKey, Vec<&'a Cluster>>,
+    without_endpoints: BTreeMap<&'a ServiceKey, Vec<&'a Cluster>>,
     /// Services whose exports differ.
-    unlike: Vec<&'a ServiceKey>,
+    differing: Vec<&'a ServiceKey>,
 }
 
-impl<'a> Survey<'a> {
-    pub(super) fn of(scene: &Scene<'a>) -> Self {
-        let mut survey = Survey { invalid: BTreeMap::new(), idle: BTreeMap::new(), unlike: Vec::new() };
-        let shards = scene.facts.state.shards.iter();
-        let exports: Vec<Export<'a>> =
+impl<'a> ExportSurvey<'a> {
+    pub(super) fn of(context: &DiagnosisContext<'a>) -> Self {
+        let mut survey = ExportSurvey {
+            invalid: BTreeMap::new(),
+            without_endpoints: BTreeMap::new(),
+            differing: Vec::new(),
+        };
+        let shards = context.facts.state.shards.iter();
+        let exports: Vec<ExportRef<'a>> =
             shards.map(|((service, id), shard)| (service, *id, &**shard)).collect();
         for exports in exports.chunk_by(|one, other| one.0 == other.0) {
-            survey.add(scene, exports);
+            survey.add(context, exports);
         }
         survey
     }
 
     /// Adds all exports of one service to the survey.
-    fn add(&mut self, scene: &Scene<'a>, exports: &[Export<'a>]) {
+    fn add(&mut self, context: &DiagnosisContext<'a>, exports: &[ExportRef<'a>]) {
         let mut first: Option<(&'a ServiceKey, &'a ExportSpec)> = None;
         let (mut differ, mut exporters) = (false, Vec::new());
         for &(service, id, shard) in exports {
@@ -50,50 +54,58 @@ impl<'a> Survey<'a> {
                 Ok(spec) => {
                     differ |= first.is_some_and(|(_, first)| first != spec);
                     first = first.or(Some((service, spec)));
-                    exporters.extend(scene.cluster(id));
+                    exporters.extend(context.cluster(id));
                 }
             }
         }
         let Some((service, _)) = first else { return };
         if differ {
-            self.unlike.push(service);
+            self.differing.push(service);
         }
         // Skip clusters with silent agents, because their current endpoints are unknown.
-        exporters.retain(|cluster| scene.is_heard(cluster));
+        exporters.retain(|cluster| context.is_connected(cluster));
         if !exporters.is_empty() && !exports.iter().any(|(_, _, shard)| is_served(shard)) {
-            self.idle.insert(service, exporters);
+            self.without_endpoints.insert(service, exporters);
         }
     }
 
     /// Removes the findings that an error in the service's objects explains. Returns whether there were any.
     pub(super) fn explains(&mut self, service: &ServiceKey, cluster: ClusterId) -> bool {
-        let idle = self.idle.remove(service).is_some();
+        let idle = self.without_endpoints.remove(service).is_some();
         let known = self.invalid.keys().find(|(other, id)| *other == service && *id == cluster).copied();
         let invalid = known.and_then(|key| self.invalid.remove(&key)).is_some();
         idle || invalid
     }
 }
 
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, survey: Survey<'a>) -> Vec<Problem> {
+pub(super) fn find<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
+    survey: ExportSurvey<'a>,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let asked = if survey.invalid.is_empty() { BTreeMap::new() } else { asked(scene, calls) };
+    let asked =
+        if survey.invalid.is_empty() { BTreeMap::new() } else { requested_unexported(context, calls) };
     for ((service, id), reason) in survey.invalid {
-        if let Some(cluster) = scene.cluster(id).filter(|cluster| scene.is_heard(cluster)) {
+        if let Some(cluster) = context.cluster(id).filter(|cluster| context.is_connected(cluster)) {
             problems.push(refused(calls, service, cluster, reason, &asked));
         }
     }
-    for (service, exporters) in survey.idle {
-        problems.push(idle(scene, calls, service, &exporters));
+    for (service, exporters) in survey.without_endpoints {
+        problems.push(no_endpoints(context, calls, service, &exporters));
     }
-    problems.extend(survey.unlike.into_iter().filter_map(|service| conflict(scene, calls, service)));
+    problems.extend(survey.differing.into_iter().filter_map(|service| conflict(context, calls, service)));
     problems
 }
 
 /// The services that clients request but no cluster exports, with the requesting clusters.
-fn asked<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
+fn requested_unexported<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &FailureIndex<'a>,
+) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
     let mut asked: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
-    for (cluster, service) in calls.wanted(scene) {
-        if scene.facts.state.shards_of(service).next().is_none() {
+    for (cluster, service) in calls.requested_services(context) {
+        if context.facts.state.shards_of(service).next().is_none() {
             asked.entry(service).or_default().insert(&cluster.name);
         }
     }
@@ -101,59 +113,60 @@ fn asked<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<&'a ServiceKey, B
 }
 
 fn refused(
-    calls: &mut Calls<'_>,
+    calls: &mut FailureIndex<'_>,
     service: &ServiceKey,
     cluster: &Cluster,
-    reason: Invalid,
+    reason: InvalidExportReason,
     asked: &BTreeMap<&ServiceKey, BTreeSet<&ClusterName>>,
 ) -> Problem {
     let name = &cluster.name;
-    let meant = asked.iter().find(|(other, _)| may_mean((service, reason), other));
-    let is_lost = |call: &Told<'_>| {
-        call.failure.side == Side::Calling
-            && matches!(call.failure.reason, Reason::NowhereToGo | Reason::FarEnd)
+    let meant = asked.iter().find(|(other, _)| may_be_typo_of((service, reason), other));
+    let is_lost = |call: &ReportedFailure<'_>| {
+        call.failure.side == ConnectionSide::Calling
+            && matches!(call.failure.reason, CallFailureReason::NowhereToGo | CallFailureReason::FarEnd)
     };
-    let mut hit = calls.take_of(service, is_lost);
+    let mut impact = calls.take_of(service, is_lost);
     if let Some((other, _)) = meant {
-        hit = hit.and(calls.take_of(other, is_lost));
+        impact = impact.merge(calls.take_of(other, is_lost));
     }
     let asks = meant.map_or_else(String::new, |(other, from)| {
         format!("programs in {} ask for {other}, which nobody exports", list(from))
     });
     let (message, next_step) = match (reason, meant) {
-        (Invalid::NoService, Some((other, _))) => (
+        (InvalidExportReason::NoService, Some((other, _))) => (
             format!("{name} exports {service}, but it has no Service of that name"),
             format!("if {other} is meant, rename the ServiceExport in {name}"),
         ),
-        (Invalid::NoService, None) => (
+        (InvalidExportReason::NoService, None) => (
             format!("{name} exports {service}, but it has no Service of that name"),
             format!("correct the name of the ServiceExport in {name}, or create the Service"),
         ),
-        (Invalid::InvalidServiceType, _) => (
+        (InvalidExportReason::InvalidServiceType, _) => (
             format!(
                 "{name} exports {service}, but this Service has the type ExternalName, which cannot be exported"
             ),
             format!("change the type of the Service in {name}, or delete its ServiceExport"),
         ),
     };
-    let is_felt = !hit.is_empty() || meant.is_some();
-    let nobody = if is_felt { String::new() } else { "no client has requested it recently".to_owned() };
+    let affects_callers = !impact.is_empty() || meant.is_some();
+    let nobody =
+        if affects_callers { String::new() } else { "no client has requested it recently".to_owned() };
     Problem {
         code: Code::ExportRefused,
-        severity: if is_felt { Severity::Error } else { Severity::Warning },
-        subject: Subject::Service(service.clone(), Some(name.clone())),
-        since: hit.since,
-        affects: joined([hit.sentence(), asks, nobody]),
+        severity: if affects_callers { ProblemSeverity::Error } else { ProblemSeverity::Warning },
+        subject: AffectedObject::Service(service.clone(), Some(name.clone())),
+        since: impact.since,
+        affects: join_nonempty([impact.describe(), asks, nobody]),
         message,
         next_step,
     }
 }
 
 /// Whether an invalid export may be a misspelling of a service.
-fn may_mean((export, reason): (&ServiceKey, Invalid), service: &ServiceKey) -> bool {
-    reason == Invalid::NoService
+fn may_be_typo_of((export, reason): (&ServiceKey, InvalidExportReason), service: &ServiceKey) -> bool {
+    reason == InvalidExportReason::NoService
         && export.namespace == service.namespace
-        && is_near(export.name.as_str(), service.name.as_str())
+        && is_likely_typo(export.name.as_str(), service.name.as_str())
 }
 
 /// Describes an export that may be a misspelling of this service, if no cluster exports the service itself.
@@ -163,7 +176,7 @@ pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
         return None;
     }
     let ((export, id), _) = state.shards.iter().find(|((export, _), shard)| {
-        shard.export.spec.as_ref().is_err_and(|reason| may_mean((export, *reason), service))
+        shard.export.spec.as_ref().is_err_and(|reason| may_be_typo_of((export, *reason), service))
     })?;
     let cluster = &state.clusters.get(id)?.name;
     Some(format!(
@@ -171,18 +184,18 @@ pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
     ))
 }
 
-fn idle<'a>(
-    scene: &Scene<'a>,
-    calls: &mut Calls<'a>,
+fn no_endpoints<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
     service: &ServiceKey,
     exporters: &[&Cluster],
 ) -> Problem {
-    let hit = calls.take_of(service, |_| true);
-    let shards = exporters.iter().filter_map(|cluster| scene.facts.state.shard(service, cluster.id));
+    let impact = calls.take_of(service, |_| true);
+    let shards = exporters.iter().filter_map(|cluster| context.facts.state.shard(service, cluster.id));
     let unready: usize = shards.map(|shard| shard.endpoints.len()).sum();
     let names = list(exporters.iter().map(|cluster| &cluster.name));
     let on_kubernetes = exporters.iter().any(|cluster| cluster.uid.is_some());
-    let (namespace, own, known) = (&service.namespace, &service.name, some(unready as u64, "endpoint"));
+    let (namespace, own, known) = (&service.namespace, &service.name, pluralize(unready as u64, "endpoint"));
     let (message, next_step) = match (unready, on_kubernetes) {
         (0, true) => (
             format!("{service} has no endpoint in {names}: its selector matches no pod"),
@@ -203,39 +216,44 @@ fn idle<'a>(
             "start the application, and set `ready: true` in the conditions of its EndpointSlice".to_owned(),
         ),
     };
-    let nobody = if hit.is_empty() { "no client has called it in the last minute" } else { "" };
+    let nobody = if impact.is_empty() { "no client has called it in the last minute" } else { "" };
     Problem {
         code: Code::NoEndpoints,
-        severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
-        subject: Subject::Service(service.clone(), None),
-        since: hit.since,
-        affects: joined([hit.sentence(), nobody.to_owned()]),
+        severity: if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error },
+        subject: AffectedObject::Service(service.clone(), None),
+        since: impact.since,
+        affects: join_nonempty([impact.describe(), nobody.to_owned()]),
         message,
         next_step,
     }
 }
 
-fn conflict<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, service: &ServiceKey) -> Option<Problem> {
-    let merged = scene.computation.merged(service)?;
+fn conflict<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
+    service: &ServiceKey,
+) -> Option<Problem> {
+    let merged = context.computation.merged(service)?;
     let is_grave = |field: ConflictField| matches!(field, ConflictField::Port | ConflictField::Type);
     let has_grave = merged.conflicts.iter().any(|conflict| is_grave(conflict.field));
     let messages: Vec<&str> = merged.conflicts.iter().map(|conflict| conflict.message.as_str()).collect();
     if messages.is_empty() {
         return None;
     }
-    let hit = calls.take_of(service, |call| has_grave && call.failure.reason == Reason::NowhereToGo);
-    let severity = match (has_grave, hit.is_empty()) {
-        (_, false) => Severity::Error,
-        (true, true) => Severity::Warning,
-        (false, true) => Severity::Notice,
+    let impact =
+        calls.take_of(service, |call| has_grave && call.failure.reason == CallFailureReason::NowhereToGo);
+    let severity = match (has_grave, impact.is_empty()) {
+        (_, false) => ProblemSeverity::Error,
+        (true, true) => ProblemSeverity::Warning,
+        (false, true) => ProblemSeverity::Notice,
     };
     Some(Problem {
         code: Code::ExportConflict,
         severity,
-        subject: Subject::Service(service.clone(), None),
-        since: hit.since,
-        affects: joined([
-            hit.sentence(),
+        subject: AffectedObject::Service(service.clone(), None),
+        since: impact.since,
+        affects: join_nonempty([
+            impact.describe(),
             format!("all importers: the export of {} takes precedence", merged.oldest),
         ]),
         message: format!(
@@ -249,15 +267,15 @@ fn conflict<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, service: &ServiceKey) 
 
 #[cfg(test)]
 mod tests {
-    use super::is_near;
+    use super::is_likely_typo;
 
     #[test]
     fn a_mistyped_name_is_near_to_the_one_that_was_meant() {
         for (one, other) in [("crat", "cart"), ("checkuot", "checkout"), ("cart", "carts"), ("api", "app")] {
-            assert!(is_near(one, other) && is_near(other, one), "{one} {other}");
+            assert!(is_likely_typo(one, other) && is_likely_typo(other, one), "{one} {other}");
         }
         for (one, other) in [("web", "wat"), ("cart", "till"), ("a", "b"), ("cart", "cartographer")] {
-            assert!(!is_near(one, other) && !is_near(other, one), "{one} {other}");
+            assert!(!is_likely_typo(one, other) && !is_likely_typo(other, one), "{one} {other}");
         }
     }
 }

@@ -4,9 +4,9 @@ use crate::text::one_line;
 use std::fmt::Display;
 
 /// Maximum number of names listed in a message.
-const NAMED: usize = 5;
+const MAX_LISTED_NAMES: usize = 5;
 /// Maximum number of characters quoted from an agent or proxy.
-const TOLD: usize = 300;
+const MAX_QUOTED_CHARS: usize = 300;
 /// A placeholder for a backtick in quoted text, until the problem is complete. [`one_line`] escapes it, so no input can
 /// contain it.
 pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
@@ -14,7 +14,7 @@ pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
 /// Formats names as `a`, `a and b` or `a, b and c`. Names after the fifth are counted.
 pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let mut shown: Vec<String> = names.by_ref().take(NAMED).map(|name| name.to_string()).collect();
+    let mut shown: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
     let more = names.count();
     if more > 0 {
         shown.push(format!("{more} more"));
@@ -26,14 +26,14 @@ pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
 }
 
 /// Formats a count with its noun: `1 call`, `2 calls`.
-pub(super) fn some(count: u64, one: &str) -> String {
+pub(super) fn pluralize(count: u64, one: &str) -> String {
     if count == 1 { format!("1 {one}") } else { format!("{count} {one}s") }
 }
 
 /// Truncates and escapes untrusted text from an agent or proxy for use in a message.
-pub(super) fn told(text: &str) -> String {
+pub(super) fn quote_untrusted(text: &str) -> String {
     let text = text.trim().trim_end_matches('.');
-    let mut kept: String = text.chars().take(TOLD).collect();
+    let mut kept: String = text.chars().take(MAX_QUOTED_CHARS).collect();
     if kept.len() < text.len() {
         kept.push('…');
     }
@@ -41,7 +41,7 @@ pub(super) fn told(text: &str) -> String {
 }
 
 /// Joins the non-empty parts with semicolons.
-pub(super) fn joined<const N: usize>(parts: [String; N]) -> String {
+pub(super) fn join_nonempty<const N: usize>(parts: [String; N]) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
@@ -50,32 +50,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_listed_as_people_do() {
+    fn names_are_listed_with_commas_and_overflow_count() {
         let of = |names: &str| list(names.chars());
         assert_eq!([of(""), of("a"), of("ab"), of("abc")], ["", "a", "a and b", "a, b and c"]);
         assert_eq!(of("abcdefg"), "a, b, c, d, e and 2 more");
-        assert_eq!([some(1, "call"), some(2, "call")], ["1 call", "2 calls"]);
+        assert_eq!([pluralize(1, "call"), pluralize(2, "call")], ["1 call", "2 calls"]);
     }
 
     #[test]
-    fn what_others_wrote_is_short_and_moves_no_cursor() {
-        assert_eq!(told(" refused\u{1b}[2J\nthere. "), "refused\\u001b[2J\\nthere");
-        assert_eq!(told(&"é".repeat(301)), format!("{}…", "é".repeat(300)));
+    fn untrusted_text_is_truncated_and_escaped() {
+        assert_eq!(quote_untrusted(" refused\u{1b}[2J\nthere. "), "refused\\u001b[2J\\nthere");
+        assert_eq!(quote_untrusted(&"é".repeat(301)), format!("{}…", "é".repeat(300)));
     }
 
     #[test]
     fn quoted_backticks_are_kept_in_plain_text_and_escaped_in_markup() {
-        use crate::diagnostics::problem::{Code, Problem, Severity, Subject};
+        use crate::diagnostics::problem::{AffectedObject, Code, Problem, ProblemSeverity};
         let problem = |name: &str, next_step: String| Problem {
             code: Code::ManifestInvalid,
-            severity: Severity::Warning,
-            subject: Subject::Administrator(name.to_owned()),
+            severity: ProblemSeverity::Warning,
+            subject: AffectedObject::Administrator(name.to_owned()),
             since: None,
             affects: name.to_owned(),
             message: name.to_owned(),
             next_step,
         };
-        let quoted = told("a `b`\u{1}");
+        let quoted = quote_untrusted("a `b`\u{1}");
         let mut found = problem(&quoted, format!("fix {quoted}, then run `sealane status`"));
         found.resolve_quoted_backticks();
         let next_step = r"fix a \u0060b\u0060\u0001, then run `sealane status`";

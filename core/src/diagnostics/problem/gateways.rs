@@ -3,12 +3,14 @@
 //! A cluster that cannot reach another shows it through its lanes and failed calls. The reports of other clusters then show
 //! whether the target's gateways, the caller's network or the path between them is at fault.
 
-use super::calls::{Calls, Hit, Told};
-use super::clusters::remaining;
-use super::context::Scene;
-use super::formatting::{joined, list, told};
-use super::{Code, Problem, Severity, Subject};
-use crate::diagnostics::summary::{Proxy, ProxyRole, Reason, Side, Summary};
+use super::calls::{FailureImpact, FailureIndex, ReportedFailure};
+use super::clusters::failover_text;
+use super::context::DiagnosisContext;
+use super::formatting::{join_nonempty, list, quote_untrusted};
+use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::diagnostics::summary::{
+    CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
+};
 use crate::identity::ClusterId;
 use crate::model::endpoint::Gateway;
 use crate::name::{ClusterName, ServiceKey};
@@ -17,29 +19,29 @@ use crate::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a gateway may be disconnected from its agent while it is replaced.
-const REPLACED_MS: u64 = 10_000;
+const GATEWAY_REPLACEMENT_GRACE_PERIOD_MS: u64 = 10_000;
 
 /// The clusters that cannot reach one target cluster, and since when.
-type Cut<'a> = BTreeMap<&'a ClusterName, (&'a Cluster, Millis)>;
+type CutOffImporters<'a> = BTreeMap<&'a ClusterName, (&'a Cluster, Millis)>;
 
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
-    let mut cuts = cuts(scene, calls);
-    let mut problems = shut_in(scene, calls, &mut cuts);
-    let summaries: BTreeMap<ClusterId, &Summary> =
-        scene.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
-    for cluster in scene.clusters() {
+pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Vec<Problem> {
+    let mut cuts = find_partitions(context, calls);
+    let mut problems = egress_blocked_problems(context, calls, &mut cuts);
+    let summaries: BTreeMap<ClusterId, &ClusterHealthSummary> =
+        context.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
+    for cluster in context.clusters() {
         let from = cuts.remove(&cluster.id).unwrap_or_default();
         // Skip the grace period if other clusters cannot reach these gateways either.
-        let patience = if from.is_empty() { REPLACED_MS } else { 0 };
-        let gateways = Gateways::of(cluster, summaries.get(&cluster.id).copied(), patience);
+        let grace_period_ms = if from.is_empty() { GATEWAY_REPLACEMENT_GRACE_PERIOD_MS } else { 0 };
+        let gateways = GatewayHealth::of(cluster, summaries.get(&cluster.id).copied(), grace_period_ms);
         if gateways.are_down() {
-            problems.push(unreachable(scene, calls, cluster, &gateways, &from));
+            problems.push(unreachable(context, calls, cluster, &gateways, &from));
         } else if gateways.are_draining() {
-            problems.push(all_draining(scene, calls, cluster, &gateways, &from));
-        } else if let Some(other) = other_way(cluster, &from, &mut cuts) {
-            problems.push(parted(calls, cluster, other, &from));
+            problems.push(all_draining(context, calls, cluster, &gateways, &from));
+        } else if let Some(other) = take_mutual_partition(cluster, &from, &mut cuts) {
+            problems.push(mutual_partition_problem(calls, cluster, other, &from));
         } else if !from.is_empty() {
-            problems.push(unreachable(scene, calls, cluster, &gateways, &from));
+            problems.push(unreachable(context, calls, cluster, &gateways, &from));
         } else if !gateways.down.is_empty() {
             problems.push(one_down(cluster, &gateways));
         } else if !gateways.draining.is_empty() {
@@ -50,27 +52,33 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
 }
 
 /// For each target cluster, the clusters that cannot reach it. Only clusters with connected agents count.
-fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>> {
-    let state = scene.facts.state;
-    let mut cuts: BTreeMap<ClusterId, Cut<'a>> = BTreeMap::new();
-    let heard = |id: &ClusterId| state.clusters.get(id).is_some_and(|cluster| scene.is_heard(cluster));
-    for from in scene.clusters() {
+fn find_partitions<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &FailureIndex<'a>,
+) -> BTreeMap<ClusterId, CutOffImporters<'a>> {
+    let state = context.facts.state;
+    let mut cuts: BTreeMap<ClusterId, CutOffImporters<'a>> = BTreeMap::new();
+    let is_connected =
+        |id: &ClusterId| state.clusters.get(id).is_some_and(|cluster| context.is_connected(cluster));
+    for from in context.clusters() {
         let down = from.lanes.iter().filter(|(_, lane)| lane.verdict == LaneVerdict::Down);
-        for (to, lane) in down.filter(|(to, _)| heard(to)) {
+        for (to, lane) in down.filter(|(to, _)| is_connected(to)) {
             cuts.entry(*to).or_default().insert(&from.name, (from, lane.since));
         }
     }
     // Calls can fail before the lane is reported as down.
-    let unreached = |call: &Told<'_>| {
-        call.lasts && call.failure.side == Side::Calling && call.failure.reason == Reason::PlaceUnreachable
+    let unreached = |call: &ReportedFailure<'_>| {
+        call.ongoing
+            && call.failure.side == ConnectionSide::Calling
+            && call.failure.reason == CallFailureReason::PlaceUnreachable
     };
-    for call in calls.left().filter(unreached) {
+    for call in calls.unexplained().filter(unreached) {
         let to = call.failure.cluster.as_ref().and_then(|to| state.cluster_named(to));
-        let (Some(to), Some(from)) = (to, state.cluster_named(call.by)) else { continue };
-        let is_gateway = || addresses(to).contains(&call.failure.place);
+        let (Some(to), Some(from)) = (to, state.cluster_named(call.reporter)) else { continue };
+        let is_gateway = || addresses(to).contains(&call.failure.address);
         let is_repaired =
             is_up(from, &to.id) && from.lanes.get(&to.id).is_some_and(|lane| lane.since > call.ended);
-        if to.id != from.id && heard(&to.id) && !is_repaired && is_gateway() {
+        if to.id != from.id && is_connected(&to.id) && !is_repaired && is_gateway() {
             let cut = cuts.entry(to.id).or_default().entry(&from.name).or_insert((&**from, call.began));
             cut.1 = cut.1.min(call.began);
         }
@@ -80,10 +88,10 @@ fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>
 
 /// Returns the other cluster if the two are cut off from each other and from no third. Removes the reverse entry, because
 /// the path between them is one cause.
-fn other_way<'a>(
+fn take_mutual_partition<'a>(
     cluster: &Cluster,
-    from: &Cut<'a>,
-    cuts: &mut BTreeMap<ClusterId, Cut<'a>>,
+    from: &CutOffImporters<'a>,
+    cuts: &mut BTreeMap<ClusterId, CutOffImporters<'a>>,
 ) -> Option<&'a Cluster> {
     let (other, _) = *from.values().next().filter(|_| from.len() == 1)?;
     let back = cuts.get(&other.id)?;
@@ -94,17 +102,25 @@ fn other_way<'a>(
     Some(other)
 }
 
-fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &Cut<'a>) -> Problem {
+fn mutual_partition_problem<'a>(
+    calls: &mut FailureIndex<'a>,
+    cluster: &Cluster,
+    other: &Cluster,
+    from: &CutOffImporters<'a>,
+) -> Problem {
     let (one, two) = (&cluster.name, &other.name);
-    let there = calls.take_towards(one, |told| told.by == two && is_unreached(told.failure.reason));
-    let hit = there.and(calls.take_towards(two, |told| told.by == one && is_unreached(told.failure.reason)));
+    let there =
+        calls.take_towards(one, |report| report.reporter == two && is_unreached(report.failure.reason));
+    let impact = there.merge(
+        calls.take_towards(two, |report| report.reporter == one && is_unreached(report.failure.reason)),
+    );
     Problem {
         code: Code::GatewayUnreachable,
-        severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
-        subject: Subject::Cluster(one.clone()),
-        since: began(from),
-        affects: joined([
-            hit.sentence(),
+        severity: if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error },
+        subject: AffectedObject::Cluster(one.clone()),
+        since: partitioned_since(from),
+        affects: join_nonempty([
+            impact.describe(),
             format!("{one} and {two}: each calls the other only for services that no other cluster exports"),
         ]),
         message: format!("{one} and {two} cannot reach each other's gateways"),
@@ -114,7 +130,7 @@ fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &
 
 /// When the first cluster was cut off. Calls without a candidate are ignored, because they may have failed earlier for
 /// another reason.
-fn began(from: &Cut<'_>) -> Option<Millis> {
+fn partitioned_since(from: &CutOffImporters<'_>) -> Option<Millis> {
     from.values().map(|(_, since)| *since).min()
 }
 
@@ -126,10 +142,10 @@ fn addresses(cluster: &Cluster) -> BTreeSet<String> {
 
 /// Finds clusters that reach none of their targets although others do, so their own egress is at fault. Removes their
 /// entries from `cuts`.
-fn shut_in<'a>(
-    scene: &Scene<'a>,
-    calls: &mut Calls<'a>,
-    cuts: &mut BTreeMap<ClusterId, Cut<'a>>,
+fn egress_blocked_problems<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
+    cuts: &mut BTreeMap<ClusterId, CutOffImporters<'a>>,
 ) -> Vec<Problem> {
     let mut tried: BTreeMap<&'a ClusterName, (&'a Cluster, Vec<ClusterId>)> = BTreeMap::new();
     for (to, cut) in &*cuts {
@@ -137,21 +153,21 @@ fn shut_in<'a>(
             tried.entry(&from.name).or_insert_with(|| (*from, Vec::new())).1.push(*to);
         }
     }
-    let reached = |to: &ClusterId| scene.clusters().any(|from| is_up(from, to));
+    let reached = |to: &ClusterId| context.clusters().any(|from| is_up(from, to));
     let shut = |(from, to): &(&Cluster, Vec<ClusterId>)| {
         to.len() > 1 && !from.lanes.keys().any(|to| is_up(from, to)) && to.iter().all(reached)
     };
     let mut problems = Vec::new();
     for (from, to) in tried.into_values().filter(shut) {
-        let (name, mut hit, mut since) = (&from.name, Hit::default(), None);
-        let clusters = &scene.facts.state.clusters;
+        let (name, mut impact, mut since) = (&from.name, FailureImpact::default(), None);
+        let clusters = &context.facts.state.clusters;
         let others: Vec<&ClusterName> = to.iter().filter_map(|id| Some(&clusters.get(id)?.name)).collect();
         for (id, other) in to.iter().zip(&others) {
             let cut = cuts.get_mut(id).and_then(|cut| cut.remove(name));
             since = since.into_iter().chain(cut.map(|(_, at)| at)).min();
-            let theirs =
-                calls.take_towards(other, |told| told.by == name && is_unreached(told.failure.reason));
-            hit = hit.and(theirs);
+            let theirs = calls
+                .take_towards(other, |report| report.reporter == name && is_unreached(report.failure.reason));
+            impact = impact.merge(theirs);
         }
         cuts.retain(|_, cut| !cut.is_empty());
         // If the others cannot reach this cluster either, that has the same cause.
@@ -162,10 +178,10 @@ fn shut_in<'a>(
         };
         problems.push(Problem {
             code: Code::GatewayUnreachable,
-            severity: Severity::Error,
-            subject: Subject::Cluster(name.clone()),
+            severity: ProblemSeverity::Error,
+            subject: AffectedObject::Cluster(name.clone()),
             since,
-            affects: joined([hit.sentence(), format!("{name}: it can reach only its own services")]),
+            affects: join_nonempty([impact.describe(), format!("{name}: it can reach only its own services")]),
             message: format!("{name} {verb}, though the gateways of {} respond to other clusters", list(&others)),
             next_step: format!(
                 "check the egress of {name}: its firewall, its NetworkPolicies and its routes to other networks"
@@ -181,12 +197,15 @@ fn is_up(from: &Cluster, to: &ClusterId) -> bool {
 }
 
 /// Whether an unreachable gateway can cause this failure reason.
-fn is_unreached(reason: Reason) -> bool {
-    matches!(reason, Reason::PlaceUnreachable | Reason::NowhereToGo | Reason::Broken)
+fn is_unreached(reason: CallFailureReason) -> bool {
+    matches!(
+        reason,
+        CallFailureReason::PlaceUnreachable | CallFailureReason::NowhereToGo | CallFailureReason::Broken
+    )
 }
 
 /// The health of a cluster's gateways, from the state and the agent's summary.
-struct Gateways {
+struct GatewayHealth {
     /// The number of known gateways.
     all: usize,
     /// The gateways that are down, by address or by pod.
@@ -199,9 +218,9 @@ struct Gateways {
     ready: bool,
 }
 
-impl Gateways {
+impl GatewayHealth {
     /// A proxy counts as down once it has been disconnected from its agent for `grace_period_ms`.
-    fn of(cluster: &Cluster, summary: Option<&Summary>, patience: u64) -> Self {
+    fn of(cluster: &Cluster, summary: Option<&ClusterHealthSummary>, grace_period_ms: u64) -> Self {
         let address = |gateway: &Gateway| gateway.address.to_string();
         let unready = cluster.gateways.iter().filter(|gateway| !gateway.ready && !gateway.is_draining());
         let unready: BTreeSet<String> = unready.map(address).collect();
@@ -209,16 +228,17 @@ impl Gateways {
         let (all, running) = (cluster.gateways.len(), cluster.gateways.len() > unready.len());
         let ready = cluster.gateways.iter().any(|gateway| gateway.ready);
         let proxies = summary.into_iter().flat_map(|summary| &summary.proxies);
-        let proxies: Vec<&Proxy> = proxies.filter(|proxy| proxy.role == ProxyRole::Gateway).collect();
-        let lost = proxies.iter().filter(|proxy| proxy.lost_ms.is_some_and(|ms| ms >= patience));
-        let lost: BTreeSet<String> = lost.map(|proxy| told(&proxy.pod)).collect();
+        let proxies: Vec<&ProxySummary> = proxies.filter(|proxy| proxy.role == ProxyRole::Gateway).collect();
+        let lost =
+            proxies.iter().filter(|proxy| proxy.disconnected_ms.is_some_and(|ms| ms >= grace_period_ms));
+        let lost: BTreeSet<String> = lost.map(|proxy| quote_untrusted(&proxy.pod)).collect();
         if lost.is_empty() {
-            return Gateways { all, down: unready, works: running, draining, ready };
+            return GatewayHealth { all, down: unready, works: running, draining, ready };
         }
         // Several gateways may share one address, and healthy ones may be missing from the summary.
         let unlisted = summary.is_some_and(|summary| summary.more_proxies > 0);
         let works = lost.len() < proxies.len() || (unlisted && running);
-        Gateways { all: all.max(proxies.len()), down: lost, works, draining, ready }
+        GatewayHealth { all: all.max(proxies.len()), down: lost, works, draining, ready }
     }
 
     /// Whether all gateways that still run are draining.
@@ -233,11 +253,11 @@ impl Gateways {
 }
 
 fn unreachable<'a>(
-    scene: &Scene<'a>,
-    calls: &mut Calls<'a>,
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
     cluster: &Cluster,
-    gateways: &Gateways,
-    from: &Cut<'a>,
+    gateways: &GatewayHealth,
+    from: &CutOffImporters<'a>,
 ) -> Problem {
     let name = &cluster.name;
     // In one network, endpoints are reached without gateways.
@@ -245,14 +265,17 @@ fn unreachable<'a>(
         importer.network != cluster.network && (gateways.are_down() || from.contains_key(&importer.name))
     };
     let is_missed = |service: &ServiceKey| {
-        let mut importers = scene.facts.state.interested_in(&service.namespace);
-        importers.any(|importer| is_hit(importer) && scene.computation.imports(importer.id, service))
+        let mut importers = context.facts.state.interested_in(&service.namespace);
+        importers.any(|importer| is_hit(importer) && context.computation.imports(importer.id, service))
     };
-    let only: Vec<&ServiceKey> = scene.only_of(cluster.id).into_iter().filter(|s| is_missed(s)).collect();
-    let mut hit = calls.take_towards(name, |told| told.is_towards(name) && is_unreached(told.failure.reason));
+    let only: Vec<&ServiceKey> =
+        context.exclusive_services(cluster.id).into_iter().filter(|s| is_missed(s)).collect();
+    let mut impact =
+        calls.take_towards(name, |report| report.is_towards(name) && is_unreached(report.failure.reason));
     for service in &only {
-        hit =
-            hit.and(calls.take_of(service, |told| told.lasts && told.failure.reason == Reason::NowhereToGo));
+        impact = impact.merge(calls.take_of(service, |report| {
+            report.ongoing && report.failure.reason == CallFailureReason::NowhereToGo
+        }));
     }
     let (message, next_step) = if gateways.are_down() {
         (
@@ -262,14 +285,18 @@ fn unreachable<'a>(
             ),
         )
     } else {
-        blocked(scene, cluster, from)
+        describe_blocked_path(context, cluster, from)
     };
     Problem {
         code: Code::GatewayUnreachable,
-        severity: if hit.is_empty() && only.is_empty() { Severity::Warning } else { Severity::Error },
-        subject: Subject::Cluster(name.clone()),
-        since: began(from),
-        affects: joined([hit.sentence(), remaining(scene, [cluster.id], &only)]),
+        severity: if impact.is_empty() && only.is_empty() {
+            ProblemSeverity::Warning
+        } else {
+            ProblemSeverity::Error
+        },
+        subject: AffectedObject::Cluster(name.clone()),
+        since: partitioned_since(from),
+        affects: join_nonempty([impact.describe(), failover_text(context, [cluster.id], &only)]),
         message,
         next_step,
     }
@@ -277,15 +304,15 @@ fn unreachable<'a>(
 
 /// No gateway is ready, because all running ones are draining. They accept connections until the end of their `--linger`.
 fn all_draining<'a>(
-    scene: &Scene<'a>,
-    calls: &mut Calls<'a>,
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
     cluster: &Cluster,
-    gateways: &Gateways,
-    from: &Cut<'a>,
+    gateways: &GatewayHealth,
+    from: &CutOffImporters<'a>,
 ) -> Problem {
     let name = &cluster.name;
-    let mut problem = unreachable(scene, calls, cluster, gateways, from);
-    if from.is_empty() && problem.severity == Severity::Warning {
+    let mut problem = unreachable(context, calls, cluster, gateways, from);
+    if from.is_empty() && problem.severity == ProblemSeverity::Warning {
         problem.affects =
             format!("services that only {name} exports: new calls fail once its gateways stop listening");
     }
@@ -297,7 +324,7 @@ fn all_draining<'a>(
     }
 }
 
-fn some_draining(cluster: &Cluster, gateways: &Gateways) -> Problem {
+fn some_draining(cluster: &Cluster, gateways: &GatewayHealth) -> Problem {
     let (name, count) = (&cluster.name, gateways.draining.len());
     let verb = if count == 1 { "is" } else { "are" };
     Problem {
@@ -313,12 +340,16 @@ fn some_draining(cluster: &Cluster, gateways: &Gateways) -> Problem {
 }
 
 /// Returns the message (which clusters can and cannot reach the gateways) and the next step.
-fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, String) {
+fn describe_blocked_path(
+    context: &DiagnosisContext<'_>,
+    cluster: &Cluster,
+    from: &CutOffImporters<'_>,
+) -> (String, String) {
     let (name, callers) = (&cluster.name, list(from.keys()));
     let verb = if from.len() == 1 { "does" } else { "do" };
     let missed = format!("{callers} {verb} not reach the gateways of {name} at {}", list(addresses(cluster)));
     let others =
-        scene.clusters().filter(|other| !from.contains_key(&other.name) && is_up(other, &cluster.id));
+        context.clusters().filter(|other| !from.contains_key(&other.name) && is_up(other, &cluster.id));
     let others = list(others.map(|other| &other.name));
     if others.is_empty() && from.len() == 1 {
         // The caller's own egress may be blocked, and no other cluster can confirm either way.
@@ -341,13 +372,13 @@ fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, Str
     (format!("{missed}, though {others} can"), between)
 }
 
-fn one_down(cluster: &Cluster, gateways: &Gateways) -> Problem {
+fn one_down(cluster: &Cluster, gateways: &GatewayHealth) -> Problem {
     let (name, down) = (&cluster.name, gateways.down.len());
     let verb = if down == 1 { "is" } else { "are" };
     Problem {
         code: Code::GatewayDown,
-        severity: Severity::Warning,
-        subject: Subject::Cluster(name.clone()),
+        severity: ProblemSeverity::Warning,
+        subject: AffectedObject::Cluster(name.clone()),
         since: None,
         affects: "nobody now: calls go through the other gateways".to_owned(),
         message: format!(

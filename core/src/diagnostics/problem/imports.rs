@@ -1,79 +1,79 @@
 //! Problems with services that programs request but their cluster does not import, because it lacks the namespace or the
 //! permission.
 
-use super::calls::{Calls, Hit};
-use super::context::Scene;
-use super::formatting::{joined, list};
-use super::{Code, Problem, Severity, Subject};
-use crate::compute::report::NotImported;
-use crate::diagnostics::summary::Side;
+use super::calls::{FailureImpact, FailureIndex};
+use super::context::DiagnosisContext;
+use super::formatting::{join_nonempty, list};
+use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::compute::report::NotImportedReason;
+use crate::diagnostics::summary::ConnectionSide;
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, Namespace, ServiceKey};
 use crate::state::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A cluster, a namespace, and the problem code that explains why the cluster imports nothing from that namespace.
-type Bar<'a> = (ClusterId, &'a Namespace, Code);
+type ImportBlockKey<'a> = (ClusterId, &'a Namespace, Code);
 
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
-    let mut barred: BTreeMap<Bar<'a>, BTreeSet<&'a ServiceKey>> = BTreeMap::new();
+pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Vec<Problem> {
+    let mut blocked: BTreeMap<ImportBlockKey<'a>, BTreeSet<&'a ServiceKey>> = BTreeMap::new();
     let mut unadmitted: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
-    for (importer, service) in calls.wanted(scene) {
-        match scene.computation.not_imported(importer.id, service) {
-            Some(NotImported::NoNamespace) => {
+    for (importer, service) in calls.requested_services(context) {
+        match context.computation.not_imported(importer.id, service) {
+            Some(NotImportedReason::NoNamespace) => {
                 let bar = (importer.id, &service.namespace, Code::NamespaceMissing);
-                barred.entry(bar).or_default().insert(service);
+                blocked.entry(bar).or_default().insert(service);
             }
-            Some(NotImported::NotGranted) => {
+            Some(NotImportedReason::NotGranted) => {
                 let bar = (importer.id, &service.namespace, Code::ImporterNotAllowed);
-                barred.entry(bar).or_default().insert(service);
+                blocked.entry(bar).or_default().insert(service);
             }
-            Some(NotImported::NoExport) if !exporters(scene, service).is_empty() => {
+            Some(NotImportedReason::NoExport) if !exporters(context, service).is_empty() => {
                 unadmitted.entry(service).or_default().insert(&importer.name);
             }
-            Some(NotImported::NoExport) | None => {}
+            Some(NotImportedReason::NoExport) | None => {}
         }
     }
     let mut problems = Vec::new();
-    for ((importer, namespace, code), services) in barred {
-        let Some(importer) = scene.cluster(importer) else { continue };
-        let mut hit = Hit::default();
+    for ((importer, namespace, code), services) in blocked {
+        let Some(importer) = context.cluster(importer) else { continue };
+        let mut impact = FailureImpact::default();
         for service in &services {
-            hit = hit.and(take(calls, service, &importer.name));
+            impact = impact.merge(take(calls, service, &importer.name));
         }
-        problems.push(bar(importer, namespace, code, &services, &hit));
+        problems.push(namespace_problem(importer, namespace, code, &services, &impact));
     }
     for (service, importers) in unadmitted {
-        let mut hit = Hit::default();
+        let mut impact = FailureImpact::default();
         for importer in &importers {
-            hit = hit.and(take(calls, service, importer));
+            impact = impact.merge(take(calls, service, importer));
         }
-        problems.push(not_admitted(scene, service, &importers, &hit));
+        problems.push(not_admitted(context, service, &importers, &impact));
     }
     problems
 }
 
 /// The clusters with a valid export of a service.
-fn exporters<'a>(scene: &Scene<'a>, service: &ServiceKey) -> Vec<&'a Cluster> {
-    let valid = scene.facts.state.shards_of(service).filter(|(_, shard)| shard.export.spec.is_ok());
-    valid.filter_map(|(id, _)| scene.cluster(id)).collect()
+fn exporters<'a>(context: &DiagnosisContext<'a>, service: &ServiceKey) -> Vec<&'a Cluster> {
+    let valid = context.facts.state.shards_of(service).filter(|(_, shard)| shard.export.spec.is_ok());
+    valid.filter_map(|(id, _)| context.cluster(id)).collect()
 }
 
-fn take<'a>(calls: &mut Calls<'a>, service: &ServiceKey, importer: &ClusterName) -> Hit<'a> {
-    calls.take_of(service, |call| call.by == importer && call.failure.side == Side::Calling)
+fn take<'a>(calls: &mut FailureIndex<'a>, service: &ServiceKey, importer: &ClusterName) -> FailureImpact<'a> {
+    calls.take_of(service, |call| call.reporter == importer && call.failure.side == ConnectionSide::Calling)
 }
 
 /// A name lookup alone may be harmless, so it is a warning. Failed calls are an error.
-fn severity(hit: &Hit<'_>) -> Severity {
-    if hit.is_empty() { Severity::Warning } else { Severity::Error }
+fn severity(impact: &FailureImpact<'_>) -> ProblemSeverity {
+    if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error }
 }
 
-fn bar(
+fn namespace_problem(
     importer: &Cluster,
     namespace: &Namespace,
     code: Code,
     services: &BTreeSet<&ServiceKey>,
-    hit: &Hit<'_>,
+    impact: &FailureImpact<'_>,
 ) -> Problem {
     let (name, services) = (&importer.name, list(services));
     let (message, next_step) = if code == Code::ImporterNotAllowed {
@@ -103,11 +103,11 @@ fn bar(
     };
     Problem {
         code,
-        severity: severity(hit),
-        subject: Subject::Cluster(name.clone()),
-        since: hit.since,
-        affects: joined([
-            hit.sentence(),
+        severity: severity(impact),
+        subject: AffectedObject::Cluster(name.clone()),
+        since: impact.since,
+        affects: join_nonempty([
+            impact.describe(),
             format!("programs in {name} request {services} and cannot reach it"),
         ]),
         message,
@@ -116,20 +116,20 @@ fn bar(
 }
 
 fn not_admitted(
-    scene: &Scene<'_>,
+    context: &DiagnosisContext<'_>,
     service: &ServiceKey,
     importers: &BTreeSet<&ClusterName>,
-    hit: &Hit<'_>,
+    impact: &FailureImpact<'_>,
 ) -> Problem {
     let callers = list(importers);
-    let exporters = list(exporters(scene, service).into_iter().map(|exporter| &exporter.name));
+    let exporters = list(exporters(context, service).into_iter().map(|exporter| &exporter.name));
     Problem {
         code: Code::ImporterNotAllowed,
-        severity: severity(hit),
-        subject: Subject::Service(service.clone(), None),
-        since: hit.since,
-        affects: joined([
-            hit.sentence(),
+        severity: severity(impact),
+        subject: AffectedObject::Service(service.clone(), None),
+        since: impact.since,
+        affects: join_nonempty([
+            impact.describe(),
             format!("programs in {callers} request {service} and cannot reach it"),
         ]),
         message: format!(

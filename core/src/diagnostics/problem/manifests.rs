@@ -4,139 +4,150 @@
 //! Agents report invalid objects in their summary. They report per-service errors in the text sent with the applied
 //! revision, one `namespace/name: message` per line. Agents that send no summary report everything in that text.
 
-use super::calls::Calls;
-use super::context::Scene;
-use super::exports::Survey;
-use super::formatting::{joined, told};
-use super::{Code, Problem, Seen, Severity, Subject};
-use crate::diagnostics::summary::{Reason, Unread};
+use super::calls::FailureIndex;
+use super::context::DiagnosisContext;
+use super::exports::ExportSurvey;
+use super::formatting::{join_nonempty, quote_untrusted};
+use super::{AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity};
+use crate::diagnostics::summary::{CallFailureReason, InvalidObjectReport};
 use crate::name::ServiceKey;
 use crate::state::Cluster;
 
 /// The prefix of an agent's message about an import that is not ready for a reason local to its cluster.
-pub const NOT_READY: &str = "the import is not ready: ";
+pub const IMPORT_NOT_READY_PREFIX: &str = "the import is not ready: ";
 /// The prefix of an agent's message about an export that the servers refused.
-pub const REFUSED: &str = "the federation refuses the export: ";
+pub const EXPORT_REFUSED_PREFIX: &str = "the federation refuses the export: ";
 /// The prefix of an agent's message about unreadable manifests.
-pub const UNREAD: &str = "manifests: ";
+pub const MANIFEST_ERROR_PREFIX: &str = "manifests: ";
 
 /// The subject that an agent reports while it cannot read its manifest directory at all.
-pub const DIRECTORY: &str = "manifests";
+pub const MANIFEST_DIRECTORY_SUBJECT: &str = "manifests";
 
 /// Maximum number of a cluster's configuration errors that each get their own problem.
-const EACH: usize = 10;
+const MAX_PROBLEMS_PER_CLUSTER: usize = 10;
 
 /// A configuration error that an agent reports.
-struct Mistake {
+struct AgentConfigError {
     code: Code,
     service: Option<ServiceKey>,
     /// The object and the cause.
-    said: String,
+    message: String,
 }
 
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, survey: &mut Survey<'a>) -> Vec<Problem> {
+pub(super) fn find<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
+    survey: &mut ExportSurvey<'a>,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (cluster, seen) in scene.heard() {
-        problems.extend(no_directory(cluster, seen));
-        let mistakes = mistakes(scene, seen);
-        let more = mistakes.len().saturating_sub(EACH);
-        let first = mistakes.into_iter().take(EACH);
-        problems.extend(first.map(|mistake| problem(calls, survey, cluster, mistake)));
+    for (cluster, observation) in context.observations() {
+        problems.extend(no_directory(cluster, observation));
+        let mistakes = config_errors(context, observation);
+        let more = mistakes.len().saturating_sub(MAX_PROBLEMS_PER_CLUSTER);
+        let first = mistakes.into_iter().take(MAX_PROBLEMS_PER_CLUSTER);
+        problems.extend(first.map(|error| problem(calls, survey, cluster, error)));
         if more > 0 {
-            problems.push(others(cluster, more));
+            problems.push(overflow_problem(cluster, more));
         }
     }
     problems
 }
 
 /// An agent that cannot read its manifest directory sees no changes.
-fn no_directory(cluster: &Cluster, seen: &Seen) -> Option<Problem> {
-    let (name, (summary, _)) = (&cluster.name, seen.summary.as_ref()?);
-    let unread = summary.unread.iter().find(|unread| unread.subject == DIRECTORY)?;
+fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<Problem> {
+    let (name, (summary, _)) = (&cluster.name, observation.summary.as_ref()?);
+    let unread =
+        summary.invalid_objects.iter().find(|unread| unread.subject == MANIFEST_DIRECTORY_SUBJECT)?;
     Some(Problem {
         code: Code::ManifestInvalid,
-        severity: Severity::Warning,
-        subject: Subject::Cluster(name.clone()),
+        severity: ProblemSeverity::Warning,
+        subject: AffectedObject::Cluster(name.clone()),
         since: None,
         affects: format!("{name}: it ignores every change of its manifests until it can read them"),
-        message: format!("the agent of {name} cannot read its manifest directory: {}", told(&unread.why)),
+        message: format!(
+            "the agent of {name} cannot read its manifest directory: {}",
+            quote_untrusted(&unread.why)
+        ),
         next_step: format!(
             "make the directory readable for the agent of {name}: it then resumes automatically"
         ),
     })
 }
 
-fn mistakes(scene: &Scene<'_>, seen: &Seen) -> Vec<Mistake> {
-    let summary = seen.summary.as_ref().map(|(summary, _)| summary.unread.as_slice());
-    let unread = summary.into_iter().flatten().filter(|unread| unread.subject != DIRECTORY);
-    let unread = unread.map(|unread| Mistake {
+fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservation) -> Vec<AgentConfigError> {
+    let summary = observation.summary.as_ref().map(|(summary, _)| summary.invalid_objects.as_slice());
+    let unread = summary.into_iter().flatten().filter(|unread| unread.subject != MANIFEST_DIRECTORY_SUBJECT);
+    let unread = unread.map(|unread| AgentConfigError {
         code: Code::ManifestInvalid,
-        service: service_in(scene, &unread.subject),
-        said: format!("cannot use {}: {}", told(&unread.subject), told(&unread.why)),
+        service: service_in(context, &unread.subject),
+        message: format!("cannot use {}: {}", quote_untrusted(&unread.subject), quote_untrusted(&unread.why)),
     });
-    let lines = seen.error.lines().filter_map(|line| mistake(line, summary));
+    let lines = observation.error.lines().filter_map(|line| parse_error_line(line, summary));
     unread.chain(lines).collect()
 }
 
 /// Parses a line of an agent's error text. `None` if its summary has the same error.
-fn mistake(line: &str, summary: Option<&[Unread]>) -> Option<Mistake> {
-    let invalid = |service: Option<ServiceKey>, said: String| {
-        summary.is_none().then_some(Mistake { code: Code::ManifestInvalid, service, said })
+fn parse_error_line(line: &str, summary: Option<&[InvalidObjectReport]>) -> Option<AgentConfigError> {
+    let invalid = |service: Option<ServiceKey>, message: String| {
+        summary.is_none().then_some(AgentConfigError { code: Code::ManifestInvalid, service, message })
     };
-    if let Some(why) = line.strip_prefix(UNREAD) {
-        return invalid(None, format!("cannot use all manifests: {}", told(why)));
+    if let Some(why) = line.strip_prefix(MANIFEST_ERROR_PREFIX) {
+        return invalid(None, format!("cannot use all manifests: {}", quote_untrusted(why)));
     }
-    let about = line.split_once(": ").and_then(|(head, said)| Some((ServiceKey::parse(head).ok()?, said)));
-    let Some((service, said)) = about else {
+    let about =
+        line.split_once(": ").and_then(|(head, message)| Some((ServiceKey::parse(head).ok()?, message)));
+    let Some((service, message)) = about else {
         let is_known = summary.is_some_and(|all| all.iter().any(|unread| line.contains(&unread.subject)));
         let is_rest = line.starts_with("and ") && line.ends_with(" more");
         let is_told = !line.is_empty() && !is_known && !is_rest;
-        return is_told.then(|| Mistake {
+        return is_told.then(|| AgentConfigError {
             code: if summary.is_some() { Code::ViewOutdated } else { Code::ManifestInvalid },
             service: None,
-            said: format!("reports an error: {}", told(line)),
+            message: format!("reports an error: {}", quote_untrusted(line)),
         });
     };
-    if let Some(why) = said.strip_prefix(REFUSED) {
-        let said = format!("cannot export {service}, because the servers refuse it: {}", told(why));
-        return Some(Mistake { code: Code::ExportRefused, service: Some(service), said });
+    if let Some(why) = message.strip_prefix(EXPORT_REFUSED_PREFIX) {
+        let message =
+            format!("cannot export {service}, because the servers refuse it: {}", quote_untrusted(why));
+        return Some(AgentConfigError { code: Code::ExportRefused, service: Some(service), message });
     }
-    if let Some(why) = said.strip_prefix(NOT_READY) {
-        let said = format!("cannot create the import of {service}: {}", told(why));
-        return Some(Mistake { code: Code::ViewOutdated, service: Some(service), said });
+    if let Some(why) = message.strip_prefix(IMPORT_NOT_READY_PREFIX) {
+        let message = format!("cannot create the import of {service}: {}", quote_untrusted(why));
+        return Some(AgentConfigError { code: Code::ViewOutdated, service: Some(service), message });
     }
-    let said = format!("cannot use an object of {service}: {}", told(said));
-    invalid(Some(service), said)
+    let message = format!("cannot use an object of {service}: {}", quote_untrusted(message));
+    invalid(Some(service), message)
 }
 
 /// Finds the exported service that an error text mentions.
-fn service_in(scene: &Scene<'_>, text: &str) -> Option<ServiceKey> {
+fn service_in(context: &DiagnosisContext<'_>, text: &str) -> Option<ServiceKey> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '/');
     let mut services = words.filter_map(|word| ServiceKey::parse(word).ok());
-    services.find(|service| scene.facts.state.shards_of(service).next().is_some())
+    services.find(|service| context.facts.state.shards_of(service).next().is_some())
 }
 
 fn problem<'a>(
-    calls: &mut Calls<'a>,
-    survey: &mut Survey<'a>,
+    calls: &mut FailureIndex<'a>,
+    survey: &mut ExportSurvey<'a>,
     cluster: &Cluster,
-    mistake: Mistake,
+    error: AgentConfigError,
 ) -> Problem {
-    let (name, Mistake { code, service, said }) = (&cluster.name, mistake);
-    let (mut felt, mut without, mut since) = (String::new(), String::new(), None);
+    let (name, AgentConfigError { code, service, message }) = (&cluster.name, error);
+    let (mut impact_text, mut without, mut since) = (String::new(), String::new(), None);
     if let Some(service) = &service {
-        let hit = calls.take_of(service, |call| {
-            let is_own = code != Code::ViewOutdated || call.by == name;
-            is_own && matches!(call.failure.reason, Reason::NowhereToGo | Reason::FarEnd)
+        let impact = calls.take_of(service, |call| {
+            let is_own = code != Code::ViewOutdated || call.reporter == name;
+            is_own
+                && matches!(call.failure.reason, CallFailureReason::NowhereToGo | CallFailureReason::FarEnd)
         });
-        (felt, since) = (hit.sentence(), hit.since);
+        (impact_text, since) = (impact.describe(), impact.since);
         if code != Code::ViewOutdated && survey.explains(service, cluster.id) {
             without = format!("{service}: no cluster serves it");
         }
     }
     // An error that affects no service may be minor.
     let is_lost = code != Code::ManifestInvalid && service.is_some();
-    let is_felt = is_lost || !felt.is_empty() || !without.is_empty();
+    let affects_callers = is_lost || !impact_text.is_empty() || !without.is_empty();
     let (rest, next_step) = match code {
         Code::ExportRefused => (
             "other clusters cannot call the service in this cluster",
@@ -156,24 +167,24 @@ fn problem<'a>(
     };
     Problem {
         code,
-        severity: if is_felt { Severity::Error } else { Severity::Warning },
+        severity: if affects_callers { ProblemSeverity::Error } else { ProblemSeverity::Warning },
         subject: service.map_or_else(
-            || Subject::Cluster(name.clone()),
-            |service| Subject::Service(service, Some(name.clone())),
+            || AffectedObject::Cluster(name.clone()),
+            |service| AffectedObject::Service(service, Some(name.clone())),
         ),
         since,
-        affects: joined([felt, without, rest.to_owned()]),
-        message: format!("the agent of {name} {said}"),
+        affects: join_nonempty([impact_text, without, rest.to_owned()]),
+        message: format!("the agent of {name} {message}"),
         next_step,
     }
 }
 
-fn others(cluster: &Cluster, more: usize) -> Problem {
+fn overflow_problem(cluster: &Cluster, more: usize) -> Problem {
     let name = &cluster.name;
     Problem {
         code: Code::ManifestInvalid,
-        severity: Severity::Warning,
-        subject: Subject::Cluster(name.clone()),
+        severity: ProblemSeverity::Warning,
+        subject: AffectedObject::Cluster(name.clone()),
         since: None,
         affects: format!(
             "{name}: the invalid parts of these objects are ignored, or their last valid versions stay in effect"

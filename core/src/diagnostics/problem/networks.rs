@@ -2,11 +2,11 @@
 //!
 //! The problem is reported on the cluster that joined later, so each cluster has it at most once.
 
-use super::calls::{Calls, Hit};
-use super::context::{Scene, is_served};
-use super::formatting::{joined, list};
-use super::{Code, Problem, Seen, Severity, Subject};
-use crate::diagnostics::summary::{Reason, Side};
+use super::calls::{FailureImpact, FailureIndex};
+use super::context::{DiagnosisContext, is_served};
+use super::formatting::{join_nonempty, list};
+use super::{AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity};
+use crate::diagnostics::summary::{CallFailureReason, ConnectionSide};
 use crate::name::NetworkName;
 use crate::net::cidr::{self, Cidr};
 use crate::state::Cluster;
@@ -14,32 +14,37 @@ use std::collections::BTreeMap;
 
 /// Maximum number of overlapping clusters checked for shared services. A cluster that imports anything usually imports from
 /// the first ones.
-const COMPARED: usize = 20;
+const MAX_COMPARED_CLUSTERS: usize = 20;
 
 /// A cluster with its pod CIDRs.
-type Member<'a> = (&'a Cluster, Vec<Cidr>);
+type ClusterPodCidrs<'a> = (&'a Cluster, Vec<Cidr>);
 
 /// Describes a pod CIDR overlap between two clusters of one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Overlap {
+pub struct PodCidrOverlap {
     /// A description of the overlap.
     pub message: String,
     /// The recommended fix.
     pub next_step: String,
 }
 
-impl Overlap {
+impl PodCidrOverlap {
     /// The overlap between two clusters, from their agents' latest summaries. `None` if there is none.
     #[must_use]
-    pub fn between(one: (&Cluster, &Seen), other: (&Cluster, &Seen)) -> Option<Self> {
+    pub fn between(
+        one: (&Cluster, &ClusterObservation),
+        other: (&Cluster, &ClusterObservation),
+    ) -> Option<Self> {
         let mut both = [one.0, other.0];
         both.sort_by_key(|cluster| (cluster.joined, cluster.id));
         let [earlier, later] = both;
         if earlier.id == later.id || earlier.network != later.network {
             return None;
         }
-        let [one, other] = [one.1, other.1].map(|seen| cidr::merge(seen.pod_ranges().iter().copied()));
-        cidr::shared(&one, &other).map(|range| Overlap::of(later, earlier.name.as_str(), &range))
+        let [one, other] =
+            [one.1, other.1].map(|observation| cidr::merge(observation.pod_ranges().iter().copied()));
+        cidr::first_overlap(&one, &other)
+            .map(|range| PodCidrOverlap::of(later, earlier.name.as_str(), &range))
     }
 
     fn of(cluster: &Cluster, others: &str, range: &Cidr) -> Self {
@@ -50,7 +55,7 @@ impl Overlap {
             ),
             None => format!("start its agent with `--network {name}`"),
         };
-        Overlap {
+        PodCidrOverlap {
             message: format!(
                 "pods of {name} have the same addresses as pods of {others} ({range}), though all are in the network {network}"
             ),
@@ -61,7 +66,7 @@ impl Overlap {
     }
 }
 
-impl Seen {
+impl ClusterObservation {
     /// The cluster's pod CIDRs, from its agent's latest summary.
     #[must_use]
     pub fn pod_ranges(&self) -> &[Cidr] {
@@ -69,9 +74,10 @@ impl Seen {
     }
 }
 
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
-    let mut networks: BTreeMap<&'a NetworkName, Vec<Member<'a>>> = BTreeMap::new();
-    for (cluster, summary, _) in scene.summaries().filter(|(_, summary, _)| !summary.pod_ranges.is_empty()) {
+pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Vec<Problem> {
+    let mut networks: BTreeMap<&'a NetworkName, Vec<ClusterPodCidrs<'a>>> = BTreeMap::new();
+    for (cluster, summary, _) in context.summaries().filter(|(_, summary, _)| !summary.pod_ranges.is_empty())
+    {
         let ranges = cidr::merge(summary.pod_ranges.iter().copied());
         networks.entry(&cluster.network).or_default().push((cluster, ranges));
     }
@@ -80,11 +86,12 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
         members.sort_by_key(|(cluster, _)| (cluster.joined, cluster.id));
         for (at, (cluster, ranges)) in members.iter().enumerate() {
             let earlier = members.iter().take(at);
-            let same = earlier.filter_map(|(other, theirs)| Some((*other, cidr::shared(ranges, theirs)?)));
+            let same =
+                earlier.filter_map(|(other, theirs)| Some((*other, cidr::first_overlap(ranges, theirs)?)));
             let same: Vec<(&Cluster, Cidr)> = same.collect();
             if let Some((_, range)) = same.first() {
                 let others: Vec<&Cluster> = same.iter().map(|(other, _)| *other).collect();
-                problems.push(problem(scene, calls, cluster, &others, range));
+                problems.push(problem(context, calls, cluster, &others, range));
             }
         }
     }
@@ -92,27 +99,29 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
 }
 
 fn problem<'a>(
-    scene: &Scene<'a>,
-    calls: &mut Calls<'a>,
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
     cluster: &Cluster,
     others: &[&Cluster],
     range: &Cidr,
 ) -> Problem {
     let name = &cluster.name;
-    let hit = others.iter().fold(Hit::default(), |hit, other| {
-        hit.and(failed(calls, cluster, other)).and(failed(calls, other, cluster))
+    let impact = others.iter().fold(FailureImpact::default(), |impact, other| {
+        impact
+            .merge(take_failures_between(calls, cluster, other))
+            .merge(take_failures_between(calls, other, cluster))
     });
-    let call = |other: &&Cluster| imports(scene, cluster, other) || imports(scene, other, cluster);
-    let is_felt = !hit.is_empty() || others.iter().take(COMPARED).any(call);
+    let call = |other: &&Cluster| imports(context, cluster, other) || imports(context, other, cluster);
+    let affects_callers = !impact.is_empty() || others.iter().take(MAX_COMPARED_CLUSTERS).any(call);
     let names = list(others.iter().map(|other| &other.name));
-    let Overlap { message, next_step } = Overlap::of(cluster, &names, range);
+    let PodCidrOverlap { message, next_step } = PodCidrOverlap::of(cluster, &names, range);
     Problem {
         code: Code::PodAddressesOverlap,
-        severity: if is_felt { Severity::Error } else { Severity::Warning },
-        subject: Subject::Cluster(name.clone()),
-        since: hit.since,
-        affects: joined([
-            hit.sentence(),
+        severity: if affects_callers { ProblemSeverity::Error } else { ProblemSeverity::Warning },
+        subject: AffectedObject::Cluster(name.clone()),
+        since: impact.since,
+        affects: join_nonempty([
+            impact.describe(),
             format!("calls from {name} to {names} and back: they fail or reach the wrong pod"),
         ]),
         message,
@@ -121,19 +130,25 @@ fn problem<'a>(
 }
 
 /// Takes the failed calls from one cluster to another.
-fn failed<'a>(calls: &mut Calls<'a>, from: &Cluster, to: &Cluster) -> Hit<'a> {
-    calls.take_towards(&to.name, |told| {
-        let is_lost =
-            !matches!(told.failure.reason, Reason::NowhereToGo | Reason::NotAllowed | Reason::OwnLimit);
-        told.failure.side == Side::Calling && *told.by == from.name && is_lost
+fn take_failures_between<'a>(
+    calls: &mut FailureIndex<'a>,
+    from: &Cluster,
+    to: &Cluster,
+) -> FailureImpact<'a> {
+    calls.take_towards(&to.name, |report| {
+        let is_lost = !matches!(
+            report.failure.reason,
+            CallFailureReason::NowhereToGo | CallFailureReason::NotAllowed | CallFailureReason::OwnLimit
+        );
+        report.failure.side == ConnectionSide::Calling && *report.reporter == from.name && is_lost
     })
 }
 
 /// Whether `importer` imports a service that `exporter` serves.
-fn imports(scene: &Scene<'_>, importer: &Cluster, exporter: &Cluster) -> bool {
-    let state = scene.facts.state;
+fn imports(context: &DiagnosisContext<'_>, importer: &Cluster, exporter: &Cluster) -> bool {
+    let state = context.facts.state;
     state.services_of(exporter.id).any(|service| {
         state.shard(service, exporter.id).is_some_and(|shard| is_served(shard))
-            && scene.computation.imports(importer.id, service)
+            && context.computation.imports(importer.id, service)
     })
 }

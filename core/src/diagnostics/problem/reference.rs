@@ -3,11 +3,11 @@
 
 use super::Code;
 
-const PAGE: &str = include_str!("../../../../docs/problems.md");
+const PROBLEMS_DOC: &str = include_str!("../../../../docs/problems.md");
 
 /// One block of a code's documentation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Part {
+pub enum DocBlock {
     /// A paragraph of text. Commands and names are in backticks.
     Text(String),
     /// A list item, formatted like a paragraph.
@@ -19,31 +19,33 @@ pub enum Part {
 impl Code {
     /// Looks up a problem code by name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Code> {
+    pub fn from_name(name: &str) -> Option<Code> {
         Code::ALL.iter().copied().find(|code| code.as_str() == name)
     }
 
     /// The code's meaning, an example, and the fix.
     #[must_use]
-    pub fn explained(self) -> Vec<Part> {
-        let after = PAGE.split_once(&format!("\n### {self}\n")).map_or("", |(_, after)| after);
-        parts(after.split("\n#").next().unwrap_or_default())
+    pub fn documentation(self) -> Vec<DocBlock> {
+        let after = PROBLEMS_DOC.split_once(&format!("\n### {self}\n")).map_or("", |(_, after)| after);
+        parse_blocks(after.split("\n#").next().unwrap_or_default())
     }
 }
 
-fn parts(section: &str) -> Vec<Part> {
+fn parse_blocks(section: &str) -> Vec<DocBlock> {
     let mut parts = Vec::new();
-    for (place, piece) in section.split("```").enumerate() {
-        if place % 2 == 1 {
+    for (index, piece) in section.split("```").enumerate() {
+        if index % 2 == 1 {
             // The rest of the first line is the code fence's language tag.
             let example = piece.split_once('\n').map_or("", |(_, example)| example);
-            parts.push(Part::Example(example.trim_end().to_owned()));
+            parts.push(DocBlock::Example(example.trim_end().to_owned()));
             continue;
         }
         for paragraph in piece.split("\n\n").map(str::trim).filter(|paragraph| !paragraph.is_empty()) {
             match paragraph.strip_prefix("- ") {
-                Some(list) => parts.extend(list.split("\n- ").map(|item| Part::Item(plain(item)))),
-                None => parts.push(Part::Text(plain(paragraph))),
+                Some(list) => {
+                    parts.extend(list.split("\n- ").map(|item| DocBlock::Item(strip_markdown(item))))
+                }
+                None => parts.push(DocBlock::Text(strip_markdown(paragraph))),
             }
         }
     }
@@ -51,7 +53,7 @@ fn parts(section: &str) -> Vec<Part> {
 }
 
 /// Strips line breaks, emphasis and links. A link to another page is replaced by that page's name.
-fn plain(text: &str) -> String {
+fn strip_markdown(text: &str) -> String {
     let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ").replace("**", "");
     let (mut plain, mut rest) = (String::with_capacity(text.len()), text.as_str());
     while let Some((before, link)) = rest.split_once('[')
@@ -74,34 +76,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_section_is_told_in_parts_without_its_markup() {
+    fn section_is_parsed_into_blocks_without_markup() {
         let section = "\nIt is\n[gone](a/b.md#c).\n\n```text\nerror: x\n  y\n```\n\n- **One**: see\n  [p.md](p.md#q).\n- `two`\n";
         let expected = [
-            Part::Text("It is gone (docs/a/b.md).".to_owned()),
-            Part::Example("error: x\n  y".to_owned()),
-            Part::Item("One: see docs/p.md.".to_owned()),
-            Part::Item("`two`".to_owned()),
+            DocBlock::Text("It is gone (docs/a/b.md).".to_owned()),
+            DocBlock::Example("error: x\n  y".to_owned()),
+            DocBlock::Item("One: see docs/p.md.".to_owned()),
+            DocBlock::Item("`two`".to_owned()),
         ];
-        assert_eq!(parts(section), expected);
+        assert_eq!(parse_blocks(section), expected);
     }
 
     #[test]
     fn every_code_is_explained_with_an_example() {
         for code in Code::ALL {
-            assert_eq!(Code::named(code.as_str()), Some(*code));
-            let parts = code.explained();
-            assert!(matches!(parts.first(), Some(Part::Text(_))), "{code} says nothing first: {parts:?}");
+            assert_eq!(Code::from_name(code.as_str()), Some(*code));
+            let parts = code.documentation();
+            assert!(matches!(parts.first(), Some(DocBlock::Text(_))), "{code} says nothing first: {parts:?}");
             let more = format!("  more       sealane problem {code}");
-            let is_own = |part: &Part| matches!(part, Part::Example(text) if text.ends_with(&more));
+            let is_own = |part: &DocBlock| matches!(part, DocBlock::Example(text) if text.ends_with(&more));
             assert!(parts.iter().any(is_own), "{code} has no example that ends with {more:?}: {parts:?}");
-            assert!(!matches!(parts.last(), Some(Part::Example(_))), "{code} does not say what to do");
+            assert!(!matches!(parts.last(), Some(DocBlock::Example(_))), "{code} does not say what to do");
             for part in &parts {
-                if let Part::Text(text) | Part::Item(text) = part {
+                if let DocBlock::Text(text) | DocBlock::Item(text) = part {
                     assert!(!text.contains("](") && !text.starts_with('|'), "{code}: {text}");
                     assert!(text.matches('`').count() % 2 == 0, "{code}: {text}");
                 }
             }
         }
-        assert_eq!(Code::named("nothing"), None);
+        assert_eq!(Code::from_name("nothing"), None);
     }
 }

@@ -3,47 +3,53 @@
 //!
 //! Also reports pods whose sidecar is missing, bypassed or disconnected, according to their agent.
 
-use super::calls::{Calls, ORDINARY, Told};
-use super::context::Scene;
-use super::formatting::{list, told};
-use super::{Code, Problem, Severity, Subject};
-use crate::diagnostics::summary::{Reason, SidecarFault, SidecarFaultKind};
+use super::calls::{FailureIndex, MIN_BROKEN_CALLS, ReportedFailure};
+use super::context::DiagnosisContext;
+use super::formatting::{list, quote_untrusted};
+use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::diagnostics::summary::{CallFailureReason, SidecarFault, SidecarFaultKind};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Pods as `namespace/name`, with their clusters.
-pub(super) type Pods<'a> = BTreeSet<(&'a ClusterName, &'a str)>;
+pub(super) type PodSet<'a> = BTreeSet<(&'a ClusterName, &'a str)>;
 
 /// Returns the sidecar problems and the affected pods.
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem>, Pods<'a>) {
-    let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), Vec<Told<'a>>> = BTreeMap::new();
-    for call in calls.left().filter(|call| call.failure.reason == Reason::PlaceUnreachable) {
-        if let Some(cluster) = call.called().filter(|cluster| is_sidecar(scene, cluster, &call)) {
+pub(super) fn find<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
+) -> (Vec<Problem>, PodSet<'a>) {
+    let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), Vec<ReportedFailure<'a>>> = BTreeMap::new();
+    for call in calls.unexplained().filter(|call| call.failure.reason == CallFailureReason::PlaceUnreachable)
+    {
+        if let Some(cluster) = call.called().filter(|cluster| is_sidecar(context, cluster, &call)) {
             groups.entry((&call.failure.service, cluster)).or_default().push(call);
         }
     }
     // A single handshake timeout does not prove that a sidecar is down.
-    let is_dead = |group: &[Told<'_>], counts: fn(&Told<'_>) -> bool| {
+    let is_dead = |group: &[ReportedFailure<'_>], counts: fn(&ReportedFailure<'_>) -> bool| {
         let failed = group.iter().filter(|call| counts(call)).map(|call| call.failure.count);
-        failed.fold(0, u64::saturating_add) >= ORDINARY || group.iter().any(|call| is_missed(scene, call))
+        failed.fold(0, u64::saturating_add) >= MIN_BROKEN_CALLS
+            || group.iter().any(|call| is_disconnected(context, call))
     };
     // Failures from before a sidecar died must not count again when it is back.
     groups.retain(|_, group| is_dead(group, |_| true));
-    groups.values().flatten().for_each(|call| calls.replace_by(call));
-    groups.retain(|_, group| is_dead(group, |call| call.lasts));
-    let pods = groups.values().flatten().filter_map(|call| Some((call.by, call.pod()?))).collect();
-    let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<Told<'a>>)| {
-        let places: BTreeSet<&str> = group.iter().map(|call| call.failure.place.as_str()).collect();
-        let hit = calls.take_caused(service, cluster, |call| {
-            call.failure.reason == Reason::PlaceUnreachable && places.contains(call.failure.place.as_str())
+    groups.values().flatten().for_each(|call| calls.supersede_with(call));
+    groups.retain(|_, group| is_dead(group, |call| call.ongoing));
+    let pods = groups.values().flatten().filter_map(|call| Some((call.reporter, call.pod()?))).collect();
+    let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<ReportedFailure<'a>>)| {
+        let addresses: BTreeSet<&str> = group.iter().map(|call| call.failure.address.as_str()).collect();
+        let impact = calls.take_caused(service, cluster, |call| {
+            call.failure.reason == CallFailureReason::PlaceUnreachable
+                && addresses.contains(call.failure.address.as_str())
         });
-        let at = list(places.into_iter().map(told));
+        let at = list(addresses.into_iter().map(quote_untrusted));
         Problem {
             code: Code::SidecarUnreachable,
-            severity: Severity::Error,
-            subject: Subject::Service(service.clone(), Some(cluster.clone())),
-            since: hit.since,
-            affects: hit.sentence(),
+            severity: ProblemSeverity::Error,
+            subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
+            since: impact.since,
+            affects: impact.describe(),
             message: format!("the sidecar before {service} does not answer at {at} in {cluster}"),
             next_step: "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that \
                         blocks this port"
@@ -54,9 +60,9 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
 }
 
 /// Returns one problem for each sidecar fault that an agent reports. Skips `unreachable` pods, which already have a problem.
-pub(super) fn find_faults(scene: &Scene<'_>, unreachable: &Pods<'_>) -> Vec<Problem> {
+pub(super) fn find_faults(context: &DiagnosisContext<'_>, unreachable: &PodSet<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (cluster, summary, _) in scene.summaries() {
+    for (cluster, summary, _) in context.summaries() {
         // A listed proxy is connected, or is reported as `proxy-outdated`.
         let listed: BTreeSet<&str> = summary.proxies.iter().map(|proxy| proxy.pod.as_str()).collect();
         let is_duplicate = |fault: &SidecarFault| {
@@ -71,7 +77,7 @@ pub(super) fn find_faults(scene: &Scene<'_>, unreachable: &Pods<'_>) -> Vec<Prob
 }
 
 fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
-    let pod = told(&fault.pod);
+    let pod = quote_untrusted(&fault.pod);
     let (code, what, affects, next_step) = match fault.kind {
         SidecarFaultKind::Missing => (
             Code::SidecarMissing,
@@ -95,26 +101,31 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
     };
     Problem {
         code,
-        severity: Severity::Warning,
-        subject: Subject::Pod(cluster.clone(), pod),
+        severity: ProblemSeverity::Warning,
+        subject: AffectedObject::Pod(cluster.clone(), pod),
         since: None,
         affects: affects.to_owned(),
-        message: if fault.reason.is_empty() { what } else { format!("{what}: {}", told(&fault.reason)) },
+        message: if fault.reason.is_empty() {
+            what
+        } else {
+            format!("{what}: {}", quote_untrusted(&fault.reason))
+        },
         next_step: next_step.to_owned(),
     }
 }
 
 /// Whether the agent that reports the called pod has also lost its sidecar's connection.
-fn is_missed(scene: &Scene<'_>, call: &Told<'_>) -> bool {
+fn is_disconnected(context: &DiagnosisContext<'_>, call: &ReportedFailure<'_>) -> bool {
     let Some(pod) = call.pod() else { return false };
-    let own = scene.summaries().filter(|(cluster, ..)| cluster.name == *call.by);
-    own.flat_map(|(_, summary, _)| &summary.proxies).any(|proxy| proxy.lost_ms.is_some() && proxy.pod == pod)
+    let own = context.summaries().filter(|(cluster, ..)| cluster.name == *call.reporter);
+    own.flat_map(|(_, summary, _)| &summary.proxies)
+        .any(|proxy| proxy.disconnected_ms.is_some() && proxy.pod == pod)
 }
 
 /// Whether a call went to the sidecar of a pod that is still a ready endpoint in that cluster.
-fn is_sidecar(scene: &Scene<'_>, cluster: &ClusterName, call: &Told<'_>) -> bool {
+fn is_sidecar(context: &DiagnosisContext<'_>, cluster: &ClusterName, call: &ReportedFailure<'_>) -> bool {
     let Some(address) = call.address() else { return false };
-    scene.endpoints(&call.failure.service, cluster).any(|endpoint| {
+    context.endpoints(&call.failure.service, cluster).any(|endpoint| {
         endpoint.ready && (endpoint.address, endpoint.inbound_port) == (address.ip(), Some(address.port()))
     })
 }

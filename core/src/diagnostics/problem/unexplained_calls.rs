@@ -1,76 +1,84 @@
 //! Failed calls that no other problem explains. The view computation explains calls without a candidate; the proxies explain
 //! the rest.
 
-use super::calls::{Calls, Hit, ORDINARY, Told};
-use super::context::Scene;
-use super::formatting::{joined, list, told};
-use super::{Code, Problem, Severity, Subject};
-use crate::diagnostics::summary::{Reason, Side};
+use super::calls::{FailureImpact, FailureIndex, MIN_BROKEN_CALLS, ReportedFailure};
+use super::context::DiagnosisContext;
+use super::formatting::{join_nonempty, list, quote_untrusted};
+use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::diagnostics::summary::{CallFailureReason, ConnectionSide};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long to wait for the called side to report why it refused. Agents report about every ten seconds.
-const FAR_END_MS: u64 = 15_000;
+const CALLEE_REPORT_GRACE_PERIOD_MS: u64 = 15_000;
 /// Maximum number of explanations to compute.
-const EXPLAINED: usize = 50;
+const MAX_EXPLANATIONS: usize = 50;
 
 /// Groups failed calls by service, failure reason and target cluster.
-type Kind<'a> = (&'a ServiceKey, Reason, Option<&'a ClusterName>);
+type FailureGroupKey<'a> = (&'a ServiceKey, CallFailureReason, Option<&'a ClusterName>);
 
-pub(super) fn find(scene: &Scene<'_>, calls: &Calls<'_>) -> Vec<Problem> {
-    let mut known: BTreeMap<(&ServiceKey, &ClusterName), Reason> = BTreeMap::new();
-    for call in calls.left().filter(|call| call.failure.side == Side::Called) {
-        let reason = known.entry((&call.failure.service, call.by)).or_insert(call.failure.reason);
+pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> Vec<Problem> {
+    let mut known: BTreeMap<(&ServiceKey, &ClusterName), CallFailureReason> = BTreeMap::new();
+    for call in calls.unexplained().filter(|call| call.failure.side == ConnectionSide::Called) {
+        let reason = known.entry((&call.failure.service, call.reporter)).or_insert(call.failure.reason);
         *reason = call.failure.reason.min(*reason);
     }
-    let mut kinds: BTreeMap<Kind<'_>, Vec<Told<'_>>> = BTreeMap::new();
-    for call in calls.left() {
+    let mut kinds: BTreeMap<FailureGroupKey<'_>, Vec<ReportedFailure<'_>>> = BTreeMap::new();
+    for call in calls.unexplained() {
         let (failure, to) = (call.failure, call.called());
         // Prefer the called side's reason to the callers' generic one.
-        let told = to.and_then(|to| known.get(&(&failure.service, to)).copied());
-        let reason = told.filter(|_| failure.side == Side::Calling && failure.reason == Reason::FarEnd);
+        let callee_reason = to.and_then(|to| known.get(&(&failure.service, to)).copied());
+        let reason = callee_reason.filter(|_| {
+            failure.side == ConnectionSide::Calling && failure.reason == CallFailureReason::FarEnd
+        });
         kinds.entry((&failure.service, reason.unwrap_or(failure.reason), to)).or_default().push(call);
     }
-    let mut explanations = EXPLAINED;
+    let mut explanations = MAX_EXPLANATIONS;
     let mut problems = Vec::new();
     for (kind, calls) in kinds {
-        let mut hit = Hit::default();
-        calls.iter().for_each(|call| hit.add(call));
+        let mut impact = FailureImpact::default();
+        calls.iter().for_each(|call| impact.add(call));
         // The called side reports its reason a little later.
-        let is_new = kind.1 == Reason::FarEnd && hit.since.is_some_and(|since| since > scene.ago(FAR_END_MS));
-        if hit.lasts && !is_new && (hit.count() >= ORDINARY || kind.1 == Reason::NowhereToGo) {
-            problems.push(problem(scene, kind, &calls, &hit, &mut explanations));
+        let is_new = kind.1 == CallFailureReason::FarEnd
+            && impact.since.is_some_and(|since| since > context.ago(CALLEE_REPORT_GRACE_PERIOD_MS));
+        if impact.ongoing
+            && !is_new
+            && (impact.count() >= MIN_BROKEN_CALLS || kind.1 == CallFailureReason::NowhereToGo)
+        {
+            problems.push(problem(context, kind, &calls, &impact, &mut explanations));
         }
     }
     problems
 }
 
 fn problem(
-    scene: &Scene<'_>,
-    (service, reason, to): Kind<'_>,
-    calls: &[Told<'_>],
-    hit: &Hit<'_>,
+    context: &DiagnosisContext<'_>,
+    (service, reason, to): FailureGroupKey<'_>,
+    calls: &[ReportedFailure<'_>],
+    impact: &FailureImpact<'_>,
     explanations: &mut usize,
 ) -> Problem {
-    let from = hit.callers().next();
-    let computed = from.filter(|_| reason == Reason::NowhereToGo && *explanations > 0).and_then(|from| {
-        *explanations -= 1;
-        let from = scene.facts.state.cluster_named(from)?;
-        scene.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
-    });
+    let from = impact.callers().next();
+    let computed =
+        from.filter(|_| reason == CallFailureReason::NowhereToGo && *explanations > 0).and_then(|from| {
+            *explanations -= 1;
+            let from = context.facts.state.cluster_named(from)?;
+            context.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
+        });
     let why = computed.unwrap_or_else(|| {
         // A rejected caller knows only the name of the TLS alert.
         let knowing = calls.iter().filter(|call| call.failure.reason == reason);
-        let said: BTreeSet<&str> = knowing.map(|call| call.failure.said.as_str()).collect();
-        let said = list(said.into_iter().filter(|said| !said.is_empty()).map(told));
-        if said.is_empty() { in_words(reason).to_owned() } else { said }
+        let details: BTreeSet<&str> = knowing.map(|call| call.failure.message.as_str()).collect();
+        let details = list(details.into_iter().filter(|details| !details.is_empty()).map(quote_untrusted));
+        if details.is_empty() { default_reason_text(reason).to_owned() } else { details }
     });
     let there = to.map_or_else(String::new, |to| format!(" in {to}"));
     // The called side uses the same reason for bad caller certificates.
-    let is_refused =
-        |call: &Told<'_>| (call.failure.side, call.failure.reason) == (Side::Calling, Reason::Certificate);
+    let is_refused = |call: &ReportedFailure<'_>| {
+        (call.failure.side, call.failure.reason) == (ConnectionSide::Calling, CallFailureReason::Certificate)
+    };
     let expected = match to {
-        Some(to) if calls.iter().any(is_refused) => expected(scene, service, to),
+        Some(to) if calls.iter().any(is_refused) => expected_identities(context, service, to),
         _ => String::new(),
     };
     let next_step = match from {
@@ -82,19 +90,23 @@ fn problem(
     };
     Problem {
         code: Code::CallsFail,
-        severity: Severity::Error,
-        subject: Subject::Service(service.clone(), to.cloned()),
-        since: hit.since,
-        affects: hit.sentence(),
-        message: joined([format!("calls to {service}{there} failed: {why}"), expected]),
+        severity: ProblemSeverity::Error,
+        subject: AffectedObject::Service(service.clone(), to.cloned()),
+        since: impact.since,
+        affects: impact.describe(),
+        message: join_nonempty([format!("calls to {service}{there} failed: {why}"), expected]),
         next_step,
     }
 }
 
 /// The identities that callers expect from a cluster's sidecars. A sidecar with another ServiceAccount's token presents a
 /// different one.
-fn expected(scene: &Scene<'_>, service: &ServiceKey, cluster: &ClusterName) -> String {
-    let sidecars = scene.endpoints(service, cluster).filter(|endpoint| endpoint.inbound_port.is_some());
+fn expected_identities(
+    context: &DiagnosisContext<'_>,
+    service: &ServiceKey,
+    cluster: &ClusterName,
+) -> String {
+    let sidecars = context.endpoints(service, cluster).filter(|endpoint| endpoint.inbound_port.is_some());
     let stated: BTreeSet<_> = sidecars.filter_map(|endpoint| endpoint.spiffe_id.as_ref()).collect();
     match stated.is_empty() {
         true => String::new(),
@@ -103,16 +115,16 @@ fn expected(scene: &Scene<'_>, service: &ServiceKey, cluster: &ClusterName) -> S
 }
 
 /// The text for a reason if the proxy sent none.
-fn in_words(reason: Reason) -> &'static str {
+fn default_reason_text(reason: CallFailureReason) -> &'static str {
     match reason {
-        Reason::ApplicationRefused => "the application refuses connections",
-        Reason::ApplicationHangs => "the application does not answer",
-        Reason::NowhereToGo => "the callers' clusters have no endpoint or gateway for them",
-        Reason::PlaceUnreachable => "the target pods are not responding",
-        Reason::FarEnd => "the target side refuses them without giving a reason",
-        Reason::NotAllowed => "the callers are not authorized",
-        Reason::Certificate => "a certificate has expired, or is not trusted",
-        Reason::Broken => "established connections break",
-        Reason::OwnLimit => "a proxy lacks memory, ports or file descriptors",
+        CallFailureReason::ApplicationRefused => "the application refuses connections",
+        CallFailureReason::ApplicationHangs => "the application does not answer",
+        CallFailureReason::NowhereToGo => "the callers' clusters have no endpoint or gateway for them",
+        CallFailureReason::PlaceUnreachable => "the target pods are not responding",
+        CallFailureReason::FarEnd => "the target side refuses them without giving a reason",
+        CallFailureReason::NotAllowed => "the callers are not authorized",
+        CallFailureReason::Certificate => "a certificate has expired, or is not trusted",
+        CallFailureReason::Broken => "established connections break",
+        CallFailureReason::OwnLimit => "a proxy lacks memory, ports or file descriptors",
     }
 }

@@ -1,8 +1,8 @@
 //! Compares a simulated state with the real one, to find the callers whose traffic would move.
 
-use super::Supposed;
+use super::WhatIfState;
 use crate::apply::events::ClusterFact;
-use crate::compute::Computation;
+use crate::compute::ViewComputation;
 use crate::compute::incremental::affected;
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of a what-if comparison.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Difference {
+pub struct WhatIfDiff {
     /// The traffic shifts: lost services first, then by service and cluster.
-    pub shifts: Vec<Shift>,
+    pub shifts: Vec<TrafficShift>,
     /// The number of possibly affected imports that were not checked.
-    pub left: usize,
+    pub skipped: usize,
 }
 
 /// A change in where one cluster's callers of a service would go.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shift {
+pub struct TrafficShift {
     /// The callers' cluster.
     pub importer: ClusterName,
     /// The called service.
@@ -32,7 +32,7 @@ pub struct Shift {
     pub after: BTreeSet<ClusterName>,
 }
 
-impl Shift {
+impl TrafficShift {
     /// Whether the callers would lose the service.
     #[must_use]
     pub fn loses(&self) -> bool {
@@ -43,27 +43,28 @@ impl Shift {
 /// Compares a simulated state with the real one. Checks at most `max` imports, starting with the services that have the
 /// fewest exporters left. Callers in clusters assumed to be down are ignored.
 #[must_use]
-pub fn compare(state: &State, supposed: &Supposed, most: usize) -> Difference {
-    let mut services: Vec<(usize, ServiceKey, BTreeSet<ClusterId>)> = imports(state, supposed)
+pub fn compare(state: &State, what_if: &WhatIfState, max: usize) -> WhatIfDiff {
+    let mut services: Vec<(usize, ServiceKey, BTreeSet<ClusterId>)> = imports(state, what_if)
         .into_iter()
-        .map(|(service, importers)| (serving(supposed, &service), service, importers))
+        .map(|(service, importers)| (serving(what_if, &service), service, importers))
         .collect();
     services.sort();
     let all: usize = services.iter().map(|(.., importers)| importers.len()).sum();
-    let (now, then) = (Computation::new(state), supposed.computation());
+    let (now, then) = (ViewComputation::new(state), what_if.computation());
     let mut shifts = Vec::new();
     let pairs = services.iter().flat_map(|(_, service, ids)| ids.iter().map(move |id| (service, *id)));
-    for (service, id) in pairs.take(most) {
+    for (service, id) in pairs.take(max) {
         shifts.extend(shift(&now, &then, service, id));
     }
-    shifts
-        .sort_by_cached_key(|shift: &Shift| (!shift.loses(), shift.service.clone(), shift.importer.clone()));
-    Difference { shifts, left: all.saturating_sub(most) }
+    shifts.sort_by_cached_key(|shift: &TrafficShift| {
+        (!shift.loses(), shift.service.clone(), shift.importer.clone())
+    });
+    WhatIfDiff { shifts, skipped: all.saturating_sub(max) }
 }
 
 /// The imports that may differ, by service.
-fn imports(state: &State, supposed: &Supposed) -> BTreeMap<ServiceKey, BTreeSet<ClusterId>> {
-    let (after, events) = (&supposed.state, &supposed.events);
+fn imports(state: &State, what_if: &WhatIfState) -> BTreeMap<ServiceKey, BTreeSet<ClusterId>> {
+    let (after, events) = (&what_if.state, &what_if.events);
     let mut imports: BTreeMap<ServiceKey, BTreeSet<ClusterId>> = BTreeMap::new();
     for (id, key) in affected(state, after, events) {
         if let ViewKey::Import(service) = key {
@@ -72,35 +73,35 @@ fn imports(state: &State, supposed: &Supposed) -> BTreeMap<ServiceKey, BTreeSet<
     }
     // Some clients leave their cluster through its own gateways. The view does not show that, so `affected` misses these
     // imports.
-    let doors = events.clusters.iter().filter(|(_, facts)| facts.contains(&ClusterFact::Gateways));
-    for cluster in doors.filter_map(|(id, _)| after.clusters.get(id)) {
+    let gateway_changes = events.clusters.iter().filter(|(_, facts)| facts.contains(&ClusterFact::Gateways));
+    for cluster in gateway_changes.filter_map(|(id, _)| after.clusters.get(id)) {
         for service in cluster.interest.iter().flat_map(|namespace| after.services_in(namespace)) {
             imports.entry(service).or_default().insert(cluster.id);
         }
     }
     for importers in imports.values_mut() {
-        importers.retain(|id| !supposed.down.contains(id));
+        importers.retain(|id| !what_if.down.contains(id));
     }
     imports
 }
 
 /// The number of clusters that would still have a ready endpoint of a service.
-fn serving(supposed: &Supposed, service: &ServiceKey) -> usize {
-    let shards = supposed.state.shards_of(service).filter(|(id, _)| !supposed.down.contains(id));
+fn serving(what_if: &WhatIfState, service: &ServiceKey) -> usize {
+    let shards = what_if.state.shards_of(service).filter(|(id, _)| !what_if.down.contains(id));
     shards.filter(|(_, shard)| shard.endpoints.values().any(|endpoint| endpoint.ready)).count()
 }
 
 fn shift(
-    now: &Computation<'_>,
-    then: &Computation<'_>,
+    now: &ViewComputation<'_>,
+    then: &ViewComputation<'_>,
     service: &ServiceKey,
     id: ClusterId,
-) -> Option<Shift> {
-    let called = |computation: &Computation<'_>| {
+) -> Option<TrafficShift> {
+    let called = |computation: &ViewComputation<'_>| {
         let importer = computation.state().clusters.get(&id);
-        importer.map(|importer| computation.called(importer, service)).unwrap_or_default()
+        importer.map(|importer| computation.preferred_clusters(importer, service)).unwrap_or_default()
     };
     let (before, after) = (called(now), called(then));
     let importer = then.state().clusters.get(&id)?.name.clone();
-    (before != after).then(|| Shift { importer, service: service.clone(), before, after })
+    (before != after).then(|| TrafficShift { importer, service: service.clone(), before, after })
 }

@@ -1,6 +1,6 @@
 //! What-if assumptions about a cluster, translated to the catalog changes that its agent would write.
 
-use super::Unfit;
+use super::WhatIfError;
 use crate::command::CatalogChange;
 use crate::identity::SpiffeId;
 use crate::model::endpoint::{Endpoint, Locality};
@@ -12,15 +12,15 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// Maximum number of endpoints in one change.
-const CHUNK: usize = 100;
+const MAX_ENDPOINTS_PER_CHANGE: usize = 100;
 /// Maximum number of addresses listed in an error.
-const SHOWN: usize = 10;
+const MAX_LISTED_ADDRESSES: usize = 10;
 /// The port at which sidecars accept inbound connections.
-const INBOUND: u16 = 15_008;
+const SIDECAR_INBOUND_PORT: u16 = 15_008;
 
 /// Selects gateways or endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Which {
+pub enum AddressSelector {
     /// All gateways or endpoints.
     All,
     /// The ones at these addresses.
@@ -29,11 +29,11 @@ pub enum Which {
 
 /// An assumption about one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fact {
+pub enum WhatIfAssumption {
     /// Gateways are not ready.
-    GatewaysNotReady(Which),
+    GatewaysNotReady(AddressSelector),
     /// Endpoints of a service are not ready.
-    EndpointsNotReady(ServiceKey, Which),
+    EndpointsNotReady(ServiceKey, AddressSelector),
     /// The cluster does not export a service.
     NotExported(ServiceKey),
     /// The cluster exports a service with these properties. A new export gets one ready pod with a sidecar.
@@ -41,37 +41,41 @@ pub enum Fact {
 }
 
 /// The catalog changes that the cluster's agent would write if the assumption were true.
-pub(super) fn changes(state: &State, cluster: &Cluster, fact: &Fact) -> Result<Vec<CatalogChange>, Unfit> {
+pub(super) fn changes(
+    state: &State,
+    cluster: &Cluster,
+    fact: &WhatIfAssumption,
+) -> Result<Vec<CatalogChange>, WhatIfError> {
     let shard = |service: &ServiceKey| {
-        state
-            .shard(service, cluster.id)
-            .cloned()
-            .ok_or_else(|| Unfit::NotExported { cluster: cluster.name.clone(), service: service.clone() })
+        state.shard(service, cluster.id).cloned().ok_or_else(|| WhatIfError::NotExported {
+            cluster: cluster.name.clone(),
+            service: service.clone(),
+        })
     };
     match fact {
-        Fact::GatewaysNotReady(which) => {
+        WhatIfAssumption::GatewaysNotReady(which) => {
             let mut gateways = (*cluster.gateways).clone();
             let known = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
-            check(&cluster.name, "gateway", which, &known)?;
+            check_addresses_exist(&cluster.name, "gateway", which, &known)?;
             for gateway in gateways.iter_mut().filter(|gateway| which.has(&gateway.address.to_string())) {
                 // With weight 0, the gateway would count as draining.
                 (gateway.ready, gateway.weight) = (false, gateway.weight.max(1));
             }
             Ok(vec![CatalogChange::PutGateways { gateways }])
         }
-        Fact::EndpointsNotReady(service, which) => {
+        WhatIfAssumption::EndpointsNotReady(service, which) => {
             let shard = shard(service)?;
             not_ready(&cluster.name, service, &shard, which)
         }
-        Fact::NotExported(service) => {
+        WhatIfAssumption::NotExported(service) => {
             shard(service)?;
             Ok(vec![CatalogChange::RemoveExport { service: service.clone() }])
         }
-        Fact::Exported(service, export) => {
+        WhatIfAssumption::Exported(service, export) => {
             let mut changes =
                 vec![CatalogChange::PutExport { service: service.clone(), export: export.clone() }];
             if state.shard(service, cluster.id).is_none() && export.spec.is_ok() {
-                let endpoints = vec![assumed(cluster, service, export)];
+                let endpoints = vec![assumed_endpoint(cluster, service, export)];
                 changes.push(CatalogChange::PutEndpoints { service: service.clone(), endpoints });
             }
             Ok(changes)
@@ -79,29 +83,34 @@ pub(super) fn changes(state: &State, cluster: &Cluster, fact: &Fact) -> Result<V
     }
 }
 
-impl Which {
+impl AddressSelector {
     fn has(&self, address: &str) -> bool {
         match self {
-            Which::All => true,
-            Which::At(addresses) => addresses.contains(address),
+            AddressSelector::All => true,
+            AddressSelector::At(addresses) => addresses.contains(address),
         }
     }
 }
 
 /// Checks that every selected address exists.
-fn check(
+fn check_addresses_exist(
     cluster: &ClusterName,
     what: &'static str,
-    which: &Which,
+    which: &AddressSelector,
     known: &BTreeSet<String>,
-) -> Result<(), Unfit> {
-    let Which::At(addresses) = which else { return Ok(()) };
+) -> Result<(), WhatIfError> {
+    let AddressSelector::At(addresses) = which else { return Ok(()) };
     match addresses.difference(known).next() {
         None => Ok(()),
         Some(address) => {
-            let shown: Vec<&str> = known.iter().take(SHOWN).map(String::as_str).collect();
+            let shown: Vec<&str> = known.iter().take(MAX_LISTED_ADDRESSES).map(String::as_str).collect();
             let known = if shown.is_empty() { "none".to_owned() } else { shown.join(", ") };
-            Err(Unfit::NoPlace { cluster: cluster.clone(), what, address: address.clone(), known })
+            Err(WhatIfError::UnknownAddress {
+                cluster: cluster.clone(),
+                what,
+                address: address.clone(),
+                known,
+            })
         }
     }
 }
@@ -110,22 +119,22 @@ fn not_ready(
     cluster: &ClusterName,
     service: &ServiceKey,
     shard: &Shard,
-    which: &Which,
-) -> Result<Vec<CatalogChange>, Unfit> {
+    which: &AddressSelector,
+) -> Result<Vec<CatalogChange>, WhatIfError> {
     let known = shard.endpoints.values().map(|endpoint| endpoint.address.to_string()).collect();
-    check(cluster, "endpoint", which, &known)?;
+    check_addresses_exist(cluster, "endpoint", which, &known)?;
     let meant = |endpoint: &&Arc<Endpoint>| which.has(&endpoint.address.to_string());
     let unready =
         |endpoint: &Arc<Endpoint>| Endpoint { ready: false, draining: false, ..(**endpoint).clone() };
     let endpoints: Vec<Endpoint> = shard.endpoints.values().filter(meant).map(unready).collect();
     let chunks = endpoints
-        .chunks(CHUNK)
+        .chunks(MAX_ENDPOINTS_PER_CHANGE)
         .map(|chunk| CatalogChange::PutEndpoints { service: service.clone(), endpoints: chunk.to_vec() });
     Ok(chunks.collect())
 }
 
 /// The endpoint assumed for a new export. It has a documentation address, which is never shown.
-fn assumed(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint {
+fn assumed_endpoint(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint {
     let ports = export.spec.iter().flat_map(|spec| &spec.ports);
     let account = ServiceAccount::parse("default").ok();
     Endpoint {
@@ -137,7 +146,7 @@ fn assumed(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint
         locality: Locality::default(),
         spiffe_id: account
             .map(|account| SpiffeId::workload(&cluster.trust_domain, &service.namespace, &account)),
-        inbound_port: Some(INBOUND),
+        inbound_port: Some(SIDECAR_INBOUND_PORT),
         hostname: None,
         network: None,
         stray: false,

@@ -1,22 +1,22 @@
-use super::{Fact, Shift, Supposed, Unfit, Which, compare};
-use crate::compute::Computation;
+use super::{AddressSelector, TrafficShift, WhatIfAssumption, WhatIfError, WhatIfState, compare};
+use crate::compute::ViewComputation;
 use crate::name::ServiceKey;
 use crate::state::{LaneVerdict, State};
 use crate::testing::histories::{CLUSTERS, steps};
-use crate::testing::{World, endpoint, http, key, lanes, name, put, put_endpoints};
+use crate::testing::{TestFederation, endpoint, http, key, lanes, name, put, put_endpoints};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-fn export(world: &mut World, cluster: &str, service: &str) {
+fn export(world: &mut TestFederation, cluster: &str, service: &str) {
     world.put(cluster, vec![put(service, http()), put_endpoints(service, vec![endpoint(cluster, 1)])]);
 }
 
 /// Formats each traffic shift as `importer service before -> after`.
-fn told(state: &State, supposed: &Supposed) -> Vec<String> {
+fn describe_shifts(state: &State, what_if: &WhatIfState) -> Vec<String> {
     let list = |names: &BTreeSet<_>| names.iter().map(ToString::to_string).collect::<Vec<String>>().join(",");
-    let difference = compare(state, supposed, usize::MAX);
-    assert_eq!(difference.left, 0);
-    let one = |shift: &Shift| {
+    let difference = compare(state, what_if, usize::MAX);
+    assert_eq!(difference.skipped, 0);
+    let one = |shift: &TrafficShift| {
         let (before, after) = (list(&shift.before), list(&shift.after));
         format!("{} {} {before} -> {after}", shift.importer, shift.service)
     };
@@ -24,8 +24,8 @@ fn told(state: &State, supposed: &Supposed) -> Vec<String> {
 }
 
 /// A flat network: `east` and `west` export `cart`, only `west` exports `till`, and `north` exports nothing.
-fn shop() -> World {
-    let mut world = World::of(&["east", "west", "north"]);
+fn shop() -> TestFederation {
+    let mut world = TestFederation::of(&["east", "west", "north"]);
     for cluster in ["east", "west", "north"] {
         world.put(
             cluster,
@@ -43,14 +43,14 @@ fn shop() -> World {
 }
 
 #[test]
-fn callers_move_to_the_cluster_that_is_left_and_lose_what_nobody_else_has() {
+fn callers_fail_over_and_lose_exclusive_services() {
     let world = shop();
-    let mut supposed = Supposed::new(&world.state);
-    supposed.take_down(&[name("west")].into()).unwrap();
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.take_down(&[name("west")].into()).unwrap();
     let expected =
         ["east shop/till west -> ", "north shop/till west -> ", "north shop/cart east,west -> east"];
-    assert_eq!(told(&world.state, &supposed), expected);
-    assert_eq!(compare(&world.state, &supposed, 1).shifts.len(), 1, "what is lost comes first");
+    assert_eq!(describe_shifts(&world.state, &what_if), expected);
+    assert_eq!(compare(&world.state, &what_if, 1).shifts.len(), 1, "what is lost comes first");
 }
 
 #[test]
@@ -58,64 +58,68 @@ fn a_withdrawn_cluster_stays_so_when_its_last_witness_is_gone() {
     let mut world = shop();
     world.lapse("west");
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
-    let mut supposed = Supposed::new(&world.state);
-    supposed.take_down(&[name("east")].into()).unwrap();
-    assert_eq!(told(&world.state, &supposed), ["north shop/cart east -> "]);
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.take_down(&[name("east")].into()).unwrap();
+    assert_eq!(describe_shifts(&world.state, &what_if), ["north shop/cart east -> "]);
 }
 
 #[test]
 fn an_export_may_come_or_go() {
     let world = shop();
-    let mut supposed = Supposed::new(&world.state);
-    supposed.suppose(&name("west"), &Fact::NotExported(key("shop/till"))).unwrap();
-    supposed.suppose(&name("east"), &Fact::Exported(key("shop/till"), http())).unwrap();
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.assume(&name("west"), &WhatIfAssumption::NotExported(key("shop/till"))).unwrap();
+    what_if.assume(&name("east"), &WhatIfAssumption::Exported(key("shop/till"), http())).unwrap();
     let expected =
         ["east shop/till west -> east", "north shop/till west -> east", "west shop/till west -> east"];
-    assert_eq!(told(&world.state, &supposed), expected);
+    assert_eq!(describe_shifts(&world.state, &what_if), expected);
     let mut export = http();
     export.importers = Some([name("east")].into());
-    let mut supposed = Supposed::new(&world.state);
-    supposed.suppose(&name("west"), &Fact::Exported(key("shop/till"), export)).unwrap();
-    assert_eq!(told(&world.state, &supposed), ["north shop/till west -> "]);
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.assume(&name("west"), &WhatIfAssumption::Exported(key("shop/till"), export)).unwrap();
+    assert_eq!(describe_shifts(&world.state, &what_if), ["north shop/till west -> "]);
 }
 
 #[test]
 fn endpoints_may_fail() {
     let world = shop();
-    let mut supposed = Supposed::new(&world.state);
-    let at = Which::At(["10.0.0.1".to_owned()].into());
-    supposed.suppose(&name("east"), &Fact::EndpointsNotReady(key("shop/cart"), at)).unwrap();
+    let mut what_if = WhatIfState::new(&world.state);
+    let at = AddressSelector::At(["10.0.0.1".to_owned()].into());
+    what_if.assume(&name("east"), &WhatIfAssumption::EndpointsNotReady(key("shop/cart"), at)).unwrap();
     assert_eq!(
-        told(&world.state, &supposed),
+        describe_shifts(&world.state, &what_if),
         ["east shop/cart east -> west", "north shop/cart east,west -> west"]
     );
 }
 
 #[test]
-fn what_is_not_there_can_not_fail() {
+fn unknown_targets_are_rejected() {
     let world = shop();
-    let mut supposed = Supposed::new(&world.state);
-    let stranger = supposed.take_down(&[name("south")].into());
-    assert_eq!(stranger, Err(Unfit::NoCluster(name("south"))));
-    let at = Which::At(["10.9.9.9".to_owned()].into());
-    let refused =
-        supposed.suppose(&name("east"), &Fact::EndpointsNotReady(key("shop/cart"), at)).unwrap_err();
+    let mut what_if = WhatIfState::new(&world.state);
+    let stranger = what_if.take_down(&[name("south")].into());
+    assert_eq!(stranger, Err(WhatIfError::NoCluster(name("south"))));
+    let at = AddressSelector::At(["10.9.9.9".to_owned()].into());
+    let refused = what_if
+        .assume(&name("east"), &WhatIfAssumption::EndpointsNotReady(key("shop/cart"), at))
+        .unwrap_err();
     let why = "cluster east has no endpoint at 10.9.9.9; known addresses: 10.0.0.1";
     assert_eq!(refused.to_string(), why);
-    let refused = supposed.suppose(&name("east"), &Fact::NotExported(key("shop/till"))).unwrap_err();
+    let refused =
+        what_if.assume(&name("east"), &WhatIfAssumption::NotExported(key("shop/till"))).unwrap_err();
     assert!(refused.to_string().starts_with("cluster east does not export shop/till"), "{refused}");
 }
 
 /// The shifts, found by checking every import of every cluster.
-fn all(state: &State, supposed: &Supposed) -> BTreeSet<(String, ServiceKey)> {
-    let (now, then) = (Computation::new(state), supposed.computation());
+fn all(state: &State, what_if: &WhatIfState) -> BTreeSet<(String, ServiceKey)> {
+    let (now, then) = (ViewComputation::new(state), what_if.computation());
     let services: BTreeSet<ServiceKey> =
-        state.services().union(&supposed.state().services()).cloned().collect();
-    let importers = supposed.state().clusters.values().filter(|cluster| !supposed.down.contains(&cluster.id));
+        state.services().union(&what_if.state().services()).cloned().collect();
+    let importers = what_if.state().clusters.values().filter(|cluster| !what_if.down.contains(&cluster.id));
     let mut all = BTreeSet::new();
     for importer in importers {
         let before = state.clusters.get(&importer.id).unwrap();
-        let moved = services.iter().filter(|s| now.called(before, s) != then.called(importer, s));
+        let moved = services
+            .iter()
+            .filter(|s| now.preferred_clusters(before, s) != then.preferred_clusters(importer, s));
         all.extend(moved.map(|service| (importer.name.to_string(), service.clone())));
     }
     all
@@ -126,7 +130,7 @@ proptest! {
 
     #[test]
     fn nothing_supposed_changes_nothing_and_no_change_is_missed(steps in steps(), down in 0usize..4, gateways in 0usize..4) {
-        let (mut world, mut last) = (World::busy(), None);
+        let (mut world, mut last) = (TestFederation::busy(), None);
         for step in &steps {
             if let Some(command) = world.next(step, last.as_ref()) {
                 world.run(command.principal.clone(), command.action.clone());
@@ -134,14 +138,14 @@ proptest! {
             }
         }
         let state = &world.state;
-        let mut supposed = Supposed::new(state);
-        prop_assert_eq!(compare(state, &supposed, usize::MAX), super::Difference::default());
+        let mut what_if = WhatIfState::new(state);
+        prop_assert_eq!(compare(state, &what_if, usize::MAX), super::WhatIfDiff::default());
         // Non-members and clusters that never connected cannot fail, so ignore the errors.
-        let _ = supposed.suppose(&name(CLUSTERS[gateways]), &Fact::GatewaysNotReady(Which::All));
-        let _ = supposed.take_down(&[name(CLUSTERS[down])].into());
-        let difference = compare(state, &supposed, usize::MAX);
+        let _ = what_if.assume(&name(CLUSTERS[gateways]), &WhatIfAssumption::GatewaysNotReady(AddressSelector::All));
+        let _ = what_if.take_down(&[name(CLUSTERS[down])].into());
+        let difference = compare(state, &what_if, usize::MAX);
         let found: BTreeSet<_> =
             difference.shifts.iter().map(|shift| (shift.importer.to_string(), shift.service.clone())).collect();
-        prop_assert_eq!(found, all(state, &supposed));
+        prop_assert_eq!(found, all(state, &what_if));
     }
 }

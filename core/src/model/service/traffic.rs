@@ -5,11 +5,11 @@ use std::fmt;
 
 /// The ServiceExport annotation that sets the traffic policy. It travels in the exported annotations, from which agents
 /// strip all other keys with this prefix. So every release carries it, and only the service's owner can set it.
-pub const TRAFFIC: &str = "sealane.dev/traffic";
+pub const TRAFFIC_POLICY_ANNOTATION: &str = "sealane.dev/traffic";
 
 /// Which endpoints the callers of a service prefer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub enum Traffic {
+pub enum TrafficPolicy {
     /// Prefer the caller's own cluster, and fail over to others.
     #[default]
     Local,
@@ -19,45 +19,45 @@ pub enum Traffic {
     Zone,
 }
 
-impl Traffic {
+impl TrafficPolicy {
     /// All policies.
-    pub const ALL: [Traffic; 3] = [Traffic::Local, Traffic::Spread, Traffic::Zone];
+    pub const ALL: [TrafficPolicy; 3] = [TrafficPolicy::Local, TrafficPolicy::Spread, TrafficPolicy::Zone];
 
     /// The name used in the annotation.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Traffic::Local => "local",
-            Traffic::Spread => "spread",
-            Traffic::Zone => "zone",
+            TrafficPolicy::Local => "local",
+            TrafficPolicy::Spread => "spread",
+            TrafficPolicy::Zone => "zone",
         }
     }
 
     /// Parses a policy name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        Traffic::ALL.into_iter().find(|traffic| traffic.as_str() == name)
+        TrafficPolicy::ALL.into_iter().find(|traffic| traffic.as_str() == name)
     }
 
     /// The policy in the annotations of a service's oldest export. `None` leaves the choice to each calling cluster.
     #[must_use]
-    pub fn chosen(annotations: &BTreeMap<String, String>) -> Option<Self> {
-        annotations.get(TRAFFIC).and_then(|name| Traffic::parse(name))
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Option<Self> {
+        annotations.get(TRAFFIC_POLICY_ANNOTATION).and_then(|name| TrafficPolicy::parse(name))
     }
 
     /// The failover priority of a candidate, from its tier and whether it is in the caller's zone.
     #[must_use]
-    pub fn turn(self, tier: Tier, near: bool) -> Turn {
+    pub fn priority(self, tier: Tier, same_zone: bool) -> FailoverPriority {
         match (self, tier) {
-            (_, Tier::Avoided) => Turn::Last,
-            (Traffic::Spread, _) | (Traffic::Local, Tier::Local) => Turn::First,
-            (Traffic::Zone, _) if near => Turn::First,
-            (Traffic::Local | Traffic::Zone, _) => Turn::Next,
+            (_, Tier::Avoided) => FailoverPriority::Last,
+            (TrafficPolicy::Spread, _) | (TrafficPolicy::Local, Tier::Local) => FailoverPriority::First,
+            (TrafficPolicy::Zone, _) if same_zone => FailoverPriority::First,
+            (TrafficPolicy::Local | TrafficPolicy::Zone, _) => FailoverPriority::Next,
         }
     }
 }
 
-impl fmt::Display for Traffic {
+impl fmt::Display for TrafficPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -65,7 +65,7 @@ impl fmt::Display for Traffic {
 
 /// The failover priority of a candidate. Connections are balanced over the best priority that has a working candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Turn {
+pub enum FailoverPriority {
     /// The preferred candidates.
     First,
     /// The failover candidates.
@@ -76,11 +76,11 @@ pub enum Turn {
     Last,
 }
 
-impl Turn {
+impl FailoverPriority {
     /// The priority of the same candidate while it drains.
     #[must_use]
     pub fn of_draining(self) -> Self {
-        self.max(Turn::Draining)
+        self.max(FailoverPriority::Draining)
     }
 }
 
@@ -100,24 +100,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_go_where_the_owner_chose() {
-        use Turn::{First, Last, Next};
+    fn priority_follows_traffic_policy() {
+        use FailoverPriority::{First, Last, Next};
         // Local tier, then remote tier; each in another zone and in the same zone.
         let table = [
-            (Traffic::Local, [First, First, Next, Next]),
-            (Traffic::Spread, [First, First, First, First]),
-            (Traffic::Zone, [Next, First, Next, First]),
+            (TrafficPolicy::Local, [First, First, Next, Next]),
+            (TrafficPolicy::Spread, [First, First, First, First]),
+            (TrafficPolicy::Zone, [Next, First, Next, First]),
         ];
         for (traffic, expected) in table {
             let places =
                 [(Tier::Local, false), (Tier::Local, true), (Tier::Remote, false), (Tier::Remote, true)];
-            assert_eq!(places.map(|(tier, near)| traffic.turn(tier, near)), expected, "{traffic}");
-            assert_eq!(traffic.turn(Tier::Avoided, true), Last, "{traffic}");
-            let stated = BTreeMap::from([(TRAFFIC.to_owned(), traffic.to_string())]);
-            assert_eq!(Traffic::chosen(&stated), Some(traffic));
+            assert_eq!(
+                places.map(|(tier, same_zone)| traffic.priority(tier, same_zone)),
+                expected,
+                "{traffic}"
+            );
+            assert_eq!(traffic.priority(Tier::Avoided, true), Last, "{traffic}");
+            let stated = BTreeMap::from([(TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())]);
+            assert_eq!(TrafficPolicy::from_annotations(&stated), Some(traffic));
         }
-        assert_eq!([First, Next, Last].map(Turn::of_draining), [Turn::Draining, Turn::Draining, Last]);
-        let slip = BTreeMap::from([(TRAFFIC.to_owned(), "Spread".to_owned())]);
-        assert_eq!((Traffic::chosen(&slip), Traffic::chosen(&BTreeMap::new())), (None, None));
+        assert_eq!(
+            [First, Next, Last].map(FailoverPriority::of_draining),
+            [FailoverPriority::Draining, FailoverPriority::Draining, Last]
+        );
+        let slip = BTreeMap::from([(TRAFFIC_POLICY_ANNOTATION.to_owned(), "Spread".to_owned())]);
+        assert_eq!(
+            (TrafficPolicy::from_annotations(&slip), TrafficPolicy::from_annotations(&BTreeMap::new())),
+            (None, None)
+        );
     }
 }

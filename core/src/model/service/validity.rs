@@ -1,6 +1,8 @@
 //! Decides whether a Service can be exported, and builds its export spec.
 
-use super::{ExportSpec, InternalTrafficPolicy, Invalid, IpFamily, Port, ServiceType, SessionAffinity};
+use super::{
+    ExportSpec, InternalTrafficPolicy, InvalidExportReason, IpFamily, Port, ServiceType, SessionAffinity,
+};
 use std::collections::BTreeMap;
 
 /// The Service types that matter for exporting.
@@ -60,14 +62,14 @@ pub fn export_of(
     service: Option<&ServiceFacts>,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
-) -> Result<ExportSpec, Invalid> {
-    let service = service.ok_or(Invalid::NoService)?;
+) -> Result<ExportSpec, InvalidExportReason> {
+    let service = service.ok_or(InvalidExportReason::NoService)?;
     let service_type = match service.kind {
         ServiceKind::ClusterIp | ServiceKind::NodePort | ServiceKind::LoadBalancer => {
             ServiceType::ClusterSetIp
         }
         ServiceKind::Headless => ServiceType::Headless,
-        ServiceKind::ExternalName => return Err(Invalid::InvalidServiceType),
+        ServiceKind::ExternalName => return Err(InvalidExportReason::InvalidServiceType),
     };
     Ok(ExportSpec {
         service_type,
@@ -93,8 +95,8 @@ mod tests {
             (Some("ClusterIP"), Some("None"), Ok(ServiceType::Headless)),
             (Some("NodePort"), Some("10.0.0.1"), Ok(ServiceType::ClusterSetIp)),
             (Some("LoadBalancer"), None, Ok(ServiceType::ClusterSetIp)),
-            (Some("ExternalName"), None, Err(Invalid::InvalidServiceType)),
-            (Some("Tomorrow"), None, Err(Invalid::InvalidServiceType)),
+            (Some("ExternalName"), None, Err(InvalidExportReason::InvalidServiceType)),
+            (Some("Tomorrow"), None, Err(InvalidExportReason::InvalidServiceType)),
         ];
         for (kind, ip, expected) in table {
             let facts = ServiceFacts {
@@ -109,6 +111,6 @@ mod tests {
             let export = export_of(Some(&facts), BTreeMap::new(), BTreeMap::new());
             assert_eq!(export.map(|spec| spec.service_type), expected, "{kind:?} {ip:?}");
         }
-        assert_eq!(export_of(None, BTreeMap::new(), BTreeMap::new()), Err(Invalid::NoService));
+        assert_eq!(export_of(None, BTreeMap::new(), BTreeMap::new()), Err(InvalidExportReason::NoService));
     }
 }

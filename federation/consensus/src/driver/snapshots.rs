@@ -1,62 +1,62 @@
 //! Snapshot storage and transfer to peers, backed by a directory or by a simulated disk.
 
-use crate::state_machine::Record;
-use crate::store::log::Position;
-use crate::store::snapshot::{self, Header, Reader, SnapshotError, Writer};
-use crate::transport::Transport;
+use crate::state_machine::KeyValueRecord;
+use crate::store::log::LogPosition;
+use crate::store::snapshot::{self, SnapshotError, SnapshotFileHeader, SnapshotReader, SnapshotWriter};
+use crate::transport::RaftTransport;
 use sealane_core::identity::ServerId;
 use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 /// A snapshot's records. The snapshot is complete only if none is an error.
-pub type Records = Box<dyn Iterator<Item = Result<Record, SnapshotError>>>;
+pub type SnapshotRecords = Box<dyn Iterator<Item = Result<KeyValueRecord, SnapshotError>>>;
 
 /// The interface between consensus and snapshot storage.
-pub trait Snapshots: Send + Sync + 'static {
+pub trait SnapshotStore: Send + Sync + 'static {
     /// Writes a durable, verified snapshot and prunes obsolete ones. Returns the position up to which the log may be
     /// compacted.
     fn write(
         &self,
-        header: &Header,
-        records: &mut dyn Iterator<Item = Record>,
-        truncated: Position,
-    ) -> Result<Position, SnapshotError>;
+        header: &SnapshotFileHeader,
+        records: &mut dyn Iterator<Item = KeyValueRecord>,
+        truncated: LogPosition,
+    ) -> Result<LogPosition, SnapshotError>;
     /// Opens a snapshot.
-    fn read(&self, at: Position) -> Result<(Header, Records), SnapshotError>;
+    fn read(&self, at: LogPosition) -> Result<(SnapshotFileHeader, SnapshotRecords), SnapshotError>;
     /// Sends a snapshot with its raft message.
     fn send(
         &self,
-        at: Position,
+        at: LogPosition,
         to: ServerId,
         message: RaftMessage,
-        by: &dyn Transport,
+        by: &dyn RaftTransport,
     ) -> Result<(), SnapshotError>;
     /// Runs a job outside the raft loop.
-    fn aside(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError>;
+    fn spawn_background(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError>;
 }
 
 /// A snapshot store backed by files in a directory.
 #[derive(Debug, Clone)]
-pub(crate) struct Files {
+pub(crate) struct FileSnapshotStore {
     dir: PathBuf,
 }
 
-impl Files {
+impl FileSnapshotStore {
     /// Uses the snapshot files in `dir`.
     pub(crate) fn new(dir: &Path) -> Self {
-        Files { dir: dir.to_owned() }
+        FileSnapshotStore { dir: dir.to_owned() }
     }
 }
 
-impl Snapshots for Files {
+impl SnapshotStore for FileSnapshotStore {
     fn write(
         &self,
-        header: &Header,
-        records: &mut dyn Iterator<Item = Record>,
-        truncated: Position,
-    ) -> Result<Position, SnapshotError> {
-        let mut writer = Writer::create(&self.dir, header)?;
+        header: &SnapshotFileHeader,
+        records: &mut dyn Iterator<Item = KeyValueRecord>,
+        truncated: LogPosition,
+    ) -> Result<LogPosition, SnapshotError> {
+        let mut writer = SnapshotWriter::create(&self.dir, header)?;
         for record in records {
             writer.push(&record)?;
         }
@@ -65,17 +65,17 @@ impl Snapshots for Files {
         snapshot::prune(&self.dir, truncated)
     }
 
-    fn read(&self, at: Position) -> Result<(Header, Records), SnapshotError> {
-        let reader = Reader::open(&snapshot::path_of(&self.dir, at))?;
+    fn read(&self, at: LogPosition) -> Result<(SnapshotFileHeader, SnapshotRecords), SnapshotError> {
+        let reader = SnapshotReader::open(&snapshot::path_of(&self.dir, at))?;
         Ok((reader.header().clone(), Box::new(reader)))
     }
 
     fn send(
         &self,
-        at: Position,
+        at: LogPosition,
         to: ServerId,
         message: RaftMessage,
-        by: &dyn Transport,
+        by: &dyn RaftTransport,
     ) -> Result<(), SnapshotError> {
         let path = snapshot::path_of(&self.dir, at);
         // Open the file before handing it off, because a later snapshot may unlink it.
@@ -84,7 +84,7 @@ impl Snapshots for Files {
         Ok(())
     }
 
-    fn aside(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError> {
+    fn spawn_background(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError> {
         let thread = std::thread::Builder::new().name("snapshot".into());
         thread.spawn(job).map(drop).map_err(snapshot::io_error("start a thread for a", &self.dir))
     }

@@ -5,16 +5,16 @@ use std::fmt;
 
 /// Creates the slog logger for raft-rs.
 pub(crate) fn logger() -> slog::Logger {
-    slog::Logger::root(Tracing.ignore_res(), slog::o!())
+    slog::Logger::root(SlogToTracing.ignore_res(), slog::o!())
 }
 
-struct Tracing;
+struct SlogToTracing;
 
 /// Raft's key-value pairs in one field.
 #[derive(Default)]
-struct Fields(String);
+struct SlogFields(String);
 
-impl slog::Serializer for Fields {
+impl slog::Serializer for SlogFields {
     fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
         use fmt::Write as _;
         let gap = if self.0.is_empty() { "" } else { " " };
@@ -22,7 +22,7 @@ impl slog::Serializer for Fields {
     }
 }
 
-impl Drain for Tracing {
+impl Drain for SlogToTracing {
     type Ok = ();
     type Err = slog::Never;
 
@@ -37,7 +37,7 @@ impl Drain for Tracing {
         if !wanted {
             return Ok(());
         }
-        let mut fields = Fields::default();
+        let mut fields = SlogFields::default();
         // Skip a field that cannot be formatted; there is nowhere to report that.
         let _ = record.kv().serialize(record, &mut fields);
         let _ = values.serialize(record, &mut fields);

@@ -3,7 +3,7 @@
 //! Raft silently drops a read request when there is no leader or the leader has not committed in its term. So each round has
 //! its own number, is retried after a few ticks, and eventually expires.
 
-use super::Token;
+use super::RequestToken;
 use std::collections::BTreeMap;
 
 /// Ticks after which a round is retried.
@@ -12,47 +12,47 @@ const RETRY_TICKS: u64 = 8;
 const EXPIRE_TICKS: u64 = 200;
 
 #[derive(Debug)]
-struct Round {
-    tokens: Vec<(Token, u64)>,
-    asked: u64,
+struct ReadIndexRound {
+    tokens: Vec<(RequestToken, u64)>,
+    sent_at: u64,
 }
 
 /// The pending linearizable reads.
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(super) struct PendingReads {
     server: u64,
     next: u64,
     now: u64,
-    rounds: BTreeMap<u64, Round>,
+    rounds: BTreeMap<u64, ReadIndexRound>,
     /// Quorum-confirmed reads, keyed by the read index that they wait for.
-    confirmed: BTreeMap<u64, Vec<Token>>,
+    confirmed: BTreeMap<u64, Vec<RequestToken>>,
 }
 
-impl Reads {
+impl PendingReads {
     /// `first` must differ in every run of a server, because a leader that still holds a round number answers it with the
     /// old index.
     pub(super) fn new(server: u64, first: u64) -> Self {
-        Reads { server, next: first, now: 0, rounds: BTreeMap::new(), confirmed: BTreeMap::new() }
+        PendingReads { server, next: first, now: 0, rounds: BTreeMap::new(), confirmed: BTreeMap::new() }
     }
 
     /// Opens a round and returns its read-index context.
-    pub(super) fn open(&mut self, tokens: Vec<Token>) -> Vec<u8> {
+    pub(super) fn open(&mut self, tokens: Vec<RequestToken>) -> Vec<u8> {
         let tokens = tokens.into_iter().map(|t| (t, self.now)).collect();
         self.round(tokens)
     }
 
-    fn round(&mut self, tokens: Vec<(Token, u64)>) -> Vec<u8> {
+    fn round(&mut self, tokens: Vec<(RequestToken, u64)>) -> Vec<u8> {
         self.next = self.next.wrapping_add(1);
-        self.rounds.insert(self.next, Round { tokens, asked: self.now });
+        self.rounds.insert(self.next, ReadIndexRound { tokens, sent_at: self.now });
         [self.server.to_be_bytes(), self.next.to_be_bytes()].concat()
     }
 
     /// Advances one tick. Returns the expired reads, and the context of a round to retry.
-    pub(super) fn tick(&mut self) -> (Vec<Token>, Option<Vec<u8>>) {
+    pub(super) fn tick(&mut self) -> (Vec<RequestToken>, Option<Vec<u8>>) {
         self.now += 1;
         let now = self.now;
         let due: Vec<u64> =
-            self.rounds.iter().filter(|(_, r)| now - r.asked >= RETRY_TICKS).map(|(n, _)| *n).collect();
+            self.rounds.iter().filter(|(_, r)| now - r.sent_at >= RETRY_TICKS).map(|(n, _)| *n).collect();
         let tokens = due.iter().filter_map(|n| self.rounds.remove(n)).flat_map(|r| r.tokens);
         let (expired, again): (Vec<_>, Vec<_>) = tokens.partition(|(_, since)| now - since >= EXPIRE_TICKS);
         let again = if again.is_empty() { None } else { Some(self.round(again)) };
@@ -72,7 +72,7 @@ impl Reads {
     }
 
     /// Removes and returns the confirmed reads that can be served at index `applied`, each with its read index.
-    pub(super) fn ready(&mut self, applied: u64) -> Vec<(Token, u64)> {
+    pub(super) fn ready(&mut self, applied: u64) -> Vec<(RequestToken, u64)> {
         let later = self.confirmed.split_off(&(applied + 1));
         let ready = std::mem::replace(&mut self.confirmed, later);
         ready.into_iter().flat_map(|(index, tokens)| tokens.into_iter().map(move |t| (t, index))).collect()

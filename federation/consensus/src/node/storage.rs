@@ -1,6 +1,6 @@
 //! The `Storage` implementation for raft-rs: the log, the membership and the latest snapshot file.
 
-use crate::store::log::{LogError, RaftLog};
+use crate::store::log::{RaftLog, RaftLogError};
 use raft::eraftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
@@ -17,7 +17,7 @@ pub(crate) struct LogStore<L> {
     pub(crate) wanted: Cell<bool>,
 }
 
-fn store_error(error: LogError) -> raft::Error {
+fn store_error(error: RaftLogError) -> raft::Error {
     raft::Error::Store(StorageError::Other(Box::new(error)))
 }
 

@@ -3,33 +3,33 @@
 mod network;
 
 use super::*;
-use network::Net;
+use network::TestNetwork;
 
 #[test]
 fn an_election_and_a_write_message_by_message() {
-    let mut net = Net::new(1);
+    let mut net = TestNetwork::new(1);
     net.until_leader();
     net.settle();
     net.propose(net.leader(), "a");
     net.settle();
-    insta(net.transcript(), include_str!("tests/election_and_write.txt"));
+    assert_golden(net.transcript(), include_str!("tests/election_and_write.txt"));
 }
 
 #[test]
 fn a_follower_refuses_a_proposal_and_names_the_leader() {
-    let mut net = Net::new(2);
+    let mut net = TestNetwork::new(2);
     net.until_leader();
     net.settle();
     let leader = net.leader();
     let follower = if leader == 1 { 2 } else { 1 };
     let token = net.propose(follower, "a");
     net.settle();
-    assert_eq!(net.answer(token), Some(&Outcome::NotLeader(Some(leader))));
+    assert_eq!(net.answer(token), Some(&RequestOutcome::NotLeader(Some(leader))));
 }
 
 #[test]
 fn a_leader_cut_off_steps_down_and_its_proposal_is_answered_unknown() {
-    let mut net = Net::new(3);
+    let mut net = TestNetwork::new(3);
     net.until_leader();
     net.settle();
     let old = net.leader();
@@ -38,7 +38,7 @@ fn a_leader_cut_off_steps_down_and_its_proposal_is_answered_unknown() {
     net.settle();
     assert_eq!(net.answer(lost), None);
     net.ticks(60);
-    assert_eq!(net.answer(lost), Some(&Outcome::Unknown));
+    assert_eq!(net.answer(lost), Some(&RequestOutcome::Unknown));
     let new = net.leader();
     assert_ne!(new, old);
     let kept = net.propose(new, "kept");
@@ -52,7 +52,7 @@ fn a_leader_cut_off_steps_down_and_its_proposal_is_answered_unknown() {
 
 #[test]
 fn a_leader_whose_disk_is_full_is_replaced_and_follows_once_there_is_space() {
-    let mut net = Net::new(7);
+    let mut net = TestNetwork::new(7);
     net.until_leader();
     net.settle();
     let old = net.leader();
@@ -70,38 +70,38 @@ fn a_leader_whose_disk_is_full_is_replaced_and_follows_once_there_is_space() {
     net.ticks(40);
     // The followers had the entry before their leader could write it.
     assert_eq!(net.agreed(), [b"a-1", b"b-2"]);
-    assert_eq!(net.answer(first), Some(&Outcome::Unknown));
+    assert_eq!(net.answer(first), Some(&RequestOutcome::Unknown));
 }
 
 #[test]
-fn the_log_stays_for_who_catches_up_until_the_bytes_that_stay_anyway_reach_to_it() {
-    let mut net = Net::new(8);
+fn log_is_kept_for_catching_up_follower_until_tail_covers_it() {
+    let mut net = TestNetwork::new(8);
     net.until_leader();
     net.settle();
     let leader = net.leader();
     let away = if leader == 3 { 2 } else { 3 };
     net.cut(away);
-    net.look_after(leader, away, 100);
+    net.track_catch_up(leader, away, 100);
     for _ in 0..50 {
         net.propose(leader, "command");
         net.settle();
     }
     net.ticks(1);
-    assert!(net.looks_after_somebody(leader), "it lacks few entries, but many bytes");
+    assert!(net.has_catch_up_followers(leader), "it lacks few entries, but many bytes");
     net.heal(away);
     net.ticks(20);
-    assert!(!net.looks_after_somebody(leader));
+    assert!(!net.has_catch_up_followers(leader));
 }
 
 #[test]
 fn a_leader_whose_disk_is_full_keeps_no_log_for_others() {
-    let mut net = Net::new(9);
+    let mut net = TestNetwork::new(9);
     net.until_leader();
     net.settle();
     let leader = net.leader();
     let away = if leader == 3 { 2 } else { 3 };
     net.cut(away);
-    net.look_after(leader, away, 100);
+    net.track_catch_up(leader, away, 100);
     for _ in 0..50 {
         net.propose(leader, "command");
         net.settle();
@@ -111,7 +111,7 @@ fn a_leader_whose_disk_is_full_keeps_no_log_for_others() {
 
 #[test]
 fn a_server_that_was_away_does_not_disturb_the_term() {
-    let mut net = Net::new(4);
+    let mut net = TestNetwork::new(4);
     net.until_leader();
     net.settle();
     let leader = net.leader();
@@ -126,40 +126,40 @@ fn a_server_that_was_away_does_not_disturb_the_term() {
 
 #[test]
 fn a_read_without_a_leader_expires_and_one_after_it_is_retried() {
-    let mut net = Net::new(5);
+    let mut net = TestNetwork::new(5);
     let early = net.read(1);
     net.ticks(1);
     assert_eq!(net.answer(early), None);
     net.until_leader();
     net.ticks(10);
     // Raft dropped the first request, and the retry was answered.
-    assert!(matches!(net.answer(early), Some(Outcome::Read(_))), "{:?}", net.answer(early));
+    assert!(matches!(net.answer(early), Some(RequestOutcome::Read(_))), "{:?}", net.answer(early));
     let leader = net.leader();
     net.cut(leader);
     let late = net.read(leader);
     net.ticks(250);
-    assert_eq!(net.answer(late), Some(&Outcome::ReadExpired));
+    assert_eq!(net.answer(late), Some(&RequestOutcome::ReadExpired));
 }
 
 #[test]
 fn one_change_of_membership_at_a_time() {
-    let mut net = Net::new(6);
+    let mut net = TestNetwork::new(6);
     net.until_leader();
     net.settle();
     let leader = net.leader();
     let first = net.change(leader, ConfChangeType::AddLearnerNode, 4);
     let second = net.change(leader, ConfChangeType::AddLearnerNode, 5);
     let itself = net.change(leader, ConfChangeType::RemoveNode, leader);
-    assert_eq!(net.answer(second), Some(&Outcome::Busy));
+    assert_eq!(net.answer(second), Some(&RequestOutcome::Busy));
     net.settle();
-    assert!(matches!(net.answer(first), Some(Outcome::Changed(_))));
-    assert_eq!(net.answer(itself), Some(&Outcome::Busy));
+    assert!(matches!(net.answer(first), Some(RequestOutcome::Changed(_))));
+    assert_eq!(net.answer(itself), Some(&RequestOutcome::Busy));
     let itself = net.change(leader, ConfChangeType::RemoveNode, leader);
-    assert!(matches!(net.answer(itself), Some(Outcome::Refused(_))));
+    assert!(matches!(net.answer(itself), Some(RequestOutcome::Refused(_))));
 }
 
 /// Compares with the golden transcript, and explains how to update it.
-fn insta(found: &str, kept: &str) {
+fn assert_golden(found: &str, kept: &str) {
     if std::env::var_os("SEALANE_REWRITE").is_some() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/tests/election_and_write.txt");
         std::fs::write(path, found).unwrap();
@@ -169,7 +169,7 @@ fn insta(found: &str, kept: &str) {
 }
 
 #[test]
-fn no_two_voters_stand_at_the_same_moment() {
+fn no_two_voters_share_an_election_timeout() {
     let timeouts = |ticks, place| -> BTreeSet<usize> {
         (0..50).map(|drawn| election_timeout(ticks, place, drawn)).collect()
     };

@@ -1,15 +1,15 @@
 //! Assembles a replica from opened storage, real or simulated.
 
-use crate::driver::{Actor, Driver, Hands, Room, Snapshots};
-use crate::fault_injection::Fault;
-use crate::inbox::Inbox;
-use crate::node::{Node, NodeConfig, Start};
-use crate::replica::{Replica, Shared};
-use crate::state_machine::{Fatal, StateMachine};
+use crate::driver::{DiskFullState, EffectExecutor, EffectExecutorParts, RaftDriver, SnapshotStore};
+use crate::fault_injection::InjectedFault;
+use crate::inbox::RaftInbox;
+use crate::node::{NodeConfig, NodeStart, RaftNode};
+use crate::replica::{Replica, ReplicaShared};
+use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::status::RaftStatus;
-use crate::store::image::StateStore;
+use crate::store::image::RestartImageStore;
 use crate::store::log::RaftLog;
-use crate::transport::{Link, Transport};
+use crate::transport::{RaftTransport, ReplicaLink};
 use arc_swap::ArcSwap;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::{FederationId, ServerId};
@@ -21,10 +21,10 @@ use tokio::sync::{broadcast, watch};
 
 /// How many rounds a subscriber may fall behind before it gets a lag error. Each round holds a state that shares unchanged
 /// structure with the next.
-const ROUNDS: usize = 256;
+const APPLIED_ROUNDS_CAPACITY: usize = 256;
 
 /// The components of a replica.
-pub(crate) struct Parts<M, L> {
+pub(crate) struct ReplicaParts<M, L> {
     pub(crate) id: ServerId,
     pub(crate) federation: FederationId,
     pub(crate) version: u32,
@@ -33,40 +33,42 @@ pub(crate) struct Parts<M, L> {
     pub(crate) log: L,
     pub(crate) machine: M,
     pub(crate) applied: SnapshotMetadata,
-    pub(crate) image: Box<dyn StateStore>,
+    pub(crate) image: Box<dyn RestartImageStore>,
     /// The latest verified snapshot.
     pub(crate) snapshot: Option<SnapshotMetadata>,
-    pub(crate) snapshots: Arc<dyn Snapshots>,
+    pub(crate) snapshots: Arc<dyn SnapshotStore>,
     /// The directory for snapshots received from peers.
     pub(crate) dir: PathBuf,
     /// The random seed. It must differ in every run.
     pub(crate) seed: u64,
-    pub(crate) fault: Option<Fault>,
+    pub(crate) fault: Option<InjectedFault>,
     pub(crate) lock: Option<File>,
     pub(crate) now: Instant,
 }
 
-impl<M: StateMachine, L: RaftLog> Parts<M, L> {
+impl<M: StateMachine, L: RaftLog> ReplicaParts<M, L> {
     /// Builds the driver, not yet running, and the replica handle.
     pub(crate) fn assemble(
         self,
-        connect: impl FnOnce(Link) -> Arc<dyn Transport>,
-    ) -> Result<(Driver<M, L>, Replica<M>), Fatal> {
-        let Parts { id, federation, version, machine, applied, snapshots, fault, .. } = self;
-        let inbox = Arc::new(Inbox::new());
-        let link = Link::new(id, federation, self.dir, inbox.clone());
-        let shared = Arc::new(Shared {
+        connect: impl FnOnce(ReplicaLink) -> Arc<dyn RaftTransport>,
+    ) -> Result<(RaftDriver<M, L>, Replica<M>), FatalReplicaError> {
+        let ReplicaParts { id, federation, version, machine, applied, snapshots, fault, .. } = self;
+        let inbox = Arc::new(RaftInbox::new());
+        let link = ReplicaLink::new(id, federation, self.dir, inbox.clone());
+        let shared = Arc::new(ReplicaShared {
             inbox,
             state: ArcSwap::from_pointee((applied.index, machine.clone())),
             applied: watch::Sender::new(applied.index),
-            rounds: broadcast::Sender::new(ROUNDS),
+            rounds: broadcast::Sender::new(APPLIED_ROUNDS_CAPACITY),
             status: watch::Sender::new(RaftStatus::new(id)),
             stopped: watch::Sender::new(None),
         });
         let (log, snapshot, seed) = (self.log, self.snapshot, self.seed);
-        let node =
-            Node::new(Start { id: id.0, log, applied: applied.clone(), snapshot, seed, fault }, self.node)?;
-        let actor = Actor::new(Hands {
+        let node = RaftNode::new(
+            NodeStart { id: id.0, log, applied: applied.clone(), snapshot, seed, fault },
+            self.node,
+        )?;
+        let actor = EffectExecutor::new(EffectExecutorParts {
             machine,
             applied,
             image: self.image,
@@ -77,15 +79,15 @@ impl<M: StateMachine, L: RaftLog> Parts<M, L> {
             version,
             fault,
         });
-        let driver = Driver {
+        let driver = RaftDriver {
             node,
             actor,
             shared: shared.clone(),
             tick: self.tick,
-            catch_up: u32::try_from(self.node.heartbeat_ticks).unwrap_or(1).max(1),
+            max_catch_up_ticks: u32::try_from(self.node.heartbeat_ticks).unwrap_or(1).max(1),
             status: RaftStatus::new(id),
             last_tick: self.now,
-            room: Room::default(),
+            disk_full: DiskFullState::default(),
             fault,
             _lock: self.lock,
         };

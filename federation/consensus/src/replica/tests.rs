@@ -5,12 +5,16 @@ mod membership;
 mod recovery;
 
 use super::*;
-use crate::open::Bootstrap;
-use cluster::{Cluster, deadline};
+use crate::open::BootstrapMode;
+use cluster::{ReplicaGroup, deadline};
 
 impl<M: StateMachine> Replica<M> {
     /// Adds a server: as a learner first, and as a voter once it has caught up.
-    pub(crate) async fn add_server(&self, server: ServerId, deadline: Instant) -> Result<(), ChangeError> {
+    pub(crate) async fn add_server(
+        &self,
+        server: ServerId,
+        deadline: Instant,
+    ) -> Result<(), MembershipChangeError> {
         self.add_learner(server, deadline).await?;
         self.caught_up(server, deadline).await?;
         self.promote(server, self.state().0, deadline).await
@@ -18,8 +22,8 @@ impl<M: StateMachine> Replica<M> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_leader_acknowledged_every_server_has() {
-    let cluster = Cluster::found(3).await;
+async fn acknowledged_writes_reach_every_server() {
+    let cluster = ReplicaGroup::found(3).await;
     let leader = cluster.leader().await;
     let mut last = 0;
     for n in 0..50 {
@@ -34,8 +38,8 @@ async fn what_the_leader_acknowledged_every_server_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_proposals_at_once_are_one_round_after_another_in_one_order() {
-    let cluster = Cluster::found(3).await;
+async fn concurrent_proposals_apply_in_one_order() {
+    let cluster = ReplicaGroup::found(3).await;
     let leader = cluster.leader().await;
     let mut rounds = leader.subscribe();
     let before = leader.state().0;
@@ -70,7 +74,7 @@ async fn many_proposals_at_once_are_one_round_after_another_in_one_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_names_the_leader_and_reads_what_was_acknowledged() {
-    let cluster = Cluster::found(3).await;
+    let cluster = ReplicaGroup::found(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     let refused = follower.propose(cluster::set("a", "1")).await.unwrap_err();
@@ -85,15 +89,15 @@ async fn a_follower_names_the_leader_and_reads_what_was_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_too_large_is_refused_before_the_log() {
-    let cluster = Cluster::found(1).await;
+    let cluster = ReplicaGroup::found(1).await;
     let leader = cluster.leader().await;
     let large = Bytes::from(vec![b'x'; MAX_COMMAND_BYTES + 1]);
     assert_eq!(leader.propose(large).await.unwrap_err(), ProposeError::TooLarge);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_nobody_knows_stops_the_replica_with_its_reason() {
-    let cluster = Cluster::found(1).await;
+async fn unknown_command_stops_the_replica_with_a_reason() {
+    let cluster = ReplicaGroup::found(1).await;
     let leader = cluster.leader().await;
     let lost = leader.propose(Bytes::from_static(b"dance")).await.unwrap_err();
     assert_eq!(lost, ProposeError::Unknown);
@@ -104,7 +108,7 @@ async fn a_command_nobody_knows_stops_the_replica_with_its_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_leader_is_replaced_and_no_acknowledged_write_is_lost() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = ReplicaGroup::found(3).await;
     let mut acknowledged = Vec::new();
     for round in 0..3 {
         let leader = cluster.leader().await;
@@ -125,8 +129,8 @@ async fn a_lost_leader_is_replaced_and_no_acknowledged_write_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_cut_off_answers_unknown_and_what_it_did_not_commit_is_gone() {
-    let cluster = Cluster::found(3).await;
+async fn partitioned_leader_returns_unknown_and_loses_uncommitted_writes() {
+    let cluster = ReplicaGroup::found(3).await;
     let old = cluster.leader().await;
     cluster.net.cut(old.id());
     let stuck = old.propose(cluster::set("lost", "1")).await.unwrap_err();
@@ -135,7 +139,7 @@ async fn a_leader_cut_off_answers_unknown_and_what_it_did_not_commit_is_gone() {
     new.propose(cluster::set("kept", "1")).await.unwrap();
     // Without a quorum, a read is not served from stale state.
     let stale = old.read_index(Instant::now() + Duration::from_millis(300)).await;
-    assert_eq!(stale, Err(ReadError::Expired));
+    assert_eq!(stale, Err(ReadIndexError::Expired));
     cluster.net.heal(old.id());
     cluster.converged().await;
     assert_eq!(old.state().1.get("lost"), None);
@@ -144,7 +148,7 @@ async fn a_leader_cut_off_answers_unknown_and_what_it_did_not_commit_is_gone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_far_behind_is_sent_a_snapshot() {
-    let cluster = Cluster::found(3).await;
+    let cluster = ReplicaGroup::found(3).await;
     let leader = cluster.leader().await;
     let away = cluster.follower().await;
     cluster.net.cut(away.id());
@@ -168,7 +172,7 @@ async fn a_follower_far_behind_is_sent_a_snapshot() {
 /// The log grows while a snapshot is in flight, and must still continue from that snapshot when it arrives.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_its_way() {
-    let cluster = Cluster::found(3).await;
+    let cluster = ReplicaGroup::found(3).await;
     let leader = cluster.leader().await;
     let away = cluster.follower().await;
     let write = async |count: usize| {
@@ -180,13 +184,13 @@ async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_
     write(400).await;
     let mut status = leader.status();
     status.wait_for(|s| s.first > away.state().0 + 1).await.unwrap();
-    cluster.net.detain_snapshots(true);
+    cluster.net.hold_snapshots(true);
     let mut rounds = away.subscribe();
     cluster.net.heal(away.id());
     status.wait_for(|s| s.progress.get(&away.id()).is_some_and(|p| p.snapshot)).await.unwrap();
     write(600).await;
     let first = status.borrow().first;
-    cluster.net.detain_snapshots(false);
+    cluster.net.hold_snapshots(false);
     cluster.converged().await;
     let mut installed = 0;
     while let Ok(round) = rounds.try_recv() {
@@ -198,13 +202,13 @@ async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_ends_hands_over_without_an_election_timeout() {
+async fn leader_shutdown_transfers_leadership_without_election_timeout() {
     // The election timeout takes hours, so only a leadership transfer can elect another server. A single voter elects itself.
-    let mut cluster = Cluster::with_election_ticks(1, 1_000_000).await;
+    let mut cluster = ReplicaGroup::with_election_ticks(1, 1_000_000).await;
     let leader = cluster.leader().await;
     leader.propose(cluster::set("a", "1")).await.unwrap();
     for id in [2, 3].map(ServerId) {
-        cluster.start(id, &Bootstrap::Join).await.unwrap();
+        cluster.start(id, &BootstrapMode::Join).await.unwrap();
         leader.add_server(id, deadline(20)).await.unwrap();
     }
     cluster.converged().await;

@@ -7,15 +7,15 @@
 //! [`write_behind`], behind the machine. A server goes on without an image that it can not write, and gives its image up first
 //! when the disk is full.
 
-use crate::state_machine::Record;
+use crate::state_machine::KeyValueRecord;
 use crate::store::durable;
-use crate::wire::{self, WireError};
+use crate::wire::{self, RaftWireError};
 use prost::Message as _;
 use raft::eraftpb::SnapshotMetadata;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sealane_proto::peer::v1 as pb;
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
 use std::mem::ManuallyDrop;
@@ -25,41 +25,41 @@ use std::time::{Duration, Instant};
 
 pub(crate) mod write_behind;
 
-const APPLIED: &[u8] = b"a";
-const RECORDS: &[u8] = b"r";
+const HEADER_KEY: &[u8] = b"a";
+const RECORD_KEY_PREFIX: &[u8] = b"r";
 /// The format that every build reads.
-const FORMAT: u32 = 1;
+const BASE_FORMAT: u32 = 1;
 /// The format that records its required command version. Builds that support only command version 1 cannot read it.
-const VERSIONED: u32 = 2;
+const VERSIONED_FORMAT: u32 = 2;
 /// Records per batch while an image is rebuilt.
-const REBUILD_BATCH: usize = 1024;
+const REBUILD_BATCH_RECORDS: usize = 1024;
 
 /// How often and at what interval to poll for the release of sled's file lock: five seconds in total.
-const LET_GO_TRIES: u32 = 500;
-const LET_GO_PAUSE: Duration = Duration::from_millis(10);
+const MAX_UNLOCK_ATTEMPTS: u32 = 500;
+const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often sled's file is compacted and synced, which delays the log's syncs. Nothing relies on a synced image, but the
 /// file grows in between.
-const SYNCED: Duration = Duration::from_secs(60);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The extension of a discarded image until it is deleted.
-const GIVEN_UP: &str = "given-up";
+const DISCARDED_EXTENSION: &str = "given-up";
 
 /// Records that changed; `None` deletes.
-pub type Dirty = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+pub type DirtyRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// An error of the restart image.
 #[derive(Debug, thiserror::Error)]
-pub enum StateError {
+pub enum RestartImageError {
     /// sled returned an error.
-    #[error("cannot use the restart image (the folder `state` of the server's storage): {}", said(.0))]
+    #[error("cannot use the restart image (the folder `state` of the server's storage): {}", sled_error_text(.0))]
     Sled(#[from] sled::Error),
     /// sled panicked.
     #[error("the restart image is damaged: {0}")]
     Panicked(String),
     /// The image has records but no applied index.
     #[error("the restart image has records, but no applied log index")]
-    Headless,
+    MissingHeader,
     /// A newer version of Sealane wrote the restart image.
     #[error("the restart image has the format {0}, which this version does not know: start a newer version")]
     Format(u32),
@@ -75,39 +75,46 @@ pub enum StateError {
     },
     /// The image's header cannot be decoded.
     #[error("the header of the restart image cannot be read")]
-    Head(#[from] WireError),
+    BadHeader(#[from] RaftWireError),
 }
 
-impl StateError {
+impl RestartImageError {
     /// Whether the disk was full.
-    pub fn lacks_space(&self) -> bool {
-        matches!(self, StateError::Sled(sled::Error::Io(error)) if durable::is_full(error))
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, RestartImageError::Sled(sled::Error::Io(error)) if durable::is_full(error))
     }
 }
 
-fn said(error: &sled::Error) -> String {
+fn sled_error_text(error: &sled::Error) -> String {
     match error {
-        sled::Error::Io(error) => system(error),
+        sled::Error::Io(error) => describe_io_error(error),
         other => other.to_string(),
     }
 }
 
 /// The interface between consensus and the restart image.
-pub trait StateStore: Send + 'static {
+pub trait RestartImageStore: Send + 'static {
     /// Atomically writes a round's changed records, its applied position, and the required command version.
-    fn apply(&mut self, dirty: Dirty, applied: &SnapshotMetadata, min_version: u32)
-    -> Result<(), StateError>;
+    fn apply(
+        &mut self,
+        dirty: DirtyRecords,
+        applied: &SnapshotMetadata,
+        min_version: u32,
+    ) -> Result<(), RestartImageError>;
     /// Loads the applied position and the records for a build of command version `version`. `None` if the image is empty.
-    fn load(&self, version: u32) -> Result<Option<(SnapshotMetadata, Vec<Record>)>, StateError>;
+    fn load(
+        &self,
+        version: u32,
+    ) -> Result<Option<(SnapshotMetadata, Vec<KeyValueRecord>)>, RestartImageError>;
     /// Replaces the whole image.
     fn replace(
         &mut self,
-        records: &mut dyn Iterator<Item = Record>,
+        records: &mut dyn Iterator<Item = KeyValueRecord>,
         applied: &SnapshotMetadata,
         min_version: u32,
-    ) -> Result<(), StateError>;
+    ) -> Result<(), RestartImageError>;
     /// Abandons the image to free its disk space. The server continues without it.
-    fn give_up(&mut self) {}
+    fn abandon(&mut self) {}
     /// Deletes the image. It is rebuilt at the next start.
     fn discard(self)
     where
@@ -118,7 +125,7 @@ pub trait StateStore: Send + 'static {
 
 /// The restart image, stored in sled.
 #[derive(Debug)]
-pub struct Image {
+pub struct SledRestartImage {
     db: sled::Db,
     path: PathBuf,
     /// The time of the last sync to disk.
@@ -126,26 +133,26 @@ pub struct Image {
 }
 
 /// Turns a panic into an error, because sled 0.34 panics on some kinds of corruption.
-fn guarded<T>(act: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
+fn catch_sled_panic<T>(act: impl FnOnce() -> Result<T, RestartImageError>) -> Result<T, RestartImageError> {
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        Err(StateError::Panicked(text.unwrap_or_else(|| "sled panicked".to_owned())))
+        Err(RestartImageError::Panicked(text.unwrap_or_else(|| "sled panicked".to_owned())))
     })
 }
 
 /// Waits until sled's file is unlocked. The directory lock keeps other processes away, but sled's own threads, or a child
 /// between fork and exec, hold the file briefly after it is closed. sled would fail at once, and the image would be rebuilt
 /// needlessly.
-fn let_go(db: &Path) -> Result<(), StateError> {
+fn wait_for_unlock(db: &Path) -> Result<(), RestartImageError> {
     let file = match File::open(db) {
         Ok(file) => file,
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(sled::Error::Io(e).into()),
     };
-    for _ in 0..LET_GO_TRIES {
+    for _ in 0..MAX_UNLOCK_ATTEMPTS {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => std::thread::sleep(LET_GO_PAUSE),
+            Err(Errno::WOULDBLOCK) => std::thread::sleep(UNLOCK_POLL_INTERVAL),
             Err(e) => return Err(sled::Error::Io(e.into()).into()),
             // Unlock explicitly, because a child forked right now would keep the lock after the file is closed.
             Ok(()) => {
@@ -156,57 +163,60 @@ fn let_go(db: &Path) -> Result<(), StateError> {
     Ok(())
 }
 
-impl Image {
+impl SledRestartImage {
     /// Opens or creates the restart image in a directory.
-    pub fn open(path: &Path) -> Result<Self, StateError> {
-        let_go(&path.join("db"))?;
-        guarded(|| {
+    pub fn open(path: &Path) -> Result<Self, RestartImageError> {
+        wait_for_unlock(&path.join("db"))?;
+        catch_sled_panic(|| {
             let config = sled::Config::new().path(path).cache_capacity(16 << 20);
             // Flush from the writer, not from sled's background thread, which must not touch a discarded image.
             let config = config.flush_every_ms(None);
-            Ok(Image { db: config.open()?, path: path.to_owned(), synced: Instant::now() })
+            Ok(SledRestartImage { db: config.open()?, path: path.to_owned(), synced: Instant::now() })
         })
     }
 
-    fn read(&self, version: u32) -> Result<Option<(SnapshotMetadata, Vec<Record>)>, StateError> {
-        let head = self.db.get(APPLIED)?;
-        let records = self.db.scan_prefix(RECORDS).map(|found| {
+    fn read(
+        &self,
+        version: u32,
+    ) -> Result<Option<(SnapshotMetadata, Vec<KeyValueRecord>)>, RestartImageError> {
+        let head = self.db.get(HEADER_KEY)?;
+        let records = self.db.scan_prefix(RECORD_KEY_PREFIX).map(|found| {
             let (key, value) = found?;
-            Ok((key[RECORDS.len()..].to_vec(), value.to_vec()))
+            Ok((key[RECORD_KEY_PREFIX.len()..].to_vec(), value.to_vec()))
         });
-        let records: Vec<Record> = records.collect::<Result<_, sled::Error>>()?;
+        let records: Vec<KeyValueRecord> = records.collect::<Result<_, sled::Error>>()?;
         let Some(head) = head else {
-            return if records.is_empty() { Ok(None) } else { Err(StateError::Headless) };
+            return if records.is_empty() { Ok(None) } else { Err(RestartImageError::MissingHeader) };
         };
         let head: pb::Applied = wire::decode("image head", &head)?;
         match head.format {
-            FORMAT => {}
-            VERSIONED if head.min_version <= version => {}
-            VERSIONED => return Err(StateError::TooNew { needs: head.min_version, version }),
-            unknown => return Err(StateError::Format(unknown)),
+            BASE_FORMAT => {}
+            VERSIONED_FORMAT if head.min_version <= version => {}
+            VERSIONED_FORMAT => return Err(RestartImageError::TooNew { needs: head.min_version, version }),
+            unknown => return Err(RestartImageError::Format(unknown)),
         }
-        let metadata = wire::metadata_from_wire(head.metadata.ok_or(WireError::Unknown("metadata"))?)?;
+        let metadata = wire::metadata_from_wire(head.metadata.ok_or(RaftWireError::Unknown("metadata"))?)?;
         Ok(Some((metadata, records)))
     }
 }
 
 fn record_key(key: &[u8]) -> Vec<u8> {
-    [RECORDS, key].concat()
+    [RECORD_KEY_PREFIX, key].concat()
 }
 
-fn head(applied: &SnapshotMetadata, min_version: u32) -> Vec<u8> {
-    let format = if min_version > 1 { VERSIONED } else { FORMAT };
+fn encode_header(applied: &SnapshotMetadata, min_version: u32) -> Vec<u8> {
+    let format = if min_version > 1 { VERSIONED_FORMAT } else { BASE_FORMAT };
     pb::Applied { format, metadata: Some(wire::metadata_to_wire(applied)), min_version }.encode_to_vec()
 }
 
-impl StateStore for Image {
+impl RestartImageStore for SledRestartImage {
     fn apply(
         &mut self,
-        dirty: Dirty,
+        dirty: DirtyRecords,
         applied: &SnapshotMetadata,
         min_version: u32,
-    ) -> Result<(), StateError> {
-        guarded(|| {
+    ) -> Result<(), RestartImageError> {
+        catch_sled_panic(|| {
             let mut batch = sled::Batch::default();
             for (key, value) in dirty {
                 match value {
@@ -214,9 +224,9 @@ impl StateStore for Image {
                     None => batch.remove(record_key(&key)),
                 }
             }
-            batch.insert(APPLIED, head(applied, min_version));
+            batch.insert(HEADER_KEY, encode_header(applied, min_version));
             self.db.apply_batch(batch)?;
-            if self.synced.elapsed() >= SYNCED {
+            if self.synced.elapsed() >= FLUSH_INTERVAL {
                 self.db.flush()?;
                 self.synced = Instant::now();
             }
@@ -224,30 +234,33 @@ impl StateStore for Image {
         })
     }
 
-    fn load(&self, version: u32) -> Result<Option<(SnapshotMetadata, Vec<Record>)>, StateError> {
-        guarded(|| self.read(version))
+    fn load(
+        &self,
+        version: u32,
+    ) -> Result<Option<(SnapshotMetadata, Vec<KeyValueRecord>)>, RestartImageError> {
+        catch_sled_panic(|| self.read(version))
     }
 
     fn replace(
         &mut self,
-        records: &mut dyn Iterator<Item = Record>,
+        records: &mut dyn Iterator<Item = KeyValueRecord>,
         applied: &SnapshotMetadata,
         min_version: u32,
-    ) -> Result<(), StateError> {
-        guarded(|| {
+    ) -> Result<(), RestartImageError> {
+        catch_sled_panic(|| {
             // Remove the header first, so that a crash midway leaves an image that counts as unfinished.
-            self.db.remove(APPLIED)?;
+            self.db.remove(HEADER_KEY)?;
             self.db.clear()?;
             let mut records = records.peekable();
             while records.peek().is_some() {
                 let mut batch = sled::Batch::default();
-                for (key, value) in records.by_ref().take(REBUILD_BATCH) {
+                for (key, value) in records.by_ref().take(REBUILD_BATCH_RECORDS) {
                     batch.insert(record_key(&key), value);
                 }
                 self.db.apply_batch(batch)?;
             }
             self.db.flush()?;
-            self.db.insert(APPLIED, head(applied, min_version))?;
+            self.db.insert(HEADER_KEY, encode_header(applied, min_version))?;
             // Until this flush the header is only in memory, where a kill would lose it.
             self.db.flush()?;
             Ok(())
@@ -264,7 +277,7 @@ impl StateStore for Image {
 /// Deletes the restart image in a directory, if any. Its disk space is freed immediately, even if it is still open.
 pub(crate) fn delete(path: &Path) {
     // Rename first, so that a crash cannot leave a partial image that looks complete.
-    let aside = path.with_extension(GIVEN_UP);
+    let aside = path.with_extension(DISCARDED_EXTENSION);
     let deleted = std::fs::rename(path, &aside).and_then(|()| {
         match OpenOptions::new().write(true).truncate(true).open(aside.join("db")) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -274,7 +287,7 @@ pub(crate) fn delete(path: &Path) {
     });
     match deleted {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), error = system(&error), "cannot delete the discarded restart image");
+            tracing::warn!(path = %path.display(), error = describe_io_error(&error), "cannot delete the discarded restart image");
         }
         _ => {}
     }
@@ -288,8 +301,8 @@ pub(crate) fn close<T>(of: T) {
 }
 
 /// Deletes what a crash left of a discarded image.
-pub(crate) fn remove_given_up(path: &Path) -> std::io::Result<()> {
-    match std::fs::remove_dir_all(path.with_extension(GIVEN_UP)) {
+pub(crate) fn remove_discarded(path: &Path) -> std::io::Result<()> {
+    match std::fs::remove_dir_all(path.with_extension(DISCARDED_EXTENSION)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -315,7 +328,7 @@ mod tests {
         m
     }
 
-    fn record(key: &str, value: &str) -> Record {
+    fn record(key: &str, value: &str) -> KeyValueRecord {
         (key.into(), value.into())
     }
 
@@ -323,34 +336,37 @@ mod tests {
     fn a_batch_and_its_head_are_read_back_after_reopening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let mut image = Image::open(&path).unwrap();
+        let mut image = SledRestartImage::open(&path).unwrap();
         assert_eq!(image.load(1).unwrap(), None);
         let set = |k: &str, v: Option<&str>| (k.as_bytes().to_vec(), v.map(|v| v.as_bytes().to_vec()));
         image.apply(vec![set("a", Some("1")), set("b", Some("2"))], &at(5), 1).unwrap();
         image.apply(vec![set("a", None)], &at(6), 1).unwrap();
         drop(image);
-        let image = Image::open(&path).unwrap();
+        let image = SledRestartImage::open(&path).unwrap();
         assert_eq!(image.load(1).unwrap(), Some((at(6), vec![record("b", "2")])));
     }
 
     #[test]
-    fn who_holds_the_file_a_moment_longer_is_waited_for() {
+    fn open_waits_for_file_lock_release() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let mut image = Image::open(&path).unwrap();
+        let mut image = SledRestartImage::open(&path).unwrap();
         image.apply(vec![(b"a".to_vec(), Some(b"1".to_vec()))], &at(5), 1).unwrap();
         let held = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
             drop(image);
         });
-        assert_eq!(Image::open(&path).unwrap().load(1).unwrap(), Some((at(5), vec![record("a", "1")])));
+        assert_eq!(
+            SledRestartImage::open(&path).unwrap().load(1).unwrap(),
+            Some((at(5), vec![record("a", "1")]))
+        );
         held.join().unwrap();
     }
 
     #[test]
     fn replacing_leaves_nothing_of_the_old() {
         let dir = tempfile::tempdir().unwrap();
-        let mut image = Image::open(&dir.path().join("state")).unwrap();
+        let mut image = SledRestartImage::open(&dir.path().join("state")).unwrap();
         image.replace(&mut (0..3000).map(|n| record(&format!("old{n}"), "x")), &at(5), 1).unwrap();
         image.replace(&mut [record("new", "y")].into_iter(), &at(9), 1).unwrap();
         assert_eq!(image.load(1).unwrap(), Some((at(9), vec![record("new", "y")])));
@@ -359,52 +375,56 @@ mod tests {
     #[test]
     fn an_image_of_a_raised_version_is_read_by_builds_that_understand_it() {
         let dir = tempfile::tempdir().unwrap();
-        let mut image = Image::open(&dir.path().join("state")).unwrap();
+        let mut image = SledRestartImage::open(&dir.path().join("state")).unwrap();
         let set = || vec![(b"a".to_vec(), Some(b"1".to_vec()))];
         image.apply(set(), &at(5), 1).unwrap();
-        assert_eq!(image.db.get(APPLIED).unwrap().unwrap()[..2], [8, 1], "format 1, which every build reads");
+        assert_eq!(
+            image.db.get(HEADER_KEY).unwrap().unwrap()[..2],
+            [8, 1],
+            "format 1, which every build reads"
+        );
         image.apply(set(), &at(6), 3).unwrap();
         for version in [3, 4] {
             assert_eq!(image.load(version).unwrap(), Some((at(6), vec![record("a", "1")])));
         }
-        assert!(matches!(image.load(2), Err(StateError::TooNew { needs: 3, version: 2 })));
+        assert!(matches!(image.load(2), Err(RestartImageError::TooNew { needs: 3, version: 2 })));
         image.replace(&mut [record("a", "1")].into_iter(), &at(7), 2).unwrap();
-        assert!(matches!(image.load(1), Err(StateError::TooNew { needs: 2, version: 1 })));
+        assert!(matches!(image.load(1), Err(RestartImageError::TooNew { needs: 2, version: 1 })));
     }
 
     #[test]
     fn an_image_that_is_discarded_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let mut image = Image::open(&path).unwrap();
+        let mut image = SledRestartImage::open(&path).unwrap();
         image.apply(vec![(b"a".to_vec(), Some(b"1".to_vec()))], &at(5), 1).unwrap();
         image.discard();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-        std::fs::create_dir(path.with_extension(GIVEN_UP)).unwrap();
-        remove_given_up(&path).unwrap();
-        remove_given_up(&path).unwrap();
+        std::fs::create_dir(path.with_extension(DISCARDED_EXTENSION)).unwrap();
+        remove_discarded(&path).unwrap();
+        remove_discarded(&path).unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert_eq!(Image::open(&path).unwrap().load(1).unwrap(), None);
+        assert_eq!(SledRestartImage::open(&path).unwrap().load(1).unwrap(), None);
     }
 
     #[test]
-    fn an_image_that_could_not_be_written_is_given_up_at_once() {
+    fn unwritable_image_is_discarded_immediately() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let mut image = Image::open(&path).unwrap();
+        let mut image = SledRestartImage::open(&path).unwrap();
         std::fs::remove_dir_all(&path).unwrap();
         // sled stores a large value in a separate file.
         let large = vec![(b"a".to_vec(), Some(vec![7; 4 << 20]))];
         image.apply(large, &at(5), 1).unwrap_err();
         image.discard();
-        Image::open(&path).unwrap().apply(vec![(b"a".to_vec(), None)], &at(6), 1).unwrap();
+        SledRestartImage::open(&path).unwrap().apply(vec![(b"a".to_vec(), None)], &at(6), 1).unwrap();
     }
 
     #[test]
-    fn records_without_a_head_are_refused() {
+    fn records_without_header_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let image = Image::open(&dir.path().join("state")).unwrap();
+        let image = SledRestartImage::open(&dir.path().join("state")).unwrap();
         image.db.insert(record_key(b"a"), b"1").unwrap();
-        assert!(matches!(image.load(1), Err(StateError::Headless)));
+        assert!(matches!(image.load(1), Err(RestartImageError::MissingHeader)));
     }
 }

@@ -10,15 +10,15 @@ pub(crate) mod segment;
 pub(crate) mod wal;
 
 use crate::store::durable;
-use crate::wire::WireError;
+use crate::wire::RaftWireError;
 use raft::eraftpb::{Entry, HardState};
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::io;
 use std::path::PathBuf;
 
 /// An index and its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Position {
+pub struct LogPosition {
     /// The entry's index.
     pub index: u64,
     /// The entry's term.
@@ -27,16 +27,16 @@ pub struct Position {
 
 /// The content of one `write`, applied in field order.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Batch {
+pub struct LogBatch {
     /// Drop every entry. The log continues after this position, which a snapshot file covers.
-    pub reset: Option<Position>,
+    pub reset: Option<LogPosition>,
     /// Entries in order; the first may overwrite a suffix.
     pub entries: Vec<Entry>,
     /// The new hard state.
     pub hard_state: Option<HardState>,
 }
 
-impl Batch {
+impl LogBatch {
     /// Whether the batch has nothing to write.
     pub fn is_empty(&self) -> bool {
         self.reset.is_none() && self.entries.is_empty() && self.hard_state.is_none()
@@ -48,28 +48,28 @@ pub trait RaftLog: Send + 'static {
     /// The last hard state written.
     fn hard_state(&self) -> HardState;
     /// The truncation point: the last position that was compacted out of the log.
-    fn truncated(&self) -> Position;
+    fn truncated(&self) -> LogPosition;
     /// The last entry, or the truncation point when there is none.
-    fn last(&self) -> Position;
+    fn last(&self) -> LogPosition;
     /// The term of an entry or of the truncation point.
     fn term(&self, index: u64) -> Option<u64>;
     /// The entries `low..high`, at least one and then as many as fit `max_bytes`.
-    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError>;
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError>;
     /// Writes a batch atomically. It is readable at once, but not yet durable. Repeating the same batch is allowed.
-    fn write(&mut self, batch: &Batch) -> Result<(), LogError>;
+    fn write(&mut self, batch: &LogBatch) -> Result<(), RaftLogError>;
     /// Makes everything written durable.
-    fn sync(&mut self) -> Result<(), LogError>;
+    fn sync(&mut self) -> Result<(), RaftLogError>;
     /// Durably drops entries up to `index`, which a snapshot file covers.
-    fn compact(&mut self, index: u64) -> Result<(), LogError>;
+    fn compact(&mut self, index: u64) -> Result<(), RaftLogError>;
     /// The total size of the log's entries, in bytes.
     fn bytes(&self) -> u64;
 }
 
 /// An error of the raft log.
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub enum RaftLogError {
     /// An I/O error. The replica stops, unless the disk was full.
-    #[error("the log could not {doing} {path}: {}", system(.source), path = path.display())]
+    #[error("the log could not {doing} {path}: {}", describe_io_error(.source), path = path.display())]
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -106,7 +106,7 @@ pub enum LogError {
     },
     /// A record cannot be decoded.
     #[error("the log contains a record that this version does not know")]
-    Record(#[from] WireError),
+    Record(#[from] RaftWireError),
     /// An earlier write failed.
     #[error("the log is unusable after an earlier error")]
     Stopped,
@@ -115,9 +115,9 @@ pub enum LogError {
     Misuse(String),
 }
 
-impl LogError {
+impl RaftLogError {
     /// Whether the disk was full, so that the operation can be retried.
-    pub fn lacks_space(&self) -> bool {
-        matches!(self, LogError::Io { source, .. } if durable::is_full(source))
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, RaftLogError::Io { source, .. } if durable::is_full(source))
     }
 }

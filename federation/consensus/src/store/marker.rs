@@ -5,19 +5,19 @@
 
 use crate::store::durable;
 use sealane_core::identity::{FederationId, ServerId};
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-const FILE: &str = "marker";
-const HEAD: &str = "sealane-federation storage";
+const MARKER_FILE: &str = "marker";
+const MARKER_FIRST_LINE: &str = "sealane-federation storage";
 /// The format version of everything in a storage directory.
-pub const FORMAT: u32 = 1;
+pub const STORAGE_FORMAT_VERSION: u32 = 1;
 
 /// The owner of a storage directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Marker {
+pub struct StorageMarker {
     /// The id of the federation that owns the directory.
     pub federation: FederationId,
     /// The server that owns the directory's votes and log entries.
@@ -30,7 +30,7 @@ pub struct Marker {
 #[derive(Debug, thiserror::Error)]
 pub enum MarkerError {
     /// The marker cannot be read or written.
-    #[error("cannot read or write {path}: {}", system(.source), path = path.display())]
+    #[error("cannot read or write {path}: {}", describe_io_error(.source), path = path.display())]
     Io {
         /// The path of the marker file.
         path: PathBuf,
@@ -52,7 +52,7 @@ pub enum MarkerError {
     },
     /// A newer version of Sealane wrote the marker file.
     #[error(
-        "{path} has the format {found}, but this version reads only {FORMAT}: start a newer version",
+        "{path} has the format {found}, but this version reads only {STORAGE_FORMAT_VERSION}: start a newer version",
         path = path.display()
     )]
     Format {
@@ -63,10 +63,10 @@ pub enum MarkerError {
     },
 }
 
-impl Marker {
+impl StorageMarker {
     fn text(&self) -> String {
         let mut text = format!(
-            "{HEAD}\nformat {FORMAT}\nfederation {}\nserver {}\nstorage ",
+            "{MARKER_FIRST_LINE}\nformat {STORAGE_FORMAT_VERSION}\nfederation {}\nserver {}\nstorage ",
             self.federation, self.server
         );
         for byte in self.storage {
@@ -80,7 +80,7 @@ impl Marker {
 
     /// Reads the marker of `dir`; `None` when there is none.
     pub fn load(dir: &Path) -> Result<Option<Self>, MarkerError> {
-        let path = dir.join(FILE);
+        let path = dir.join(MARKER_FILE);
         match fs::read(&path) {
             Ok(bytes) => Self::parse(&bytes, &path).map(Some),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -96,19 +96,19 @@ impl Marker {
             return Err(damaged("the checksum does not match"));
         }
         let mut lines = body.lines();
-        if lines.next() != Some(HEAD) {
+        if lines.next() != Some(MARKER_FIRST_LINE) {
             return Err(damaged("it is not a marker file"));
         }
         let mut field = |name: &str| lines.next().and_then(|l| l.strip_prefix(name)).map(str::trim);
         let format =
             field("format").and_then(|v| v.parse().ok()).ok_or_else(|| damaged("it has no format"))?;
-        if format != FORMAT {
+        if format != STORAGE_FORMAT_VERSION {
             return Err(MarkerError::Format { path: path.to_owned(), found: format });
         }
         let federation = field("federation").and_then(|v| v.parse().ok());
         let server = field("server").and_then(|v| v.parse().ok()).filter(|id| *id != 0);
         let storage = field("storage").and_then(|v| v.parse::<FederationId>().ok());
-        Ok(Marker {
+        Ok(StorageMarker {
             federation: federation.ok_or_else(|| damaged("it has no federation id"))?,
             server: ServerId(server.ok_or_else(|| damaged("it has no server id"))?),
             storage: storage.ok_or_else(|| damaged("it has no storage id"))?.0,
@@ -117,7 +117,7 @@ impl Marker {
 
     /// Durably writes the marker of `dir`.
     pub fn store(&self, dir: &Path) -> Result<(), MarkerError> {
-        let path = dir.join(FILE);
+        let path = dir.join(MARKER_FILE);
         durable::write_file(&path, self.text().as_bytes()).map_err(|source| MarkerError::Io { path, source })
     }
 }
@@ -126,29 +126,29 @@ impl Marker {
 mod tests {
     use super::*;
 
-    fn marker() -> Marker {
-        Marker { federation: FederationId([7; 16]), server: ServerId(3), storage: [9; 16] }
+    fn marker() -> StorageMarker {
+        StorageMarker { federation: FederationId([7; 16]), server: ServerId(3), storage: [9; 16] }
     }
 
     #[test]
     fn is_read_back_as_written() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Marker::load(dir.path()).unwrap(), None);
+        assert_eq!(StorageMarker::load(dir.path()).unwrap(), None);
         marker().store(dir.path()).unwrap();
-        assert_eq!(Marker::load(dir.path()).unwrap(), Some(marker()));
+        assert_eq!(StorageMarker::load(dir.path()).unwrap(), Some(marker()));
     }
 
     #[test]
-    fn any_flipped_bit_is_refused_and_the_way_out_named() {
+    fn flipped_bit_is_refused_with_advice() {
         let dir = tempfile::tempdir().unwrap();
         marker().store(dir.path()).unwrap();
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(MARKER_FILE);
         let whole = fs::read(&path).unwrap();
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             fs::write(&path, &bytes).unwrap();
-            let error = Marker::load(dir.path()).unwrap_err();
+            let error = StorageMarker::load(dir.path()).unwrap_err();
             assert!(matches!(error, MarkerError::Damaged { .. }), "bit {bit}: {error}");
             assert!(error.to_string().contains("sealane-federation recover --force-new-cluster"));
         }

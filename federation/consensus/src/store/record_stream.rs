@@ -8,29 +8,29 @@
 //!
 //! Encoder and decoder hold only a few chunks in memory, regardless of the stream's length.
 
-use crate::state_machine::Record;
+use crate::state_machine::KeyValueRecord;
 use sha2::{Digest, Sha256};
 use std::io::{self, Read, Write};
 
-const END: u32 = u32::MAX;
-const DIGEST: usize = 32;
+const END_OF_RECORDS: u32 = u32::MAX;
+const DIGEST_BYTES: usize = 32;
 /// The target size of a chunk. A single record may exceed it.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 const MAX_CHUNK_BYTES: usize = 16 << 20;
 
 /// Writes a checksummed record stream.
 #[derive(Debug)]
-pub struct Encoder<W> {
+pub struct RecordStreamEncoder<W> {
     out: W,
     digest: Sha256,
     records: Vec<u8>,
     count: u64,
 }
 
-impl<W: Write> Encoder<W> {
+impl<W: Write> RecordStreamEncoder<W> {
     /// Starts a record stream with its magic bytes and header.
     pub fn begin(out: W, magic: &[u8; 8], head: &[u8]) -> io::Result<Self> {
-        let mut encoder = Encoder { out, digest: Sha256::new(), records: Vec::new(), count: 0 };
+        let mut encoder = RecordStreamEncoder { out, digest: Sha256::new(), records: Vec::new(), count: 0 };
         encoder.raw(magic)?;
         encoder.chunk(head)?;
         Ok(encoder)
@@ -57,7 +57,7 @@ impl<W: Write> Encoder<W> {
     }
 
     /// Appends a record to the stream.
-    pub fn push(&mut self, (key, value): &Record) -> io::Result<()> {
+    pub fn push(&mut self, (key, value): &KeyValueRecord) -> io::Result<()> {
         self.records.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.records.extend_from_slice(&(value.len() as u32).to_le_bytes());
         self.records.extend_from_slice(key);
@@ -67,9 +67,9 @@ impl<W: Write> Encoder<W> {
     }
 
     /// Ends the record section and returns the digest of everything written so far.
-    pub fn end_records(&mut self) -> io::Result<[u8; DIGEST]> {
+    pub fn end_records(&mut self) -> io::Result<[u8; DIGEST_BYTES]> {
         self.flush_records()?;
-        self.raw(&END.to_le_bytes())?;
+        self.raw(&END_OF_RECORDS.to_le_bytes())?;
         self.raw(&self.count.to_le_bytes())?;
         Ok(self.digest.clone().finalize().into())
     }
@@ -89,7 +89,7 @@ impl<W: Write> Encoder<W> {
 
 /// An error reading a record stream.
 #[derive(Debug)]
-pub enum Flaw {
+pub enum RecordStreamError {
     /// Reading failed.
     Io(io::Error),
     /// The stream is corrupt.
@@ -98,7 +98,7 @@ pub enum Flaw {
 
 /// Reads a stream record by record. The records are trustworthy only after [`RecordStreamDecoder::finish`] succeeds.
 #[derive(Debug)]
-pub struct Decoder<R> {
+pub struct RecordStreamDecoder<R> {
     input: R,
     digest: Sha256,
     chunk: Vec<u8>,
@@ -106,15 +106,16 @@ pub struct Decoder<R> {
     count: u64,
 }
 
-impl<R: Read> Decoder<R> {
+impl<R: Read> RecordStreamDecoder<R> {
     /// Reads the magic and the header. A wrong magic fails with the message `foreign`.
-    pub fn begin(input: R, magic: &[u8; 8], foreign: &'static str) -> Result<Self, Flaw> {
-        let mut decoder = Decoder { input, digest: Sha256::new(), chunk: Vec::new(), at: 0, count: 0 };
+    pub fn begin(input: R, magic: &[u8; 8], foreign: &'static str) -> Result<Self, RecordStreamError> {
+        let mut decoder =
+            RecordStreamDecoder { input, digest: Sha256::new(), chunk: Vec::new(), at: 0, count: 0 };
         if decoder.array::<8>()? != *magic {
-            return Err(Flaw::Damaged(foreign));
+            return Err(RecordStreamError::Damaged(foreign));
         }
         if !decoder.next_chunk()? {
-            return Err(Flaw::Damaged("it has no head"));
+            return Err(RecordStreamError::Damaged("it has no head"));
         }
         decoder.at = decoder.chunk.len();
         Ok(decoder)
@@ -125,15 +126,17 @@ impl<R: Read> Decoder<R> {
         &self.chunk
     }
 
-    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), Flaw> {
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), RecordStreamError> {
         match self.input.read_exact(bytes) {
             Ok(()) => Ok(()),
-            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(Flaw::Damaged("it is truncated")),
-            Err(e) => Err(Flaw::Io(e)),
+            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(RecordStreamError::Damaged("it is truncated"))
+            }
+            Err(e) => Err(RecordStreamError::Io(e)),
         }
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordStreamError> {
         let mut bytes = [0; N];
         self.read_exact(&mut bytes)?;
         self.digest.update(bytes);
@@ -141,38 +144,38 @@ impl<R: Read> Decoder<R> {
     }
 
     /// Reads the next chunk. At the end of the records, checks their count and returns false.
-    fn next_chunk(&mut self) -> Result<bool, Flaw> {
+    fn next_chunk(&mut self) -> Result<bool, RecordStreamError> {
         let length = u32::from_le_bytes(self.array()?);
-        if length == END {
+        if length == END_OF_RECORDS {
             let count = u64::from_le_bytes(self.array()?);
             return if count == self.count {
                 Ok(false)
             } else {
-                Err(Flaw::Damaged("its record count is wrong"))
+                Err(RecordStreamError::Damaged("its record count is wrong"))
             };
         }
         let sum = u32::from_le_bytes(self.array()?);
         if length as usize > MAX_CHUNK_BYTES {
-            return Err(Flaw::Damaged("a chunk exceeds the maximum size"));
+            return Err(RecordStreamError::Damaged("a chunk exceeds the maximum size"));
         }
         let mut chunk = std::mem::take(&mut self.chunk);
         chunk.resize(length as usize, 0);
         self.read_exact(&mut chunk)?;
         self.digest.update(&chunk);
         if crc32c::crc32c(&chunk) != sum {
-            return Err(Flaw::Damaged("a chunk does not match its checksum"));
+            return Err(RecordStreamError::Damaged("a chunk does not match its checksum"));
         }
         (self.chunk, self.at) = (chunk, 0);
         Ok(true)
     }
 
     /// The next record; `None` after the last one.
-    pub fn record(&mut self) -> Result<Option<Record>, Flaw> {
+    pub fn record(&mut self) -> Result<Option<KeyValueRecord>, RecordStreamError> {
         if self.at == self.chunk.len() && !self.next_chunk()? {
             return Ok(None);
         }
         let record = split_record(&self.chunk[self.at..]);
-        let (key, value) = record.ok_or(Flaw::Damaged("a record overruns its chunk"))?;
+        let (key, value) = record.ok_or(RecordStreamError::Damaged("a record overruns its chunk"))?;
         let record = (key.to_vec(), value.to_vec());
         self.at += 8 + record.0.len() + record.1.len();
         self.count += 1;
@@ -180,30 +183,30 @@ impl<R: Read> Decoder<R> {
     }
 
     /// The digest of everything read so far.
-    pub fn digest(&self) -> [u8; DIGEST] {
+    pub fn digest(&self) -> [u8; DIGEST_BYTES] {
         self.digest.clone().finalize().into()
     }
 
     /// Reads a trailer chunk after the records.
-    pub fn more(&mut self) -> Result<&[u8], Flaw> {
+    pub fn trailer_chunk(&mut self) -> Result<&[u8], RecordStreamError> {
         match self.next_chunk()? {
             true => Ok(&self.chunk),
-            false => Err(Flaw::Damaged("it has two end-of-records markers")),
+            false => Err(RecordStreamError::Damaged("it has two end-of-records markers")),
         }
     }
 
     /// Verifies the final checksum and the end of the input.
-    pub fn finish(&mut self) -> Result<(), Flaw> {
+    pub fn finish(&mut self) -> Result<(), RecordStreamError> {
         let digest = self.digest.finalize_reset();
-        let mut found = [0; DIGEST];
+        let mut found = [0; DIGEST_BYTES];
         self.read_exact(&mut found)?;
         if found != *digest {
-            return Err(Flaw::Damaged("it does not match its checksum"));
+            return Err(RecordStreamError::Damaged("it does not match its checksum"));
         }
         match self.input.read(&mut [0; 1]) {
             Ok(0) => Ok(()),
-            Ok(_) => Err(Flaw::Damaged("there is more data after its end")),
-            Err(error) => Err(Flaw::Io(error)),
+            Ok(_) => Err(RecordStreamError::Damaged("there is more data after its end")),
+            Err(error) => Err(RecordStreamError::Io(error)),
         }
     }
 }

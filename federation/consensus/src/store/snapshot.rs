@@ -8,27 +8,27 @@
 mod read;
 mod write;
 
-pub use read::Reader;
+pub use read::SnapshotReader;
 pub(crate) use read::verify;
-pub(crate) use write::{Incoming, Writer};
+pub(crate) use write::{IncomingSnapshot, SnapshotWriter};
 
 use crate::store::durable;
-use crate::store::log::Position;
-use crate::wire::{self, WireError};
+use crate::store::log::LogPosition;
+use crate::wire::{self, RaftWireError};
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::FederationId;
 use sealane_proto::peer::v1 as pb;
-use sealane_runtime::error_text::system;
+use sealane_runtime::error_text::describe_io_error;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-const MAGIC: &[u8; 8] = b"SLSNAP1\n";
-const FORMAT: u32 = 1;
-const EXTENSION: &str = "snap";
+const SNAPSHOT_MAGIC: &[u8; 8] = b"SLSNAP1\n";
+const SNAPSHOT_FORMAT_VERSION: u32 = 1;
+const SNAPSHOT_EXTENSION: &str = "snap";
 
 /// The header of a snapshot file.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Header {
+pub struct SnapshotFileHeader {
     /// The snapshot's raft index, term and membership.
     pub metadata: SnapshotMetadata,
     /// The lowest command version that can read the snapshot.
@@ -37,15 +37,15 @@ pub struct Header {
     pub federation: FederationId,
 }
 
-impl Header {
+impl SnapshotFileHeader {
     /// The last log position that the snapshot covers.
-    pub fn position(&self) -> Position {
-        Position { index: self.metadata.index, term: self.metadata.term }
+    pub fn position(&self) -> LogPosition {
+        LogPosition { index: self.metadata.index, term: self.metadata.term }
     }
 
     fn to_wire(&self) -> pb::SnapshotHeader {
         pb::SnapshotHeader {
-            format: FORMAT,
+            format: SNAPSHOT_FORMAT_VERSION,
             metadata: Some(wire::metadata_to_wire(&self.metadata)),
             min_version: self.min_version,
             federation: self.federation.0.to_vec().into(),
@@ -53,20 +53,21 @@ impl Header {
     }
 
     fn from_wire(h: pb::SnapshotHeader, path: &Path) -> Result<Self, SnapshotError> {
-        if h.format != FORMAT {
+        if h.format != SNAPSHOT_FORMAT_VERSION {
             return Err(SnapshotError::Format { path: path.to_owned(), found: h.format });
         }
-        let id = <[u8; 16]>::try_from(h.federation.as_ref()).map_err(|_| WireError::Unknown("federation"))?;
-        let metadata = wire::metadata_from_wire(h.metadata.ok_or(WireError::Unknown("metadata"))?)?;
-        Ok(Header { metadata, min_version: h.min_version, federation: FederationId(id) })
+        let id =
+            <[u8; 16]>::try_from(h.federation.as_ref()).map_err(|_| RaftWireError::Unknown("federation"))?;
+        let metadata = wire::metadata_from_wire(h.metadata.ok_or(RaftWireError::Unknown("metadata"))?)?;
+        Ok(SnapshotFileHeader { metadata, min_version: h.min_version, federation: FederationId(id) })
     }
 }
 
 /// A snapshot file found by its name and not yet verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct SnapshotFileName {
     /// The position in the file name.
-    pub position: Position,
+    pub position: LogPosition,
     /// The path of the snapshot file.
     pub path: PathBuf,
 }
@@ -75,7 +76,7 @@ pub struct Named {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// An I/O error.
-    #[error("could not {doing} snapshot {path}: {}", system(.source), path = path.display())]
+    #[error("could not {doing} snapshot {path}: {}", describe_io_error(.source), path = path.display())]
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -105,7 +106,7 @@ pub enum SnapshotError {
     },
     /// The header cannot be decoded.
     #[error("the header of a snapshot cannot be read")]
-    Header(#[from] WireError),
+    SnapshotFileHeader(#[from] RaftWireError),
 }
 
 pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
@@ -114,25 +115,25 @@ pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Erro
 }
 
 /// The path of the snapshot at a position.
-pub(crate) fn path_of(dir: &Path, at: Position) -> PathBuf {
-    dir.join(format!("{:020}-{:020}.{EXTENSION}", at.index, at.term))
+pub(crate) fn path_of(dir: &Path, at: LogPosition) -> PathBuf {
+    dir.join(format!("{:020}-{:020}.{SNAPSHOT_EXTENSION}", at.index, at.term))
 }
 
-fn position_of(path: &Path) -> Option<Position> {
-    if path.extension()? != EXTENSION {
+fn position_of(path: &Path) -> Option<LogPosition> {
+    if path.extension()? != SNAPSHOT_EXTENSION {
         return None;
     }
     let (index, term) = path.file_stem()?.to_str()?.split_once('-')?;
-    Some(Position { index: index.parse().ok()?, term: term.parse().ok()? })
+    Some(LogPosition { index: index.parse().ok()?, term: term.parse().ok()? })
 }
 
 /// The snapshots of a directory, oldest first.
-pub fn list(dir: &Path) -> Result<Vec<Named>, SnapshotError> {
+pub fn list(dir: &Path) -> Result<Vec<SnapshotFileName>, SnapshotError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let path = entry.map_err(io_error("list", dir))?.path();
         if let Some(position) = position_of(&path) {
-            found.push(Named { position, path });
+            found.push(SnapshotFileName { position, path });
         }
     }
     found.sort_by_key(|named| named.position);
@@ -153,7 +154,7 @@ pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), SnapshotError> {
 
 /// Given snapshots oldest first, returns how many of the oldest to delete and the position up to which the log may be
 /// compacted. A snapshot is obsolete if the log does not continue from it or two later ones exist.
-pub fn retention(found: &[Position], truncated: Position) -> (usize, Position) {
+pub fn retention(found: &[LogPosition], truncated: LogPosition) -> (usize, LogPosition) {
     let useless = found.iter().take_while(|p| p.index < truncated.index).count();
     let drop = useless.max(found.len().saturating_sub(2));
     let covered = found.get(drop).filter(|_| found.len() - drop >= 2);
@@ -161,7 +162,7 @@ pub fn retention(found: &[Position], truncated: Position) -> (usize, Position) {
 }
 
 /// Deletes snapshots according to [`retention`]. Returns the position up to which the log may be compacted.
-pub(crate) fn prune(dir: &Path, truncated: Position) -> Result<Position, SnapshotError> {
+pub(crate) fn prune(dir: &Path, truncated: LogPosition) -> Result<LogPosition, SnapshotError> {
     let found = list(dir)?;
     let (drop, covered) = retention(&found.iter().map(|named| named.position).collect::<Vec<_>>(), truncated);
     for named in &found[..drop] {

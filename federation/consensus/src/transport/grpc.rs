@@ -3,7 +3,7 @@
 //! The server side is two functions for the service implementation. They trust their `peer` argument, which must come from
 //! the connection's certificate.
 
-use super::{Link, ReceiveError, Receiving, Transport};
+use super::{RaftTransport, ReceiveError, ReplicaLink, SnapshotReceiver};
 use bytes::Bytes;
 use sealane_core::identity::ServerId;
 use sealane_proto::peer::v1::peer_client::PeerClient;
@@ -23,45 +23,45 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// Maximum queued messages per peer, enough for several append windows. More are dropped.
-const QUEUE: usize = 1024;
+const PEER_QUEUE_CAPACITY: usize = 1024;
 /// Maximum messages per batch.
-const BATCH: usize = 128;
+const MAX_BATCH_MESSAGES: usize = 128;
 /// Maximum entry bytes per batch, to stay below the server's decoding limit.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Maximum batches buffered per connection.
-const IN_FLIGHT: usize = 4;
+const MAX_IN_FLIGHT_BATCHES: usize = 4;
 /// The pause before a peer is dialled again.
-const REDIAL: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// The minimum interval between warnings about an unreachable peer.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The size of one snapshot chunk.
-const CHUNK: usize = 128 << 10;
+const SNAPSHOT_CHUNK_BYTES: usize = 128 << 10;
 /// The rate limit of snapshot transfers, in bytes per second.
-const SNAPSHOT_RATE: u64 = 64 << 20;
+const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Maximum concurrent snapshot transfers. More would only share the same rate.
-const SNAPSHOTS: usize = 2;
+const MAX_CONCURRENT_SNAPSHOTS: usize = 2;
 /// Timeouts for one chunk, and for the receiver's final verification.
-const CHUNK_PATIENCE: Duration = Duration::from_secs(30);
-const VERIFY_PATIENCE: Duration = Duration::from_secs(300);
+const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+const SNAPSHOT_VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the gRPC channel to a server, if its address is known.
-pub type Dial = Arc<dyn Fn(ServerId) -> Option<Channel> + Send + Sync>;
+pub type PeerDialer = Arc<dyn Fn(ServerId) -> Option<Channel> + Send + Sync>;
 
 /// Sends raft messages to peers over gRPC. Dropping the transport stops its tasks.
 pub struct GrpcTransport {
-    link: Link,
-    dial: Dial,
+    link: ReplicaLink,
+    dial: PeerDialer,
     runtime: Handle,
-    peers: Mutex<HashMap<ServerId, Peer>>,
+    peers: Mutex<HashMap<ServerId, PeerSender>>,
     snapshots: Arc<Semaphore>,
 }
 
-struct Peer {
+struct PeerSender {
     queue: mpsc::Sender<RaftMessage>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Peer {
+impl Drop for PeerSender {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -69,19 +69,19 @@ impl Drop for Peer {
 
 impl GrpcTransport {
     /// A transport whose tasks run on `runtime`.
-    pub fn new(link: Link, dial: Dial, runtime: Handle) -> Self {
-        let (peers, snapshots) = (Mutex::default(), Arc::new(Semaphore::new(SNAPSHOTS)));
+    pub fn new(link: ReplicaLink, dial: PeerDialer, runtime: Handle) -> Self {
+        let (peers, snapshots) = (Mutex::default(), Arc::new(Semaphore::new(MAX_CONCURRENT_SNAPSHOTS)));
         GrpcTransport { link, dial, runtime, peers, snapshots }
     }
 }
 
-impl Transport for GrpcTransport {
+impl RaftTransport for GrpcTransport {
     fn send(&self, to: ServerId, message: RaftMessage) {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         let peer = peers.entry(to).or_insert_with(|| {
-            let (queue, messages) = mpsc::channel(QUEUE);
-            let task = self.runtime.spawn(keep_sending(to, self.link.clone(), self.dial.clone(), messages));
-            Peer { queue, task }
+            let (queue, messages) = mpsc::channel(PEER_QUEUE_CAPACITY);
+            let task = self.runtime.spawn(send_loop(to, self.link.clone(), self.dial.clone(), messages));
+            PeerSender { queue, task }
         });
         if peer.queue.try_send(message).is_err() {
             self.link.unreachable(to);
@@ -111,25 +111,30 @@ impl Transport for GrpcTransport {
 }
 
 /// Maintains a stream to one peer. Messages queued while it is down are dropped.
-async fn keep_sending(to: ServerId, link: Link, dial: Dial, mut messages: mpsc::Receiver<RaftMessage>) {
-    let mut told = Told::default();
+async fn send_loop(
+    to: ServerId,
+    link: ReplicaLink,
+    dial: PeerDialer,
+    mut messages: mpsc::Receiver<RaftMessage>,
+) {
+    let mut throttle = ErrorLogThrottle::default();
     while let Some(first) = messages.recv().await {
         if let Some(channel) = dial(to) {
-            let (batches, stream) = mpsc::channel(IN_FLIGHT);
+            let (batches, stream) = mpsc::channel(MAX_IN_FLIGHT_BATCHES);
             let mut client = PeerClient::new(channel);
             let began = Instant::now();
             let ended = tokio::select! {
                 answer = client.raft(ReceiverStream::new(stream)) => answer.err(),
                 () = pump(&link, first, &mut messages, batches) => None,
             };
-            let reason = ended.map(|status| sealane_runtime::error_text::causes(&status));
+            let reason = ended.map(|status| sealane_runtime::error_text::error_chain(&status));
             tracing::debug!(peer = %to, reason, "the stream to a peer ended");
-            if let Some(reason) = reason.filter(|reason| told.is_news(reason, began, Instant::now())) {
+            if let Some(reason) = reason.filter(|reason| throttle.should_log(reason, began, Instant::now())) {
                 tracing::warn!(peer = %to, reason, "cannot connect to another server; retrying");
             }
         }
         link.unreachable(to);
-        sleep(REDIAL).await;
+        sleep(RECONNECT_DELAY).await;
         // Drop messages queued during the delay. Raft resends what still matters.
         while messages.try_recv().is_ok() {}
     }
@@ -137,15 +142,14 @@ async fn keep_sending(to: ServerId, link: Link, dial: Dial, mut messages: mpsc::
 
 /// The last logged reason why a peer is unreachable, to avoid logging it ten times a second.
 #[derive(Debug, Default)]
-struct Told(Option<(String, Instant)>);
+struct ErrorLogThrottle(Option<(String, Instant)>);
 
-impl Told {
+impl ErrorLogThrottle {
     /// Whether to log why a stream that started at `began` ended.
-    fn is_news(&mut self, reason: &str, began: Instant, now: Instant) -> bool {
-        let known = self
-            .0
-            .as_ref()
-            .is_some_and(|(last, at)| now - *at < SAY_AGAIN || (last == reason && now - began < SAY_AGAIN));
+    fn should_log(&mut self, reason: &str, began: Instant, now: Instant) -> bool {
+        let known = self.0.as_ref().is_some_and(|(last, at)| {
+            now - *at < ERROR_LOG_INTERVAL || (last == reason && now - began < ERROR_LOG_INTERVAL)
+        });
         if !known {
             self.0 = Some((reason.to_owned(), now));
         }
@@ -155,7 +159,7 @@ impl Told {
 
 /// Batches queued messages, in order, until the stream closes.
 async fn pump(
-    link: &Link,
+    link: &ReplicaLink,
     first: RaftMessage,
     messages: &mut mpsc::Receiver<RaftMessage>,
     batches: mpsc::Sender<RaftBatch>,
@@ -165,8 +169,8 @@ async fn pump(
     while let Some(message) = next {
         let mut bytes = entry_bytes(&message);
         let mut batch = RaftBatch { federation: federation.clone(), messages: vec![message] };
-        while batch.messages.len() < BATCH
-            && bytes < BATCH_BYTES
+        while batch.messages.len() < MAX_BATCH_MESSAGES
+            && bytes < MAX_BATCH_BYTES
             && let Ok(message) = messages.try_recv()
         {
             bytes += entry_bytes(&message);
@@ -184,19 +188,19 @@ fn entry_bytes(message: &RaftMessage) -> usize {
 }
 
 async fn send_snapshot(
-    link: &Link,
+    link: &ReplicaLink,
     channel: Channel,
     message: RaftMessage,
     file: File,
 ) -> Result<(), Status> {
     let size = file.metadata().map_err(Status::from)?.len();
-    let (chunks, stream) = mpsc::channel(IN_FLIGHT);
+    let (chunks, stream) = mpsc::channel(MAX_IN_FLIGHT_BATCHES);
     let federation = Bytes::copy_from_slice(&link.federation().0);
     let begin = SnapshotBegin { federation, message: Some(message), size };
     let feed = async {
         feed(chunks, begin, file).await?;
         // The receiver replies only after it has verified the whole snapshot.
-        sleep(VERIFY_PATIENCE).await;
+        sleep(SNAPSHOT_VERIFY_TIMEOUT).await;
         Err(Status::deadline_exceeded("the receiver did not verify the snapshot in time"))
     };
     let mut client = PeerClient::new(channel);
@@ -208,7 +212,7 @@ async fn send_snapshot(
 
 async fn feed(chunks: mpsc::Sender<SnapshotChunk>, begin: SnapshotBegin, file: File) -> Result<(), Status> {
     let send = async |kind: Kind| {
-        let sent = timeout(CHUNK_PATIENCE, chunks.send(SnapshotChunk { kind: Some(kind) })).await;
+        let sent = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.send(SnapshotChunk { kind: Some(kind) })).await;
         match sent {
             Ok(Ok(())) => Ok(()),
             // The RPC's own result carries the error.
@@ -221,14 +225,21 @@ async fn feed(chunks: mpsc::Sender<SnapshotChunk>, begin: SnapshotBegin, file: F
     let mut file = tokio::fs::File::from_std(file);
     let mut sent: u64 = 0;
     loop {
-        let mut piece = Vec::with_capacity(CHUNK);
-        let taken = (&mut file).take(CHUNK as u64).read_to_end(&mut piece).await.map_err(Status::from)?;
+        let mut piece = Vec::with_capacity(SNAPSHOT_CHUNK_BYTES);
+        let taken = (&mut file)
+            .take(SNAPSHOT_CHUNK_BYTES as u64)
+            .read_to_end(&mut piece)
+            .await
+            .map_err(Status::from)?;
         if taken == 0 {
             return Ok(());
         }
         send(Kind::Data(piece.into())).await?;
         sent += taken as u64;
-        sleep_until(started + Duration::from_nanos(sent.saturating_mul(1_000_000_000) / SNAPSHOT_RATE)).await;
+        sleep_until(
+            started + Duration::from_nanos(sent.saturating_mul(1_000_000_000) / SNAPSHOT_BYTES_PER_SECOND),
+        )
+        .await;
     }
 }
 
@@ -247,7 +258,7 @@ fn refusal(error: &ReceiveError) -> Status {
 
 /// Serves `Peer.Raft` for an authenticated peer.
 pub async fn serve_raft(
-    link: &Link,
+    link: &ReplicaLink,
     peer: ServerId,
     mut batches: Streaming<RaftBatch>,
 ) -> Result<RaftAck, Status> {
@@ -262,7 +273,7 @@ pub async fn serve_raft(
 
 /// Serves `Peer.Snapshot` for an authenticated peer.
 pub async fn serve_snapshot(
-    link: &Link,
+    link: &ReplicaLink,
     peer: ServerId,
     mut chunks: Streaming<SnapshotChunk>,
 ) -> Result<SnapshotAck, Status> {
@@ -274,7 +285,7 @@ pub async fn serve_snapshot(
         .message
         .ok_or_else(|| Status::invalid_argument("the snapshot arrived without its raft message"))?;
     let receiving = link.receive(peer, &begin.federation, message, begin.size).map_err(|e| refusal(&e))?;
-    let (pieces, taken) = mpsc::channel::<Bytes>(IN_FLIGHT);
+    let (pieces, taken) = mpsc::channel::<Bytes>(MAX_IN_FLIGHT_BATCHES);
     let writing = tokio::task::spawn_blocking(move || write(receiving, taken));
     while let Some(chunk) = next(&mut chunks).await? {
         let Kind::Data(bytes) = chunk else {
@@ -297,7 +308,7 @@ pub async fn serve_snapshot(
 }
 
 async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Kind>, Status> {
-    match timeout(CHUNK_PATIENCE, chunks.message()).await {
+    match timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.message()).await {
         Ok(chunk) => match chunk? {
             Some(SnapshotChunk { kind: Some(kind) }) => Ok(Some(kind)),
             Some(SnapshotChunk { kind: None }) => {
@@ -309,7 +320,7 @@ async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Kind>, Sta
     }
 }
 
-fn write(mut receiving: Receiving, mut pieces: mpsc::Receiver<Bytes>) -> Result<(), ReceiveError> {
+fn write(mut receiving: SnapshotReceiver, mut pieces: mpsc::Receiver<Bytes>) -> Result<(), ReceiveError> {
     while let Some(piece) = pieces.blocking_recv() {
         if piece.is_empty() {
             return receiving.finish();

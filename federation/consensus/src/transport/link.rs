@@ -1,10 +1,10 @@
 //! The replica's side of the transport: it receives peers' messages and the transport's loss reports.
 
-use crate::inbox::Inbox;
-use crate::node::Input;
-use crate::store::log::Position;
-use crate::store::snapshot::{Incoming, SnapshotError};
-use crate::wire::{self, WireError};
+use crate::inbox::RaftInbox;
+use crate::node::NodeInput;
+use crate::store::log::LogPosition;
+use crate::store::snapshot::{IncomingSnapshot, SnapshotError};
+use crate::wire::{self, RaftWireError};
 use raft::eraftpb::{Message, MessageType};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_proto::peer::v1::RaftMessage;
@@ -13,19 +13,19 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The part of an inbox that a link needs, independent of the state machine's reply type.
-trait Door: Send + Sync {
+trait InboxSink: Send + Sync {
     fn message(&self, message: Message) -> bool;
-    fn report(&self, input: Input);
+    fn report(&self, input: NodeInput);
     fn is_closed(&self) -> bool;
 }
 
-impl<R: Send> Door for Inbox<R> {
+impl<R: Send> InboxSink for RaftInbox<R> {
     fn message(&self, message: Message) -> bool {
-        Inbox::message(self, message)
+        RaftInbox::message(self, message)
     }
 
-    fn report(&self, input: Input) {
-        Inbox::report(self, input);
+    fn report(&self, input: NodeInput) {
+        RaftInbox::report(self, input);
     }
 
     fn is_closed(&self) -> bool {
@@ -35,11 +35,11 @@ impl<R: Send> Door for Inbox<R> {
 
 /// The entry point through which peers reach a replica. Cheap to clone.
 #[derive(Clone)]
-pub struct Link {
+pub struct ReplicaLink {
     id: ServerId,
     federation: FederationId,
     snapshots: PathBuf,
-    door: Arc<dyn Door>,
+    inbox: Arc<dyn InboxSink>,
     receiving: Arc<Semaphore>,
 }
 
@@ -71,7 +71,7 @@ pub enum ReceiveError {
         /// The sender.
         peer: ServerId,
         /// The reason why the message is invalid.
-        source: WireError,
+        source: RaftWireError,
     },
     /// A snapshot is being received already.
     #[error("this server is already receiving another snapshot")]
@@ -84,14 +84,14 @@ pub enum ReceiveError {
     Stopped,
 }
 
-impl Link {
+impl ReplicaLink {
     pub(crate) fn new<R: Send + 'static>(
         id: ServerId,
         federation: FederationId,
         snapshots: PathBuf,
-        inbox: Arc<Inbox<R>>,
+        inbox: Arc<RaftInbox<R>>,
     ) -> Self {
-        Link { id, federation, snapshots, door: inbox, receiving: Arc::new(Semaphore::new(1)) }
+        ReplicaLink { id, federation, snapshots, inbox, receiving: Arc::new(Semaphore::new(1)) }
     }
 
     /// This server's id.
@@ -133,11 +133,11 @@ impl Link {
             let message = self.check(peer, federation, message)?;
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 // A snapshot message must arrive with its file.
-                return Err(ReceiveError::Malformed { peer, source: WireError::Unknown("message type") });
+                return Err(ReceiveError::Malformed { peer, source: RaftWireError::Unknown("message type") });
             }
-            if !self.door.message(message) {
+            if !self.inbox.message(message) {
                 // Fail the stream, so that the peer reconnects instead of sending to a stopped replica.
-                if self.door.is_closed() {
+                if self.inbox.is_closed() {
                     return Err(ReceiveError::Stopped);
                 }
                 tracing::debug!(%peer, "dropped a message: the inbox is full");
@@ -153,16 +153,16 @@ impl Link {
         federation: &[u8],
         message: RaftMessage,
         size: u64,
-    ) -> Result<Receiving, ReceiveError> {
+    ) -> Result<SnapshotReceiver, ReceiveError> {
         let message = self.check(peer, federation, message)?;
         if message.get_msg_type() != MessageType::MsgSnapshot {
-            return Err(ReceiveError::Malformed { peer, source: WireError::Unknown("message type") });
+            return Err(ReceiveError::Malformed { peer, source: RaftWireError::Unknown("message type") });
         }
         let permit = self.receiving.clone().try_acquire_owned().map_err(|_| ReceiveError::Busy)?;
         let metadata = message.get_snapshot().get_metadata();
-        let position = Position { index: metadata.index, term: metadata.term };
-        let incoming = Incoming::create(&self.snapshots, peer, position, size)?;
-        Ok(Receiving { link: self.clone(), message, incoming, _permit: permit })
+        let position = LogPosition { index: metadata.index, term: metadata.term };
+        let incoming = IncomingSnapshot::create(&self.snapshots, peer, position, size)?;
+        Ok(SnapshotReceiver { link: self.clone(), message, incoming, _permit: permit })
     }
 
     /// Tells raft about a snapshot that is already complete and stored.
@@ -173,29 +173,29 @@ impl Link {
         message: RaftMessage,
     ) -> Result<(), ReceiveError> {
         let message = self.check(peer, federation, message)?;
-        if self.door.message(message) { Ok(()) } else { Err(ReceiveError::Stopped) }
+        if self.inbox.message(message) { Ok(()) } else { Err(ReceiveError::Stopped) }
     }
 
     /// Reports that a message to this peer was lost.
     pub fn unreachable(&self, peer: ServerId) {
-        self.door.report(Input::Unreachable(peer.0));
+        self.inbox.report(NodeInput::Unreachable(peer.0));
     }
 
     /// Reports whether a snapshot was delivered to this peer.
     pub fn snapshot_sent(&self, peer: ServerId, delivered: bool) {
-        self.door.report(Input::SnapshotSent(peer.0, delivered));
+        self.inbox.report(NodeInput::SnapshotSent(peer.0, delivered));
     }
 }
 
 /// Receives one snapshot. Its methods block on disk I/O, so do not call them on an async thread.
-pub struct Receiving {
-    link: Link,
+pub struct SnapshotReceiver {
+    link: ReplicaLink,
     message: Message,
-    incoming: Incoming,
+    incoming: IncomingSnapshot,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Receiving {
+impl SnapshotReceiver {
     /// Appends the next bytes of the file.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
         Ok(self.incoming.push(bytes)?)
@@ -203,7 +203,7 @@ impl Receiving {
 
     /// Verifies the received snapshot file and notifies raft.
     pub fn finish(self) -> Result<(), ReceiveError> {
-        let Receiving { link, message, incoming, _permit } = self;
+        let SnapshotReceiver { link, message, incoming, _permit } = self;
         let (header, path) = incoming.finish(link.federation)?;
         let promised = message.get_snapshot().get_metadata();
         if header.metadata != *promised {
@@ -215,6 +215,6 @@ impl Receiving {
             let why = "its header and its message contradict each other";
             return Err(SnapshotError::Damaged { path, why }.into());
         }
-        if link.door.message(message) { Ok(()) } else { Err(ReceiveError::Stopped) }
+        if link.inbox.message(message) { Ok(()) } else { Err(ReceiveError::Stopped) }
     }
 }

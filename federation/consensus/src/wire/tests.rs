@@ -24,7 +24,7 @@ fn append() -> pb::RaftMessage {
 }
 
 #[test]
-fn every_kind_that_travels_comes_back_as_it_was() {
+fn every_wire_message_type_round_trips() {
     let kinds = (1..=12).map(|n| pb::MessageType::try_from(n).unwrap());
     for kind in kinds {
         let mut message = pb::RaftMessage { r#type: kind.into(), entries: Vec::new(), ..append() };
@@ -48,7 +48,7 @@ fn every_kind_that_travels_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_a_server_says_only_to_itself_does_not_travel() {
+fn local_message_types_have_no_wire_form() {
     use MessageType as T;
     let local = [
         T::MsgHup,
@@ -67,7 +67,7 @@ fn what_a_server_says_only_to_itself_does_not_travel() {
 }
 
 #[test]
-fn what_raft_would_choke_on_is_refused() {
+fn messages_that_would_panic_raft_are_refused() {
     type Spoil = fn(&mut pb::RaftMessage);
     let spoils: [(&str, Spoil); 16] = [
         ("unknown kind", |m| m.r#type = 77),

@@ -1,14 +1,14 @@
 //! Validates the real responses of every route against the server's OpenAPI document.
 
-use super::harness::{Bench, Session, eventually, subscribe};
+use super::harness::{TestServers, TestSession, eventually, subscribe};
 use sealane_proto::federation::v1 as pb;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Validates values against the schema subset that the document uses. Unknown properties are rejected.
-struct Schemas<'a>(&'a Value);
+struct SchemaValidator<'a>(&'a Value);
 
-impl Schemas<'_> {
+impl SchemaValidator<'_> {
     fn resolve<'b>(&'b self, schema: &'b Value) -> &'b Value {
         match schema.get("$ref").and_then(Value::as_str) {
             Some(reference) => {
@@ -91,8 +91,8 @@ impl Schemas<'_> {
     }
 }
 
-async fn answers(bench: &Bench, document: &Value, cases: &[(&str, &str, u16)]) {
-    let schemas = Schemas(document);
+async fn answers(bench: &TestServers, document: &Value, cases: &[(&str, &str, u16)]) {
+    let schemas = SchemaValidator(document);
     for (path, asked, expected) in cases {
         let (status, body) = bench.get(1, asked).await;
         let text = String::from_utf8_lossy(&body).into_owned();
@@ -114,14 +114,14 @@ async fn answers(bench: &Bench, document: &Value, cases: &[(&str, &str, u16)]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_answer_is_as_the_document_says() {
-    let bench = Bench::new().await;
+async fn every_response_matches_openapi_schema() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart", "shop/pay"]).await;
     // A second agent with west's identity is rejected, and west's session reports that agent.
-    let mut other = Session::open(&bench, 1, &west, 3, 9).await.unwrap();
-    other.answer().await.unwrap_err();
+    let mut other = TestSession::open(&bench, 1, &west, 3, 9).await.unwrap();
+    other.next_reply().await.unwrap_err();
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
     watching.synced().await;
     let (_, document) = bench.get(1, "/api/v1/openapi.json").await;
@@ -182,9 +182,9 @@ async fn every_answer_is_as_the_document_says() {
 }
 
 #[test]
-fn every_example_is_as_the_document_says() {
+fn every_example_matches_openapi_schema() {
     let document = serde_json::to_value(crate::rest::document()).unwrap();
-    let schemas = Schemas(&document);
+    let schemas = SchemaValidator(&document);
     for (path, item) in document["paths"].as_object().unwrap() {
         let content = &item["get"]["responses"]["200"]["content"]["application/json"];
         if content.is_object() {
@@ -196,10 +196,10 @@ fn every_example_is_as_the_document_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_server_says_that_it_is_busy() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let reads = bench.servers[&1].serving.reads.clone();
-    let most = u32::try_from(crate::rest::READS).unwrap();
-    let others = reads.acquire_many(most).await.unwrap();
+    let max = u32::try_from(crate::rest::MAX_CONCURRENT_READS).unwrap();
+    let others = reads.acquire_many(max).await.unwrap();
     let (status, body) = bench.get(1, "/api/v1/services").await;
     let error: sealane_api::ApiError = serde_json::from_slice(&body).unwrap();
     assert_eq!((status, error.code), (503, sealane_api::ErrorCode::Busy));
@@ -209,11 +209,11 @@ async fn a_busy_server_says_that_it_is_busy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_sends_a_body_has_sent_it_before_it_takes_a_turn() {
-    let bench = Bench::new().await;
+async fn request_body_is_read_before_taking_a_permit() {
+    let bench = TestServers::new().await;
     let reads = bench.servers[&1].serving.reads.clone();
-    let most = u32::try_from(crate::rest::READS).unwrap();
-    let others = reads.acquire_many(most).await.unwrap();
+    let max = u32::try_from(crate::rest::MAX_CONCURRENT_READS).unwrap();
+    let others = reads.acquire_many(max).await.unwrap();
     let ask = async |body: &str| bench.post(1, "/api/v1/what-if", body).await.0;
     assert_eq!(ask("clusters: [").await, 400, "what was sent was read, though nobody had a turn left");
     assert_eq!(ask("clusters: {west: {down: true}}").await, 503);
@@ -223,11 +223,11 @@ async fn who_sends_a_body_has_sent_it_before_it_takes_a_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_read_backups_slowly_keep_only_other_backups_waiting() {
-    let bench = Bench::new().await;
+async fn slow_backup_readers_block_only_other_backups() {
+    let bench = TestServers::new().await;
     let backups = bench.servers[&1].serving.backups.clone();
-    let most = u32::try_from(crate::rest::BACKUPS).unwrap();
-    let others = backups.acquire_many(most).await.unwrap();
+    let max = u32::try_from(crate::rest::MAX_CONCURRENT_BACKUPS).unwrap();
+    let others = backups.acquire_many(max).await.unwrap();
     let (status, body) = bench.get(1, "/api/v1/backup").await;
     let error: sealane_api::ApiError = serde_json::from_slice(&body).unwrap();
     assert_eq!((status, error.code), (503, sealane_api::ErrorCode::Busy));
@@ -238,8 +238,8 @@ async fn clients_that_read_backups_slowly_keep_only_other_backups_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_and_an_agent_get_nothing_but_probes() {
-    let bench = Bench::new().await;
+async fn unauthenticated_clients_and_agents_get_only_probes() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     for identity in [None, Some(&east.identity)] {
         let (status, body) = bench.get_as(1, "/api/v1/status", identity).await;
@@ -255,8 +255,8 @@ async fn a_stranger_and_an_agent_get_nothing_but_probes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn explain_shows_what_agents_say_of_the_service() {
-    let bench = Bench::new().await;
+async fn explain_shows_agent_reports_for_the_service() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _west = west.publish(&bench, 1, 2, &["shop/cart"]).await;
     let mut watching = west.watch(&bench, 1, subscribe(&bench)).await.unwrap();
@@ -287,8 +287,8 @@ async fn explain_shows_what_agents_say_of_the_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_explain_chooses_is_what_the_view_holds() {
-    let bench = Bench::new().await;
+async fn explain_matches_the_view() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart"]).await;

@@ -1,6 +1,6 @@
 //! Tests of the server-sent event stream, as a browser receives it.
 
-use super::harness::{Bench, PATIENCE};
+use super::harness::{TEST_TIMEOUT, TestServers};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use sealane_api::{FoundProblems, NewRevision, NewTraffic};
@@ -9,17 +9,17 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 /// Reads a server-sent event stream.
-struct Heard {
+struct EventStreamReader {
     body: Incoming,
     text: String,
 }
 
-impl Heard {
-    async fn new(bench: &Bench, server: u64, headers: &[(&str, &str)]) -> Self {
+impl EventStreamReader {
+    async fn new(bench: &TestServers, server: u64, headers: &[(&str, &str)]) -> Self {
         let response = bench.get_with(server, "/api/v1/events", headers).await;
         assert_eq!(response.status().as_u16(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
-        Heard { body: response.into_body(), text: String::new() }
+        EventStreamReader { body: response.into_body(), text: String::new() }
     }
 
     /// The next event, with its fields; `None` at the end of the stream.
@@ -30,7 +30,7 @@ impl Heard {
                 self.text = rest;
                 return Some(event);
             }
-            let frame = timeout(PATIENCE, self.body.frame()).await.expect("there is news in time")?;
+            let frame = timeout(TEST_TIMEOUT, self.body.frame()).await.expect("there is news in time")?;
             let data = frame.expect("the stream ends in order").into_data().unwrap();
             self.text.push_str(std::str::from_utf8(&data).unwrap());
         }
@@ -53,9 +53,9 @@ impl Heard {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listener_hears_of_changes_and_goes_on_where_it_was() {
-    let bench = Bench::new().await;
-    let mut first = Heard::new(&bench, 1, &[]).await;
+async fn event_stream_reports_changes_and_resumes() {
+    let bench = TestServers::new().await;
+    let mut first = EventStreamReader::new(&bench, 1, &[]).await;
     let begun = first.revision().await;
     first.of::<FoundProblems>("problems").await;
     assert_eq!(first.of::<NewTraffic>("traffic").await, NewTraffic::default());
@@ -64,25 +64,25 @@ async fn a_listener_hears_of_changes_and_goes_on_where_it_was() {
     assert!(changed > begun, "{changed} after {begun}");
 
     let now = bench.servers[&1].serving.replica.state().1.revision().to_string();
-    let mut again = Heard::new(&bench, 1, &[("last-event-id", &now)]).await;
+    let mut again = EventStreamReader::new(&bench, 1, &[("last-event-id", &now)]).await;
     let told = again.next().await.unwrap();
     assert!(!told.contains(&format!("id: {now}\n")), "nothing was missed: {told}");
-    let mut late = Heard::new(&bench, 1, &[("last-event-id", &begun.to_string())]).await;
+    let mut late = EventStreamReader::new(&bench, 1, &[("last-event-id", &begun.to_string())]).await;
     assert!(late.revision().await >= changed);
 
     // A server that stops ends the streams, and does not wait for them.
-    timeout(PATIENCE, bench.stop()).await.unwrap();
+    timeout(TEST_TIMEOUT, bench.stop()).await.unwrap();
     while again.next().await.is_some() {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn news_come_without_a_leader() {
-    let mut bench = Bench::new().await;
-    let other = bench.grow().await;
+async fn events_are_sent_without_a_leader() {
+    let mut bench = TestServers::new().await;
+    let other = bench.add_server().await;
     bench.servers.remove(&other).unwrap().stop().await;
     let mut status = bench.replica(1).status();
-    timeout(PATIENCE, status.wait_for(|status| status.leader.is_none())).await.unwrap().unwrap();
-    let mut heard = Heard::new(&bench, 1, &[]).await;
+    timeout(TEST_TIMEOUT, status.wait_for(|status| status.leader.is_none())).await.unwrap().unwrap();
+    let mut heard = EventStreamReader::new(&bench, 1, &[]).await;
     heard.revision().await;
     let found: FoundProblems = heard.of("problems").await;
     assert!(found.problems.iter().any(|problem| problem.code == "no-majority"), "{found:?}");

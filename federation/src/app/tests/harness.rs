@@ -1,8 +1,8 @@
 //! Test fixture: servers, and clients of every kind.
 
-use crate::app::{Directory, Listeners, Running, init, join, start};
-use crate::args::{Addresses, InitArgs, JoinArgs};
-use crate::replication::state_machine::Machine;
+use crate::app::{RunningServer, ServerDirectory, ServerListeners, init, join, start};
+use crate::args::{AdvertisedAddresses, InitArgs, JoinArgs};
+use crate::replication::state_machine::FederationMachine;
 use axum::body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -28,7 +28,7 @@ use sealane_trust::bundle::{Bundle, RootHash};
 use sealane_trust::csr::Csr;
 use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, FederationPeers, Identity, client_config};
+use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, TlsIdentity, TrustDomainPolicy, client_config};
 use sealane_trust::{CertificateDer, pem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -45,14 +45,14 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// The timeout for any step of a test, generous enough for a busy machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Polls until `probe` returns a value.
 pub(super) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut probe: impl FnMut() -> F,
 ) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(found) = probe().await {
             return found;
@@ -69,25 +69,32 @@ pub(super) fn admin_key() -> Vec<u8> {
 }
 
 /// A federation under test.
-pub(super) struct Bench {
+pub(super) struct TestServers {
     pub(super) dir: TempDir,
-    pub(super) servers: BTreeMap<u64, Running>,
+    pub(super) servers: BTreeMap<u64, RunningServer>,
     bundle: Bundle,
     federation: FederationId,
-    pub(super) admin: Identity,
+    pub(super) admin: TlsIdentity,
 }
 
-async fn listeners() -> Listeners {
+async fn listeners() -> ServerListeners {
     let bind = || TcpListener::bind("127.0.0.1:0");
-    Listeners { grpc: bind().await.unwrap(), status: bind().await.unwrap(), metrics: bind().await.unwrap() }
+    ServerListeners {
+        grpc_acceptor: bind().await.unwrap(),
+        status_acceptor: bind().await.unwrap(),
+        metrics: bind().await.unwrap(),
+    }
 }
 
-fn addresses(listeners: &Listeners) -> Addresses {
+fn addresses(listeners: &ServerListeners) -> AdvertisedAddresses {
     let text = |l: &TcpListener| l.local_addr().unwrap().to_string();
-    Addresses { address: text(&listeners.grpc), status_address: text(&listeners.status) }
+    AdvertisedAddresses {
+        address: text(&listeners.grpc_acceptor),
+        status_address: text(&listeners.status_acceptor),
+    }
 }
 
-impl Bench {
+impl TestServers {
     /// Starts a federation with one server.
     pub(super) async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -98,28 +105,28 @@ impl Bench {
         init(InitArgs { dir: home.clone(), addresses, trust_domain, admin_out: admin_out.clone() })
             .await
             .unwrap();
-        let running = start(Directory::load(&home).unwrap(), listeners).await.unwrap();
+        let running = start(ServerDirectory::load(&home).unwrap(), listeners).await.unwrap();
         let read = |name: &str| std::fs::read(admin_out.join(name)).unwrap();
         let chain = pem::certificates(&read("identity.pem")).unwrap();
-        let admin = Identity::new(chain, &PrivateKey::from_pem(&read("identity.key")).unwrap()).unwrap();
+        let admin = TlsIdentity::new(chain, &PrivateKey::from_pem(&read("identity.key")).unwrap()).unwrap();
         let bundle = running.serving.pki.bundle.clone();
         let federation = running.serving.federation;
-        let bench = Bench { dir, servers: BTreeMap::from([(1, running)]), bundle, federation, admin };
+        let bench = TestServers { dir, servers: BTreeMap::from([(1, running)]), bundle, federation, admin };
         bench.leader().await;
         bench
     }
 
     /// Adds a server and waits until it votes.
-    pub(super) async fn grow(&mut self) -> u64 {
-        self.grow_after(Duration::ZERO).await
+    pub(super) async fn add_server(&mut self) -> u64 {
+        self.add_server_after(Duration::ZERO).await
     }
 
     /// Like `add_server`, but waits `pause` before using the token.
-    pub(super) async fn grow_after(&mut self, pause: Duration) -> u64 {
+    pub(super) async fn add_server_after(&mut self, pause: Duration) -> u64 {
         let id = self.admit(pause).await;
         let mut status = self.replica(id).status();
         let voter = status.wait_for(|s| s.voters.contains(&ServerId(id)) && s.leader.is_some());
-        timeout(PATIENCE, voter).await.expect("it becomes a voter in time").unwrap();
+        timeout(TEST_TIMEOUT, voter).await.expect("it becomes a voter in time").unwrap();
         id
     }
 
@@ -128,14 +135,14 @@ impl Bench {
         let (args, listeners) = self.invite(pause).await;
         let home = args.dir.clone();
         join(args).await.unwrap();
-        let directory = Directory::load(&home).unwrap();
+        let directory = ServerDirectory::load(&home).unwrap();
         let id = directory.identity.server;
         self.servers.insert(id.0, start(directory, listeners).await.unwrap());
         id.0
     }
 
     /// Prepares the join arguments for a new server, waiting `pause` after creating its token.
-    pub(super) async fn invite(&self, pause: Duration) -> (JoinArgs, Listeners) {
+    pub(super) async fn invite(&self, pause: Duration) -> (JoinArgs, ServerListeners) {
         let token = self.token(1, None).await;
         tokio::time::sleep(pause).await;
         let file = self.dir.path().join("server-token");
@@ -150,27 +157,27 @@ impl Bench {
 
     /// Restarts a server from its directory, on its previous addresses if they are free and on other ports otherwise.
     pub(super) async fn restart(&mut self, id: u64, home: PathBuf) {
-        let directory = Directory::load(&home).unwrap();
+        let directory = ServerDirectory::load(&home).unwrap();
         let bind = async |address: &str| {
             let address = address.to_owned();
             eventually("the port is free", || async { TcpListener::bind(&address).await.ok() }).await
         };
-        let listeners = Listeners {
-            grpc: bind(&directory.identity.address).await,
-            status: bind(&directory.identity.status_address).await,
+        let listeners = ServerListeners {
+            grpc_acceptor: bind(&directory.identity.address).await,
+            status_acceptor: bind(&directory.identity.status_address).await,
             metrics: bind("127.0.0.1:0").await,
         };
         self.servers.insert(id, start(directory, listeners).await.unwrap());
     }
 
-    pub(super) fn replica(&self, server: u64) -> &Replica<Machine> {
+    pub(super) fn replica(&self, server: u64) -> &Replica<FederationMachine> {
         &self.servers[&server].serving.replica
     }
 
     /// Waits for a leader and returns its id.
     pub(super) async fn leader(&self) -> u64 {
         eventually("a leader is elected", || async {
-            let leads = |r: &Running| r.serving.replica.status().borrow().is_leader();
+            let leads = |r: &RunningServer| r.serving.replica.status().borrow().is_leader();
             self.servers.iter().find(|(_, r)| leads(r)).map(|(id, _)| *id)
         })
         .await
@@ -189,8 +196,8 @@ impl Bench {
     }
 
     /// Opens a gRPC channel to a server, with or without a client identity.
-    pub(super) fn channel(&self, server: u64, identity: Option<&Identity>) -> Channel {
-        let policy = Arc::new(FederationPeers::servers(self.bundle.clone()));
+    pub(super) fn channel(&self, server: u64, identity: Option<&TlsIdentity>) -> Channel {
+        let policy = Arc::new(TrustDomainPolicy::servers(self.bundle.clone()));
         let tls = client_config(identity, policy, &[ALPN_H2]);
         channel(&[self.servers[&server].address.to_string()], tls, &DialOptions::default()).unwrap()
     }
@@ -238,11 +245,11 @@ impl Bench {
     }
 
     /// Joins a new cluster to the federation.
-    pub(super) async fn member(&self, server: u64, name: &str) -> Member {
+    pub(super) async fn member(&self, server: u64, name: &str) -> TestMember {
         let token = self.token(server, Some(name)).await;
         let key = PrivateKey::generate().unwrap();
         let reply = self.enroll(server, &token, &key).await.unwrap();
-        Member::of(name, reply, &key)
+        TestMember::of(name, reply, &key)
     }
 
     /// `GET` on the status API.
@@ -254,10 +261,10 @@ impl Bench {
         &self,
         server: u64,
         path: &str,
-        identity: Option<&Identity>,
+        identity: Option<&TlsIdentity>,
     ) -> (u16, Vec<u8>) {
-        let response = self.ask(server, asked(path, &[]), identity).await;
-        whole(response).await
+        let response = self.send_request(server, get_request(path, &[]), identity).await;
+        read_response(response).await
     }
 
     /// An administrator's `GET` with headers. The caller reads the body.
@@ -267,7 +274,7 @@ impl Bench {
         path: &str,
         headers: &[(&str, &str)],
     ) -> http::Response<Incoming> {
-        self.ask(server, asked(path, headers), Some(&self.admin)).await
+        self.send_request(server, get_request(path, headers), Some(&self.admin)).await
     }
 
     /// `POST` on the status API, as the administrator.
@@ -279,21 +286,21 @@ impl Bench {
         &self,
         server: u64,
         path: &str,
-        identity: Option<&Identity>,
+        identity: Option<&TlsIdentity>,
         body: &str,
     ) -> (u16, Vec<u8>) {
         let request = http::Request::post(path).header("host", "status");
         let request = request.body(Body::from(body.to_owned())).unwrap();
-        whole(self.ask(server, request, identity).await).await
+        read_response(self.send_request(server, request, identity).await).await
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         server: u64,
         request: http::Request<Body>,
-        identity: Option<&Identity>,
+        identity: Option<&TlsIdentity>,
     ) -> http::Response<Incoming> {
-        let policy = Arc::new(FederationPeers::servers(self.bundle.clone()));
+        let policy = Arc::new(TrustDomainPolicy::servers(self.bundle.clone()));
         let tls = tokio_rustls::TlsConnector::from(client_config(identity, policy, &[ALPN_HTTP1]));
         let stream = TcpStream::connect(self.servers[&server].status_address).await.unwrap();
         let stream = tls.connect("localhost".try_into().unwrap(), stream).await.unwrap();
@@ -304,37 +311,42 @@ impl Bench {
     }
 }
 
-fn asked(path: &str, headers: &[(&str, &str)]) -> http::Request<Body> {
+fn get_request(path: &str, headers: &[(&str, &str)]) -> http::Request<Body> {
     let request = http::Request::get(path).header("host", "status");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     request.body(Body::empty()).unwrap()
 }
 
-async fn whole(response: http::Response<Incoming>) -> (u16, Vec<u8>) {
+async fn read_response(response: http::Response<Incoming>) -> (u16, Vec<u8>) {
     let status = response.status().as_u16();
     (status, response.into_body().collect().await.unwrap().to_bytes().to_vec())
 }
 
 /// A cluster that joined.
-pub(super) struct Member {
+pub(super) struct TestMember {
     pub(super) name: String,
     pub(super) id: ClusterId,
-    pub(super) identity: Identity,
+    pub(super) identity: TlsIdentity,
 }
 
-impl Member {
+impl TestMember {
     pub(super) fn of(name: &str, reply: pb::JoinReply, key: &PrivateKey) -> Self {
         let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
         let Some(pb::join_reply::Joined::Cluster(joined)) = reply.joined else { panic!("not a cluster") };
         assert_eq!(joined.name, name);
-        let identity = Identity::new(chain, key).unwrap();
-        Member { name: name.to_owned(), id: ClusterId(joined.id), identity }
+        let identity = TlsIdentity::new(chain, key).unwrap();
+        TestMember { name: name.to_owned(), id: ClusterId(joined.id), identity }
     }
 
     /// Opens an export session on a server.
-    pub(super) async fn session(&self, bench: &Bench, server: u64, session: u8) -> Result<Session, Status> {
-        let mut opened = Session::open(bench, server, self, session, 1).await?;
-        match opened.answer().await? {
+    pub(super) async fn session(
+        &self,
+        bench: &TestServers,
+        server: u64,
+        session: u8,
+    ) -> Result<TestSession, Status> {
+        let mut opened = TestSession::open(bench, server, self, session, 1).await?;
+        match opened.next_reply().await? {
             pb::export_reply::Kind::Opened(_) => Ok(opened),
             other => panic!("{other:?}"),
         }
@@ -343,11 +355,11 @@ impl Member {
     /// Opens a session, publishes the cluster's interest and `services`, and syncs.
     pub(super) async fn publish(
         &self,
-        bench: &Bench,
+        bench: &TestServers,
         server: u64,
         session: u8,
         services: &[&str],
-    ) -> Session {
+    ) -> TestSession {
         let mut session = self.session(bench, server, session).await.unwrap();
         let keys: Vec<_> = services.iter().map(|s| ServiceKey::parse(s).unwrap()).collect();
         let mut changes = vec![interest(&["shop"]), bundle(&self.name)];
@@ -363,11 +375,11 @@ impl Member {
 
     pub(super) async fn watch(
         &self,
-        bench: &Bench,
+        bench: &TestServers,
         server: u64,
         subscribe: pb::Subscribe,
-    ) -> Result<Watching, Status> {
-        Watching::open(bench, server, self, subscribe).await
+    ) -> Result<TestWatch, Status> {
+        TestWatch::open(bench, server, self, subscribe).await
     }
 }
 
@@ -433,16 +445,16 @@ pub(super) fn endpoints(key: &ServiceKey, n: u8) -> CatalogChange {
 }
 
 /// An export stream.
-pub(super) struct Session {
+pub(super) struct TestSession {
     requests: mpsc::Sender<pb::ExportRequest>,
     answers: Streaming<pb::ExportReply>,
 }
 
-impl Session {
+impl TestSession {
     pub(super) async fn open(
-        bench: &Bench,
+        bench: &TestServers,
         server: u64,
-        member: &Member,
+        member: &TestMember,
         session: u8,
         instance: u8,
     ) -> Result<Self, Status> {
@@ -456,7 +468,7 @@ impl Session {
         requests.send(pb::ExportRequest { kind: Some(pb::export_request::Kind::Open(open)) }).await.unwrap();
         let channel = bench.channel(server, Some(&member.identity));
         let answers = CatalogClient::new(channel).export(ReceiverStream::new(stream)).await?.into_inner();
-        Ok(Session { requests, answers })
+        Ok(TestSession { requests, answers })
     }
 
     pub(super) async fn send(&self, kind: pb::export_request::Kind) {
@@ -464,8 +476,8 @@ impl Session {
         let _ = self.requests.send(pb::ExportRequest { kind: Some(kind) }).await;
     }
 
-    pub(super) async fn answer(&mut self) -> Result<pb::export_reply::Kind, Status> {
-        let reply = timeout(PATIENCE, self.answers.message()).await.expect("an answer in time")?;
+    pub(super) async fn next_reply(&mut self) -> Result<pb::export_reply::Kind, Status> {
+        let reply = timeout(TEST_TIMEOUT, self.answers.message()).await.expect("an answer in time")?;
         Ok(reply.ok_or_else(|| Status::cancelled("the stream ended"))?.kind.unwrap())
     }
 
@@ -477,7 +489,7 @@ impl Session {
 
     pub(super) async fn written(&mut self) -> Result<pb::Written, Status> {
         loop {
-            match self.answer().await? {
+            match self.next_reply().await? {
                 pb::export_reply::Kind::Written(written) => return Ok(written),
                 pb::export_reply::Kind::Heartbeat(_) => {}
                 other => panic!("{other:?}"),
@@ -494,32 +506,37 @@ impl Session {
         self.written().await
     }
 
-    pub(super) async fn beat(&self, number: u64) {
+    pub(super) async fn heartbeat(&self, number: u64) {
         self.send(pb::export_request::Kind::Heartbeat(pb::Heartbeat { number, published: None })).await;
     }
 }
 
 /// A watch stream and the items received so far.
-pub(super) struct Watching {
+pub(super) struct TestWatch {
     pub(super) requests: mpsc::Sender<pb::WatchRequest>,
     replies: Streaming<pb::WatchReply>,
     pub(super) items: BTreeMap<sealane_core::view::ViewKey, sealane_core::view::ViewItem>,
     pub(super) token: pb::ResumeToken,
 }
 
-pub(super) fn subscribe(bench: &Bench) -> pb::Subscribe {
+pub(super) fn subscribe(bench: &TestServers) -> pb::Subscribe {
     pb::Subscribe { hello: Some(hello::hello(Some(bench.federation))), resume: None, held: Vec::new() }
 }
 
-impl Watching {
-    async fn open(bench: &Bench, server: u64, member: &Member, first: pb::Subscribe) -> Result<Self, Status> {
+impl TestWatch {
+    async fn open(
+        bench: &TestServers,
+        server: u64,
+        member: &TestMember,
+        first: pb::Subscribe,
+    ) -> Result<Self, Status> {
         let (requests, stream) = mpsc::channel(8);
         let kind = Some(pb::watch_request::Kind::Subscribe(first));
         requests.send(pb::WatchRequest { kind }).await.unwrap();
         let channel = bench.channel(server, Some(&member.identity));
         let replies = DiscoveryClient::new(channel).watch(ReceiverStream::new(stream)).await?.into_inner();
         let token = pb::ResumeToken { federation: bench.federation.0.to_vec(), ..Default::default() };
-        let mut watching = Watching { requests, replies, items: BTreeMap::new(), token };
+        let mut watching = TestWatch { requests, replies, items: BTreeMap::new(), token };
         match watching.reply().await? {
             pb::watch_reply::Kind::Subscribed(subscribed) => watching.token.scope = subscribed.scope,
             other => panic!("{other:?}"),
@@ -528,7 +545,7 @@ impl Watching {
     }
 
     pub(super) async fn reply(&mut self) -> Result<pb::watch_reply::Kind, Status> {
-        let reply = timeout(PATIENCE, self.replies.message()).await.expect("a reply in time")?;
+        let reply = timeout(TEST_TIMEOUT, self.replies.message()).await.expect("a reply in time")?;
         Ok(reply.ok_or_else(|| Status::cancelled("the stream ended"))?.kind.unwrap())
     }
 
@@ -565,7 +582,7 @@ impl Watching {
 
     /// Reads until the condition holds.
     pub(super) async fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TEST_TIMEOUT;
         while !holds(self) {
             assert!(Instant::now() < end, "{what} was not seen; the view has {:#?}", self.items.keys());
             self.step().await.unwrap();
@@ -581,7 +598,7 @@ impl Watching {
     }
 
     /// Digests of the received items.
-    pub(super) fn held(&self) -> Vec<pb::ItemDigest> {
+    pub(super) fn item_digests(&self) -> Vec<pb::ItemDigest> {
         let one = |(key, item): (&sealane_core::view::ViewKey, _)| pb::ItemDigest {
             key: Some(key.to_wire()),
             digest: digest::view_item(item).to_vec(),

@@ -1,6 +1,6 @@
 //! Tests of the history, what-if, and the views that clusters actually hold.
 
-use super::harness::{Bench, Member, Session, endpoints, eventually, subscribe};
+use super::harness::{TestMember, TestServers, TestSession, endpoints, eventually, subscribe};
 use sealane_api::{Explanation, History, HistoryEntry, WhatIf};
 use sealane_core::command::CatalogChange;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
@@ -8,7 +8,7 @@ use sealane_core::name::ServiceKey;
 use sealane_proto::federation::v1 as pb;
 use serde::de::DeserializeOwned;
 
-async fn get<T: DeserializeOwned>(bench: &Bench, server: u64, path: &str) -> T {
+async fn get<T: DeserializeOwned>(bench: &TestServers, server: u64, path: &str) -> T {
     let (status, body) = bench.get(server, path).await;
     assert_eq!(status, 200, "{path}: {}", String::from_utf8_lossy(&body));
     serde_json::from_slice(&body).unwrap()
@@ -20,7 +20,7 @@ fn key(service: &str) -> ServiceKey {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explain_says_when_a_cluster_holds_an_older_view() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let east_session = east.publish(&bench, 1, 1, &[]).await;
     let mut west = west.publish(&bench, 1, 2, &["shop/cart"]).await;
@@ -32,7 +32,7 @@ async fn explain_says_when_a_cluster_holds_an_older_view() {
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
     let path = "/api/v1/explain/shop/cart?from=east";
     let held = eventually("it is known what east holds", || async {
-        west.beat(1).await;
+        west.heartbeat(1).await;
         get::<Explanation>(&bench, 1, path).await.held.filter(|held| held.revision.is_some())
     })
     .await;
@@ -41,7 +41,7 @@ async fn explain_says_when_a_cluster_holds_an_older_view() {
     drop((watching, east_session));
     west.write(2, &[endpoints(&key("shop/cart"), 9)]).await.unwrap();
     let later = eventually("east's lease expires", || async {
-        west.beat(1).await;
+        west.heartbeat(1).await;
         get::<Explanation>(&bench, 1, path).await.held.filter(|held| held.current == Some(false))
     })
     .await;
@@ -50,8 +50,8 @@ async fn explain_says_when_a_cluster_holds_an_older_view() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_history_tells_who_changed_what_and_the_server_that_knows_most_answers() {
-    let mut bench = Bench::new().await;
+async fn history_names_authors_and_most_complete_server_answers() {
+    let mut bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let _session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let path = "/api/v1/history?service=shop/cart";
@@ -63,7 +63,7 @@ async fn the_history_tells_who_changed_what_and_the_server_that_knows_most_answe
     let codes: Vec<&str> = all.entries.iter().map(|entry| entry.code.as_str()).collect();
     assert!(["token-created", "cluster-joined"].iter().all(|code| codes.contains(code)), "{all:#?}");
     // A later server gets a snapshot or replays the whole log. Either way the response is complete.
-    let later = bench.grow().await;
+    let later = bench.add_server().await;
     let passed_on = eventually("the new server passes on what is known", || async {
         exported(&get::<History>(&bench, later, path).await)
     })
@@ -82,7 +82,7 @@ async fn the_history_tells_who_changed_what_and_the_server_that_knows_most_answe
 }
 
 /// Puts a cluster into one network with the others, where its service has a pod with a sidecar.
-async fn settle(session: &mut Session, member: &Member, service: &str, n: u8) {
+async fn join_flat_network(session: &mut TestSession, member: &TestMember, service: &str, n: u8) {
     let CatalogChange::PutEndpoints { service, mut endpoints } = endpoints(&key(service), n) else {
         panic!("not endpoints")
     };
@@ -104,12 +104,12 @@ async fn settle(session: &mut Session, member: &Member, service: &str, n: u8) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_if_names_who_moves_and_who_loses_a_service() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let mut from_east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let mut from_west = west.publish(&bench, 1, 2, &["shop/pay"]).await;
-    settle(&mut from_east, &east, "shop/cart", 1).await;
-    settle(&mut from_west, &west, "shop/pay", 2).await;
+    join_flat_network(&mut from_east, &east, "shop/cart", 1).await;
+    join_flat_network(&mut from_west, &west, "shop/pay", 2).await;
     let moved = |told: &WhatIf| -> Vec<String> {
         let one = |c: &sealane_api::CallersMoved| {
             format!("{} {} {:?} {:?} {}", c.importer, c.service, c.before, c.after, c.loses)

@@ -1,6 +1,6 @@
 //! Tests of joining with OIDC tokens, using real servers and an issuer that serves its keys over TLS.
 
-use super::harness::{Bench, Member, admin_key, eventually};
+use super::harness::{TestMember, TestServers, admin_key, eventually};
 use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
@@ -23,17 +23,17 @@ use tonic::{Code, Status};
 const SUBJECT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 
 /// A signing key of the test OIDC issuer.
-struct Signer {
+struct TestTokenSigner {
     pair: EcdsaKeyPair,
     kid: &'static str,
 }
 
-impl Signer {
+impl TestTokenSigner {
     fn new(kid: &'static str) -> Self {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.as_ref(), &random).unwrap();
-        Signer { pair, kid }
+        TestTokenSigner { pair, kid }
     }
 
     fn jwks(&self) -> Value {
@@ -51,7 +51,7 @@ impl Signer {
 }
 
 /// Claims for a fresh, unique token.
-fn claims(bench: &Bench, issuer: &str) -> Value {
+fn claims(bench: &TestServers, issuer: &str) -> Value {
     static SERIAL: AtomicUsize = AtomicUsize::new(0);
     let (now, serial) = (clock::now().0 / 1000, SERIAL.fetch_add(1, Ordering::Relaxed));
     let audience = bench.servers[&1].serving.federation.to_string();
@@ -59,7 +59,7 @@ fn claims(bench: &Bench, issuer: &str) -> Value {
         "jti": format!("token-{serial}")})
 }
 
-impl Bench {
+impl TestServers {
     async fn add(&self, server: u64, name: &str, issuer: Stated) -> Result<pb::AddClusterReply, Status> {
         let request = pb::AddClusterRequest {
             key: admin_key(),
@@ -72,7 +72,7 @@ impl Bench {
     }
 
     /// Joins with a token. Retries if rate-limited, because all these tests join from one address.
-    async fn enter(
+    async fn join_by_issuer(
         &self,
         server: u64,
         token: &str,
@@ -98,15 +98,15 @@ impl Bench {
     }
 }
 
-fn given(signer: &Signer, name: &str) -> Stated {
+fn given(signer: &TestTokenSigner, name: &str) -> Stated {
     Stated::Keys(GivenKeys { name: name.to_owned(), jwks: signer.jwks().to_string().into_bytes() })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_added_cluster_joins_at_any_server_and_again_as_itself() {
-    let mut bench = Bench::new().await;
-    let second = bench.grow().await;
-    let signer = Signer::new("k1");
+    let mut bench = TestServers::new().await;
+    let second = bench.add_server().await;
+    let signer = TestTokenSigner::new("k1");
     let added = bench.add(1, "east", given(&signer, "https://east")).await.unwrap();
     let federation = bench.servers[&1].serving.federation;
     assert_eq!((added.federation, added.trust_domain.as_str()), (federation.0.to_vec(), "east.fed.test"));
@@ -114,20 +114,20 @@ async fn an_added_cluster_joins_at_any_server_and_again_as_itself() {
     // The second server may not have applied the admission yet, so it must catch up.
     let (first, again) = (PrivateKey::generate().unwrap(), PrivateKey::generate().unwrap());
     let token = signer.sign(&claims(&bench, "https://east"));
-    let joined = bench.enter(second, &token, &first, Some("uid-1")).await.unwrap();
-    let east = Member::of("east", joined, &first);
+    let joined = bench.join_by_issuer(second, &token, &first, Some("uid-1")).await.unwrap();
+    let east = TestMember::of("east", joined, &first);
     let _session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
 
-    let refused = bench.enter(1, &token, &again, Some("uid-1")).await.unwrap_err();
+    let refused = bench.join_by_issuer(1, &token, &again, Some("uid-1")).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().starts_with("the token was already used with another key"), "{refused}");
     let token = signer.sign(&claims(&bench, "https://east"));
-    let rejoined = bench.enter(1, &token, &again, Some("uid-1")).await.unwrap();
-    let rejoined = Member::of("east", rejoined, &again);
+    let rejoined = bench.join_by_issuer(1, &token, &again, Some("uid-1")).await.unwrap();
+    let rejoined = TestMember::of("east", rejoined, &again);
     assert_eq!(rejoined.id, east.id);
 
     let token = signer.sign(&claims(&bench, "https://east"));
-    let other = bench.enter(1, &token, &again, Some("uid-2")).await.unwrap_err();
+    let other = bench.join_by_issuer(1, &token, &again, Some("uid-2")).await.unwrap_err();
     assert_eq!(other.code(), Code::AlreadyExists);
     assert!(other.message().contains("has the UID uid-1, and the one here has uid-2"), "{other}");
 
@@ -140,15 +140,15 @@ async fn an_added_cluster_joins_at_any_server_and_again_as_itself() {
     let removal = pb::RemoveClusterRequest { key: admin_key(), name: "east".to_owned() };
     bench.admin(1).remove_cluster(removal).await.unwrap();
     let token = signer.sign(&claims(&bench, "https://east"));
-    let removed = bench.enter(1, &token, &again, None).await.unwrap_err();
+    let removed = bench.join_by_issuer(1, &token, &again, None).await.unwrap_err();
     assert_eq!(removed.code(), Code::NotFound, "{removed}");
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_is_refused_by_what_is_wrong_with_it() {
-    let bench = Bench::new().await;
-    let (signer, foreign) = (Signer::new("k1"), Signer::new("k1"));
+async fn invalid_token_is_refused_with_its_cause() {
+    let bench = TestServers::new().await;
+    let (signer, foreign) = (TestTokenSigner::new("k1"), TestTokenSigner::new("k1"));
     bench.add(1, "east", given(&signer, "https://east")).await.unwrap();
     let key = PrivateKey::generate().unwrap();
     let with = |field: &str, value: Value| {
@@ -165,7 +165,7 @@ async fn a_token_is_refused_by_what_is_wrong_with_it() {
         (unsigned, "the token is signed with the algorithm \"none\""),
         (foreign.sign(&claims(&bench, "https://east")), "the token's signature does not match"),
         (
-            Signer::new("k2").sign(&claims(&bench, "https://east")),
+            TestTokenSigner::new("k2").sign(&claims(&bench, "https://east")),
             "the token is signed with the key k2, which the cluster's issuer",
         ),
         (with("iss", json!("https://west")), "the token comes from the issuer \"https://west\""),
@@ -182,7 +182,7 @@ async fn a_token_is_refused_by_what_is_wrong_with_it() {
     ];
     let before = bench.replica(1).state().1.state.meta.revision;
     for (token, said) in cases {
-        let refused = bench.enter(1, &token, &key, None).await.unwrap_err();
+        let refused = bench.join_by_issuer(1, &token, &key, None).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
         assert!(refused.message().starts_with(said), "{said}: {refused}");
     }
@@ -209,16 +209,16 @@ async fn a_token_is_refused_by_what_is_wrong_with_it() {
 }
 
 /// An OIDC issuer served over HTTPS.
-struct Web {
+struct TestOidcIssuer {
     url: String,
     authority: Vec<u8>,
     /// The served JWKS. `None` while the issuer is down.
     jwks: Arc<Mutex<Option<Value>>>,
-    asked: Arc<AtomicUsize>,
+    fetches: Arc<AtomicUsize>,
 }
 
-impl Web {
-    async fn start(signer: &Signer) -> Self {
+impl TestOidcIssuer {
+    async fn start(signer: &TestTokenSigner) -> Self {
         let rcgen::CertifiedKey { cert, signing_key } =
             rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         let authority = cert.der().to_vec();
@@ -232,9 +232,9 @@ impl Web {
             .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
-        let (jwks, asked) = (Arc::new(Mutex::new(Some(signer.jwks()))), Arc::new(AtomicUsize::new(0)));
+        let (jwks, fetches) = (Arc::new(Mutex::new(Some(signer.jwks()))), Arc::new(AtomicUsize::new(0)));
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-        let (issuer, keys, count) = (url.clone(), jwks.clone(), asked.clone());
+        let (issuer, keys, count) = (url.clone(), jwks.clone(), fetches.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let Ok(mut stream) = acceptor.accept(stream).await else { continue };
@@ -262,7 +262,7 @@ impl Web {
                 let _ = stream.shutdown().await;
             }
         });
-        Web { url, authority, jwks, asked }
+        TestOidcIssuer { url, authority, jwks, fetches }
     }
 
     fn stated(&self) -> Stated {
@@ -272,59 +272,62 @@ impl Web {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keys_of_an_issuer_are_fetched_and_followed() {
-    let bench = Bench::new().await;
-    let (old, new) = (Signer::new("old"), Signer::new("new"));
-    let web = Web::start(&old).await;
+    let bench = TestServers::new().await;
+    let (old, new) = (TestTokenSigner::new("old"), TestTokenSigner::new("new"));
+    let web = TestOidcIssuer::start(&old).await;
     bench.add(1, "east", web.stated()).await.unwrap();
     let key = PrivateKey::generate().unwrap();
     let began = Instant::now();
-    let most = || 1 + usize::try_from(began.elapsed().as_secs() / 10).unwrap();
-    let token = |signer: &Signer| signer.sign(&claims(&bench, &web.url));
+    let max = || 1 + usize::try_from(began.elapsed().as_secs() / 10).unwrap();
+    let token = |signer: &TestTokenSigner| signer.sign(&claims(&bench, &web.url));
     // Concurrent joins share one fetch.
     let (one, two) = (token(&old), token(&old));
-    let both = tokio::join!(bench.enter(1, &one, &key, None), bench.enter(1, &two, &key, None));
+    let both =
+        tokio::join!(bench.join_by_issuer(1, &one, &key, None), bench.join_by_issuer(1, &two, &key, None));
     both.0.unwrap();
     both.1.unwrap();
-    assert_eq!(web.asked.load(Ordering::Relaxed), 1);
+    assert_eq!(web.fetches.load(Ordering::Relaxed), 1);
     // An unknown key id triggers at most one fetch in ten seconds.
     for _ in 0..20 {
-        let refused = bench.enter(1, &token(&Signer::new("none")), &key, None).await.unwrap_err();
+        let refused =
+            bench.join_by_issuer(1, &token(&TestTokenSigner::new("none")), &key, None).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
-    assert!(web.asked.load(Ordering::Relaxed) <= most());
+    assert!(web.fetches.load(Ordering::Relaxed) <= max());
     // Cached keys stay valid while the issuer is down, and a new key is found at the next allowed fetch.
     *web.jwks.lock().unwrap() = None;
-    bench.enter(1, &token(&old), &key, None).await.unwrap();
+    bench.join_by_issuer(1, &token(&old), &key, None).await.unwrap();
     *web.jwks.lock().unwrap() = Some(new.jwks());
-    eventually("the new key is known", async || bench.enter(1, &token(&new), &key, None).await.ok()).await;
-    assert!((2..=most()).contains(&web.asked.load(Ordering::Relaxed)));
-    let gone = bench.enter(1, &token(&old), &key, None).await.unwrap_err();
+    eventually("the new key is known", async || bench.join_by_issuer(1, &token(&new), &key, None).await.ok())
+        .await;
+    assert!((2..=max()).contains(&web.fetches.load(Ordering::Relaxed)));
+    let gone = bench.join_by_issuer(1, &token(&old), &key, None).await.unwrap_err();
     assert!(gone.message().contains("which the cluster's issuer does not have"), "{gone}");
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_issuer_that_can_not_be_verified_gives_no_keys() {
-    let bench = Bench::new().await;
-    let signer = Signer::new("k1");
-    let (web, other) = (Web::start(&signer).await, Web::start(&signer).await);
+    let bench = TestServers::new().await;
+    let signer = TestTokenSigner::new("k1");
+    let (web, other) = (TestOidcIssuer::start(&signer).await, TestOidcIssuer::start(&signer).await);
     let foreign = Discovery { url: web.url.clone(), authorities: vec![other.authority.clone()] };
     bench.add(1, "east", Stated::Discovery(foreign)).await.unwrap();
     let key = PrivateKey::generate().unwrap();
     let token = signer.sign(&claims(&bench, &web.url));
-    let refused = bench.enter(1, &token, &key, None).await.unwrap_err();
+    let refused = bench.join_by_issuer(1, &token, &key, None).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert!(refused.message().starts_with("this server cannot fetch the keys"), "{refused}");
-    assert_eq!(web.asked.load(Ordering::Relaxed), 0);
+    assert_eq!(web.fetches.load(Ordering::Relaxed), 0);
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_version_is_raised_when_every_server_understands_it() {
-    let mut bench = Bench::new().await;
-    bench.grow().await;
+    let mut bench = TestServers::new().await;
+    bench.add_server().await;
     let raised = bench.admin(1).raise_version(pb::RaiseVersionRequest {}).await.unwrap().into_inner();
-    assert_eq!(raised.version, sealane_core::command::VERSION);
+    assert_eq!(raised.version, sealane_core::command::COMMAND_VERSION);
     // The version of a server that does not respond is unknown.
     let stopped = bench.servers.remove(&2).unwrap();
     stopped.stop().await;

@@ -1,21 +1,21 @@
 //! Tests of pagination, filters, ETags and unknown parameters.
 
-use super::harness::Bench;
+use super::harness::TestServers;
 use sealane_api::{Clusters, Services};
 use serde::de::DeserializeOwned;
 
-async fn list<T: DeserializeOwned>(bench: &Bench, path: &str) -> T {
+async fn list<T: DeserializeOwned>(bench: &TestServers, path: &str) -> T {
     let (status, body) = bench.get(1, path).await;
     assert_eq!(status, 200, "{path}: {}", String::from_utf8_lossy(&body));
     serde_json::from_slice(&body).unwrap()
 }
 
-async fn services(bench: &Bench, query: &str) -> (Vec<String>, Option<String>) {
+async fn services(bench: &TestServers, query: &str) -> (Vec<String>, Option<String>) {
     let list: Services = list(bench, &format!("/api/v1/services{query}")).await;
     (list.services.iter().map(|s| format!("{}/{}", s.namespace, s.name)).collect(), list.next)
 }
 
-async fn clusters(bench: &Bench, query: &str) -> (Vec<String>, Option<String>) {
+async fn clusters(bench: &TestServers, query: &str) -> (Vec<String>, Option<String>) {
     let list: Clusters = list(bench, &format!("/api/v1/clusters{query}")).await;
     (list.clusters.into_iter().map(|cluster| cluster.name).collect(), list.next)
 }
@@ -25,8 +25,8 @@ fn all(names: &[&str]) -> (Vec<String>, Option<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_are_filtered_and_come_in_parts() {
-    let bench = Bench::new().await;
+async fn lists_are_filtered_and_paginated() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &["bank/pay", "shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart", "shop/pay"]).await;
@@ -55,8 +55,8 @@ async fn lists_are_filtered_and_come_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_still_holds_is_not_sent_again() {
-    let bench = Bench::new().await;
+async fn unchanged_response_is_not_modified() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let answer = bench.get_with(1, "/api/v1/services", &[]).await;
@@ -71,8 +71,8 @@ async fn an_answer_that_still_holds_is_not_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_parameter_that_a_path_does_not_have_is_warned_of() {
-    let bench = Bench::new().await;
+async fn unknown_query_parameter_gets_a_warning() {
+    let bench = TestServers::new().await;
     let answer = bench.get_with(1, "/api/v1/services?namespce=bank&limit=5", &[]).await;
     let warnings: Vec<_> = answer.headers().get_all("warning").iter().collect();
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };

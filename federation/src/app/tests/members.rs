@@ -1,18 +1,18 @@
-use super::harness::{Bench, Member, Session, admin_key, subscribe};
-use crate::app::serve::FAREWELL;
+use super::harness::{TestMember, TestServers, TestSession, admin_key, subscribe};
+use crate::app::serve::REVOCATION_GRACE_PERIOD;
 use prost::Message;
-use sealane_proto::GOODBYE;
+use sealane_proto::GOODBYE_PURPOSE;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::signed_statement::Signed;
+use sealane_trust::signed_statement::SignedStatement;
 use sealane_trust::{CertificateDer, clock};
 use tonic::{Code, Status};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_admits_one_key_which_may_retry() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let token = bench.token(1, Some("east")).await;
     let key = PrivateKey::generate().unwrap();
     let first = bench.enroll(1, &token, &key).await.unwrap();
@@ -22,7 +22,7 @@ async fn a_token_admits_one_key_which_may_retry() {
     let other = bench.enroll(1, &token, &PrivateKey::generate().unwrap()).await.unwrap_err();
     assert_eq!(other.code(), Code::FailedPrecondition, "{other}");
     assert!(other.message().contains("already used with another key"), "{other}");
-    let member = Member::of("east", second, &key);
+    let member = TestMember::of("east", second, &key);
     assert_eq!(member.identity.current().spiffe_id.to_string(), "spiffe://fed.test/agent/east");
     assert_eq!(member.identity.current().cluster_id, Some(member.id));
     bench.stop().await;
@@ -30,7 +30,7 @@ async fn a_token_admits_one_key_which_may_retry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_call_is_open_to_its_own_principal_only() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let removal = || pb::RemoveClusterRequest { key: admin_key(), name: "east".to_owned() };
     let mut stranger = pb::admin_client::AdminClient::new(bench.channel(1, None));
@@ -52,8 +52,8 @@ async fn each_call_is_open_to_its_own_principal_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_cluster_is_told_and_its_old_certificate_never_works_again() {
-    let bench = Bench::new().await;
+async fn removed_cluster_is_notified_and_its_certificate_rejected() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let mut session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
@@ -75,15 +75,15 @@ async fn a_removed_cluster_is_told_and_its_old_certificate_never_works_again() {
         assert_ne!(status.details(), [0; 0], "{status}");
         let goodbye = pb::Goodbye::decode(status.details()).unwrap();
         let chain = goodbye.chain.into_iter().map(CertificateDer::from).collect();
-        let signed = Signed { statement: goodbye.departure, signature: goodbye.signature, chain };
-        signed.verify(&bench.servers[&1].serving.pki.bundle, GOODBYE, clock::now()).unwrap();
+        let signed = SignedStatement { statement: goodbye.departure, signature: goodbye.signature, chain };
+        signed.verify(&bench.servers[&1].serving.pki.bundle, GOODBYE_PURPOSE, clock::now()).unwrap();
         let departure = pb::Departure::decode(&signed.statement[..]).unwrap();
         (departure.federation, departure.cluster_id, departure.cluster)
     };
     let expected = (bench.servers[&1].serving.federation.0.to_vec(), east.id.0, "east".to_owned());
     assert_eq!(goodbye(&told), expected);
     // A cluster that was offline gets the error when it reconnects, however late.
-    tokio::time::sleep(2 * FAREWELL).await;
+    tokio::time::sleep(2 * REVOCATION_GRACE_PERIOD).await;
     let told = match east.watch(&bench, 1, subscribe(&bench)).await {
         Err(status) => status,
         Ok(_) => panic!("a removed cluster watches"),
@@ -93,14 +93,14 @@ async fn a_removed_cluster_is_told_and_its_old_certificate_never_works_again() {
     // Another cluster reuses the name.
     let again = bench.member(1, "east").await;
     assert_ne!(again.id, east.id);
-    assert!(Session::open(&bench, 1, &east, 7, 1).await.is_err());
+    assert!(TestSession::open(&bench, 1, &east, 7, 1).await.is_err());
     again.session(&bench, 1, 8).await.unwrap();
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_token_admits_no_cluster_and_nonsense_is_refused() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let mut enroll = EnrollClient::new(bench.channel(1, None));
     for (secret, csr) in [(vec![1; 31], vec![]), (vec![1; 32], vec![1, 2, 3])] {
         let refused = enroll.join(pb::JoinRequest { secret, csr, projected: None }).await.unwrap_err();
@@ -114,9 +114,9 @@ async fn a_server_token_admits_no_cluster_and_nonsense_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_without_a_secret_writes_nothing() {
+async fn unauthenticated_peer_without_token_writes_nothing() {
     const TRIES: u64 = 40;
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let mut enroll = EnrollClient::new(bench.channel(1, None));
     let csr = Csr::create(&PrivateKey::generate().unwrap()).unwrap().der().to_vec();
     let before = bench.replica(1).state().0;
@@ -132,9 +132,9 @@ async fn a_stranger_without_a_secret_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_has_a_few_streams_of_a_kind_and_no_more() {
+async fn streams_per_cluster_are_limited() {
     const MOST: usize = 16;
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let mut watching = Vec::new();
     for _ in 0..MOST {
@@ -154,11 +154,11 @@ async fn a_cluster_has_a_few_streams_of_a_kind_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_certificate_opens_renew_and_nothing_else() {
+async fn expired_certificate_allows_only_renewal() {
     use sealane_core::time::Millis;
     use sealane_trust::issue::Validity;
-    use sealane_trust::tls::Identity;
-    let bench = Bench::new().await;
+    use sealane_trust::tls::TlsIdentity;
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let now = sealane_trust::clock::now();
     // Stay within the federation's backdating: an expired chain is verified as of its leaf's expiry.
@@ -167,7 +167,7 @@ async fn an_expired_certificate_opens_renew_and_nothing_else() {
     let name = east.name.parse().unwrap();
     let issued =
         bench.servers[&1].serving.pki.issue_agent(key.public(), (east.id, &name, 0), validity).unwrap();
-    let expired = Identity::new(issued.chain, &key).unwrap();
+    let expired = TlsIdentity::new(issued.chain, &key).unwrap();
 
     let mut catalog = pb::catalog_client::CatalogClient::new(bench.channel(1, Some(&expired)));
     let refused = catalog.export(tokio_stream::empty()).await.unwrap_err();

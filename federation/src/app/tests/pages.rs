@@ -1,17 +1,17 @@
 //! Tests that a real server serves every web page, and only to authorized users.
 
-use super::harness::Bench;
+use super::harness::TestServers;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_client::AdminClient;
 use sealane_trust::CertificateDer;
 use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_page_is_served_to_administrators_and_to_no_stranger() {
-    let bench = Bench::new().await;
+async fn every_page_is_served_to_admins_and_not_to_unauthenticated_clients() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart"]).await;
@@ -44,13 +44,13 @@ async fn every_page_is_served_to_administrators_and_to_no_stranger() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_sees_everything_and_changes_nothing() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let key = PrivateKey::generate().unwrap();
     let csr = Csr::create(&key).unwrap().der().to_vec();
     let request = |ttl_s| pb::CreateReaderRequest { name: "anna".to_owned(), csr: csr.clone(), ttl_s };
     let reply = bench.admin(1).create_reader(request(3_600)).await.unwrap().into_inner();
     let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let reader = Identity::new(chain, &key).unwrap();
+    let reader = TlsIdentity::new(chain, &key).unwrap();
     for path in ["/api/v1/status", "/ui/"] {
         assert_eq!(bench.get_as(1, path, Some(&reader)).await.0, 200, "{path}");
     }

@@ -1,8 +1,8 @@
 //! Tests of readmitting members with a join token.
 
-use super::harness::{Bench, Member, Session, eventually, subscribe};
+use super::harness::{TestMember, TestServers, TestSession, eventually, subscribe};
 use sealane_core::time::Millis;
-use sealane_proto::READMIT;
+use sealane_proto::READMIT_PURPOSE;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_trust::clock;
@@ -10,19 +10,20 @@ use sealane_trust::csr::Csr;
 use sealane_trust::issue::Validity;
 use sealane_trust::join_token::JoinToken;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::signed_statement::Signed;
-use sealane_trust::tls::Identity;
+use sealane_trust::signed_statement::SignedStatement;
+use sealane_trust::tls::TlsIdentity;
 use tonic::{Code, Status};
 
 /// Sends a readmission request with a token and the previous key's signature.
 pub(super) async fn readmit(
-    bench: &Bench,
+    bench: &TestServers,
     token: &JoinToken,
-    former: &Identity,
+    previous: &TlsIdentity,
     key: &PrivateKey,
 ) -> Result<pb::JoinReply, Status> {
     let csr = Csr::create(key).unwrap().der().to_vec();
-    let signed = Signed::new(former, READMIT, [&token.secret_hash()[..], &csr].concat()).unwrap();
+    let signed =
+        SignedStatement::new(previous, READMIT_PURPOSE, [&token.secret_hash()[..], &csr].concat()).unwrap();
     let request = pb::ReadmitRequest {
         secret: token.secret().to_vec(),
         csr,
@@ -33,41 +34,41 @@ pub(super) async fn readmit(
 }
 
 /// A member's stored identity, with an expired certificate.
-fn expired(bench: &Bench, member: &Member) -> Identity {
+fn expired(bench: &TestServers, member: &TestMember) -> TlsIdentity {
     let now = clock::now();
     // Stay within the federation's backdating: an expired chain is verified as of its leaf's expiry.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let (key, name) = (PrivateKey::generate().unwrap(), member.name.parse().unwrap());
     let pki = &bench.servers[&1].serving.pki;
     let issued = pki.issue_agent(key.public(), (member.id, &name, 0), validity).unwrap();
-    Identity::new(issued.chain, &key).unwrap()
+    TlsIdentity::new(issued.chain, &key).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_comes_back_by_a_token_and_its_former_keys_end() {
-    let bench = Bench::new().await;
+async fn readmission_revokes_previous_keys() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let (token, key) = (bench.token(1, Some("east")).await, PrivateKey::generate().unwrap());
-    let former = expired(&bench, &east);
-    let first = readmit(&bench, &token, &former, &key).await.unwrap();
-    let again = Member::of("east", first, &key);
+    let previous = expired(&bench, &east);
+    let first = readmit(&bench, &token, &previous, &key).await.unwrap();
+    let again = TestMember::of("east", first, &key);
     assert_eq!((again.id, again.identity.current().generation), (east.id, 1));
     // Retry, as after a lost reply.
-    let second = readmit(&bench, &token, &former, &key).await.unwrap();
-    assert_eq!(Member::of("east", second, &key).identity.current().generation, 1);
+    let second = readmit(&bench, &token, &previous, &key).await.unwrap();
+    assert_eq!(TestMember::of("east", second, &key).identity.current().generation, 1);
 
     // The previous certificate is rejected although it has not expired.
     let refused = east.watch(&bench, 1, subscribe(&bench)).await.err().unwrap();
     assert!(refused.message().contains("an old copy of the identity of cluster east"), "{refused}");
     let csr = Csr::create(&PrivateKey::generate().unwrap()).unwrap().der().to_vec();
-    for old in [&east.identity, &former] {
+    for old in [&east.identity, &previous] {
         let request = pb::RenewRequest { csr: csr.clone() };
         let refused = EnrollClient::new(bench.channel(1, Some(old))).renew(request).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     eventually("its open connections are closed", || async {
-        Session::open(&bench, 1, &east, 7, 1).await.is_err().then_some(())
+        TestSession::open(&bench, 1, &east, 7, 1).await.is_err().then_some(())
     })
     .await;
     drop(session);
@@ -82,8 +83,8 @@ async fn a_member_comes_back_by_a_token_and_its_former_keys_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_for_a_member_takes_nobody_over() {
-    let bench = Bench::new().await;
+async fn readmission_token_cannot_hijack_a_member() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let (token, key) = (bench.token(1, Some("east")).await, PrivateKey::generate().unwrap());
     // An attacker has the token but not the agent's key.
@@ -95,7 +96,9 @@ async fn a_token_for_a_member_takes_nobody_over() {
     // A certificate chain captured from a connection, without its private key.
     let csr = Csr::create(&key).unwrap().der().to_vec();
     let chain: Vec<Vec<u8>> = east.identity.chain().iter().map(|c| c.to_vec()).collect();
-    let signed = Signed::new(&west.identity, READMIT, [&token.secret_hash()[..], &csr].concat()).unwrap();
+    let signed =
+        SignedStatement::new(&west.identity, READMIT_PURPOSE, [&token.secret_hash()[..], &csr].concat())
+            .unwrap();
     let forged =
         pb::ReadmitRequest { secret: token.secret().to_vec(), csr, signature: signed.signature, chain };
     let forged = EnrollClient::new(bench.channel(1, None)).readmit(forged).await.unwrap_err();
@@ -111,9 +114,9 @@ async fn a_token_for_a_member_takes_nobody_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_for_a_member_changes_nothing_of_what_it_may() {
+async fn readmission_does_not_change_grants() {
     use pb::create_token_request::Scope;
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     bench.member(1, "east").await;
     let create = async |trust_domain: &str, exports: &[&str]| {
         let scope = pb::ClusterScope {

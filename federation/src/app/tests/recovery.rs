@@ -1,5 +1,5 @@
-use super::harness::{Bench, eventually, export, subscribe};
-use crate::app::{Directory, recover};
+use super::harness::{TestServers, eventually, export, subscribe};
+use crate::app::{ServerDirectory, recover};
 use crate::args::RecoverArgs;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Revision;
@@ -8,9 +8,9 @@ use sealane_proto::federation::v1 as pb;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknowledged() {
-    let mut bench = Bench::new().await;
-    bench.grow().await;
-    bench.grow().await;
+    let mut bench = TestServers::new().await;
+    bench.add_server().await;
+    bench.add_server().await;
     let east = bench.member(1, "east").await;
     let mut session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let late = ServiceKey::parse("shop/late").unwrap();
@@ -20,7 +20,7 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
         running.stop().await;
     }
     // Without the restart image only the log records who joined, and their keys must stay valid.
-    let image = Directory::load(&survivor).unwrap().storage().join("state");
+    let image = ServerDirectory::load(&survivor).unwrap().storage().join("state");
     eventually("the restart image is gone", || async { std::fs::remove_dir_all(&image).ok() }).await;
     recover(RecoverArgs { dir: survivor.clone(), force_new_cluster: true }).await.unwrap();
     bench.restart(1, survivor).await;
@@ -38,8 +38,8 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
     assert_eq!(meta.next_server, meta.revision.generation, "no lost server's id is given again");
     // An agent with a newer view from a lost server keeps it until all clusters have republished. It then gets a full resync
     // instead of waiting for that revision to recur.
-    let told = bench.replica(1).state().1.revision();
-    let lost = Revision { generation: told.generation - 1, index: told.index + 1_000 };
+    let last_revision = bench.replica(1).state().1.revision();
+    let lost = Revision { generation: last_revision.generation - 1, index: last_revision.index + 1_000 };
     let token = pb::ResumeToken { revision: Some(lost.to_wire()), ..watching.token.clone() };
     let resume = pb::Subscribe { resume: Some(token), ..subscribe(&bench) };
     let mut further = east.watch(&bench, 1, resume.clone()).await.unwrap();

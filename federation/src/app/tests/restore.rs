@@ -1,33 +1,33 @@
 //! Tests of restoring a lost federation from a backup.
 
-use super::harness::{Bench, Member, admin_key, export, subscribe};
+use super::harness::{TestMember, TestServers, admin_key, export, subscribe};
 use super::readmission::readmit;
-use crate::app::{Directory, restore};
-use crate::args::{Addresses, RestoreArgs};
-use crate::backup::Backup;
-use crate::identity::pki::Pki;
+use crate::app::{ServerDirectory, restore};
+use crate::args::{AdvertisedAddresses, RestoreArgs};
+use crate::backup::VerifiedBackup;
+use crate::identity::pki::ServerPki;
 use sealane_core::command::CatalogChange;
 use sealane_core::identity::ServerId;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ServiceKey, TrustDomain};
 use sealane_proto::federation::v1 as pb;
-use sealane_proto::{CHECKPOINT, Wire, hello};
+use sealane_proto::{CHECKPOINT_PURPOSE, Wire, hello};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::signed_statement::Signed;
+use sealane_trust::signed_statement::SignedStatement;
 use std::path::{Path, PathBuf};
 
-async fn backup(bench: &Bench) -> Backup {
+async fn backup(bench: &TestServers) -> VerifiedBackup {
     let (status, bytes) = bench.get(1, "/api/v1/backup?consistent=true").await;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&bytes));
-    Backup::read(&bytes[..]).unwrap()
+    VerifiedBackup::read(&bytes[..]).unwrap()
 }
 
 /// The arguments to restore the fixture's first server.
-fn args(bench: &Bench, dir: &str, root_key: Option<PathBuf>) -> RestoreArgs {
-    let identity = Directory::load(&bench.dir.path().join("1")).unwrap().identity;
+fn args(bench: &TestServers, dir: &str, root_key: Option<PathBuf>) -> RestoreArgs {
+    let identity = ServerDirectory::load(&bench.dir.path().join("1")).unwrap().identity;
     RestoreArgs {
         dir: bench.dir.path().join(dir),
-        addresses: Addresses { address: identity.address, status_address: identity.status_address },
+        addresses: AdvertisedAddresses { address: identity.address, status_address: identity.status_address },
         new_identity: root_key.is_none(),
         root_key,
         admin_out: bench.dir.path().join(format!("{dir}-admin")),
@@ -39,7 +39,7 @@ fn root_key(home: &Path) -> PathBuf {
 }
 
 /// Destroys the only server and restores the federation. Returns the new server's id.
-async fn lose_and_restore(bench: &mut Bench, backup: Backup) -> u64 {
+async fn lose_and_restore(bench: &mut TestServers, backup: VerifiedBackup) -> u64 {
     let home = bench.dir.path().join("1");
     let kept = bench.dir.path().join("kept.key");
     std::fs::copy(root_key(&home), &kept).unwrap();
@@ -50,7 +50,7 @@ async fn lose_and_restore(bench: &mut Bench, backup: Backup) -> u64 {
     std::fs::remove_dir_all(home).unwrap();
     let restored = args.dir.clone();
     restore(args, backup).await.unwrap();
-    let id = Directory::load(&restored).unwrap().identity.server.0;
+    let id = ServerDirectory::load(&restored).unwrap().identity.server.0;
     bench.restart(id, restored).await;
     assert_eq!(bench.leader().await, id);
     id
@@ -58,7 +58,7 @@ async fn lose_and_restore(bench: &mut Bench, backup: Backup) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_federation_goes_on_from_its_backup_and_withdraws_nothing() {
-    let mut bench = Bench::new().await;
+    let mut bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _importing = east.publish(&bench, 1, 1, &[]).await;
     let mut exporting = west.publish(&bench, 1, 1, &["shop/cart"]).await;
@@ -93,8 +93,8 @@ async fn a_lost_federation_goes_on_from_its_backup_and_withdraws_nothing() {
 
 /// The restored servers do not know that `shop` was a member, or that it was removed because its key was stolen.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_joins_anew_after_a_restore_ends_the_keys_that_had_its_id() {
-    let mut bench = Bench::new().await;
+async fn cluster_joining_after_restore_revokes_keys_of_reused_id() {
+    let mut bench = TestServers::new().await;
     let backup = backup(&bench).await;
     let stolen = bench.member(1, "shop").await;
     let removal = pb::RemoveClusterRequest { key: admin_key(), name: "shop".to_owned() };
@@ -110,17 +110,17 @@ async fn a_cluster_that_joins_anew_after_a_restore_ends_the_keys_that_had_its_id
 }
 
 /// Subscribes as an agent that stores checkpoints.
-fn with_checkpoints(bench: &Bench, resume: Option<pb::ResumeToken>) -> pb::Subscribe {
+fn with_checkpoints(bench: &TestServers, resume: Option<pb::ResumeToken>) -> pb::Subscribe {
     let mut subscribe = pb::Subscribe { resume, ..subscribe(bench) };
-    subscribe.hello.as_mut().unwrap().features.push(hello::CHECKPOINTS.to_owned());
+    subscribe.hello.as_mut().unwrap().features.push(hello::FEATURE_CHECKPOINTS.to_owned());
     subscribe
 }
 
 /// Answers a restored server's request for a checkpoint, and waits until the server has replayed it.
 async fn report(
-    bench: &Bench,
+    bench: &TestServers,
     server: u64,
-    by: &Member,
+    by: &TestMember,
     resume: &pb::ResumeToken,
     report: pb::CheckpointReport,
 ) {
@@ -137,7 +137,7 @@ async fn report(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again() {
-    let mut bench = Bench::new().await;
+    let mut bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let (north, south) = (bench.member(1, "north").await, bench.member(1, "south").await);
     let mut session = west.publish(&bench, 1, 1, &["shop/cart"]).await;
@@ -149,7 +149,8 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
     let removal = pb::RemoveClusterRequest { key: admin_key(), name: "north".to_owned() };
     bench.admin(1).remove_cluster(removal).await.unwrap();
     let (token, key) = (bench.token(1, Some("south")).await, PrivateKey::generate().unwrap());
-    let readmitted = Member::of("south", readmit(&bench, &token, &south.identity, &key).await.unwrap(), &key);
+    let readmitted =
+        TestMember::of("south", readmit(&bench, &token, &south.identity, &key).await.unwrap(), &key);
     let mut watching = east.watch(&bench, 1, with_checkpoints(&bench, None)).await.unwrap();
     let pb::watch_reply::Kind::Checkpoint(checkpoint) = watching.step().await.unwrap() else {
         panic!("no checkpoint")
@@ -167,8 +168,8 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
     };
     let forged = Bundle { sequence: 3, ..rotated.clone() };
     let bundles = vec![forged.to_wire(), rotated.to_wire()];
-    let Signed { statement, signature, chain } =
-        Signed::new(&east.identity, CHECKPOINT, checkpoint.checkpoint.clone()).unwrap();
+    let SignedStatement { statement, signature, chain } =
+        SignedStatement::new(&east.identity, CHECKPOINT_PURPOSE, checkpoint.checkpoint.clone()).unwrap();
     let chain = chain.iter().map(|certificate| certificate.to_vec()).collect();
     let by_agent = Some(pb::SignedCheckpoint { checkpoint: statement, signature, chain });
     report(
@@ -195,11 +196,11 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_root_key_restores_nothing_and_a_copy_has_one_of_its_own() {
-    let bench = Bench::new().await;
+async fn wrong_root_key_is_refused_and_clone_gets_its_own() {
+    let bench = TestServers::new().await;
     let backup = backup(&bench).await;
     let stranger = bench.dir.path().join("stranger");
-    Pki::found(&stranger, &TrustDomain::parse("fed.test").unwrap(), ServerId(1)).unwrap();
+    ServerPki::create(&stranger, &TrustDomain::parse("fed.test").unwrap(), ServerId(1)).unwrap();
     let foreign = args(&bench, "foreign", Some(root_key(&stranger)));
     let dir = foreign.dir.clone();
     let error = restore(foreign, backup.clone()).await.unwrap_err().to_string();
@@ -214,8 +215,8 @@ async fn another_root_key_restores_nothing_and_a_copy_has_one_of_its_own() {
     let dir = copy.dir.clone();
     restore(copy, backup).await.unwrap();
     let (federation, pki) = (bench.servers[&1].serving.federation, &bench.servers[&1].serving.pki);
-    let copied = Directory::load(&dir).unwrap().identity;
+    let copied = ServerDirectory::load(&dir).unwrap().identity;
     assert_ne!(copied.federation, federation);
-    assert_ne!(Pki::load(&dir, copied.server).unwrap().root_hash(), pki.root_hash());
+    assert_ne!(ServerPki::load(&dir, copied.server).unwrap().root_hash(), pki.root_hash());
     bench.stop().await;
 }

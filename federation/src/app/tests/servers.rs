@@ -1,7 +1,7 @@
-use super::harness::{Bench, PATIENCE, endpoints, eventually, export, subscribe};
-use crate::app::{Directory, join};
-use crate::metrics::Metrics;
-use crate::replication::writer::Writer;
+use super::harness::{TEST_TIMEOUT, TestServers, endpoints, eventually, export, subscribe};
+use crate::app::{ServerDirectory, join};
+use crate::metrics::ServerMetrics;
+use crate::replication::writer::CommandWriter;
 use futures::StreamExt;
 use sealane_core::command::Action;
 use sealane_core::identity::{Principal, ServerId};
@@ -22,18 +22,18 @@ fn cart() -> ServiceKey {
     ServiceKey::parse("shop/cart").unwrap()
 }
 
-async fn three() -> Bench {
-    let mut bench = Bench::new().await;
-    assert_eq!((bench.grow().await, bench.grow().await), (2, 3));
+async fn three() -> TestServers {
+    let mut bench = TestServers::new().await;
+    assert_eq!((bench.add_server().await, bench.add_server().await), (2, 3));
     bench
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_that_was_interrupted_after_it_was_admitted_goes_on_in_its_directory() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (args, _listeners) = bench.invite(Duration::ZERO).await;
     let dir = args.dir.clone();
-    let server = || Directory::load(&dir).map(|directory| directory.identity.server);
+    let server = || ServerDirectory::load(&dir).map(|directory| directory.identity.server);
     join(args.clone()).await.unwrap();
     let admitted = server().unwrap();
     // Recreate the state just before the last step of `join`.
@@ -87,7 +87,7 @@ async fn every_acknowledged_write_survives_a_leader_that_hands_over() {
     assert!(longest < Duration::from_secs(5), "writes resumed after {longest:?}");
     stopping.await.unwrap();
     // A write is acknowledged once the leader applied it. Followers may lag briefly.
-    bench.replica(follower).read_index(Instant::now() + PATIENCE).await.unwrap();
+    bench.replica(follower).read_index(Instant::now() + TEST_TIMEOUT).await.unwrap();
     let state = bench.replica(follower).state();
     let shard = state.1.state.shard(&cart(), east.id).unwrap().clone();
     assert_eq!(shard.endpoints.values().next().unwrap().address.to_string(), "10.0.0.40");
@@ -102,7 +102,7 @@ async fn every_acknowledged_write_survives_a_leader_that_hands_over() {
 
 /// The leader fails silently: its connection stays open, but nothing reads from it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_on_its_way_to_a_silent_leader_goes_to_the_next_one_as_soon_as_there_is_one() {
+async fn write_to_silent_leader_is_retried_at_new_leader() {
     let bench = three().await;
     let (silent, by) = (bench.leader().await, bench.follower().await);
     let next = 6 - silent - by;
@@ -113,15 +113,15 @@ async fn a_write_on_its_way_to_a_silent_leader_goes_to_the_next_one_as_soon_as_t
         true => Some(Endpoint::from_shared(address.clone()).unwrap().connect_lazy()),
         false => peers.channel(leader).ok(),
     };
-    let writer = Writer::dialling(Arc::new(dial), bench.replica(by).clone(), Metrics::new());
-    writer.clock().agree(sealane_trust::clock::now());
+    let writer = CommandWriter::with_dialer(Arc::new(dial), bench.replica(by).clone(), ServerMetrics::new());
+    writer.clock().set_agreed_time(sealane_trust::clock::now());
     let (address, status_address) = (bench.servers[&by].address, bench.servers[&by].status_address);
     let (address, status_address) = (address.to_string(), status_address.to_string());
     let put = Action::PutServer { id: ServerId(by), address, status_address };
     let mut write =
         tokio::spawn(async move { writer.write(Some(Principal::Server(ServerId(by))), put).await });
     let (_passed_on, _) = listener.accept().await.unwrap();
-    let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + PATIENCE);
+    let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + TEST_TIMEOUT);
     elected.await.unwrap();
     // Half of the timeout for the silent leader.
     let written = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
@@ -145,7 +145,7 @@ async fn heartbeats_through_a_follower_keep_a_lease_and_show_in_every_status() {
     let mut n = 0;
     while Instant::now() < end {
         n += 1;
-        session.beat(n).await;
+        session.heartbeat(n).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     for server in [leader, follower, 6 - leader - follower] {
@@ -164,7 +164,7 @@ async fn heartbeats_through_a_follower_keep_a_lease_and_show_in_every_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_leads_again_tells_what_agents_said_meanwhile() {
+async fn reelected_leader_shows_agent_reports_from_meanwhile() {
     let bench = three().await;
     let (leader, follower) = (bench.leader().await, bench.follower().await);
     let other = 6 - leader - follower;
@@ -178,7 +178,7 @@ async fn who_leads_again_tells_what_agents_said_meanwhile() {
     for (leads, error, is_new) in [(leader, first, true), (other, second, true), (leader, second, false)] {
         let now = bench.leader().await;
         if now != leads {
-            let end = Instant::now() + PATIENCE;
+            let end = Instant::now() + TEST_TIMEOUT;
             bench.replica(now).transfer_leader(ServerId(leads), end).await.unwrap();
         }
         if is_new {
@@ -201,10 +201,10 @@ async fn who_leads_again_tells_what_agents_said_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_whose_token_waited_is_taken_in() {
-    let mut bench = Bench::new().await;
+async fn server_joins_with_delayed_token() {
+    let mut bench = TestServers::new().await;
     // Longer than the revocation delay: an admission must take effect immediately.
-    bench.grow_after(Duration::from_secs(3)).await;
+    bench.add_server_after(Duration::from_secs(3)).await;
     bench.stop().await;
 }
 
@@ -217,7 +217,7 @@ async fn a_server_is_removed_through_a_follower_and_does_not_come_back() {
     bench.admin(follower).remove_server(request).await.unwrap();
     let mut status = bench.replica(leader).status();
     let two = status.wait_for(|s| s.voters.len() == 2);
-    tokio::time::timeout(PATIENCE, two).await.unwrap().unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, two).await.unwrap().unwrap();
     eventually("its record is gone", || async {
         let state = bench.replica(leader).state();
         (!state.1.state.servers.contains_key(&sealane_core::identity::ServerId(gone))).then_some(())
@@ -228,9 +228,9 @@ async fn a_server_is_removed_through_a_follower_and_does_not_come_back() {
 }
 
 /// Asserts that the server stops with a reason, instead of reporting ready or campaigning forever.
-async fn learns_of_its_removal(bench: &mut Bench, gone: u64) {
+async fn learns_of_its_removal(bench: &mut TestServers, gone: u64) {
     let mut removed = bench.servers.remove(&gone).unwrap();
-    let why = tokio::time::timeout(PATIENCE, removed.stopped()).await.expect("it goes on");
+    let why = tokio::time::timeout(TEST_TIMEOUT, removed.stopped()).await.expect("it goes on");
     assert!(why.contains(&format!("server {gone} was removed from the federation")), "{why}");
     removed.stop().await;
 }
@@ -259,7 +259,7 @@ async fn a_server_that_was_away_during_its_removal_learns_of_it_from_the_others(
 async fn a_removal_that_its_leader_left_half_done_is_completed() {
     let mut bench = three().await;
     let (leader, gone) = (bench.leader().await, bench.follower().await);
-    let half = bench.replica(leader).remove_server(ServerId(gone), Instant::now() + PATIENCE);
+    let half = bench.replica(leader).remove_server(ServerId(gone), Instant::now() + TEST_TIMEOUT);
     half.await.unwrap();
     // The server requests voter status while its record still exists.
     learns_of_its_removal(&mut bench, gone).await;
@@ -274,13 +274,13 @@ async fn a_removal_that_its_leader_left_half_done_is_completed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_removed_while_it_joins_is_out_for_good() {
-    let mut bench = Bench::new().await;
+    let mut bench = TestServers::new().await;
     for _ in 0..3 {
         let joining = bench.admit(Duration::ZERO).await;
         let leader = bench.replica(1).clone();
         let mut status = leader.status();
         let learns = status.wait_for(|s| s.is_member(ServerId(joining)));
-        tokio::time::timeout(PATIENCE, learns).await.unwrap().unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, learns).await.unwrap().unwrap();
         let request = pb::RemoveServerRequest { key: vec![5; 16], id: joining };
         bench.admin(1).remove_server(request).await.unwrap();
         learns_of_its_removal(&mut bench, joining).await;
@@ -292,7 +292,11 @@ async fn a_server_that_is_removed_while_it_joins_is_out_for_good() {
 }
 
 /// Forwards commands from a follower, and returns the leader's replies.
-async fn pass_on(bench: &Bench, follower: u64, commands: Vec<Forward>) -> BTreeMap<u64, Kind> {
+async fn forward_to_leader(
+    bench: &TestServers,
+    follower: u64,
+    commands: Vec<Forward>,
+) -> BTreeMap<u64, Kind> {
     let leader = ServerId(bench.leader().await);
     let mut peer = PeerClient::new(bench.servers[&follower].serving.peers.channel(leader).unwrap());
     let (count, mut decided) = (commands.len(), BTreeMap::new());
@@ -314,7 +318,7 @@ fn put(server: u64, ahead: u64) -> bytes::Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_takes_no_command_of_a_time_that_is_far_ahead() {
+async fn leader_rejects_command_with_far_future_timestamp() {
     let bench = three().await;
     let follower = bench.follower().await;
     let before = bench.replica(follower).state().1.state.meta.now;
@@ -322,7 +326,7 @@ async fn the_leader_takes_no_command_of_a_time_that_is_far_ahead() {
         Forward { number: 1, command: put(follower, 86_400_000) },
         Forward { number: 2, command: put(follower, 1_000) },
     ];
-    let decided = pass_on(&bench, follower, commands).await;
+    let decided = forward_to_leader(&bench, follower, commands).await;
     let ahead = "s ahead of the clocks of most servers";
     assert!(matches!(&decided[&1], Kind::Refused(r) if r.reason.contains(ahead)), "{decided:?}");
     assert!(matches!(&decided[&2], Kind::Committed(_)), "{decided:?}");
@@ -332,7 +336,7 @@ async fn the_leader_takes_no_command_of_a_time_that_is_far_ahead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_passes_on_no_other_servers_commands() {
+async fn server_cannot_forward_another_servers_commands() {
     let bench = three().await;
     let (leader, follower) = (bench.leader().await, bench.follower().await);
     let commands = vec![
@@ -340,7 +344,7 @@ async fn a_server_passes_on_no_other_servers_commands() {
         Forward { number: 8, command: "no command".into() },
         Forward { number: 9, command: put(follower, 0) },
     ];
-    let decided = pass_on(&bench, follower, commands).await;
+    let decided = forward_to_leader(&bench, follower, commands).await;
     assert!(
         matches!(&decided[&7], Kind::Refused(r) if r.reason.contains("only its own commands")),
         "{decided:?}"

@@ -1,6 +1,6 @@
-use super::harness::{Bench, Session, endpoints, export, interest, subscribe};
+use super::harness::{TestServers, TestSession, endpoints, export, interest, subscribe};
 use sealane_core::name::ServiceKey;
-use sealane_core::view::Path;
+use sealane_core::view::CandidateRoute;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::types::v1::Revision;
@@ -12,8 +12,8 @@ fn cart() -> ServiceKey {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_cluster_exports_another_is_sent_and_it_goes_again() {
-    let bench = Bench::new().await;
+async fn export_reaches_importer_and_is_removed_again() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &[]).await;
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
@@ -33,7 +33,7 @@ async fn what_one_cluster_exports_another_is_sent_and_it_goes_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_resumes_with_the_difference_or_is_refused_and_resyncs_by_digests() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let mut session = west.publish(&bench, 1, 2, &["shop/cart", "shop/pay"]).await;
     let _east = east.publish(&bench, 1, 1, &["shop/own"]).await;
@@ -57,8 +57,10 @@ async fn a_watch_resumes_with_the_difference_or_is_refused_and_resyncs_by_digest
     let mut refused = east.watch(&bench, 1, resume).await.unwrap();
     let pb::watch_reply::Kind::ResumeRefused(_) = refused.step().await.unwrap() else { panic!("resumed") };
     refused.items = items;
-    let kind =
-        pb::watch_request::Kind::Subscribe(pb::Subscribe { held: refused.held(), ..subscribe(&bench) });
+    let kind = pb::watch_request::Kind::Subscribe(pb::Subscribe {
+        held: refused.item_digests(),
+        ..subscribe(&bench)
+    });
     refused.requests.send(pb::WatchRequest { kind: Some(kind) }).await.unwrap();
     let pb::watch_reply::Kind::Subscribed(_) = refused.step().await.unwrap() else {
         panic!("not subscribed")
@@ -72,7 +74,7 @@ async fn a_watch_resumes_with_the_difference_or_is_refused_and_resyncs_by_digest
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_answered_in_order_and_a_repeated_one_has_no_second_effect() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let mut session = east.session(&bench, 1, 1).await.unwrap();
     for n in 1..=100 {
@@ -91,7 +93,7 @@ async fn writes_are_answered_in_order_and_a_repeated_one_has_no_second_effect() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn digests_find_what_the_store_lacks_and_nothing_else() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     drop(session);
@@ -114,15 +116,15 @@ async fn digests_find_what_the_store_lacks_and_nothing_else() {
     };
     let mut session = east.session(&bench, 1, 2).await.unwrap();
     session.send(pb::export_request::Kind::Digests(digests)).await;
-    let pb::export_reply::Kind::Want(want) = session.answer().await.unwrap() else { panic!("no want") };
+    let pb::export_reply::Kind::Want(want) = session.next_reply().await.unwrap() else { panic!("no want") };
     let shards = vec![ServiceKey::parse("shop/new").unwrap().to_wire()];
     assert_eq!(want, pb::Want { shards, bundle: true, ..Default::default() });
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newer_session_of_one_agent_shuts_its_older_one_out() {
-    let bench = Bench::new().await;
+async fn newer_session_fences_older_one() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let mut older = east.session(&bench, 1, 1).await.unwrap();
     let _newer = east.session(&bench, 1, 2).await.unwrap();
@@ -134,11 +136,11 @@ async fn a_newer_session_of_one_agent_shuts_its_older_one_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let mut holder = east.session(&bench, 1, 1).await.unwrap();
-    let mut clone = Session::open(&bench, 1, &east, 2, 2).await.unwrap();
-    let refused = clone.answer().await.unwrap_err();
+    let mut clone = TestSession::open(&bench, 1, &east, 2, 2).await.unwrap();
+    let refused = clone.next_reply().await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().starts_with("held"), "{refused}");
     let holder_id = sealane_core::identity::InstanceId([1; 16]).to_string();
@@ -151,20 +153,20 @@ async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
     drop(holder);
     let began = std::time::Instant::now();
     loop {
-        let mut again = Session::open(&bench, 1, &east, 3, 2).await.unwrap();
-        match again.answer().await {
+        let mut again = TestSession::open(&bench, 1, &east, 3, 2).await.unwrap();
+        match again.next_reply().await {
             Ok(_) => break,
             Err(refused) => assert!(refused.message().starts_with("held"), "{refused}"),
         }
-        assert!(began.elapsed() < crate::lease::TTL, "it waited for the lease's end");
+        assert!(began.elapsed() < crate::lease::LEASE_TTL, "it waited for the lease's end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_of_another_federation_or_protocol_is_told() {
-    let bench = Bench::new().await;
+async fn wrong_federation_or_protocol_is_rejected_with_reason() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     for hello in [
         pb::Hello { federation: vec![7; 16], ..sealane_proto::hello::hello(None) },
@@ -179,7 +181,7 @@ async fn a_client_of_another_federation_or_protocol_is_told() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_lease_lapses_and_a_heartbeat_revives_it() {
     use sealane_core::state::Lease;
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let silent = east.publish(&bench, 1, 1, &[]).await;
     let beating = west.publish(&bench, 1, 2, &[]).await;
@@ -188,11 +190,11 @@ async fn a_silent_lease_lapses_and_a_heartbeat_revives_it() {
     while matches!(lease(), Lease::Live { .. }) {
         n += 1;
         assert!(n < 200, "the lease of a silent agent lapses");
-        beating.beat(n).await;
+        beating.heartbeat(n).await;
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
     assert!(n >= 40, "not before its TTL");
-    silent.beat(1).await;
+    silent.heartbeat(1).await;
     super::harness::eventually("the lease is live again", || async {
         matches!(lease(), Lease::Live { .. }).then_some(())
     })
@@ -204,32 +206,35 @@ async fn a_silent_lease_lapses_and_a_heartbeat_revives_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_of_the_same_network_is_direct() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let _session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
     watching.until("the import", |w| w.import("shop/cart").is_some()).await;
     let import = watching.import("shop/cart").unwrap();
-    assert!(matches!(import.candidates[0].path, Path::Direct { inbound_port: None, .. }), "{import:?}");
+    assert!(
+        matches!(import.candidates[0].path, CandidateRoute::Direct { inbound_port: None, .. }),
+        "{import:?}"
+    );
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_heartbeat_of_a_session_that_was_replaced_is_no_sign_of_life() {
-    let bench = Bench::new().await;
+async fn heartbeat_of_replaced_session_does_not_renew_lease() {
+    let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let mut older = east.session(&bench, 1, 1).await.unwrap();
     let _newer = east.session(&bench, 1, 2).await.unwrap();
-    older.beat(1).await;
-    let fenced = older.answer().await.unwrap_err();
+    older.heartbeat(1).await;
+    let fenced = older.next_reply().await.unwrap_err();
     assert_eq!(fenced.code(), Code::FailedPrecondition, "{fenced}");
     assert!(fenced.message().starts_with("fenced"), "{fenced}");
     bench.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_told_who_does_not_have_its_roots_yet() {
-    let bench = Bench::new().await;
+async fn cluster_learns_which_peers_lack_its_roots() {
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     // North neither imports from nor exports to either cluster.
     let _stranger = bench.member(1, "north").await;
@@ -241,7 +246,7 @@ async fn a_cluster_is_told_who_does_not_have_its_roots_yet() {
     let mut asked = async |published| {
         number += 1;
         session.send(pb::export_request::Kind::Heartbeat(pb::Heartbeat { number, published })).await;
-        match session.answer().await.unwrap() {
+        match session.next_reply().await.unwrap() {
             pb::export_reply::Kind::Heartbeat(ack) => ack.holders,
             other => panic!("{other:?}"),
         }

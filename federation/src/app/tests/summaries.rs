@@ -1,7 +1,7 @@
 //! Tests of agent summaries, queries to agents, and health checks between servers.
 
-use super::harness::{Bench, Watching, eventually, subscribe};
-use crate::summaries::AskError;
+use super::harness::{TestServers, TestWatch, eventually, subscribe};
+use crate::summaries::AgentQueryError;
 use futures::StreamExt;
 use sealane_api::{OneCluster, OneService, Problems};
 use sealane_core::command::CatalogChange;
@@ -13,26 +13,26 @@ use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::watch_request::Kind;
 use sealane_proto::hello;
 use sealane_proto::summary::v1::{Answer, Ask, LogLines, Logs, Summary, answer, ask};
-use sealane_runtime::egress::{Egress, Target};
-use sealane_runtime::grpc::time_at;
+use sealane_runtime::egress::{Egress, EgressTarget};
+use sealane_runtime::grpc::fetch_unverified_time;
 use sealane_trust::clock;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-async fn three() -> Bench {
-    let mut bench = Bench::new().await;
-    assert_eq!((bench.grow().await, bench.grow().await), (2, 3));
+async fn three() -> TestServers {
+    let mut bench = TestServers::new().await;
+    assert_eq!((bench.add_server().await, bench.add_server().await), (2, 3));
     bench
 }
 
 /// Subscribes as an agent that sends summaries and answers queries.
-fn telling(bench: &Bench) -> pb::Subscribe {
+fn with_summaries(bench: &TestServers) -> pb::Subscribe {
     let mut subscribe = subscribe(bench);
-    subscribe.hello.as_mut().unwrap().features.push(hello::SUMMARIES.to_owned());
+    subscribe.hello.as_mut().unwrap().features.push(hello::FEATURE_SUMMARIES.to_owned());
     subscribe
 }
 
-async fn say(watching: &Watching, kind: Kind) {
+async fn send_request(watching: &TestWatch, kind: Kind) {
     watching.requests.send(pb::WatchRequest { kind: Some(kind) }).await.unwrap();
 }
 
@@ -42,14 +42,14 @@ fn logs(number: u64) -> Ask {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_agent_sums_up_at_one_server_every_server_tells() {
+async fn summary_sent_to_one_server_is_served_by_all() {
     let bench = three().await;
     let follower = bench.follower().await;
     let east = bench.member(follower, "east").await;
-    let watching = east.watch(&bench, follower, telling(&bench)).await.unwrap();
+    let watching = east.watch(&bench, follower, with_summaries(&bench)).await.unwrap();
     let now_ms = clock::now().plus(3_600_000).0;
     let summary = Summary { now_ms, version: "9.8.7".to_owned(), more_proxies: 4, ..Summary::default() };
-    say(&watching, Kind::Summary(summary)).await;
+    send_request(&watching, Kind::Summary(summary)).await;
     for server in [1, 2, 3] {
         let seen = eventually("the summary is known everywhere", || async {
             let collected = bench.servers[&server].serving.summaries.collect().await;
@@ -60,7 +60,7 @@ async fn what_an_agent_sums_up_at_one_server_every_server_tells() {
         assert_eq!((summary.version.as_str(), summary.more_proxies), ("9.8.7", 4));
         assert!(seen.clock_ms.unwrap() > 3_000_000, "its clock is an hour ahead: {:?}", seen.clock_ms);
         let collected = bench.servers[&server].serving.summaries.collect().await;
-        assert_eq!(collected.silent, []);
+        assert_eq!(collected.unresponsive, []);
         let healths = collected.servers.values().filter_map(|server| server.health.as_ref());
         assert_eq!(healths.filter(|health| health.disk_size > 0 && health.certificate_ttl_ms > 0).count(), 3);
     }
@@ -68,7 +68,7 @@ async fn what_an_agent_sums_up_at_one_server_every_server_tells() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_takes_connections_and_says_nothing_is_named_and_the_others_are_heard() {
+async fn unresponsive_server_is_reported_and_others_respond() {
     let mut bench = three().await;
     let (leader, frozen) = (bench.leader().await, bench.follower().await);
     let address = bench.servers[&frozen].address;
@@ -83,7 +83,7 @@ async fn a_server_that_takes_connections_and_says_nothing_is_named_and_the_other
     let other = 6 - leader - frozen;
     let collected = eventually("it is the only silent one", || async {
         let collected = bench.servers[&other].serving.summaries.collect().await;
-        (collected.silent == [ServerId(frozen)]).then_some(collected)
+        (collected.unresponsive == [ServerId(frozen)]).then_some(collected)
     })
     .await;
     assert!(collected.servers[&ServerId(leader)].health.is_some());
@@ -96,16 +96,16 @@ async fn a_server_that_takes_connections_and_says_nothing_is_named_and_the_other
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_question_reaches_an_agent_through_the_server_that_it_is_connected_to() {
+async fn query_reaches_agent_through_its_server() {
     let bench = three().await;
     let (leader, follower) = (bench.leader().await, bench.follower().await);
     let (east, west) = (bench.member(follower, "east").await, bench.member(follower, "west").await);
-    let mut watching = east.watch(&bench, follower, telling(&bench)).await.unwrap();
+    let mut watching = east.watch(&bench, follower, with_summaries(&bench)).await.unwrap();
     // An older agent, which does not support queries.
     let _older = west.watch(&bench, follower, subscribe(&bench)).await.unwrap();
     for server in [leader, follower] {
         let summaries = &bench.servers[&server].serving.summaries;
-        assert_eq!(summaries.ask(west.id, logs(1)).await.err(), Some(AskError::NoAgent));
+        assert_eq!(summaries.ask(west.id, logs(1)).await.err(), Some(AgentQueryError::NoAgent));
         let mut parts = summaries.ask(east.id, logs(40)).await.unwrap();
         let asked = loop {
             if let pb::watch_reply::Kind::Ask(asked) = watching.reply().await.unwrap() {
@@ -118,8 +118,8 @@ async fn a_question_reaches_an_agent_through_the_server_that_it_is_connected_to(
                 Some(answer::Kind::Logs(LogLines { lines: vec![line.to_owned()], ..LogLines::default() }));
             Answer { number, more, kind }
         };
-        say(&watching, Kind::Answer(line(asked.number, true, "one"))).await;
-        say(&watching, Kind::Answer(line(asked.number, false, "two"))).await;
+        send_request(&watching, Kind::Answer(line(asked.number, true, "one"))).await;
+        send_request(&watching, Kind::Answer(line(asked.number, false, "two"))).await;
         assert_eq!(parts.next().await.unwrap().unwrap(), line(40, true, "one"));
         assert_eq!(parts.next().await.unwrap().unwrap(), line(40, false, "two"));
         assert!(parts.next().await.is_none());
@@ -131,14 +131,14 @@ async fn a_question_reaches_an_agent_through_the_server_that_it_is_connected_to(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_tell_each_other_the_time_without_a_certificate_that_fits() {
+async fn servers_exchange_time_without_valid_certificate() {
     let bench = three().await;
     let peers = &bench.servers[&1].serving.peers;
     let address = bench.servers[&2].address;
-    let target = Target { host: address.ip().to_string(), port: address.port(), tls: true };
+    let target = EgressTarget { host: address.ip().to_string(), port: address.port(), tls: true };
     let stream = Egress::default().connect(&target, None).await.unwrap();
     // Before installation, the client does not have a root certificate yet.
-    let to_strangers = time_at(stream, &target.host).await.unwrap();
+    let to_strangers = fetch_unverified_time(stream, &target.host).await.unwrap();
     for told in [peers.time_of(ServerId(2)).await.unwrap(), to_strangers] {
         let now = clock::now();
         assert!(told.since(now).max(now.since(told)) < 60_000, "{told:?} is not {now:?}");
@@ -149,7 +149,7 @@ async fn servers_tell_each_other_the_time_without_a_certificate_that_fits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_withdrawn_has_no_ready_endpoint_and_no_ready_gateway() {
-    let bench = Bench::new().await;
+    let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let mut gone = west.publish(&bench, 1, 2, &["shop/cart"]).await;
     let gateway = Gateway {
@@ -179,7 +179,7 @@ async fn a_cluster_that_is_withdrawn_has_no_ready_endpoint_and_no_ready_gateway(
     while shown().await != (1, 0, false, vec!["east".to_owned()]) {
         beats += 1;
         assert!(beats < 200, "west is silent, and east does not reach it: {:?}", shown().await);
-        lives.beat(beats).await;
+        lives.heartbeat(beats).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     bench.stop().await;

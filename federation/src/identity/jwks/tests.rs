@@ -1,7 +1,7 @@
 use super::*;
 use sealane_core::state::SignatureAlgorithm;
 
-fn keys(kid: &str) -> Keys {
+fn keys(kid: &str) -> IssuerKeySet {
     let key = IssuerKey { kid: Some(kid.to_owned()), algorithm: SignatureAlgorithm::Es256, key: vec![4; 65] };
     Arc::new(vec![key])
 }
@@ -10,20 +10,20 @@ fn has(kid: &'static str) -> impl Fn(&[IssuerKey]) -> bool {
     move |keys| keys.iter().any(|key| key.kid.as_deref() == Some(kid))
 }
 
-fn said(step: &Step) -> &'static str {
+fn action_name(step: &JwksCacheAction) -> &'static str {
     match step {
-        Step::Use(_) => "use",
-        Step::Wait(_) => "wait",
-        Step::Ask => "ask",
-        Step::GiveUp => "give up",
+        JwksCacheAction::Use(_) => "use",
+        JwksCacheAction::Wait(_) => "wait",
+        JwksCacheAction::Fetch => "ask",
+        JwksCacheAction::GiveUp => "give up",
     }
 }
 
 #[test]
-fn an_issuer_is_asked_when_its_keys_are_old_or_lack_one_and_seldom() {
+fn keys_are_refetched_when_stale_or_unknown_with_rate_limit() {
     let start = Instant::now();
     let at = |seconds| start + Duration::from_secs(seconds);
-    let known = Entry { keys: Some((keys("a"), start)), asked: Some(start), flight: None };
+    let known = JwksCacheEntry { keys: Some((keys("a"), start)), last_fetch: Some(start), in_flight: None };
     let table = [
         ("a", 0, "use"),
         ("a", 299, "use"),
@@ -33,32 +33,32 @@ fn an_issuer_is_asked_when_its_keys_are_old_or_lack_one_and_seldom() {
         ("b", 10, "ask"),
     ];
     for (kid, seconds, expected) in table {
-        assert_eq!(said(&known.step(has(kid), at(seconds))), expected, "{kid} after {seconds} s");
+        assert_eq!(action_name(&known.step(has(kid), at(seconds))), expected, "{kid} after {seconds} s");
     }
     // While the issuer is unreachable, cached keys stay valid for an hour.
-    let silent = |asked| Entry { asked: Some(at(asked)), ..known.clone() };
-    assert_eq!(said(&silent(3_595).step(has("a"), at(3_599))), "use");
-    assert_eq!(said(&silent(3_595).step(has("a"), at(3_600))), "give up");
-    assert_eq!(said(&silent(3_595).step(has("a"), at(3_605))), "ask");
-    assert_eq!(said(&Entry::default().step(has("a"), start)), "ask");
+    let silent = |asked| JwksCacheEntry { last_fetch: Some(at(asked)), ..known.clone() };
+    assert_eq!(action_name(&silent(3_595).step(has("a"), at(3_599))), "use");
+    assert_eq!(action_name(&silent(3_595).step(has("a"), at(3_600))), "give up");
+    assert_eq!(action_name(&silent(3_595).step(has("a"), at(3_605))), "ask");
+    assert_eq!(action_name(&JwksCacheEntry::default().step(has("a"), start)), "ask");
     let flight = async { None }.boxed().shared();
-    let asking = Entry { flight: Some(flight), ..known.clone() };
-    assert_eq!(said(&asking.step(has("a"), at(1))), "use");
-    assert_eq!(said(&asking.step(has("b"), at(100))), "wait");
+    let asking = JwksCacheEntry { in_flight: Some(flight), ..known.clone() };
+    assert_eq!(action_name(&asking.step(has("a"), at(1))), "use");
+    assert_eq!(action_name(&asking.step(has("b"), at(100))), "wait");
 }
 
 #[test]
-fn the_issuers_kept_are_bounded_and_the_oldest_gives_way() {
-    let source = |n: usize| Source { url: format!("https://{n:04}"), authorities: Vec::new() };
+fn issuer_cache_is_bounded_and_evicts_oldest() {
+    let source = |n: usize| JwksSource { url: format!("https://{n:04}"), authorities: Vec::new() };
     let start = Instant::now();
     let mut entries = BTreeMap::new();
     for n in 0..1_000 {
-        make_room(&mut entries, &source(n));
-        let asked = Some(start + Duration::from_secs(n as u64));
-        entries.insert(source(n), Entry { asked, ..Entry::default() });
+        evict_oldest(&mut entries, &source(n));
+        let last_fetch = Some(start + Duration::from_secs(n as u64));
+        entries.insert(source(n), JwksCacheEntry { last_fetch, ..JwksCacheEntry::default() });
     }
-    assert_eq!(entries.len(), ISSUERS);
-    assert!(entries.contains_key(&source(999)) && !entries.contains_key(&source(999 - ISSUERS)));
-    make_room(&mut entries, &source(999));
-    assert_eq!(entries.len(), ISSUERS);
+    assert_eq!(entries.len(), MAX_CACHED_ISSUERS);
+    assert!(entries.contains_key(&source(999)) && !entries.contains_key(&source(999 - MAX_CACHED_ISSUERS)));
+    evict_oldest(&mut entries, &source(999));
+    assert_eq!(entries.len(), MAX_CACHED_ISSUERS);
 }

@@ -9,42 +9,42 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 /// The SHA-256 of an encoded item.
-pub type Digest = [u8; 32];
+pub type ViewItemDigest = [u8; 32];
 
 /// The table size at which unreferenced encodings are first swept.
-const SWEEP: usize = 1_024;
+const MIN_SWEEP_SIZE: usize = 1_024;
 
 /// An encoded view item with its digest.
 #[derive(Debug)]
-pub struct Encoded {
+pub struct EncodedViewItem {
     pub(super) bytes: Bytes,
-    pub(super) digest: Digest,
+    pub(super) digest: ViewItemDigest,
 }
 
 /// Maximum number of distinct values per key that one batch caches.
-const VALUES: usize = 8;
+const MAX_CACHED_VALUES_PER_KEY: usize = 8;
 
 /// Caches encodings within one update. Most importers of a service get the same item, which is then encoded once.
 #[derive(Debug)]
-pub struct Round<'a> {
-    encodings: &'a mut Encodings,
-    made: BTreeMap<ViewKey, Vec<(ViewItem, Arc<Encoded>)>>,
+pub struct EncodingBatch<'a> {
+    encodings: &'a mut EncodingInterner,
+    made: BTreeMap<ViewKey, Vec<(ViewItem, Arc<EncodedViewItem>)>>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> EncodingBatch<'a> {
     /// Starts an empty batch.
-    pub fn new(encodings: &'a mut Encodings) -> Self {
-        Round { encodings, made: BTreeMap::new() }
+    pub fn new(encodings: &'a mut EncodingInterner) -> Self {
+        EncodingBatch { encodings, made: BTreeMap::new() }
     }
 
     /// Returns the shared encoding of an item.
-    pub fn of(&mut self, key: &ViewKey, item: ViewItem) -> Arc<Encoded> {
+    pub fn of(&mut self, key: &ViewKey, item: ViewItem) -> Arc<EncodedViewItem> {
         let made = self.made.entry(key.clone()).or_default();
         if let Some((_, encoded)) = made.iter().find(|(known, _)| *known == item) {
             return encoded.clone();
         }
         let encoded = self.encodings.of(&item);
-        if made.len() < VALUES {
+        if made.len() < MAX_CACHED_VALUES_PER_KEY {
             made.push((item, encoded.clone()));
         }
         encoded
@@ -59,29 +59,29 @@ impl<'a> Round<'a> {
 
 /// The encodings in use, by digest.
 #[derive(Debug)]
-pub struct Encodings {
-    known: HashMap<Digest, Weak<Encoded>>,
+pub struct EncodingInterner {
+    known: HashMap<ViewItemDigest, Weak<EncodedViewItem>>,
     sweep_at: usize,
 }
 
-impl Default for Encodings {
+impl Default for EncodingInterner {
     fn default() -> Self {
-        Encodings { known: HashMap::new(), sweep_at: SWEEP }
+        EncodingInterner { known: HashMap::new(), sweep_at: MIN_SWEEP_SIZE }
     }
 }
 
-impl Encodings {
+impl EncodingInterner {
     /// Returns the shared encoding of an item.
-    pub fn of(&mut self, item: &ViewItem) -> Arc<Encoded> {
+    pub fn of(&mut self, item: &ViewItem) -> Arc<EncodedViewItem> {
         let bytes = Bytes::from(item.encode());
         let digest = sealane_proto::digest::encoded_view_item(&bytes);
         if let Some(known) = self.known.get(&digest).and_then(Weak::upgrade) {
             return known;
         }
-        let new = Arc::new(Encoded { bytes, digest });
+        let new = Arc::new(EncodedViewItem { bytes, digest });
         if self.known.len() >= self.sweep_at {
             self.known.retain(|_, encoded| encoded.strong_count() > 0);
-            self.sweep_at = SWEEP.max(2 * self.known.len());
+            self.sweep_at = MIN_SWEEP_SIZE.max(2 * self.known.len());
         }
         self.known.insert(digest, Arc::downgrade(&new));
         new

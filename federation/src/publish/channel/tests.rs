@@ -27,8 +27,8 @@ fn item(n: u32, value: u64) -> ViewItem {
     }))
 }
 
-fn sent(n: u32, value: u64) -> Arc<Encoded> {
-    Encodings::default().of(&item(n, value))
+fn encoded(n: u32, value: u64) -> Arc<EncodedViewItem> {
+    EncodingInterner::default().of(&item(n, value))
 }
 
 fn at(index: u64) -> Revision {
@@ -37,13 +37,13 @@ fn at(index: u64) -> Revision {
 
 /// The view that a client of the stream holds.
 #[derive(Default, PartialEq, Debug)]
-struct Client {
+struct TestViewClient {
     items: BTreeMap<ViewKey, ViewItem>,
     revision: Revision,
     synced: Option<bool>,
 }
 
-impl Client {
+impl TestViewClient {
     fn take(&mut self, kind: pb::watch_reply::Kind) {
         match kind {
             pb::watch_reply::Kind::Delta(delta) => {
@@ -71,12 +71,12 @@ impl Client {
         self.revision = revision;
     }
 
-    fn drain(&mut self, cursor: &mut Cursor, channel: &Channel) -> usize {
+    fn drain(&mut self, cursor: &mut ViewCursor, channel: &ViewChannel) -> usize {
         std::iter::from_fn(|| cursor.next(channel).unwrap()).map(|kind| self.take(kind)).count()
     }
 }
 
-fn live(channel: &Channel) -> BTreeSet<ViewKey> {
+fn live(channel: &ViewChannel) -> BTreeSet<ViewKey> {
     channel.keys().cloned().collect()
 }
 
@@ -84,13 +84,13 @@ use std::collections::BTreeSet;
 
 #[test]
 fn a_new_watcher_gets_everything_and_then_the_difference() {
-    let mut channel = Channel::new(at(1));
-    (0..10).for_each(|n| assert!(channel.put(at(1), &key(n), Some(sent(n, 1)))));
-    let (mut client, mut cursor) = (Client::default(), Cursor::full(&channel, BTreeMap::new()));
+    let mut channel = ViewChannel::new(at(1));
+    (0..10).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
+    let (mut client, mut cursor) = (TestViewClient::default(), ViewCursor::full(&channel, BTreeMap::new()));
     client.drain(&mut cursor, &channel);
     assert_eq!((client.items.len(), client.revision, client.synced), (10, at(1), Some(true)));
-    assert!(!channel.put(at(2), &key(3), Some(sent(3, 1))), "the same value is no news");
-    channel.put(at(2), &key(3), Some(sent(3, 2)));
+    assert!(!channel.put(at(2), &key(3), Some(encoded(3, 1))), "the same value is no news");
+    channel.put(at(2), &key(3), Some(encoded(3, 2)));
     channel.put(at(2), &key(4), None);
     channel.advance(at(3));
     assert_eq!(client.drain(&mut cursor, &channel), 1);
@@ -100,11 +100,11 @@ fn a_new_watcher_gets_everything_and_then_the_difference() {
 
 #[test]
 fn a_slow_watcher_gets_the_latest_value_once() {
-    let mut channel = Channel::new(at(0));
-    let (mut client, mut cursor) = (Client::default(), Cursor::full(&channel, BTreeMap::new()));
+    let mut channel = ViewChannel::new(at(0));
+    let (mut client, mut cursor) = (TestViewClient::default(), ViewCursor::full(&channel, BTreeMap::new()));
     client.drain(&mut cursor, &channel);
     for revision in 1..=1_000 {
-        channel.put(at(revision), &key(1), Some(sent(1, revision)));
+        channel.put(at(revision), &key(1), Some(encoded(1, revision)));
         channel.advance(at(revision));
     }
     assert_eq!(client.drain(&mut cursor, &channel), 1);
@@ -114,20 +114,20 @@ fn a_slow_watcher_gets_the_latest_value_once() {
 
 #[test]
 fn large_views_come_in_bounded_chunks_even_while_they_change() {
-    let mut channel = Channel::new(at(1));
-    (0..5_000).for_each(|n| assert!(channel.put(at(1), &key(n), Some(sent(n, 1)))));
-    let (mut client, mut cursor) = (Client::default(), Cursor::full(&channel, BTreeMap::new()));
+    let mut channel = ViewChannel::new(at(1));
+    (0..5_000).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
+    let (mut client, mut cursor) = (TestViewClient::default(), ViewCursor::full(&channel, BTreeMap::new()));
     let mut revision = 1;
     let mut chunks = 0;
     while let Some(kind) = cursor.next(&channel).unwrap() {
         if let pb::watch_reply::Kind::Delta(delta) = &kind {
-            assert!(delta.upserts.len() + delta.deletes.len() <= CHUNK_ITEMS);
+            assert!(delta.upserts.len() + delta.deletes.len() <= MAX_DELTA_ITEMS);
             chunks += 1;
         }
         client.take(kind);
         if revision < 4 {
             revision += 1;
-            channel.put(at(revision), &key(4_999), Some(sent(4_999, revision)));
+            channel.put(at(revision), &key(4_999), Some(encoded(4_999, revision)));
             channel.put(at(revision), &key(u32::try_from(revision).unwrap()), None);
             channel.advance(at(revision));
         }
@@ -139,46 +139,46 @@ fn large_views_come_in_bounded_chunks_even_while_they_change() {
 }
 
 #[test]
-fn a_resumed_watcher_comes_to_the_same_as_one_that_stayed() {
-    let mut channel = Channel::new(at(1));
-    (0..50).for_each(|n| assert!(channel.put(at(1), &key(n), Some(sent(n, 1)))));
-    let (mut client, mut cursor) = (Client::default(), Cursor::full(&channel, BTreeMap::new()));
+fn resumed_watcher_matches_continuous_one() {
+    let mut channel = ViewChannel::new(at(1));
+    (0..50).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
+    let (mut client, mut cursor) = (TestViewClient::default(), ViewCursor::full(&channel, BTreeMap::new()));
     client.drain(&mut cursor, &channel);
     channel.put(at(2), &key(7), None);
-    channel.put(at(3), &key(8), Some(sent(8, 3)));
+    channel.put(at(3), &key(8), Some(encoded(8, 3)));
     channel.advance(at(3));
-    let mut cursor = Cursor::resume(&channel, client.revision).unwrap();
+    let mut cursor = ViewCursor::resume(&channel, client.revision).unwrap();
     client.drain(&mut cursor, &channel);
     assert_eq!((client.items.len(), client.synced), (49, Some(false)));
     assert_eq!(client.items.get(&key(8)), Some(&item(8, 3)));
 }
 
 #[test]
-fn below_what_was_forgotten_and_beyond_the_head_nobody_resumes() {
-    let mut channel = Channel::new(at(10));
+fn resume_fails_before_pruned_tombstones_and_beyond_head() {
+    let mut channel = ViewChannel::new(at(10));
     let compacted = ResumeError::Compacted { asked: at(9), oldest: at(10) };
-    assert_eq!(Cursor::resume(&channel, at(9)).unwrap_err(), compacted);
+    assert_eq!(ViewCursor::resume(&channel, at(9)).unwrap_err(), compacted);
     assert_eq!(
-        Cursor::resume(&channel, at(11)).unwrap_err(),
+        ViewCursor::resume(&channel, at(11)).unwrap_err(),
         ResumeError::Ahead { asked: at(11), head: at(10) }
     );
-    for n in 0..=u32::try_from(TOMBSTONES).unwrap() {
-        channel.put(at(11), &key(n), Some(sent(n, 1)));
+    for n in 0..=u32::try_from(MAX_TOMBSTONES).unwrap() {
+        channel.put(at(11), &key(n), Some(encoded(n, 1)));
         channel.put(at(12), &key(n), None);
     }
     channel.advance(at(12));
-    assert_eq!(channel.slots.len(), TOMBSTONES);
-    assert!(Cursor::resume(&channel, at(11)).is_err());
-    assert!(Cursor::resume(&channel, at(12)).is_ok());
+    assert_eq!(channel.slots.len(), MAX_TOMBSTONES);
+    assert!(ViewCursor::resume(&channel, at(11)).is_err());
+    assert!(ViewCursor::resume(&channel, at(12)).is_ok());
 }
 
 #[test]
-fn digests_leave_out_what_is_held_and_delete_what_is_gone() {
-    let mut channel = Channel::new(at(1));
-    (0..5).for_each(|n| assert!(channel.put(at(1), &key(n), Some(sent(n, 1)))));
+fn digests_skip_held_items_and_delete_removed_ones() {
+    let mut channel = ViewChannel::new(at(1));
+    (0..5).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
     let digest = |n, value| (key(n), sealane_proto::digest::view_item(&item(n, value)));
     let held = BTreeMap::from([digest(0, 1), digest(1, 99), digest(77, 1)]);
-    let mut cursor = Cursor::full(&channel, held);
+    let mut cursor = ViewCursor::full(&channel, held);
     let Ok(Some(pb::watch_reply::Kind::Delta(delta))) = cursor.next(&channel) else { panic!("no delta") };
     assert_eq!(delta.deletes, [key(77).to_wire()]);
     assert_eq!(delta.upserts.len(), 4, "all but the one that is held");
@@ -188,15 +188,16 @@ fn digests_leave_out_what_is_held_and_delete_what_is_gone() {
 }
 
 #[test]
-fn what_is_deleted_between_the_digests_and_the_first_message_is_deleted_at_the_client() {
-    let mut channel = Channel::new(at(1));
-    (0..5).for_each(|n| assert!(channel.put(at(1), &key(n), Some(sent(n, 1)))));
+fn deletion_between_digests_and_first_delta_reaches_client() {
+    let mut channel = ViewChannel::new(at(1));
+    (0..5).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
     let items: BTreeMap<_, _> = (0..5).map(|n| (key(n), item(n, 1))).collect();
     let held =
         items.iter().map(|(key, item)| (key.clone(), sealane_proto::digest::view_item(item))).collect();
-    let (mut client, mut cursor) = (Client { items, ..Client::default() }, Cursor::full(&channel, held));
+    let (mut client, mut cursor) =
+        (TestViewClient { items, ..TestViewClient::default() }, ViewCursor::full(&channel, held));
     channel.put(at(2), &key(2), None);
-    channel.put(at(2), &key(3), Some(sent(3, 2)));
+    channel.put(at(2), &key(3), Some(encoded(3, 2)));
     channel.advance(at(2));
     client.drain(&mut cursor, &channel);
     assert_eq!(client.items.keys().cloned().collect::<BTreeSet<_>>(), live(&channel));
@@ -205,15 +206,15 @@ fn what_is_deleted_between_the_digests_and_the_first_message_is_deleted_at_the_c
 }
 
 #[test]
-fn a_watcher_that_was_slower_than_deletions_are_kept_must_begin_anew() {
-    let mut channel = Channel::new(at(1));
-    channel.put(at(1), &key(0), Some(sent(0, 1)));
-    let (mut slow, mut fresh) = (Client::default(), Cursor::full(&channel, BTreeMap::new()));
-    let mut begun = Cursor::full(&channel, BTreeMap::new());
+fn watcher_behind_pruned_tombstones_must_resync() {
+    let mut channel = ViewChannel::new(at(1));
+    channel.put(at(1), &key(0), Some(encoded(0, 1)));
+    let (mut slow, mut fresh) = (TestViewClient::default(), ViewCursor::full(&channel, BTreeMap::new()));
+    let mut begun = ViewCursor::full(&channel, BTreeMap::new());
     slow.drain(&mut begun, &channel);
     channel.put(at(2), &key(0), None);
-    for n in 1..=u32::try_from(TOMBSTONES).unwrap() {
-        channel.put(at(3), &key(n), Some(sent(n, 1)));
+    for n in 1..=u32::try_from(MAX_TOMBSTONES).unwrap() {
+        channel.put(at(3), &key(n), Some(encoded(n, 1)));
         channel.put(at(4), &key(n), None);
     }
     channel.advance(at(4));
@@ -223,9 +224,9 @@ fn a_watcher_that_was_slower_than_deletions_are_kept_must_begin_anew() {
 }
 
 #[test]
-fn an_idle_watcher_is_told_how_far_it_is_and_not_twice() {
-    let mut channel = Channel::new(at(1));
-    let (mut client, mut cursor) = (Client::default(), Cursor::full(&channel, BTreeMap::new()));
+fn idle_watcher_gets_each_progress_message_once() {
+    let mut channel = ViewChannel::new(at(1));
+    let (mut client, mut cursor) = (TestViewClient::default(), ViewCursor::full(&channel, BTreeMap::new()));
     client.drain(&mut cursor, &channel);
     assert_eq!(cursor.progress(), None);
     channel.advance(at(9));
@@ -236,9 +237,9 @@ fn an_idle_watcher_is_told_how_far_it_is_and_not_twice() {
 }
 
 #[test]
-fn what_many_importers_are_told_is_encoded_once() {
-    let mut encodings = Encodings::default();
-    let mut round = Round::new(&mut encodings);
+fn item_shared_by_importers_is_encoded_once() {
+    let mut encodings = EncodingInterner::default();
+    let mut round = EncodingBatch::new(&mut encodings);
     let first = round.of(&key(1), item(1, 1));
     let before = round.encoded();
     assert!((0..100).all(|_| Arc::ptr_eq(&first, &round.of(&key(1), item(1, 1)))));
@@ -248,8 +249,8 @@ fn what_many_importers_are_told_is_encoded_once() {
 }
 
 #[test]
-fn views_share_what_is_the_same_until_nobody_holds_it() {
-    let mut encodings = Encodings::default();
+fn views_share_encodings_until_unreferenced() {
+    let mut encodings = EncodingInterner::default();
     let held = encodings.of(&item(1, 1));
     assert!(Arc::ptr_eq(&held, &encodings.of(&item(1, 1))));
     assert!(!Arc::ptr_eq(&held, &encodings.of(&item(1, 2))));

@@ -11,14 +11,14 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-type Heard = Streaming<pb::ForwardBatch>;
-type Answers = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
+type ForwardedBatches = Streaming<pb::ForwardBatch>;
+type ForwardReplySender = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
 
 /// A mock leader that passes each stream of forwarded commands to the test.
-struct Leader(mpsc::Sender<(Heard, Answers)>);
+struct ScriptedLeader(mpsc::Sender<(ForwardedBatches, ForwardReplySender)>);
 
 #[tonic::async_trait]
-impl Peer for Leader {
+impl Peer for ScriptedLeader {
     type ForwardStream = ReceiverStream<Result<pb::ForwardedBatch, Status>>;
 
     async fn raft(&self, _: Request<Streaming<pb::RaftBatch>>) -> Result<Response<pb::RaftAck>, Status> {
@@ -32,7 +32,10 @@ impl Peer for Leader {
         Err(Status::unimplemented("not here"))
     }
 
-    async fn forward(&self, request: Request<Heard>) -> Result<Response<Self::ForwardStream>, Status> {
+    async fn forward(
+        &self,
+        request: Request<ForwardedBatches>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
         let (answers, stream) = mpsc::channel(4);
         self.0
             .send((request.into_inner(), answers))
@@ -43,26 +46,29 @@ impl Peer for Leader {
 }
 
 /// A forwarder, and the streams that the leader receives from it.
-async fn bench() -> (Arc<Forwarder>, mpsc::Receiver<(Heard, Answers)>) {
+async fn bench() -> (Arc<LeaderForwarder>, mpsc::Receiver<(ForwardedBatches, ForwardReplySender)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let (streams, heard) = mpsc::channel(4);
-    let server = Server::builder().add_service(PeerServer::new(Leader(streams)));
+    let (streams, batches) = mpsc::channel(4);
+    let server = Server::builder().add_service(PeerServer::new(ScriptedLeader(streams)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let dial = move |_| Some(Endpoint::from_shared(address.clone()).unwrap().connect_lazy());
-    (Arc::new(Forwarder::new(Arc::new(dial))), heard)
+    (Arc::new(LeaderForwarder::new(Arc::new(dial))), batches)
 }
 
-fn write(forwarder: &Arc<Forwarder>, command: impl Into<Bytes>) -> tokio::task::JoinHandle<Outcome> {
+fn write(
+    forwarder: &Arc<LeaderForwarder>,
+    command: impl Into<Bytes>,
+) -> tokio::task::JoinHandle<ForwardResult> {
     let (forwarder, command) = (Arc::clone(forwarder), command.into());
     tokio::spawn(async move { forwarder.forward(ServerId(1), command).await })
 }
 
 /// Reads until `count` commands have arrived.
-async fn take(heard: &mut Heard, count: usize) -> Vec<pb::Forward> {
+async fn take(batches: &mut ForwardedBatches, count: usize) -> Vec<pb::Forward> {
     let mut commands = Vec::new();
     while commands.len() < count {
-        let batch = timeout(Duration::from_secs(10), heard.message()).await.expect("in time");
+        let batch = timeout(Duration::from_secs(10), batches.message()).await.expect("in time");
         commands.extend(batch.unwrap().expect("the stream goes on").commands);
     }
     commands
@@ -83,8 +89,8 @@ async fn commands_keep_their_order_and_each_gets_its_own_answer() {
     for write in &mut writes {
         assert!(futures::poll!(write).is_pending());
     }
-    let (mut heard, answers) = streams.recv().await.unwrap();
-    let commands = take(&mut heard, 300).await;
+    let (mut batches, answers) = streams.recv().await.unwrap();
+    let commands = take(&mut batches, 300).await;
     let index = |f: &pb::Forward| std::str::from_utf8(&f.command).unwrap().parse::<u64>().unwrap();
     assert!(commands.iter().map(index).eq(0..300), "in the order in which they were written");
     let outcomes = commands.iter().rev().map(|f| committed(f.number, index(f))).collect();
@@ -95,7 +101,7 @@ async fn commands_keep_their_order_and_each_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn every_outcome_is_told_as_what_it_is() {
+async fn every_leader_outcome_maps_to_its_result() {
     let (forwarder, mut streams) = bench().await;
     let kinds = [
         (Some(Kind::NotLeader(pb::NotLeader { leader: None })), WriteError::NoLeader),
@@ -106,15 +112,15 @@ async fn every_outcome_is_told_as_what_it_is() {
         (None, WriteError::Unknown),
     ];
     let first = write(&forwarder, "x");
-    let (mut heard, answers) = streams.recv().await.unwrap();
-    let number = take(&mut heard, 1).await[0].number;
+    let (mut batches, answers) = streams.recv().await.unwrap();
+    let number = take(&mut batches, 1).await[0].number;
     // No writer waits for the first outcome, so it is ignored.
     let outcomes = vec![committed(number + 1_000, 1), committed(number, 5)];
     answers.send(Ok(pb::ForwardedBatch { outcomes })).await.unwrap();
     assert_eq!(first.await.unwrap().unwrap().index, 5);
     for (kind, expected) in kinds {
         let written = write(&forwarder, "x");
-        let number = take(&mut heard, 1).await[0].number;
+        let number = take(&mut batches, 1).await[0].number;
         let outcomes = vec![pb::Forwarded { number, kind }];
         answers.send(Ok(pb::ForwardedBatch { outcomes })).await.unwrap();
         assert_eq!(written.await.unwrap(), Err(expected));
@@ -122,19 +128,19 @@ async fn every_outcome_is_told_as_what_it_is() {
 }
 
 #[tokio::test]
-async fn what_a_broken_stream_had_sent_is_unknown_and_the_next_command_opens_another() {
+async fn broken_stream_makes_sent_commands_unknown_and_reconnects() {
     let (forwarder, mut streams) = bench().await;
     let sent = write(&forwarder, "sent");
-    let (mut heard, answers) = streams.recv().await.unwrap();
-    take(&mut heard, 1).await;
-    drop((heard, answers));
+    let (mut batches, answers) = streams.recv().await.unwrap();
+    take(&mut batches, 1).await;
+    drop((batches, answers));
     assert_eq!(sent.await.unwrap(), Err(WriteError::Unknown));
     // The previous stream may not have noticed yet that it ended.
     for _ in 0..100 {
         let again = write(&forwarder, "again");
         let opened = timeout(Duration::from_millis(200), streams.recv()).await;
-        let Ok(Some((mut heard, answers))) = opened else { continue };
-        let number = take(&mut heard, 1).await[0].number;
+        let Ok(Some((mut batches, answers))) = opened else { continue };
+        let number = take(&mut batches, 1).await[0].number;
         let outcomes = vec![committed(number, 7)];
         answers.send(Ok(pb::ForwardedBatch { outcomes })).await.unwrap();
         assert_eq!(again.await.unwrap().unwrap().index, 7);
@@ -144,23 +150,23 @@ async fn what_a_broken_stream_had_sent_is_unknown_and_the_next_command_opens_ano
 }
 
 #[tokio::test]
-async fn what_was_never_sent_is_told_so() {
+async fn unsent_command_fails_as_never_sent() {
     let dial = |_| Some(Endpoint::from_static("http://127.0.0.1:1").connect_lazy());
-    let forwarder = Arc::new(Forwarder::new(Arc::new(dial)));
+    let forwarder = Arc::new(LeaderForwarder::new(Arc::new(dial)));
     assert_eq!(write(&forwarder, "x").await.unwrap(), Err(WriteError::NoLeader));
-    let unknown = Arc::new(Forwarder::new(Arc::new(|_| None)));
+    let unknown = Arc::new(LeaderForwarder::new(Arc::new(|_| None)));
     assert_eq!(write(&unknown, "x").await.unwrap(), Err(WriteError::NoLeader));
 }
 
 #[tokio::test]
-async fn writers_whose_patience_ended_make_room_though_the_leader_never_answers() {
+async fn timed_out_writers_free_slots_without_leader_reply() {
     let (forwarder, mut streams) = bench().await;
-    let mut waiting: Vec<_> = (0..UNDER_WAY).map(|_| write(&forwarder, "x")).collect();
-    let (mut heard, _answers) = streams.recv().await.unwrap();
+    let mut waiting: Vec<_> = (0..MAX_IN_FLIGHT_COMMANDS).map(|_| write(&forwarder, "x")).collect();
+    let (mut batches, _answers) = streams.recv().await.unwrap();
     let mut taken = 0;
     // The queue is shorter than the in-flight limit, so writers that find it full retry.
-    while taken < UNDER_WAY {
-        let batch = timeout(Duration::from_secs(5), heard.message()).await;
+    while taken < MAX_IN_FLIGHT_COMMANDS {
+        let batch = timeout(Duration::from_secs(5), batches.message()).await;
         taken += batch.expect("in time").unwrap().unwrap().commands.len();
         let busy = waiting.iter().filter(|w| w.is_finished()).count();
         waiting.retain(|w| !w.is_finished());
@@ -170,7 +176,7 @@ async fn writers_whose_patience_ended_make_room_though_the_leader_never_answers(
         write.abort();
     }
     let late = write(&forwarder, "late");
-    let batch = timeout(Duration::from_secs(10), heard.message()).await.expect("there is room again");
+    let batch = timeout(Duration::from_secs(10), batches.message()).await.expect("there is room again");
     assert_eq!(batch.unwrap().unwrap().commands.last().unwrap().command, "late");
     late.abort();
 }

@@ -1,21 +1,21 @@
 //! Tests that storage written by released versions loads completely from the restart image, and from either snapshot plus
 //! the log. `tests/released` has a directory per version.
 
-use super::Machine;
+use super::FederationMachine;
 use raft::eraftpb::EntryType;
-use sealane_federation_consensus::open::{Config, Layout, Loaded, load};
+use sealane_federation_consensus::open::{LoadedStorage, ReplicaConfig, StorageLayout, load};
 use sealane_federation_consensus::state_machine::StateMachine;
-use sealane_federation_consensus::store::image::{Image, StateStore};
+use sealane_federation_consensus::store::image::{RestartImageStore, SledRestartImage};
 use sealane_federation_consensus::store::log::RaftLog;
-use sealane_federation_consensus::store::marker::Marker;
-use sealane_federation_consensus::store::snapshot::{self, Reader};
+use sealane_federation_consensus::store::marker::StorageMarker;
+use sealane_federation_consensus::store::snapshot::{self, SnapshotReader};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// Records by their keys, as they are stored.
-type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+type StoredRecordMap = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The servers' directories.
 fn released() -> Vec<PathBuf> {
@@ -38,17 +38,17 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Opens a copy of the directory without these parts, and applies the log up to an index, or to its end.
-fn read(directory: &Path, without: &[PathBuf], until: Option<u64>) -> Records {
+fn read(directory: &Path, without: &[PathBuf], until: Option<u64>) -> StoredRecordMap {
     let at = TempDir::new().unwrap();
     copy(directory, at.path());
     for part in without {
         let part = at.path().join(part.strip_prefix(directory).unwrap());
         if part.is_dir() { fs::remove_dir_all(part).unwrap() } else { fs::remove_file(part).unwrap() }
     }
-    let marker = Marker::load(at.path()).unwrap().unwrap();
-    let config = Config::new(at.path().to_owned(), marker.server, marker.federation);
-    let Loaded { log, mut machine, applied, .. } =
-        load::<Machine>(&Layout { dir: at.path().to_owned() }, &config).unwrap();
+    let marker = StorageMarker::load(at.path()).unwrap().unwrap();
+    let config = ReplicaConfig::new(at.path().to_owned(), marker.server, marker.federation);
+    let LoadedStorage { log, mut machine, applied, .. } =
+        load::<FederationMachine>(&StorageLayout { dir: at.path().to_owned() }, &config).unwrap();
     let until = until.unwrap_or(log.last().index);
     for index in applied.index + 1..=until {
         let entry = log.entries(index, index + 1, u64::MAX).unwrap().remove(0);
@@ -60,7 +60,7 @@ fn read(directory: &Path, without: &[PathBuf], until: Option<u64>) -> Records {
 }
 
 #[test]
-fn what_released_versions_stored_is_the_same_by_every_path() {
+fn released_storage_loads_identically_from_image_and_snapshots() {
     let directories = released();
     assert!(!directories.is_empty());
     for directory in directories {
@@ -70,12 +70,16 @@ fn what_released_versions_stored_is_the_same_by_every_path() {
         let image = directory.join("state");
         let by_log = |until| read(&directory, &[image.clone(), newer.path.clone()], until);
         // This build must derive the same records from the log as the released version did.
-        let written: Records = Reader::open(&newer.path).unwrap().map(Result::unwrap).collect();
+        let written: StoredRecordMap =
+            SnapshotReader::open(&newer.path).unwrap().map(Result::unwrap).collect();
         assert!(written.len() > 10 && older.position < newer.position, "{name}");
         assert!(by_log(Some(newer.position.index)) == written, "{name}: the newer snapshot");
         let opened = TempDir::new().unwrap();
         copy(&image, opened.path());
-        let found = Image::open(opened.path()).unwrap().load(sealane_core::command::VERSION).unwrap();
+        let found = SledRestartImage::open(opened.path())
+            .unwrap()
+            .load(sealane_core::command::COMMAND_VERSION)
+            .unwrap();
         let (applied, records) = found.unwrap();
         assert!(applied.index > newer.position.index, "{name}: the log goes on after the newer snapshot");
         assert!(by_log(Some(applied.index)) == records.into_iter().collect(), "{name}: the image");

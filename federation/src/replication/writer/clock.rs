@@ -12,21 +12,21 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long a write waits for the first clock comparison, which happens a few heartbeats after a leader is elected.
-const FIRST: Duration = Duration::from_secs(5);
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How far a command's timestamp may be ahead of the median. Clocks that were compared a second ago differ by far less.
-pub(crate) const FAR_MS: u64 = 60_000;
+pub(crate) const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// A wall clock time, with the monotonic instant at which it was read.
-pub(crate) type Reading = (Instant, Millis);
+pub(crate) type ClockReading = (Instant, Millis);
 
 /// Advances a clock reading to now by the monotonic clock.
-pub(crate) fn by_now((at, time): Reading) -> Millis {
+pub(crate) fn extrapolate_to_now((at, time): ClockReading) -> Millis {
     time.plus(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Returns the median of the clocks. For an even count it returns the earlier middle value, because the state's time can
 /// pause but not go back.
-pub(crate) fn middle(clocks: impl IntoIterator<Item = Millis>) -> Option<Millis> {
+pub(crate) fn median_time(clocks: impl IntoIterator<Item = Millis>) -> Option<Millis> {
     let mut clocks: Vec<Millis> = clocks.into_iter().collect();
     clocks.sort_unstable();
     clocks.get(clocks.len().checked_sub(1)? / 2).copied()
@@ -34,24 +34,24 @@ pub(crate) fn middle(clocks: impl IntoIterator<Item = Millis>) -> Option<Millis>
 
 /// The clock that the servers agree on.
 #[derive(Debug, Default)]
-pub struct Clock {
-    agreed: watch::Sender<Option<Reading>>,
+pub struct AgreedClock {
+    agreed: watch::Sender<Option<ClockReading>>,
 }
 
-impl Clock {
+impl AgreedClock {
     /// Returns the agreed time, or this server's own time before the first clock comparison.
     #[must_use]
     pub fn now(&self) -> Millis {
-        self.common().unwrap_or_else(clock::now)
+        self.agreed_now().unwrap_or_else(clock::now)
     }
 
     /// Returns the agreed time, or `None` before the first clock comparison.
-    pub(crate) fn common(&self) -> Option<Millis> {
-        self.agreed.borrow().map(by_now)
+    pub(crate) fn agreed_now(&self) -> Option<Millis> {
+        self.agreed.borrow().map(extrapolate_to_now)
     }
 
     /// Stores the time that a clock comparison produced.
-    pub(crate) fn agree(&self, time: Millis) {
+    pub(crate) fn set_agreed_time(&self, time: Millis) {
         self.agreed.send_replace(Some((Instant::now(), time)));
     }
 
@@ -63,7 +63,7 @@ impl Clock {
     /// Waits for the first clock comparison, with a timeout. If there is none by then, there is no leader either.
     pub(crate) async fn agreed(&self) {
         if !self.is_agreed() {
-            let _ = timeout(FIRST, self.agreed.subscribe().wait_for(Option::is_some)).await;
+            let _ = timeout(FIRST_SYNC_TIMEOUT, self.agreed.subscribe().wait_for(Option::is_some)).await;
         }
     }
 }
@@ -73,8 +73,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_clock_that_is_wrong_does_not_move_the_middle() {
-        let middle = |clocks: &[u64]| middle(clocks.iter().copied().map(Millis)).map(|time| time.0);
+    fn one_wrong_clock_does_not_move_the_median() {
+        let middle = |clocks: &[u64]| median_time(clocks.iter().copied().map(Millis)).map(|time| time.0);
         let (day, now) = (86_400_000, 1_000_000_000);
         assert_eq!(middle(&[now + day, now, now + 3]), Some(now + 3));
         assert_eq!(middle(&[now, now + 3, now - day]), Some(now));
@@ -84,11 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn once_agreed_the_own_clock_does_not_matter() {
-        let clock = Clock::default();
+    fn agreed_time_ignores_the_local_clock() {
+        let clock = AgreedClock::default();
         assert!(clock::now().since(clock.now()) < 1_000);
-        assert_eq!(clock.common(), None);
-        clock.agree(Millis(5_000));
+        assert_eq!(clock.agreed_now(), None);
+        clock.set_agreed_time(Millis(5_000));
         assert!((5_000..6_000).contains(&clock.now().0), "{:?}", clock.now());
     }
 }

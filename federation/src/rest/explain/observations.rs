@@ -2,18 +2,21 @@
 //! come from agents, which may be silent or wrong.
 
 use sealane_api::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
-use sealane_core::diagnostics::problem::{Code, LASTING_MS, Overlap, Problem, Seen, Severity, Subject};
-use sealane_core::diagnostics::summary::{Failure, Reason, Side};
+use sealane_core::diagnostics::problem::{
+    AffectedObject, ClusterObservation, Code, ONGOING_FAILURE_WINDOW_MS, PodCidrOverlap, Problem,
+    ProblemSeverity,
+};
+use sealane_core::diagnostics::summary::{CallFailure, CallFailureReason, ConnectionSide};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, Lease, State};
 use sealane_core::time::{Millis, Revision};
-use sealane_trust::clock::spoken;
+use sealane_trust::clock::humanize_seconds;
 use std::collections::BTreeMap;
 
 /// Describes a cluster's view from its agent's last applied revision. The service's exports last changed at `changed`, and
 /// the cluster's view has not changed since `settled`.
-pub(super) fn held(
+pub(super) fn held_view(
     importer: &Cluster,
     applied: Option<Revision>,
     (changed, settled): (Revision, Revision),
@@ -24,7 +27,7 @@ pub(super) fn held(
         Lease::Never => Some("its agent has never connected".to_owned()),
         Lease::Live { .. } => None,
         Lease::Lapsed { since } => {
-            Some(format!("its agent has been silent for {}", spoken(now.since(since) / 1000)))
+            Some(format!("its agent has been silent for {}", humanize_seconds(now.since(since) / 1000)))
         }
     };
     let Some(held) = applied else {
@@ -53,16 +56,18 @@ pub(super) fn held(
 }
 
 /// Finds exporters in the importer's network whose pod CIDRs overlap with its own.
-pub(super) fn causes<'a>(
+pub(super) fn pod_cidr_causes<'a>(
     state: &State,
     importer: &Cluster,
     exporters: impl Iterator<Item = &'a ClusterName>,
-    seen: &BTreeMap<ClusterId, Seen>,
+    seen: &BTreeMap<ClusterId, ClusterObservation>,
 ) -> Vec<Cause> {
     let cause = |name: &ClusterName| {
         let exporter = state.cluster_named(name)?;
-        let Overlap { message, next_step } =
-            Overlap::between((importer, seen.get(&importer.id)?), (exporter, seen.get(&exporter.id)?))?;
+        let PodCidrOverlap { message, next_step } = PodCidrOverlap::between(
+            (importer, seen.get(&importer.id)?),
+            (exporter, seen.get(&exporter.id)?),
+        )?;
         Some(Cause {
             cluster: name.to_string(),
             code: Code::PodAddressesOverlap.to_string(),
@@ -75,32 +80,38 @@ pub(super) fn causes<'a>(
 
 /// The pod problems behind these failed calls, if the failures are ongoing. A gateway's report may cover other importers'
 /// calls.
-pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFailure]) -> Vec<Cause> {
+pub(super) fn pod_failure_causes(
+    key: &ServiceKey,
+    problems: &[Problem],
+    failures: &[SeenFailure],
+) -> Vec<Cause> {
     let fails = |cluster: &str, reason: FailureReason| {
         let there =
-            failures.iter().filter(|seen| seen.last_ms <= LASTING_MS).filter(|seen| match seen.side {
-                CallSide::Calling => seen.other.as_deref() == Some(cluster),
-                CallSide::Called => seen.cluster == cluster,
-            });
+            failures.iter().filter(|seen| seen.last_ms <= ONGOING_FAILURE_WINDOW_MS).filter(
+                |seen| match seen.side {
+                    CallSide::Calling => seen.other.as_deref() == Some(cluster),
+                    CallSide::Called => seen.cluster == cluster,
+                },
+            );
         there.clone().any(|seen| seen.other.is_some()) && there.clone().any(|seen| seen.reason == reason)
     };
     let cause = |problem: &Problem| {
         let Problem { code, severity, subject, .. } = problem;
-        let Subject::Service(service, Some(cluster)) = subject else { return None };
+        let AffectedObject::Service(service, Some(cluster)) = subject else { return None };
         let reason = match code {
             Code::SidecarUnreachable => FailureReason::PlaceUnreachable,
             Code::ApplicationRefuses => FailureReason::ApplicationRefused,
             Code::ApplicationHangs => FailureReason::ApplicationHangs,
             _ => return None,
         };
-        (*severity == Severity::Error && service == key && fails(cluster.as_str(), reason))
+        (*severity == ProblemSeverity::Error && service == key && fails(cluster.as_str(), reason))
             .then(|| cause_in(cluster, problem))
     };
     problems.iter().filter_map(cause).collect()
 }
 
 /// The problems that make these exporters unreachable: no endpoints, or unreachable gateways.
-pub(super) fn missing<'a>(
+pub(super) fn unreachable_causes<'a>(
     key: &ServiceKey,
     problems: &[Problem],
     exporters: impl Iterator<Item = &'a ClusterName>,
@@ -108,8 +119,8 @@ pub(super) fn missing<'a>(
     let exporters: Vec<&ClusterName> = exporters.collect();
     let cause = |problem: &Problem| {
         let cluster = match (problem.code, &problem.subject) {
-            (Code::NoEndpoints, Subject::Service(service, _)) if service == key => exporters.first(),
-            (Code::GatewayUnreachable, Subject::Cluster(cluster)) => {
+            (Code::NoEndpoints, AffectedObject::Service(service, _)) if service == key => exporters.first(),
+            (Code::GatewayUnreachable, AffectedObject::Cluster(cluster)) => {
                 exporters.iter().find(|it| **it == cluster)
             }
             _ => None,
@@ -129,53 +140,57 @@ pub(super) fn failures(
     state: &State,
     key: &ServiceKey,
     importer: &Cluster,
-    seen: &BTreeMap<ClusterId, Seen>,
+    seen: &BTreeMap<ClusterId, ClusterObservation>,
 ) -> Vec<SeenFailure> {
     let mut all = Vec::new();
     for (id, seen) in seen {
         let (Some(cluster), Some((summary, age))) = (state.clusters.get(id), &seen.summary) else { continue };
-        let is_meant = |failure: &&Failure| {
+        let is_meant = |failure: &&CallFailure| {
             let is_side = match failure.side {
-                Side::Calling => cluster.id == importer.id,
-                Side::Called => failure.cluster.as_ref().is_none_or(|caller| *caller == importer.name),
+                ConnectionSide::Calling => cluster.id == importer.id,
+                ConnectionSide::Called => {
+                    failure.cluster.as_ref().is_none_or(|caller| *caller == importer.name)
+                }
             };
             is_side && failure.service == *key
         };
-        all.extend(summary.failures.iter().filter(is_meant).map(|failure| told(cluster, failure, *age)));
+        all.extend(
+            summary.failures.iter().filter(is_meant).map(|failure| to_seen_failure(cluster, failure, *age)),
+        );
     }
     // Sort the callers' reports first, then the most recent.
     all.sort_by_key(|failure| (failure.side == CallSide::Called, failure.last_ms));
     all
 }
 
-fn told(cluster: &Cluster, failure: &Failure, age: u64) -> SeenFailure {
+fn to_seen_failure(cluster: &Cluster, failure: &CallFailure, age: u64) -> SeenFailure {
     SeenFailure {
         cluster: cluster.name.to_string(),
         side: match failure.side {
-            Side::Calling => CallSide::Calling,
-            Side::Called => CallSide::Called,
+            ConnectionSide::Calling => CallSide::Calling,
+            ConnectionSide::Called => CallSide::Called,
         },
         other: failure.cluster.as_ref().map(ToString::to_string),
         reason: reason(failure.reason),
-        place: failure.place.clone(),
-        message: failure.said.clone(),
+        place: failure.address.clone(),
+        message: failure.message.clone(),
         count: failure.count,
         last_ms: failure.last_ms.saturating_add(age),
         first_ms: failure.first_ms.saturating_add(age),
     }
 }
 
-fn reason(reason: Reason) -> FailureReason {
+fn reason(reason: CallFailureReason) -> FailureReason {
     match reason {
-        Reason::ApplicationRefused => FailureReason::ApplicationRefused,
-        Reason::ApplicationHangs => FailureReason::ApplicationHangs,
-        Reason::NowhereToGo => FailureReason::NowhereToGo,
-        Reason::PlaceUnreachable => FailureReason::PlaceUnreachable,
-        Reason::FarEnd => FailureReason::FarEnd,
-        Reason::NotAllowed => FailureReason::NotAllowed,
-        Reason::Certificate => FailureReason::Certificate,
-        Reason::Broken => FailureReason::Broken,
-        Reason::OwnLimit => FailureReason::OwnLimit,
+        CallFailureReason::ApplicationRefused => FailureReason::ApplicationRefused,
+        CallFailureReason::ApplicationHangs => FailureReason::ApplicationHangs,
+        CallFailureReason::NowhereToGo => FailureReason::NowhereToGo,
+        CallFailureReason::PlaceUnreachable => FailureReason::PlaceUnreachable,
+        CallFailureReason::FarEnd => FailureReason::FarEnd,
+        CallFailureReason::NotAllowed => FailureReason::NotAllowed,
+        CallFailureReason::Certificate => FailureReason::Certificate,
+        CallFailureReason::Broken => FailureReason::Broken,
+        CallFailureReason::OwnLimit => FailureReason::OwnLimit,
     }
 }
 

@@ -1,10 +1,10 @@
 //! Parses Services and ServiceExports from manifests, as far as they affect other clusters. An agent reads the same fields,
 //! with more detailed errors.
 
-use sealane_core::diagnostics::what_if::Fact;
+use sealane_core::diagnostics::what_if::WhatIfAssumption;
 use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind,
-    SessionAffinity, TRAFFIC, Traffic, export_of,
+    SessionAffinity, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy, export_of,
 };
 use sealane_core::name::{ClusterName, Namespace, PortName, ServiceKey, ServiceName};
 use sealane_core::state::State;
@@ -15,32 +15,32 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The prefix of Sealane's annotations. Exported annotations with it are dropped, except the traffic policy.
-const OURS: &str = "sealane.dev/";
+const SEALANE_ANNOTATION_PREFIX: &str = "sealane.dev/";
 /// The annotation that names the clusters that may import.
-const IMPORTERS: &str = "sealane.dev/importers";
+const IMPORTERS_ANNOTATION: &str = "sealane.dev/importers";
 
 /// The Services and ServiceExports assumed for one cluster.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Objects {
+pub(super) struct WhatIfObjects {
     services: BTreeMap<ServiceKey, ServiceFacts>,
-    exports: BTreeMap<ServiceKey, ServiceExport>,
+    exports: BTreeMap<ServiceKey, ParsedServiceExport>,
 }
 
 #[derive(Debug, PartialEq)]
-struct ServiceExport {
+struct ParsedServiceExport {
     importers: Option<BTreeSet<ClusterName>>,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
-struct Object<S> {
-    metadata: Metadata,
+struct ManifestObject<S> {
+    metadata: ManifestMetadata,
     spec: Option<S>,
 }
 
 #[derive(Deserialize)]
-struct Metadata {
+struct ManifestMetadata {
     name: String,
     namespace: Option<String>,
     annotations: Option<BTreeMap<String, String>>,
@@ -71,12 +71,12 @@ struct ServiceFields {
 #[serde(rename_all = "camelCase")]
 struct AffinityConfig {
     #[serde(rename = "clientIP")]
-    client_ip: Option<ClientIp>,
+    client_ip: Option<ClientIpConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct ClientIp {
+struct ClientIpConfig {
     timeout_seconds: Option<u32>,
 }
 
@@ -89,7 +89,7 @@ struct PortFields {
     app_protocol: Option<String>,
 }
 
-impl Objects {
+impl WhatIfObjects {
     pub(super) fn is_empty(&self) -> bool {
         self.services.is_empty() && self.exports.is_empty()
     }
@@ -106,7 +106,7 @@ impl Objects {
                 _ => Err("a List has no items".to_owned()),
             },
             "Service" => {
-                let object: Object<ServiceFields> = typed(object, &kind)?;
+                let object: ManifestObject<ServiceFields> = typed(object, &kind)?;
                 let key = key(&object.metadata)?;
                 let fields = object.spec.ok_or_else(|| format!("Service {key} has no spec"))?;
                 let facts = service(fields).map_err(|error| format!("Service {key}: {error}"))?;
@@ -114,10 +114,10 @@ impl Objects {
                 Ok(())
             }
             "ServiceExport" => {
-                let object: Object<ExportFields> = typed(object, &kind)?;
+                let object: ManifestObject<ExportFields> = typed(object, &kind)?;
                 let key = key(&object.metadata)?;
-                let told = export(object).map_err(|error| format!("ServiceExport {key}: {error}"))?;
-                self.exports.insert(key, told);
+                let declared = export(object).map_err(|error| format!("ServiceExport {key}: {error}"))?;
+                self.exports.insert(key, declared);
                 Ok(())
             }
             _ => Ok(()),
@@ -125,14 +125,18 @@ impl Objects {
     }
 
     /// The assumptions that these objects make about a cluster's exports. Anything they omit keeps its current value.
-    pub(super) fn facts(&self, state: &State, cluster: &ClusterName) -> Result<Vec<Fact>, String> {
+    pub(super) fn facts(
+        &self,
+        state: &State,
+        cluster: &ClusterName,
+    ) -> Result<Vec<WhatIfAssumption>, String> {
         let id = state.cluster_named(cluster).map(|cluster| cluster.id);
         let services: BTreeSet<&ServiceKey> = self.services.keys().chain(self.exports.keys()).collect();
         let mut facts = Vec::new();
         for service in services {
             let known = id.and_then(|id| state.shard(service, id)).map(|shard| &*shard.export);
             if let Some(export) = self.export(service, known).map_err(|why| format!("{service}: {why}"))? {
-                facts.push(Fact::Exported(service.clone(), export));
+                facts.push(WhatIfAssumption::Exported(service.clone(), export));
             }
         }
         if facts.is_empty() && !self.is_empty() {
@@ -145,13 +149,13 @@ impl Objects {
 
     /// The assumed export of a service; `None` if the service is not exported.
     fn export(&self, service: &ServiceKey, known: Option<&Export>) -> Result<Option<Export>, String> {
-        let told = self.exports.get(service);
-        if told.is_none() && known.is_none() {
+        let declared = self.exports.get(service);
+        if declared.is_none() && known.is_none() {
             return Ok(None);
         }
         let before = known.and_then(|known| known.spec.as_ref().ok());
-        let (labels, annotations) = match (told, before) {
-            (Some(told), _) => (told.labels.clone(), told.annotations.clone()),
+        let (labels, annotations) = match (declared, before) {
+            (Some(declared), _) => (declared.labels.clone(), declared.annotations.clone()),
             (None, Some(before)) => (before.labels.clone(), before.annotations.clone()),
             (None, None) => Default::default(),
         };
@@ -172,8 +176,8 @@ impl Objects {
                     .to_owned());
             }
         };
-        let importers = match told {
-            Some(told) => told.importers.clone(),
+        let importers = match declared {
+            Some(declared) => declared.importers.clone(),
             None => known.and_then(|known| known.importers.clone()),
         };
         Ok(Some(Export { spec, importers, created: known.map_or(Millis(0), |known| known.created) }))
@@ -184,7 +188,7 @@ fn typed<T: DeserializeOwned>(object: Value, kind: &str) -> Result<T, String> {
     serde_json::from_value(object).map_err(|error| format!("a {kind} can not be read: {error}"))
 }
 
-fn key(metadata: &Metadata) -> Result<ServiceKey, String> {
+fn key(metadata: &ManifestMetadata) -> Result<ServiceKey, String> {
     let namespace = metadata.namespace.as_deref().unwrap_or("default");
     let parsed = || {
         Ok(ServiceKey { namespace: Namespace::parse(namespace)?, name: ServiceName::parse(&metadata.name)? })
@@ -192,24 +196,25 @@ fn key(metadata: &Metadata) -> Result<ServiceKey, String> {
     parsed().map_err(|error: sealane_core::name::NameError| format!("metadata: {error}"))
 }
 
-fn export(object: Object<ExportFields>) -> Result<ServiceExport, String> {
+fn export(object: ManifestObject<ExportFields>) -> Result<ParsedServiceExport, String> {
     let given = object.metadata.annotations.unwrap_or_default();
     let spec = object.spec.unwrap_or_default();
-    let importers = given.get(IMPORTERS).map(|names| {
+    let importers = given.get(IMPORTERS_ANNOTATION).map(|names| {
         let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-        let names =
-            names.map(|name| ClusterName::parse(name).map_err(|error| format!("{IMPORTERS}: {error}")));
+        let names = names
+            .map(|name| ClusterName::parse(name).map_err(|error| format!("{IMPORTERS_ANNOTATION}: {error}")));
         names.collect::<Result<BTreeSet<ClusterName>, String>>()
     });
     let mut annotations = spec.exported_annotations.unwrap_or_default();
-    annotations.retain(|name, _| !name.starts_with(OURS));
-    if let Some(text) = given.get(TRAFFIC) {
-        let traffic = Traffic::parse(text.trim());
-        let traffic = traffic.ok_or_else(|| format!("{TRAFFIC}: must be local, spread or zone"))?;
-        annotations.insert(TRAFFIC.to_owned(), traffic.to_string());
+    annotations.retain(|name, _| !name.starts_with(SEALANE_ANNOTATION_PREFIX));
+    if let Some(text) = given.get(TRAFFIC_POLICY_ANNOTATION) {
+        let traffic = TrafficPolicy::parse(text.trim());
+        let traffic =
+            traffic.ok_or_else(|| format!("{TRAFFIC_POLICY_ANNOTATION}: must be local, spread or zone"))?;
+        annotations.insert(TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string());
     }
     let labels = spec.exported_labels.unwrap_or_default();
-    Ok(ServiceExport { importers: importers.transpose()?, labels, annotations })
+    Ok(ParsedServiceExport { importers: importers.transpose()?, labels, annotations })
 }
 
 fn service(fields: ServiceFields) -> Result<ServiceFacts, String> {

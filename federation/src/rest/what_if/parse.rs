@@ -1,57 +1,65 @@
 //! Parses the body of `POST /what-if`: assumption documents, or objects of one cluster.
 
-use super::objects::Objects;
-use super::{Wanted, which};
+use super::objects::WhatIfObjects;
+use super::{WhatIfRequest, address_selector};
 use sealane_api::{SupposedCluster, Supposition};
-use sealane_core::diagnostics::what_if::Fact;
+use sealane_core::diagnostics::what_if::WhatIfAssumption;
 use sealane_core::name::{ClusterName, ServiceKey};
 use serde_json::Value;
 
 /// Parses YAML or JSON. Top-level Kubernetes objects belong to `cluster`.
-pub(super) fn wanted(text: &str, cluster: Option<&ClusterName>) -> Result<Wanted, String> {
+pub(super) fn parse_body(text: &str, cluster: Option<&ClusterName>) -> Result<WhatIfRequest, String> {
     let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options())
         .map_err(|error| format!("the body is not valid YAML or JSON: {error}"))?;
-    let mut wanted = Wanted::default();
+    let mut request = WhatIfRequest::default();
     for document in documents {
         if document.get("clusters").is_some() {
             let supposition: Supposition =
                 serde_json::from_value(document).map_err(|error| format!("invalid assumptions: {error}"))?;
             for (name, supposed) in supposition.clusters {
                 let name = ClusterName::parse(&name).map_err(|error| format!("clusters: {error}"))?;
-                suppose(&mut wanted, &name, supposed).map_err(|error| format!("clusters.{name}.{error}"))?;
+                add_assumptions(&mut request, &name, supposed)
+                    .map_err(|error| format!("clusters.{name}.{error}"))?;
             }
         } else if document.get("kind").is_some() {
             let cluster = cluster.ok_or(
                 "the body has Kubernetes objects, but their cluster is not specified: set the parameter \
                  `cluster` (`--cluster` in `sealane what-if`)",
             )?;
-            wanted.objects.entry(cluster.clone()).or_default().add(document)?;
+            request.objects.entry(cluster.clone()).or_default().add(document)?;
         } else {
             return Err(
                 "a document has neither `clusters` (assumptions) nor `kind` (a Kubernetes object)".to_owned()
             );
         }
     }
-    Ok(wanted)
+    Ok(request)
 }
 
-fn suppose(wanted: &mut Wanted, cluster: &ClusterName, supposed: SupposedCluster) -> Result<(), String> {
+fn add_assumptions(
+    request: &mut WhatIfRequest,
+    cluster: &ClusterName,
+    supposed: SupposedCluster,
+) -> Result<(), String> {
     let service =
         |field: &str, name: &str| ServiceKey::parse(name).map_err(|error| format!("{field}: {error}"));
-    let mut fact = |fact: Fact| wanted.facts.push((cluster.clone(), fact));
+    let mut fact = |fact: WhatIfAssumption| request.facts.push((cluster.clone(), fact));
     if !supposed.gateways_not_ready.is_empty() {
-        fact(Fact::GatewaysNotReady(which(supposed.gateways_not_ready)));
+        fact(WhatIfAssumption::GatewaysNotReady(address_selector(supposed.gateways_not_ready)));
     }
     for (name, addresses) in supposed.endpoints_not_ready {
-        fact(Fact::EndpointsNotReady(service("endpoints_not_ready", &name)?, which(addresses)));
+        fact(WhatIfAssumption::EndpointsNotReady(
+            service("endpoints_not_ready", &name)?,
+            address_selector(addresses),
+        ));
     }
     for name in supposed.not_exported {
-        fact(Fact::NotExported(service("not_exported", &name)?));
+        fact(WhatIfAssumption::NotExported(service("not_exported", &name)?));
     }
     if supposed.down {
-        wanted.down.insert(cluster.clone());
+        request.down.insert(cluster.clone());
     }
-    let objects: &mut Objects = wanted.objects.entry(cluster.clone()).or_default();
+    let objects: &mut WhatIfObjects = request.objects.entry(cluster.clone()).or_default();
     for object in supposed.objects {
         objects.add(object).map_err(|error| format!("objects: {error}"))?;
     }

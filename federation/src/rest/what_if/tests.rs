@@ -1,6 +1,6 @@
-use super::parse::wanted;
-use super::{Objects, Wanted};
-use sealane_core::diagnostics::what_if::{Fact, Which};
+use super::parse::parse_body;
+use super::{WhatIfObjects, WhatIfRequest};
+use sealane_core::diagnostics::what_if::{AddressSelector, WhatIfAssumption};
 use sealane_core::name::{ClusterName, ServiceKey};
 
 fn name(name: &str) -> ClusterName {
@@ -31,7 +31,7 @@ metadata: {name: cart, namespace: shop}
 ";
 
 #[test]
-fn a_document_says_what_is_supposed_of_each_cluster() {
+fn document_lists_assumptions_per_cluster() {
     let text = "\
 clusters:
   west: {down: true}
@@ -40,33 +40,33 @@ clusters:
     endpoints_not_ready: {shop/cart: [10.0.0.1]}
     not_exported: [shop/pay]
 ";
-    let read = wanted(text, None).unwrap();
-    let at = Which::At(["10.0.0.1".to_owned()].into());
+    let read = parse_body(text, None).unwrap();
+    let at = AddressSelector::At(["10.0.0.1".to_owned()].into());
     let facts = [
-        Fact::GatewaysNotReady(Which::All),
-        Fact::EndpointsNotReady(key("shop/cart"), at),
-        Fact::NotExported(key("shop/pay")),
+        WhatIfAssumption::GatewaysNotReady(AddressSelector::All),
+        WhatIfAssumption::EndpointsNotReady(key("shop/cart"), at),
+        WhatIfAssumption::NotExported(key("shop/pay")),
     ];
     assert_eq!(read.down, [name("west")].into());
     assert_eq!(read.facts, facts.map(|fact| (name("east"), fact)));
     let json = r#"{"clusters": {"west": {"down": true}}}"#;
-    assert_eq!(wanted(json, None).unwrap().down, [name("west")].into());
+    assert_eq!(parse_body(json, None).unwrap().down, [name("west")].into());
 }
 
 #[test]
 fn manifests_are_read_as_they_are() {
-    let read = wanted(SHOP, Some(&name("east"))).unwrap();
+    let read = parse_body(SHOP, Some(&name("east"))).unwrap();
     let state = sealane_core::state::State::empty();
     let facts = read.objects[&name("east")].facts(&state, &name("east")).unwrap();
-    let [Fact::Exported(service, export)] = facts.as_slice() else { panic!("{facts:?}") };
+    let [WhatIfAssumption::Exported(service, export)] = facts.as_slice() else { panic!("{facts:?}") };
     assert_eq!(*service, key("shop/cart"));
     assert_eq!(export.importers, Some([name("north"), name("west")].into()));
     assert_eq!(export.spec.as_ref().unwrap().ports[0].to_string(), "http 80/TCP");
 }
 
 #[test]
-fn what_can_not_be_supposed_is_refused_with_the_reason() {
-    let refused = |text: &str| wanted(text, Some(&name("east"))).unwrap_err();
+fn invalid_assumptions_are_refused_with_reason() {
+    let refused = |text: &str| parse_body(text, Some(&name("east"))).unwrap_err();
     for (text, why) in [
         ("clusters: {west: {dwon: true}}", "unknown field `dwon`"),
         ("clusters: {West: {down: true}}", "invalid cluster name"),
@@ -82,12 +82,12 @@ fn what_can_not_be_supposed_is_refused_with_the_reason() {
         let said = refused(text);
         assert!(said.contains(why), "{text}: {said}");
     }
-    assert!(wanted(SHOP, None).unwrap_err().contains("their cluster is not specified"));
-    assert!(wanted("", None).unwrap().is_empty());
-    let mut objects = Objects::default();
+    assert!(parse_body(SHOP, None).unwrap_err().contains("their cluster is not specified"));
+    assert!(parse_body("", None).unwrap().is_empty());
+    let mut objects = WhatIfObjects::default();
     objects.add(serde_json::json!({"kind": "ServiceExport", "metadata": {"name": "cart"}})).unwrap();
     let state = sealane_core::state::State::empty();
     let said = objects.facts(&state, &name("east")).unwrap_err();
     assert!(said.starts_with("default/cart: the servers do not know this Service"), "{said}");
-    assert!(Wanted::default().is_empty());
+    assert!(WhatIfRequest::default().is_empty());
 }

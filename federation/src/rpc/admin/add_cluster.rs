@@ -5,7 +5,7 @@ use crate::rpc::{refused, unexpected};
 use sealane_core::command::{AddCluster, AdminAction};
 use sealane_core::name::ClusterName;
 use sealane_core::reply::Reply;
-use sealane_core::state::{Grant, Issuer};
+use sealane_core::state::{NamespaceGrant, TokenIssuer};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::add_cluster_request::Issuer as Stated;
@@ -13,14 +13,14 @@ use sealane_trust::{CertificateDer, oidc, tls};
 use tonic::{Request, Status};
 
 impl AdminService {
-    pub(super) async fn with_cluster(
+    pub(super) async fn handle_add_cluster(
         &self,
         request: Request<pb::AddClusterRequest>,
     ) -> Result<pb::AddClusterReply, Status> {
         let admin = self.serving.admin(&request)?;
         let request = request.into_inner();
         let key = request.key.clone();
-        let add = add(request)?;
+        let add = parse_add_cluster(request)?;
         let name = add.name.clone();
         match self.command(admin.clone(), &key, AdminAction::AddCluster(add)).await?.1 {
             Reply::Done => {}
@@ -43,7 +43,7 @@ impl AdminService {
         })
     }
 
-    pub(super) async fn without_admission(
+    pub(super) async fn handle_end_admission(
         &self,
         request: Request<pb::EndAdmissionRequest>,
     ) -> Result<pb::EndAdmissionReply, Status> {
@@ -62,8 +62,8 @@ impl AdminService {
     }
 }
 
-fn add(request: pb::AddClusterRequest) -> Result<AddCluster, Status> {
-    let stated = |namespaces: Vec<String>| (!namespaces.is_empty()).then_some(Grant { namespaces });
+fn parse_add_cluster(request: pb::AddClusterRequest) -> Result<AddCluster, Status> {
+    let stated = |namespaces: Vec<String>| (!namespaces.is_empty()).then_some(NamespaceGrant { namespaces });
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let trust_domain = text(&request.trust_domain);
     Ok(AddCluster {
@@ -78,12 +78,12 @@ fn add(request: pb::AddClusterRequest) -> Result<AddCluster, Status> {
     })
 }
 
-fn issuer(stated: Option<Stated>) -> Result<Issuer, Status> {
+fn issuer(stated: Option<Stated>) -> Result<TokenIssuer, Status> {
     let issuer = match stated.ok_or_else(|| Status::invalid_argument("issuer: is missing"))? {
         Stated::Keys(pb::add_cluster_request::GivenKeys { name, jwks }) => {
             let keys = oidc::keys(&jwks).map_err(|e| Status::invalid_argument(format!("jwks: {e}")))?;
             let name = (!name.is_empty()).then_some(name);
-            Issuer::Keys {
+            TokenIssuer::Keys {
                 name: field::optional_name(name.as_deref(), "issuer").map_err(|e| invalid(&e))?,
                 keys,
             }
@@ -94,10 +94,10 @@ fn issuer(stated: Option<Stated>) -> Result<Issuer, Status> {
                 let sound = tls::web_client(&roots);
                 sound.map_err(|e| Status::invalid_argument(format!("authorities: {e}")))?;
             }
-            Issuer::Discovery { url: field::name(&url, "issuer").map_err(|e| invalid(&e))?, authorities }
+            TokenIssuer::Discovery { url: field::name(&url, "issuer").map_err(|e| invalid(&e))?, authorities }
         }
     };
-    match issuer.flaw() {
+    match issuer.validation_error() {
         Some(flaw) => Err(Status::invalid_argument(flaw)),
         None => Ok(issuer),
     }

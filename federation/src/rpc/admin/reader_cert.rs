@@ -1,7 +1,7 @@
 //! Issues read-only user certificates. They are not in the state and simply expire.
 
 use super::AdminService;
-use crate::identity::pki::ADMIN_VALIDITY;
+use crate::identity::pki::ADMIN_CERT_TTL;
 use crate::rpc::invalid;
 use sealane_core::name::ServiceAccount;
 use sealane_proto::convert::field;
@@ -13,10 +13,10 @@ use std::time::Duration;
 use tonic::{Request, Status};
 
 /// The shortest useful certificate TTL.
-const LEAST: Duration = Duration::from_secs(60);
+const MIN_READER_TTL: Duration = Duration::from_secs(60);
 
 impl AdminService {
-    pub(super) fn reader(
+    pub(super) fn handle_create_reader(
         &self,
         request: Request<pb::CreateReaderRequest>,
     ) -> Result<pb::CreateReaderReply, Status> {
@@ -25,8 +25,8 @@ impl AdminService {
         let name: ServiceAccount = field::name(&name, "name").map_err(|e| invalid(&e))?;
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(format!("csr: {e}")))?;
         let ttl = Duration::from_secs(ttl_s);
-        if !(LEAST..=ADMIN_VALIDITY).contains(&ttl) {
-            let days = ADMIN_VALIDITY.as_secs() / 86_400;
+        if !(MIN_READER_TTL..=ADMIN_CERT_TTL).contains(&ttl) {
+            let days = ADMIN_CERT_TTL.as_secs() / 86_400;
             return Err(Status::invalid_argument(format!("ttl_s: must be from a minute to {days} days")));
         }
         let validity = Validity::starting(clock::now(), ttl);

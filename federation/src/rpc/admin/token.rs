@@ -6,7 +6,7 @@ use sealane_core::command::AdminAction;
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::reply::Reply;
-use sealane_core::state::{Cluster, Grant, TokenScope};
+use sealane_core::state::{Cluster, NamespaceGrant, TokenScope};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use tonic::{Request, Status};
 /// Maximum TTL of a join token.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Timeout for a linearizable read.
-const LOOK: Duration = Duration::from_secs(5);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl AdminService {
-    pub(super) async fn token(
+    pub(super) async fn handle_create_token(
         &self,
         request: Request<pb::CreateTokenRequest>,
     ) -> Result<pb::CreateTokenReply, Status> {
@@ -41,14 +41,14 @@ impl AdminService {
             _ => return Err(unexpected()),
         }
         // A retry gets the data of the existing token.
-        let kept = self.serving.replica.state().1.state.tokens.get(&hash).cloned();
-        let member = kept.as_ref().is_some_and(|token| matches!(token.scope, TokenScope::Member { .. }));
+        let stored = self.serving.replica.state().1.state.tokens.get(&hash).cloned();
+        let member = stored.as_ref().is_some_and(|token| matches!(token.scope, TokenScope::Member { .. }));
         tracing::info!(%admin, member, "created a join token");
         Ok(pb::CreateTokenReply {
             federation: self.serving.federation.0.to_vec(),
             root_hash: self.serving.pki.root_hash().0.to_vec(),
             servers: self.serving.addresses(),
-            expires_ms: kept.map_or(expires, |token| token.expires).0,
+            expires_ms: stored.map_or(expires, |token| token.expires).0,
             member,
         })
     }
@@ -56,40 +56,45 @@ impl AdminService {
     async fn scope(&self, stated: Option<pb::create_token_request::Scope>) -> Result<TokenScope, Status> {
         use pb::create_token_request::Scope;
         let stated = match stated.ok_or_else(|| Status::invalid_argument("scope: is missing"))? {
-            Scope::Server(_) => return Ok(TokenScope::Server { id: ServerId(0) }),
+            Scope::Server(_) => return Ok(TokenScope::ServerRecord { id: ServerId(0) }),
             Scope::Cluster(stated) => stated,
         };
         let name: ClusterName = field::name(&stated.name, "cluster.name").map_err(|e| invalid(&e))?;
         // A server that lags may not know the member yet.
-        let read = self.serving.replica.read_index(Instant::now() + LOOK).await;
+        let read = self.serving.replica.read_index(Instant::now() + READ_INDEX_TIMEOUT).await;
         read.map_err(|e| Status::unavailable(e.to_string()))?;
         let machine = self.serving.replica.state();
         match machine.1.state.cluster_named(&name) {
-            Some(member) => again(member, &stated),
-            None => anew(name, stated, &self.serving.trust_domain),
+            Some(member) => readmission_scope(member, &stated),
+            None => new_cluster_scope(name, stated, &self.serving.trust_domain),
         }
     }
 }
 
 /// The token scope for a new cluster.
-fn anew(name: ClusterName, stated: pb::ClusterScope, federation: &TrustDomain) -> Result<TokenScope, Status> {
+fn new_cluster_scope(
+    name: ClusterName,
+    stated: pb::ClusterScope,
+    federation: &TrustDomain,
+) -> Result<TokenScope, Status> {
     let domain = match stated.trust_domain.as_str() {
         "" => format!("{name}.{federation}"),
         domain => domain.to_owned(),
     };
     let trust_domain = field::name(&domain, "cluster.trust_domain").map_err(|e| invalid(&e))?;
-    let (exports, imports) = (grant(stated.exports, Grant::exports), grant(stated.imports, Grant::all));
+    let (exports, imports) =
+        (grant(stated.exports, NamespaceGrant::exports), grant(stated.imports, NamespaceGrant::all));
     Ok(TokenScope::Cluster { name, trust_domain, exports, imports })
 }
 
 /// An empty list means the default grant.
-fn grant(namespaces: Vec<String>, default: fn() -> Grant) -> Grant {
-    if namespaces.is_empty() { default() } else { Grant { namespaces } }
+fn grant(namespaces: Vec<String>, default: fn() -> NamespaceGrant) -> NamespaceGrant {
+    if namespaces.is_empty() { default() } else { NamespaceGrant { namespaces } }
 }
 
 /// The token scope for readmitting a member. Its trust domain and grants cannot change.
-fn again(member: &Cluster, stated: &pb::ClusterScope) -> Result<TokenScope, Status> {
-    let other = |stated: &[String], has: &Grant| !stated.is_empty() && stated != has.namespaces;
+fn readmission_scope(member: &Cluster, stated: &pb::ClusterScope) -> Result<TokenScope, Status> {
+    let other = |stated: &[String], has: &NamespaceGrant| !stated.is_empty() && stated != has.namespaces;
     let differs = (!stated.trust_domain.is_empty() && stated.trust_domain != member.trust_domain.as_str())
         || other(&stated.exports, &member.exports)
         || other(&stated.imports, &member.imports);

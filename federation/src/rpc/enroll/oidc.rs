@@ -1,48 +1,52 @@
 //! Verifies the tokens of a cluster's own issuer for joining.
 
-use super::{EnrollService, LOOK, invalid};
-use crate::identity::jwks::Source;
-use sealane_core::command::Proof;
+use super::{EnrollService, READ_INDEX_TIMEOUT, invalid};
+use crate::identity::jwks::JwksSource;
+use sealane_core::command::IssuerTokenProof;
 use sealane_core::name::ClusterName;
-use sealane_core::state::{Admission, Issuer, IssuerKey};
+use sealane_core::state::{Admission, IssuerKey, TokenIssuer};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
-use sealane_trust::oidc::{Expected, Token, TokenRefusal};
+use sealane_trust::oidc::{ExpectedClaims, JwtError, UnverifiedJwt};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tonic::Status;
 
 /// The result of verifying a token.
-pub(super) struct Shown {
-    pub(super) proof: Proof,
+pub(super) struct VerifiedIssuerToken {
+    pub(super) proof: IssuerTokenProof,
     /// The token's id, for the audit log.
     pub(super) id: String,
 }
 
 impl EnrollService {
     /// Verifies a token against the admission of the cluster it is presented for.
-    pub(super) async fn verified(&self, from: IpAddr, shown: &pb::ProjectedToken) -> Result<Shown, Status> {
+    pub(super) async fn verify_issuer_token(
+        &self,
+        from: IpAddr,
+        shown: &pb::ProjectedToken,
+    ) -> Result<VerifiedIssuerToken, Status> {
         let name: ClusterName = field::name(&shown.cluster, "projected.cluster").map_err(|e| invalid(&e))?;
         let uid = field::optional_name(shown.uid.as_deref(), "projected.uid").map_err(|e| invalid(&e))?;
-        let refuse = |refusal: TokenRefusal| {
+        let refuse = |refusal: JwtError| {
             tracing::warn!(cluster = %name, source = %from, reason = %refusal, "rejected a token from a cluster's issuer");
             Status::permission_denied(refusal.to_string())
         };
-        let token = Token::parse(&shown.token).map_err(refuse)?;
+        let token = UnverifiedJwt::parse(&shown.token).map_err(refuse)?;
         let admission = self.admission(&name).await?;
         let fetched;
         let keys: &[IssuerKey] = match &admission.issuer {
-            Issuer::Keys { keys, .. } => keys,
-            Issuer::Discovery { url, authorities } => {
-                let source = Source { url: url.to_string(), authorities: authorities.clone() };
+            TokenIssuer::Keys { keys, .. } => keys,
+            TokenIssuer::Discovery { url, authorities } => {
+                let source = JwksSource { url: url.to_string(), authorities: authorities.clone() };
                 let issuers = &self.serving.issuers;
-                let found = issuers.keys(&source, |keys| token.is_of(keys)).await;
+                let found = issuers.keys(&source, |keys| token.has_candidate_key(keys)).await;
                 fetched = found.map_err(|e| Status::unavailable(e.to_string()))?;
                 &fetched
             }
         };
         let audience = self.serving.federation.to_string();
-        let expected = Expected {
+        let expected = ExpectedClaims {
             issuer: admission.issuer.name().map(AsRef::as_ref),
             subject: admission.subject.as_str(),
             audience: &audience,
@@ -50,8 +54,8 @@ impl EnrollService {
         };
         let claims = token.verify(keys, &expected).map_err(refuse)?;
         let (admission, expires) = (admission.put, claims.expires);
-        let proof = Proof { cluster: name.clone(), admission, token: token.hash(), expires, uid };
-        Ok(Shown { proof, id: claims.id.unwrap_or_default() })
+        let proof = IssuerTokenProof { cluster: name.clone(), admission, token: token.hash(), expires, uid };
+        Ok(VerifiedIssuerToken { proof, id: claims.id.unwrap_or_default() })
     }
 
     /// Looks up a cluster's admission. An unknown one may be new, so a miss is rechecked with a linearizable read.
@@ -60,7 +64,7 @@ impl EnrollService {
         if let Some(admission) = known() {
             return Ok(admission);
         }
-        let end = tokio::time::Instant::now() + LOOK;
+        let end = tokio::time::Instant::now() + READ_INDEX_TIMEOUT;
         self.serving.replica.read_index(end).await.map_err(|e| Status::unavailable(e.to_string()))?;
         known().ok_or_else(|| {
             Status::not_found(format!(

@@ -6,31 +6,31 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 /// The token bucket's burst size and refill rate per second, for each source.
-const BURST: f64 = 50.0;
-const RATE: f64 = 20.0;
+const JOIN_BURST: f64 = 50.0;
+const JOINS_PER_SECOND: f64 = 20.0;
 /// Maximum number of tracked sources. One that is idle for a few seconds needs no entry.
-const SOURCES: usize = 4_096;
+const MAX_TRACKED_SOURCES: usize = 4_096;
 
 /// A token bucket per source.
 #[derive(Debug, Default)]
-pub(super) struct Rates(BTreeMap<IpAddr, TokenBucket>);
+pub(super) struct JoinRateLimiter(BTreeMap<IpAddr, TokenBucket>);
 
-impl Rates {
+impl JoinRateLimiter {
     /// Takes a token from the source's bucket. Returns whether there was one.
     pub(super) fn admit(&mut self, source: IpAddr, now: Instant) -> bool {
         if !self.0.contains_key(&source) {
-            self.make_room(now);
+            self.evict(now);
         }
-        self.0.entry(source).or_insert(TokenBucket::new(BURST, RATE, now)).try_acquire(now)
+        self.0.entry(source).or_insert(TokenBucket::new(JOIN_BURST, JOINS_PER_SECOND, now)).try_acquire(now)
     }
 
     /// At the limit, evicts all full buckets, then the fullest remaining ones.
-    fn make_room(&mut self, now: Instant) {
-        if self.0.len() < SOURCES {
+    fn evict(&mut self, now: Instant) {
+        if self.0.len() < MAX_TRACKED_SOURCES {
             return;
         }
-        self.0.retain(|_, bucket| bucket.available(now) < BURST);
-        while self.0.len() >= SOURCES {
+        self.0.retain(|_, bucket| bucket.available(now) < JOIN_BURST);
+        while self.0.len() >= MAX_TRACKED_SOURCES {
             let left = |bucket: &TokenBucket| bucket.available(now);
             let fullest = self.0.iter().max_by(|(_, a), (_, b)| left(a).total_cmp(&left(b)));
             let Some(fullest) = fullest.map(|(source, _)| *source) else { return };
@@ -50,8 +50,8 @@ mod tests {
     }
 
     #[test]
-    fn one_source_starves_itself_and_nobody_else() {
-        let (mut rates, now) = (Rates::default(), Instant::now());
+    fn rate_limit_is_per_source() {
+        let (mut rates, now) = (JoinRateLimiter::default(), Instant::now());
         let admitted = (0..1_000).filter(|_| rates.admit(source(1), now)).count();
         assert_eq!(admitted, 50);
         assert!(rates.admit(source(2), now));
@@ -62,13 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn the_sources_kept_are_bounded_and_the_busiest_is_not_forgotten() {
-        let (mut rates, now) = (Rates::default(), Instant::now());
+    fn tracked_sources_are_bounded_and_busiest_is_kept() {
+        let (mut rates, now) = (JoinRateLimiter::default(), Instant::now());
         while rates.admit(source(0), now) {}
-        for n in 1..SOURCES as u32 + 1_000 {
+        for n in 1..MAX_TRACKED_SOURCES as u32 + 1_000 {
             assert!(rates.admit(source(n), now));
         }
-        assert_eq!(rates.0.len(), SOURCES);
+        assert_eq!(rates.0.len(), MAX_TRACKED_SOURCES);
         assert!(!rates.admit(source(0), now));
     }
 }

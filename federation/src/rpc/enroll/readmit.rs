@@ -3,42 +3,42 @@
 //! Invariant: readmission needs both a join token made for this member and a previous key of its agent. Either one alone is
 //! useless.
 
-use super::{EnrollService, SEEN, invalid, parse, refused, unexpected};
-use sealane_core::command::{Action, FormerKey};
+use super::{EnrollService, LOCAL_APPLY_TIMEOUT, invalid, parse, refused, unexpected};
+use sealane_core::command::{Action, PreviousKey};
 use sealane_core::identity::Principal;
 use sealane_core::name::ClusterName;
-use sealane_core::reply::{Joined, Reply};
-use sealane_proto::READMIT;
+use sealane_core::reply::{JoinOutcome, Reply};
+use sealane_proto::READMIT_PURPOSE;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
-use sealane_trust::signed_statement::Signed;
+use sealane_trust::signed_statement::SignedStatement;
 use sealane_trust::{CertificateDer, sha256};
 use std::net::IpAddr;
 use tokio::time::Instant;
 use tonic::Status;
 
 impl EnrollService {
-    pub(super) async fn readmitted(
+    pub(super) async fn handle_readmit(
         &self,
         source: IpAddr,
         request: pb::ReadmitRequest,
     ) -> Result<pb::JoinReply, Status> {
-        self.admit(source)?;
+        self.check_rate_limit(source)?;
         let secret: [u8; 32] = field::hash(&request.secret, "secret").map_err(|e| invalid(&e))?;
         let (csr, token) = (parse(&request.csr)?, sha256(&secret));
         self.scope(&token).await?;
-        let signed = Signed {
+        let signed = SignedStatement {
             statement: [&token[..], &request.csr].concat(),
             signature: request.signature,
             chain: request.chain.into_iter().map(CertificateDer::from).collect(),
         };
-        let (name, former) = self.former(&signed)?;
+        let (name, former) = self.verify_previous_key(&signed)?;
         let (validity, key) = (self.validity(), csr.public_key_hash());
         let action = Action::Readmit { token, former, key, not_after: validity.not_after };
         let written = self.serving.writer.write(None, action).await?;
-        let _ = self.serving.replica.wait_applied(written.index, Instant::now() + SEEN).await;
+        let _ = self.serving.replica.wait_applied(written.index, Instant::now() + LOCAL_APPLY_TIMEOUT).await;
         match written.reply {
-            Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }) => {
+            Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(
                     cluster = %name, %id, %source, generation,
                     "readmitted a cluster with a join token and revoked its previous keys"
@@ -54,16 +54,16 @@ impl EnrollService {
     }
 
     /// Verifies the signature, and returns the cluster and the previous key that made it.
-    fn former(&self, signed: &Signed) -> Result<(ClusterName, FormerKey), Status> {
+    fn verify_previous_key(&self, signed: &SignedStatement) -> Result<(ClusterName, PreviousKey), Status> {
         let refuse = |why: &str| {
             Status::permission_denied(format!("the agent's stored identity is not valid proof: {why}"))
         };
         let now = self.serving.writer.clock().now();
-        let verified = signed.verify_expired(&self.serving.pki.bundle, READMIT, now);
+        let verified = signed.verify_expired(&self.serving.pki.bundle, READMIT_PURPOSE, now);
         let verified = verified.map_err(|e| refuse(&e.to_string()))?;
         match (verified.spiffe_id.principal(&self.serving.trust_domain), verified.cluster_id) {
             (Some(Principal::Agent(name)), Some(cluster)) => {
-                Ok((name, FormerKey { cluster, generation: verified.generation }))
+                Ok((name, PreviousKey { cluster, generation: verified.generation }))
             }
             _ => Err(refuse("it does not belong to any cluster's agent")),
         }

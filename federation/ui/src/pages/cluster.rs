@@ -1,11 +1,12 @@
 //! The page of one cluster: its problems, agent, connectivity and traffic.
 
 use super::{overview, problems};
-use crate::api_client::{Asking, Refusal};
+use crate::api_client::{PageApiClient, PageError};
 use crate::components::{
-    Health, ago, cluster, command, count, encoded, instant, lacking, mark, query, several, waited,
+    HealthLevel, ago, cluster, comma_separated, command, count, format_latency, instant, percent_encode,
+    query, status_badge, unavailable_note,
 };
-use crate::layout::{Page, Place};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Path;
 use maud::{Markup, html};
 use sealane_api::{Cluster, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays};
@@ -14,34 +15,39 @@ use sealane_trust::clock;
 use std::cmp::Reverse;
 
 /// The API responses that the cluster page is rendered from.
-pub(crate) struct Answers {
+pub(crate) struct ClusterPageData {
     pub(crate) cluster: Cluster,
-    pub(crate) problems: Result<Problems, Refusal>,
-    pub(crate) traffic: Result<Traffic, Refusal>,
+    pub(crate) problems: Result<Problems, PageError>,
+    pub(crate) traffic: Result<Traffic, PageError>,
 }
 
 /// Serves `/ui/clusters/{name}`.
-pub(crate) async fn page(asking: Asking, Path(name): Path<String>) -> Result<Page, Refusal> {
+pub(crate) async fn page(client: PageApiClient, Path(name): Path<String>) -> Result<HtmlPage, PageError> {
     let (one, traffic) = (
-        format!("clusters/{}", encoded(&name)),
+        format!("clusters/{}", percent_encode(&name)),
         format!("traffic{}", query([("cluster", Some(name.as_str()))])),
     );
     let (found, problems, traffic) = tokio::join!(
-        asking.ask::<OneCluster>(&one),
-        asking.ask::<Problems>("problems"),
-        asking.ask::<Traffic>(&traffic)
+        client.fetch::<OneCluster>(&one),
+        client.fetch::<Problems>("problems"),
+        client.fetch::<Traffic>(&traffic)
     );
     let OneCluster { freshness, cluster } = found?;
-    let content = render(&Answers { cluster, problems, traffic }, clock::now());
-    Ok(Page { title: format!("Cluster {name}"), place: Place::Map, freshness: Some(freshness), content })
+    let content = render(&ClusterPageData { cluster, problems, traffic }, clock::now());
+    Ok(HtmlPage {
+        title: format!("Cluster {name}"),
+        section: NavSection::Map,
+        freshness: Some(freshness),
+        content,
+    })
 }
 
-pub(crate) fn render(answers: &Answers, now: Millis) -> Markup {
+pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
     let it = &answers.cluster;
     let name = it.name.as_str();
     html! {
         p {
-            (mark(overview::standing(it.standing), overview::word(it.standing)))
+            (status_badge(overview::standing_health(it.standing), overview::standing_label(it.standing)))
             @if let Some(since) = &it.lease.since {
                 @if it.lease.state == LeaseState::Lapsed { " no agent heartbeat since " } @else { " since " }
                 (instant(since, now))
@@ -49,17 +55,17 @@ pub(crate) fn render(answers: &Answers, now: Millis) -> Markup {
         }
         section aria-labelledby="wrong" {
             h2 #wrong { "Problems" }
-            (problems::of(&answers.problems, |subject| problems::is_in(subject, name), now))
+            (problems::for_subject(&answers.problems, |subject| problems::is_in(subject, name), now))
         }
         (agent(it, now))
-        (ways(it, now))
+        (connectivity(it, now))
         @match &answers.traffic {
             Ok(found) if found.pairs.is_empty() => { p { "No calls to or from other clusters in the last minute." } }
             Ok(found) => {
                 @let pairs = sorted(found);
                 (overview::traffic("Calls", &pairs))
             }
-            Err(refusal) => { (lacking("Traffic", refusal)) }
+            Err(refusal) => { (unavailable_note("Traffic", refusal)) }
         }
         section aria-labelledby="commands" {
             h2 #commands { "Commands" }
@@ -89,7 +95,7 @@ fn agent(it: &Cluster, now: Millis) -> Markup {
                 dt { "Certificate expires" }
                 dd {
                     (instant(&it.certificate_not_after, now))
-                    @if it.certificate_expired { " " (mark(Health::Bad, "expired")) }
+                    @if it.certificate_expired { " " (status_badge(HealthLevel::Bad, "expired")) }
                 }
                 @if let Some(view) = &it.view {
                     dt { "View revision" } dd { (view.revision) ", from server " (view.server) }
@@ -113,7 +119,7 @@ fn agent(it: &Cluster, now: Millis) -> Markup {
 }
 
 /// Renders the cluster's gateways and the results of probes to and from it.
-fn ways(it: &Cluster, now: Millis) -> Markup {
+fn connectivity(it: &Cluster, now: Millis) -> Markup {
     let mut lanes: Vec<_> = it.lanes.iter().collect();
     lanes.sort_by_key(|lane| Reverse(lane.verdict == LaneVerdict::Down));
     let against: Vec<_> = it.witnesses.iter().filter(|witness| witness.says == WitnessSays::Down).collect();
@@ -125,15 +131,15 @@ fn ways(it: &Cluster, now: Millis) -> Markup {
                     @for gateway in &it.gateways {
                         li {
                             "Gateway " (gateway.address) " of network " (gateway.network) " "
-                            @if gateway.ready { (mark(Health::Well, "ready")) } @else { (mark(Health::Bad, "not ready")) }
+                            @if gateway.ready { (status_badge(HealthLevel::Good, "ready")) } @else { (status_badge(HealthLevel::Bad, "not ready")) }
                         }
                     }
                 }
             }
             @if !against.is_empty() {
                 p {
-                    (mark(Health::Bad, "unreachable")) " from " (count(against.len(), "cluster")) ": "
-                    (several(against.iter().map(|witness| cluster(&witness.cluster))))
+                    (status_badge(HealthLevel::Bad, "unreachable")) " from " (count(against.len(), "cluster")) ": "
+                    (comma_separated(against.iter().map(|witness| cluster(&witness.cluster))))
                 }
             }
             @if !lanes.is_empty() {
@@ -152,11 +158,11 @@ fn ways(it: &Cluster, now: Millis) -> Markup {
                             tr {
                                 th scope="row" { (cluster(&lane.to)) }
                                 td {
-                                    @if lane.verdict == LaneVerdict::Down { (mark(Health::Bad, "down")) }
-                                    @else { (mark(Health::Well, "up")) }
+                                    @if lane.verdict == LaneVerdict::Down { (status_badge(HealthLevel::Bad, "down")) }
+                                    @else { (status_badge(HealthLevel::Good, "up")) }
                                 }
                                 td { (instant(&lane.since, now)) }
-                                td.number { (waited(lane.rtt_us.map(u64::from))) }
+                                td.number { (format_latency(lane.rtt_us.map(u64::from))) }
                             }
                         }
                     }

@@ -1,9 +1,9 @@
 //! The history page: what changed, when, and by whom.
 
 use super::problems::{subject, unanswered};
-use crate::api_client::{Asking, Refusal};
-use crate::components::{instant, query, typed};
-use crate::layout::{Page, Place};
+use crate::api_client::{PageApiClient, PageError};
+use crate::components::{instant, query, trimmed_param};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{History, HistoryEntry};
@@ -12,40 +12,44 @@ use sealane_trust::clock;
 use serde::Deserialize;
 
 /// The default time range of the history page.
-const SINCE: &str = "1h";
+const DEFAULT_SINCE: &str = "1h";
 /// The maximum number of entries on the page, newest first.
-const MOST: usize = 1_000;
+const MAX_ENTRIES: usize = 1_000;
 
 /// The query parameters of the history page.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct HistoryPageParams {
     since: Option<String>,
     cluster: Option<String>,
     service: Option<String>,
 }
 
 /// Serves `/ui/history`.
-pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
-    let since = Some(typed(asked.since.as_ref())).filter(|since| !since.is_empty()).unwrap_or(SINCE);
-    let (cluster, service) = (typed(asked.cluster.as_ref()), typed(asked.service.as_ref()));
+pub(crate) async fn page(
+    client: PageApiClient,
+    Query(params): Query<HistoryPageParams>,
+) -> Result<HtmlPage, PageError> {
+    let since =
+        Some(trimmed_param(params.since.as_ref())).filter(|since| !since.is_empty()).unwrap_or(DEFAULT_SINCE);
+    let (cluster, service) = (trimmed_param(params.cluster.as_ref()), trimmed_param(params.service.as_ref()));
     let given = [("since", Some(since)), ("cluster", Some(cluster)), ("service", Some(service))];
-    let found = asking.ask::<History>(&format!("history{}", query(given))).await;
+    let found = client.fetch::<History>(&format!("history{}", query(given))).await;
     let freshness = found.as_ref().ok().map(|found| found.freshness.clone());
-    let content = render(&found, &asked, clock::now());
-    Ok(Page { title: "History".to_owned(), place: Place::History, freshness, content })
+    let content = render(&found, &params, clock::now());
+    Ok(HtmlPage { title: "History".to_owned(), section: NavSection::History, freshness, content })
 }
 
-pub(crate) fn render(found: &Result<History, Refusal>, asked: &Asked, now: Millis) -> Markup {
+pub(crate) fn render(found: &Result<History, PageError>, params: &HistoryPageParams, now: Millis) -> Markup {
     html! {
         form.filter method="get" action="/ui/history" role="search" {
             label {
                 "Since "
-                input type="text" name="since" value=(typed(asked.since.as_ref())) placeholder=(SINCE) aria-describedby="since";
+                input type="text" name="since" value=(trimmed_param(params.since.as_ref())) placeholder=(DEFAULT_SINCE) aria-describedby="since";
             }
-            label { "Cluster " input type="text" name="cluster" value=(typed(asked.cluster.as_ref())) spellcheck="false"; }
+            label { "Cluster " input type="text" name="cluster" value=(trimmed_param(params.cluster.as_ref())) spellcheck="false"; }
             label {
                 "Service "
-                input type="text" name="service" value=(typed(asked.service.as_ref())) placeholder="namespace/name" spellcheck="false";
+                input type="text" name="service" value=(trimmed_param(params.service.as_ref())) placeholder="namespace/name" spellcheck="false";
             }
             button { "Show" }
             p #since { "A duration such as " code { "30m" } " or " code { "2d" } ", or a timestamp such as " code { "2026-11-21T02:50:00Z" } "." }
@@ -59,8 +63,8 @@ pub(crate) fn render(found: &Result<History, Refusal>, asked: &Asked, now: Milli
 
 fn table(found: &History, now: Millis) -> Markup {
     let mut entries: Vec<&HistoryEntry> = found.entries.iter().rev().collect();
-    let more = found.more || entries.len() > MOST;
-    entries.truncate(MOST);
+    let more = found.more || entries.len() > MAX_ENTRIES;
+    entries.truncate(MAX_ENTRIES);
     html! {
         (unanswered(&found.unanswered))
         @if let Some(since) = &found.complete_since { p { "The history is complete since " (instant(since, now)) "." } }

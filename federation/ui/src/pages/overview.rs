@@ -3,9 +3,11 @@
 pub(crate) mod topology_map;
 
 use super::problems;
-use crate::api_client::{Asking, Refusal};
-use crate::components::{Health, ago, cluster, count, lacking, mark, typed, waited};
-use crate::layout::{Page, Place};
+use crate::api_client::{PageApiClient, PageError};
+use crate::components::{
+    HealthLevel, ago, cluster, count, format_latency, status_badge, trimmed_param, unavailable_note,
+};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{
@@ -17,16 +19,16 @@ use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use topology_map::Picture;
+use topology_map::ClusterMap;
 
 /// The maximum number of problems on the start page. The problems page lists all.
-const FIRST: usize = 5;
+const MAX_PROBLEMS_SHOWN: usize = 5;
 /// The maximum number of rows in each lane table.
-const LANES: usize = 200;
+const MAX_LANES_SHOWN: usize = 200;
 
 /// The query parameters of the start page.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct MapPageParams {
     /// Text to search for in cluster names, zones and states.
     q: Option<String>,
     /// The region to filter by; `-` selects clusters without a region.
@@ -34,38 +36,41 @@ pub(crate) struct Asked {
 }
 
 /// The API responses that the start page is rendered from.
-pub(crate) struct Answers {
+pub(crate) struct MapPageData {
     pub(crate) clusters: Arc<Clusters>,
-    pub(crate) traffic: Result<Arc<Traffic>, Refusal>,
-    pub(crate) problems: Result<Problems, Refusal>,
-    pub(crate) servers: Result<Servers, Refusal>,
+    pub(crate) traffic: Result<Arc<Traffic>, PageError>,
+    pub(crate) problems: Result<Problems, PageError>,
+    pub(crate) servers: Result<Servers, PageError>,
 }
 
 /// Serves `/ui/`.
-pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+pub(crate) async fn page(
+    client: PageApiClient,
+    Query(params): Query<MapPageParams>,
+) -> Result<HtmlPage, PageError> {
     let (clusters, traffic, problems, servers) = tokio::join!(
-        asking.clusters(),
-        asking.traffic(),
-        asking.ask::<Problems>("problems"),
-        asking.ask::<Servers>("servers")
+        client.clusters(),
+        client.traffic(),
+        client.fetch::<Problems>("problems"),
+        client.fetch::<Servers>("servers")
     );
-    let answers = Answers { clusters: clusters?, traffic, problems, servers };
+    let answers = MapPageData { clusters: clusters?, traffic, problems, servers };
     let freshness = Some(answers.clusters.freshness.clone());
-    let content = render(&answers, &asked, clock::now());
-    Ok(Page { title: "Clusters".to_owned(), place: Place::Map, freshness, content })
+    let content = render(&answers, &params, clock::now());
+    Ok(HtmlPage { title: "Clusters".to_owned(), section: NavSection::Map, freshness, content })
 }
 
 /// A cluster with its health, problem count and traffic totals.
-pub(crate) struct Row<'a> {
+pub(crate) struct ClusterRow<'a> {
     pub(crate) cluster: &'a Cluster,
-    pub(crate) health: Health,
+    pub(crate) health: HealthLevel,
     problems: usize,
-    broken: usize,
+    lanes_down: usize,
     connections: u64,
     failures: u64,
 }
 
-impl<'a> Row<'a> {
+impl<'a> ClusterRow<'a> {
     /// Builds a row for each cluster, worst first.
     fn all(clusters: &'a Clusters, pairs: &[Pair], problems: Option<&Problems>) -> Vec<Self> {
         let mut calls: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -84,17 +89,17 @@ impl<'a> Row<'a> {
                 known.filter(|problem| problems::is_in(&problem.subject, &cluster.name)).collect();
             let worst = own.iter().map(|problem| problems::health(problem.severity)).min();
             let (connections, failures) = calls.get(cluster.name.as_str()).copied().unwrap_or_default();
-            Row {
+            ClusterRow {
                 cluster,
-                health: standing(cluster.standing).min(worst.unwrap_or(Health::Well)),
+                health: standing_health(cluster.standing).min(worst.unwrap_or(HealthLevel::Good)),
                 problems: own.len(),
-                broken: cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down).count(),
+                lanes_down: cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down).count(),
                 connections,
                 failures,
             }
         };
         let mut rows: Vec<Self> = clusters.clusters.iter().map(row).collect();
-        rows.sort_by_key(|row| (row.health, Reverse(row.problems), Reverse(row.broken)));
+        rows.sort_by_key(|row| (row.health, Reverse(row.problems), Reverse(row.lanes_down)));
         rows
     }
 
@@ -105,16 +110,16 @@ impl<'a> Row<'a> {
 
     /// Returns a short status summary of the cluster.
     pub(crate) fn note(&self) -> String {
-        let lanes = match self.broken {
+        let lanes = match self.lanes_down {
             0 => String::new(),
             broken => format!(", {} down", count(broken, "lane")),
         };
-        format!("{}, {}{lanes}", word(self.cluster.standing), count(self.problems, "problem"))
+        format!("{}, {}{lanes}", standing_label(self.cluster.standing), count(self.problems, "problem"))
     }
 
-    fn holds(&self, text: &str, region: &str) -> bool {
+    fn matches_filter(&self, text: &str, region: &str) -> bool {
         let zone = self.cluster.locality.zone.as_deref().unwrap_or_default();
-        let words = [self.cluster.name.as_str(), self.region(), zone, word(self.cluster.standing)];
+        let words = [self.cluster.name.as_str(), self.region(), zone, standing_label(self.cluster.standing)];
         let is_there =
             region.is_empty() || region == self.region() || (region == "-" && self.region().is_empty());
         is_there && words.iter().any(|word| word.to_lowercase().contains(text))
@@ -122,7 +127,7 @@ impl<'a> Row<'a> {
 }
 
 /// Returns the label of a cluster's standing.
-pub(crate) const fn word(standing: Standing) -> &'static str {
+pub(crate) const fn standing_label(standing: Standing) -> &'static str {
     match standing {
         Standing::Joining => "joining",
         Standing::Live => "live",
@@ -132,54 +137,56 @@ pub(crate) const fn word(standing: Standing) -> &'static str {
 }
 
 /// Returns the health level, and so the colour, of a cluster's standing.
-pub(crate) const fn standing(standing: Standing) -> Health {
+pub(crate) const fn standing_health(standing: Standing) -> HealthLevel {
     match standing {
-        Standing::Joining => Health::Notice,
-        Standing::Live => Health::Well,
-        Standing::Suspect => Health::Warning,
-        Standing::Withdrawn => Health::Bad,
+        Standing::Joining => HealthLevel::Notice,
+        Standing::Live => HealthLevel::Good,
+        Standing::Suspect => HealthLevel::Warning,
+        Standing::Withdrawn => HealthLevel::Bad,
     }
 }
 
-pub(crate) fn render(answers: &Answers, asked: &Asked, now: Millis) -> Markup {
+pub(crate) fn render(answers: &MapPageData, params: &MapPageParams, now: Millis) -> Markup {
     let pairs: &[Pair] = answers.traffic.as_ref().map_or(&[][..], |traffic| &traffic.pairs[..]);
-    let all = Row::all(&answers.clusters, pairs, answers.problems.as_ref().ok());
-    let regions: BTreeSet<&str> = all.iter().map(Row::region).filter(|region| !region.is_empty()).collect();
-    let (text, region) = (typed(asked.q.as_ref()).to_lowercase(), typed(asked.region.as_ref()));
+    let all = ClusterRow::all(&answers.clusters, pairs, answers.problems.as_ref().ok());
+    let regions: BTreeSet<&str> =
+        all.iter().map(ClusterRow::region).filter(|region| !region.is_empty()).collect();
+    let (text, region) =
+        (trimmed_param(params.q.as_ref()).to_lowercase(), trimmed_param(params.region.as_ref()));
     let total = all.len();
-    let rows: Vec<Row<'_>> = all.into_iter().filter(|row| row.holds(&text, region)).collect();
+    let rows: Vec<ClusterRow<'_>> = all.into_iter().filter(|row| row.matches_filter(&text, region)).collect();
     html! {
         section aria-labelledby="wrong" {
             h2 #wrong { "Problems" }
-            (first(&answers.problems, now))
+            (top_problems(&answers.problems, now))
         }
         section aria-labelledby="map" {
             h2 #map { "Map" }
-            (filter(asked, &regions))
+            (filter(params, &regions))
             @if total == 0 {
                 p { "No cluster has joined yet. Create a join token: " code.command { "sealane token create --cluster NAME --out NAME.token" } }
             } @else if rows.is_empty() {
                 p { "No cluster matches. " a href="/ui/" { "Show all " (total) } }
             } @else {
-                (Picture::of(&rows, pairs).render())
+                (ClusterMap::of(&rows, pairs).render())
                 (table(&rows, total))
             }
         }
         (lanes(&rows, pairs))
-        @if let Err(refusal) = &answers.traffic { (lacking("Traffic", refusal)) }
+        @if let Err(refusal) = &answers.traffic { (unavailable_note("Traffic", refusal)) }
         (servers(&answers.servers))
     }
 }
 
-fn first(problems: &Result<Problems, Refusal>, now: Millis) -> Markup {
+fn top_problems(problems: &Result<Problems, PageError>, now: Millis) -> Markup {
     let found = match problems {
         Ok(found) => found,
-        Err(refusal) => return lacking("Problems", refusal),
+        Err(refusal) => return unavailable_note("Problems", refusal),
     };
     let mut worst: Vec<_> = found.problems.iter().collect();
     worst.sort_by_key(|problem| Reverse(problem.severity));
-    let more = worst.len().saturating_sub(FIRST);
-    worst.truncate(FIRST);
+    let more = worst.len().saturating_sub(MAX_PROBLEMS_SHOWN);
+    worst.truncate(MAX_PROBLEMS_SHOWN);
     html! {
         (problems::unanswered(&found.unanswered))
         @if worst.is_empty() { p.well { "Nothing." } }
@@ -188,11 +195,11 @@ fn first(problems: &Result<Problems, Refusal>, now: Millis) -> Markup {
     }
 }
 
-fn filter(asked: &Asked, regions: &BTreeSet<&str>) -> Markup {
-    let region = typed(asked.region.as_ref());
+fn filter(params: &MapPageParams, regions: &BTreeSet<&str>) -> Markup {
+    let region = trimmed_param(params.region.as_ref());
     html! {
         form.filter method="get" action="/ui/" role="search" {
-            label { "Name, zone or state " input type="search" name="q" value=(typed(asked.q.as_ref())); }
+            label { "Name, zone or state " input type="search" name="q" value=(trimmed_param(params.q.as_ref())); }
             @if !regions.is_empty() {
                 label {
                     "Region "
@@ -208,7 +215,7 @@ fn filter(asked: &Asked, regions: &BTreeSet<&str>) -> Markup {
     }
 }
 
-fn table(rows: &[Row<'_>], total: usize) -> Markup {
+fn table(rows: &[ClusterRow<'_>], total: usize) -> Markup {
     html! {
         .wide {
             table {
@@ -223,20 +230,20 @@ fn table(rows: &[Row<'_>], total: usize) -> Markup {
                         @for head in ["Exports", "Imports", "Calls per minute", "Failed"] { th.number scope="col" { (head) } }
                     }
                 }
-                tbody { @for row in rows { (line(row)) } }
+                tbody { @for row in rows { (cluster_row(row)) } }
             }
         }
     }
 }
 
-fn line(row: &Row<'_>) -> Markup {
+fn cluster_row(row: &ClusterRow<'_>) -> Markup {
     let it = row.cluster;
     html! {
         tr {
             th scope="row" { (cluster(&it.name)) }
-            td { (mark(row.health.min(standing(it.standing)), word(it.standing))) }
+            td { (status_badge(row.health.min(standing_health(it.standing)), standing_label(it.standing))) }
             td { @if row.problems > 0 { (row.problems) } @else { "–" } }
-            td { @if row.broken > 0 { (mark(Health::Bad, &row.broken.to_string())) } @else { "–" } }
+            td { @if row.lanes_down > 0 { (status_badge(HealthLevel::Bad, &row.lanes_down.to_string())) } @else { "–" } }
             td { (row.region()) }
             td { (ago(it.last_heard_ms)) }
             td.number { (it.exports) }
@@ -248,19 +255,19 @@ fn line(row: &Row<'_>) -> Markup {
 }
 
 /// Renders the failing lanes and the busiest lanes, which the map draws as lines.
-fn lanes(rows: &[Row<'_>], pairs: &[Pair]) -> Markup {
+fn lanes(rows: &[ClusterRow<'_>], pairs: &[Pair]) -> Markup {
     let down = rows.iter().flat_map(|row| {
         let broken = row.cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down);
         broken.map(move |lane| (row.cluster.name.as_str(), lane))
     });
-    let down: Vec<_> = down.take(LANES).collect();
+    let down: Vec<_> = down.take(MAX_LANES_SHOWN).collect();
     let shown: BTreeSet<&str> = rows.iter().map(|row| row.cluster.name.as_str()).collect();
     let is_shown = |pair: &&Pair| {
         shown.contains(pair.from.as_str()) || pair.to.as_ref().is_some_and(|to| shown.contains(to.as_str()))
     };
     let mut busy: Vec<&Pair> = pairs.iter().filter(is_shown).collect();
     busy.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));
-    busy.truncate(LANES);
+    busy.truncate(MAX_LANES_SHOWN);
     html! {
         @if !down.is_empty() {
             section aria-labelledby="down" {
@@ -299,14 +306,14 @@ pub(crate) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
                             }
                         }
                     }
-                    tbody { @for pair in pairs { (call(pair, by_service)) } }
+                    tbody { @for pair in pairs { (traffic_row(pair, by_service)) } }
                 }
             }
         }
     }
 }
 
-fn call(pair: &Pair, by_service: bool) -> Markup {
+fn traffic_row(pair: &Pair, by_service: bool) -> Markup {
     html! {
         tr {
             td { (cluster(&pair.from)) }
@@ -316,20 +323,20 @@ fn call(pair: &Pair, by_service: bool) -> Markup {
             }
             td.number { (pair.connections) }
             td.number {
-                @if pair.failures > 0 { (mark(Health::Bad, &pair.failures.to_string())) } @else { "0" }
+                @if pair.failures > 0 { (status_badge(HealthLevel::Bad, &pair.failures.to_string())) } @else { "0" }
             }
-            td.number { (waited(pair.p50_us)) }
-            td.number { (waited(pair.p99_us)) }
+            td.number { (format_latency(pair.p50_us)) }
+            td.number { (format_latency(pair.p99_us)) }
             td.number { (crate::components::bytes(pair.sent)) }
             td.number { (crate::components::bytes(pair.received)) }
         }
     }
 }
 
-fn servers(servers: &Result<Servers, Refusal>) -> Markup {
+fn servers(servers: &Result<Servers, PageError>) -> Markup {
     let servers = match servers {
         Ok(found) => &found.servers,
-        Err(refusal) => return lacking("Servers", refusal),
+        Err(refusal) => return unavailable_note("Servers", refusal),
     };
     html! {
         section aria-labelledby="servers" {
@@ -340,14 +347,14 @@ fn servers(servers: &Result<Servers, Refusal>) -> Markup {
                     thead {
                         tr { @for head in ["ID", "Role", "Address", "Last seen"] { th scope="col" { (head) } } }
                     }
-                    tbody { @for server in servers { (one(server)) } }
+                    tbody { @for server in servers { (server_row(server)) } }
                 }
             }
         }
     }
 }
 
-fn one(server: &Server) -> Markup {
+fn server_row(server: &Server) -> Markup {
     let role = match server.role {
         ServerRole::Leader => "leader",
         ServerRole::Follower => "follower",
@@ -362,8 +369,8 @@ fn one(server: &Server) -> Markup {
             td { (server.address.as_deref().unwrap_or("–")) }
             td {
                 @match server.reachable {
-                    Some(false) => { (mark(Health::Bad, "does not answer")) }
-                    Some(true) => { (mark(Health::Well, "answers")) }
+                    Some(false) => { (status_badge(HealthLevel::Bad, "does not answer")) }
+                    Some(true) => { (status_badge(HealthLevel::Good, "answers")) }
                     None => { (ago(server.last_heard_ms)) }
                 }
             }

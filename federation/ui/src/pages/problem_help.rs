@@ -1,29 +1,30 @@
 //! One page per problem code, with the built-in explanation and fix.
 
-use crate::api_client::Refusal;
+use crate::api_client::PageError;
 use crate::components::prose;
-use crate::layout::{Page, Place};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use sealane_core::diagnostics::problem::{Code, Part};
+use sealane_core::diagnostics::problem::{Code, DocBlock};
 
 /// Serves `/ui/problems/CODE`.
-pub(crate) async fn page(Path(name): Path<String>) -> Result<Page, Refusal> {
-    let missing = || Refusal::new(StatusCode::NOT_FOUND, "This server does not know that problem code.");
-    let code = Code::named(&name).ok_or_else(missing)?;
-    let content = render(&code.explained());
-    Ok(Page { title: code.to_string(), place: Place::Problems, freshness: None, content })
+pub(crate) async fn page(Path(name): Path<String>) -> Result<HtmlPage, PageError> {
+    let missing = || PageError::new(StatusCode::NOT_FOUND, "This server does not know that problem code.");
+    let code = Code::from_name(&name).ok_or_else(missing)?;
+    let content = render(&code.documentation());
+    Ok(HtmlPage { title: code.to_string(), section: NavSection::Problems, freshness: None, content })
 }
 
-fn render(parts: &[Part]) -> Markup {
-    let is_list = |one: &Part, next: &Part| matches!((one, next), (Part::Item(_), Part::Item(_)));
+fn render(parts: &[DocBlock]) -> Markup {
+    let is_list =
+        |one: &DocBlock, next: &DocBlock| matches!((one, next), (DocBlock::Item(_), DocBlock::Item(_)));
     html! {
         @for group in parts.chunk_by(is_list) {
             @match group {
-                [Part::Text(text)] => { p { (prose(text)) } }
-                [Part::Example(lines)] => { pre.wide tabindex="0" { code { (lines) } } }
-                items => { ul { @for item in items { @if let Part::Item(text) = item { li { (prose(text)) } } } } }
+                [DocBlock::Text(text)] => { p { (prose(text)) } }
+                [DocBlock::Example(lines)] => { pre.wide tabindex="0" { code { (lines) } } }
+                items => { ul { @for item in items { @if let DocBlock::Item(text) = item { li { (prose(text)) } } } } }
             }
         }
         p { a href="/ui/problems" { "Current problems" } }
@@ -35,10 +36,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_explanation_has_its_paragraphs_lists_and_examples_and_stays_text() {
-        let item = |text: &str| Part::Item(text.to_owned());
-        let example = Part::Example("a <b>\n  c".to_owned());
-        let html = render(&[Part::Text("run `x<y`".to_owned()), example, item("1"), item("2")]).into_string();
+    fn explanation_renders_paragraphs_lists_and_examples_escaped() {
+        let item = |text: &str| DocBlock::Item(text.to_owned());
+        let example = DocBlock::Example("a <b>\n  c".to_owned());
+        let html =
+            render(&[DocBlock::Text("run `x<y`".to_owned()), example, item("1"), item("2")]).into_string();
         let expected = "<p>run <code>x&lt;y</code></p><pre class=\"wide\" tabindex=\"0\"><code>a &lt;b&gt;\n  c</code></pre>\
                         <ul><li>1</li><li>2</li></ul>";
         assert!(html.starts_with(expected), "{html}");

@@ -1,8 +1,11 @@
 //! Renders problems, worst first: on the problems page, and on the pages of clusters and services.
 
-use crate::api_client::{Asking, Refusal};
-use crate::components::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
-use crate::layout::{Page, Place};
+use crate::api_client::{PageApiClient, PageError};
+use crate::components::{
+    HealthLevel, cluster, count, instant, percent_encode, prose, service, status_badge, trimmed_param,
+    unavailable_note,
+};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{Problem, ProblemSubject, Problems, Severity};
@@ -13,31 +16,35 @@ use std::cmp::Reverse;
 
 /// The query parameters of the problems page.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct ProblemsPageParams {
     q: Option<String>,
     severity: Option<String>,
 }
 
 /// Serves `/ui/problems`.
-pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
-    let found: Problems = asking.ask("problems").await?;
-    let content = render(&found, &asked, clock::now());
+pub(crate) async fn page(
+    client: PageApiClient,
+    Query(params): Query<ProblemsPageParams>,
+) -> Result<HtmlPage, PageError> {
+    let found: Problems = client.fetch("problems").await?;
+    let content = render(&found, &params, clock::now());
     let freshness = Some(found.freshness);
-    Ok(Page { title: "Problems".to_owned(), place: Place::Problems, freshness, content })
+    Ok(HtmlPage { title: "Problems".to_owned(), section: NavSection::Problems, freshness, content })
 }
 
-pub(crate) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
-    let (text, severity) = (typed(asked.q.as_ref()).to_lowercase(), typed(asked.severity.as_ref()));
-    let is_meant = |problem: &&Problem| {
+pub(crate) fn render(found: &Problems, params: &ProblemsPageParams, now: Millis) -> Markup {
+    let (text, severity) =
+        (trimmed_param(params.q.as_ref()).to_lowercase(), trimmed_param(params.severity.as_ref()));
+    let is_match = |problem: &&Problem| {
         let words = [&problem.message, &problem.affects, &problem.code, &problem.subject.name];
         let cluster = problem.subject.cluster.as_deref().unwrap_or_default();
         let holds = words.iter().any(|word| word.to_lowercase().contains(&text)) || cluster.contains(&text);
         holds && (severity.is_empty() || severity == problem.severity.as_str())
     };
-    let shown: Vec<&Problem> = found.problems.iter().filter(is_meant).collect();
+    let shown: Vec<&Problem> = found.problems.iter().filter(is_match).collect();
     html! {
         form.filter method="get" action="/ui/problems" role="search" {
-            label { "Text " input type="search" name="q" value=(typed(asked.q.as_ref())); }
+            label { "Text " input type="search" name="q" value=(trimmed_param(params.q.as_ref())); }
             label {
                 "Severity "
                 select name="severity" {
@@ -57,16 +64,16 @@ pub(crate) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
 }
 
 /// Renders the problems of one subject, or a note if they could not be fetched.
-pub(crate) fn of(
-    found: &Result<Problems, Refusal>,
-    is_meant: impl Fn(&ProblemSubject) -> bool,
+pub(crate) fn for_subject(
+    found: &Result<Problems, PageError>,
+    is_match: impl Fn(&ProblemSubject) -> bool,
     now: Millis,
 ) -> Markup {
     let found = match found {
         Ok(found) => found,
-        Err(refusal) => return lacking("Problems", refusal),
+        Err(refusal) => return unavailable_note("Problems", refusal),
     };
-    let own: Vec<&Problem> = found.problems.iter().filter(|problem| is_meant(&problem.subject)).collect();
+    let own: Vec<&Problem> = found.problems.iter().filter(|problem| is_match(&problem.subject)).collect();
     html! {
         @if own.is_empty() { p.well { "No known problems." } }
         (unanswered(&found.unanswered))
@@ -91,14 +98,14 @@ pub(crate) fn list(problems: &[&Problem], now: Millis) -> Markup {
     let mut sorted = problems.to_vec();
     sorted.sort_by_key(|problem| Reverse(problem.severity));
     html! {
-        @if !sorted.is_empty() { ul.problems { @for problem in sorted { li { (one(problem, now)) } } } }
+        @if !sorted.is_empty() { ul.problems { @for problem in sorted { li { (problem_card(problem, now)) } } } }
     }
 }
 
-fn one(problem: &Problem, now: Millis) -> Markup {
+fn problem_card(problem: &Problem, now: Millis) -> Markup {
     html! {
         article class=(health(problem.severity).class()) {
-            h3 { (mark(health(problem.severity), problem.severity.as_str())) " " (its_subject(&problem.subject)) }
+            h3 { (status_badge(health(problem.severity), problem.severity.as_str())) " " (problem_subject(&problem.subject)) }
             p { (problem.message) }
             dl {
                 @if !problem.affects.is_empty() { dt { "Affects" } dd { (problem.affects) } }
@@ -106,7 +113,7 @@ fn one(problem: &Problem, now: Millis) -> Markup {
                 @if let Some(since) = &problem.since { dt { "Since" } dd { (instant(since, now)) } }
                 dt { "Code" }
                 dd {
-                    a href={ "/ui/problems/" (encoded(&problem.code)) } { (problem.code) }
+                    a href={ "/ui/problems/" (percent_encode(&problem.code)) } { (problem.code) }
                 }
             }
         }
@@ -119,7 +126,7 @@ pub(crate) fn is_in(subject: &ProblemSubject, cluster: &str) -> bool {
     is_cluster || subject.cluster.as_deref() == Some(cluster)
 }
 
-fn its_subject(it: &ProblemSubject) -> Markup {
+fn problem_subject(it: &ProblemSubject) -> Markup {
     subject(&it.kind, &it.name, it.cluster.as_deref())
 }
 
@@ -136,10 +143,10 @@ pub(crate) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
     }
 }
 
-pub(crate) const fn health(severity: Severity) -> Health {
+pub(crate) const fn health(severity: Severity) -> HealthLevel {
     match severity {
-        Severity::Error => Health::Bad,
-        Severity::Warning => Health::Warning,
-        Severity::Notice => Health::Notice,
+        Severity::Error => HealthLevel::Bad,
+        Severity::Warning => HealthLevel::Warning,
+        Severity::Notice => HealthLevel::Notice,
     }
 }

@@ -2,9 +2,12 @@
 
 use super::problems;
 use super::{overview, services};
-use crate::api_client::{Asking, Refusal};
-use crate::components::{Health, cluster, command, encoded, lacking, mark, prose, query, several, typed};
-use crate::layout::{Page, Place};
+use crate::api_client::{PageApiClient, PageError};
+use crate::components::{
+    HealthLevel, cluster, comma_separated, command, percent_encode, prose, query, status_badge,
+    trimmed_param, unavailable_note,
+};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::{Path, Query};
 use maud::{Markup, html};
 use sealane_api::{
@@ -17,60 +20,60 @@ use serde::Deserialize;
 
 /// The query parameters of the service page.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct ServicePageParams {
     /// The calling cluster whose routing is explained.
     from: Option<String>,
 }
 
 /// The API responses that the service page is rendered from.
-pub(crate) struct Answers {
+pub(crate) struct ServicePageData {
     pub(crate) service: Service,
-    pub(crate) problems: Result<Problems, Refusal>,
-    pub(crate) traffic: Result<Traffic, Refusal>,
-    pub(crate) explanation: Option<Result<Explanation, Refusal>>,
+    pub(crate) problems: Result<Problems, PageError>,
+    pub(crate) traffic: Result<Traffic, PageError>,
+    pub(crate) explanation: Option<Result<Explanation, PageError>>,
 }
 
 /// Serves `/ui/services/{namespace}/{name}`.
 pub(crate) async fn page(
-    asking: Asking,
+    client: PageApiClient,
     Path((namespace, name)): Path<(String, String)>,
-    Query(asked): Query<Asked>,
-) -> Result<Page, Refusal> {
+    Query(params): Query<ServicePageParams>,
+) -> Result<HtmlPage, PageError> {
     let (path, title) =
-        (format!("{}/{}", encoded(&namespace), encoded(&name)), format!("{namespace}/{name}"));
-    let from = typed(asked.from.as_ref());
+        (format!("{}/{}", percent_encode(&namespace), percent_encode(&name)), format!("{namespace}/{name}"));
+    let from = trimmed_param(params.from.as_ref());
     let (one, traffic) =
         (format!("services/{path}"), format!("traffic{}", query([("service", Some(title.as_str()))])));
     let why = format!("explain/{path}{}", query([("from", Some(from))]));
     let explained = async {
         match from {
             "" => None,
-            _ => Some(asking.ask::<Explanation>(&why).await),
+            _ => Some(client.fetch::<Explanation>(&why).await),
         }
     };
     let (service, problems, traffic, explanation) = tokio::join!(
-        asking.ask::<OneService>(&one),
-        asking.ask::<Problems>("problems"),
-        asking.ask::<Traffic>(&traffic),
+        client.fetch::<OneService>(&one),
+        client.fetch::<Problems>("problems"),
+        client.fetch::<Traffic>(&traffic),
         explained
     );
     let OneService { freshness, service } = service?;
-    let answers = Answers { service, problems, traffic, explanation };
+    let answers = ServicePageData { service, problems, traffic, explanation };
     let content = render(&answers, from, clock::now());
-    Ok(Page { title, place: Place::Services, freshness: Some(freshness), content })
+    Ok(HtmlPage { title, section: NavSection::Services, freshness: Some(freshness), content })
 }
 
-pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
+pub(crate) fn render(answers: &ServicePageData, from: &str, now: Millis) -> Markup {
     let it = &answers.service;
     let name = format!("{}/{}", it.namespace, it.name);
-    let (health, word) = services::trouble(it);
+    let (health, word) = services::service_health(it);
     // `from` comes from the URL, so only a valid cluster name is put into a suggested command.
     let caller = if ClusterName::parse(from).is_ok() { from } else { "CLUSTER" };
     html! {
-        p { (mark(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
+        p { (status_badge(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
         section aria-labelledby="wrong" {
             h2 #wrong { "Problems" }
-            (problems::of(&answers.problems, |it| it.kind == "service" && it.name == name, now))
+            (problems::for_subject(&answers.problems, |it| it.kind == "service" && it.name == name, now))
             @if !it.conflicts.is_empty() {
                 ul { @for conflict in &it.conflicts { li { strong { (conflict.reason) } ": " (conflict.message) } } }
             }
@@ -79,15 +82,15 @@ pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
         @match &answers.traffic {
             Ok(found) if found.pairs.is_empty() => { p { "No calls in the last minute." } }
             Ok(found) => { (overview::traffic("Callers", &found.pairs.iter().collect::<Vec<_>>())) }
-            Err(refusal) => { (lacking("Traffic", refusal)) }
+            Err(refusal) => { (unavailable_note("Traffic", refusal)) }
         }
         section aria-labelledby="why" {
             h2 #why { "Routing" }
-            (choice(it, from))
+            (caller_form(it, from))
             @match &answers.explanation {
                 None => {}
                 Some(Ok(explanation)) => { (explained(explanation)) }
-                Some(Err(refusal)) => { (lacking("The explanation", refusal)) }
+                Some(Err(refusal)) => { (unavailable_note("The explanation", refusal)) }
             }
         }
         section aria-labelledby="commands" {
@@ -132,9 +135,9 @@ fn exports(it: &Service) -> Markup {
                                 th scope="row" { (cluster(&export.cluster)) }
                                 td {
                                     @match (export.valid, export.ready) {
-                                        (false, _) => { (mark(Health::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
-                                        (true, 0) => { (mark(Health::Bad, "no endpoint is ready")) }
-                                        (true, _) => { (mark(Health::Well, "serves")) }
+                                        (false, _) => { (status_badge(HealthLevel::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
+                                        (true, 0) => { (status_badge(HealthLevel::Bad, "no endpoint is ready")) }
+                                        (true, _) => { (status_badge(HealthLevel::Good, "serves")) }
                                     }
                                 }
                                 td.number { (export.ready) }
@@ -148,14 +151,14 @@ fn exports(it: &Service) -> Markup {
             p {
                 "Imported by: "
                 @if it.importers.is_empty() { "nobody" }
-                (several(it.importers.iter().map(|importer| cluster(importer))))
+                (comma_separated(it.importers.iter().map(|importer| cluster(importer))))
             }
         }
     }
 }
 
-fn choice(it: &Service, from: &str) -> Markup {
-    let name = format!("/ui/services/{}/{}", encoded(&it.namespace), encoded(&it.name));
+fn caller_form(it: &Service, from: &str) -> Markup {
+    let name = format!("/ui/services/{}/{}", percent_encode(&it.namespace), percent_encode(&it.name));
     html! {
         form.filter method="get" action=(name) {
             label {
@@ -170,12 +173,12 @@ fn choice(it: &Service, from: &str) -> Markup {
 
 fn explained(it: &Explanation) -> Markup {
     html! {
-        @if let Some(why) = &it.not_imported { p { (mark(Health::Bad, "not imported")) " " (why) } }
+        @if let Some(why) = &it.not_imported { p { (status_badge(HealthLevel::Bad, "not imported")) " " (why) } }
         @match it.ready {
-            Some(true) if it.causes.is_empty() => { p { (mark(Health::Well, "reached")) " Clients of " (cluster(&it.from)) " can connect." } }
-            Some(true) if it.others_serve() => { p { (mark(Health::Warning, "partly reachable")) " Some calls from " (cluster(&it.from)) " may fail." } }
-            Some(true) => { p { (mark(Health::Bad, "unreachable")) " Calls from " (cluster(&it.from)) " fail." } }
-            Some(false) => { p { (mark(Health::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
+            Some(true) if it.causes.is_empty() => { p { (status_badge(HealthLevel::Good, "reached")) " Clients of " (cluster(&it.from)) " can connect." } }
+            Some(true) if it.others_serve() => { p { (status_badge(HealthLevel::Warning, "partly reachable")) " Some calls from " (cluster(&it.from)) " may fail." } }
+            Some(true) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " Calls from " (cluster(&it.from)) " fail." } }
+            Some(false) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
             None => {}
         }
         @for cause in &it.causes {
@@ -191,18 +194,18 @@ fn explained(it: &Explanation) -> Markup {
                 thead {
                     tr { @for head in ["Cluster", "Target", "Outcome", "Reason"] { th scope="col" { (head) } } }
                 }
-                tbody { @for decision in &it.decisions { (decided(decision)) } }
+                tbody { @for decision in &it.decisions { (decision_row(decision)) } }
             }
         }
     }
 }
 
-fn decided(it: &Decision) -> Markup {
+fn decision_row(it: &Decision) -> Markup {
     let (health, word) = match (it.outcome, it.unreached) {
-        (DecisionOutcome::Rejected, _) => (Health::Notice, "not used"),
-        (_, true) => (Health::Bad, "unreachable"),
-        (DecisionOutcome::Chosen, _) => (Health::Well, "used"),
-        (DecisionOutcome::BehindGateway, _) => (Health::Well, "behind its gateway"),
+        (DecisionOutcome::Rejected, _) => (HealthLevel::Notice, "not used"),
+        (_, true) => (HealthLevel::Bad, "unreachable"),
+        (DecisionOutcome::Chosen, _) => (HealthLevel::Good, "used"),
+        (DecisionOutcome::BehindGateway, _) => (HealthLevel::Good, "behind its gateway"),
     };
     let kind = match it.kind {
         SubjectKind::Endpoint => "endpoint",
@@ -212,7 +215,7 @@ fn decided(it: &Decision) -> Markup {
         tr {
             td { (cluster(&it.cluster)) }
             td { (kind) " " (it.address) }
-            td { (mark(health, word)) }
+            td { (status_badge(health, word)) }
             td { (it.reason) }
         }
     }
@@ -224,7 +227,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_cause_and_its_next_step_stand_in_the_place_of_the_word_that_clients_can_connect() {
+    fn cause_and_next_step_replace_the_can_connect_note() {
         let said = |causes: &[&Value], serving: &str| {
             let explanation = json!({
                 "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "cart", "from": "east",

@@ -1,8 +1,8 @@
 //! The trust page: the root certificates and their expiry, with those expiring soon first.
 
-use crate::api_client::{Asking, Refusal};
-use crate::components::{Health, cluster, instant, mark};
-use crate::layout::{Page, Place};
+use crate::api_client::{PageApiClient, PageError};
+use crate::components::{HealthLevel, cluster, instant, status_badge};
+use crate::layout::{HtmlPage, NavSection};
 use maud::{Markup, html};
 use sealane_api::{ClusterRoots, Root, Trust};
 use sealane_core::time::Millis;
@@ -10,10 +10,10 @@ use sealane_trust::clock;
 use std::cmp::Reverse;
 
 /// Serves `/ui/trust`.
-pub(crate) async fn page(asking: Asking) -> Result<Page, Refusal> {
-    let trust: Trust = asking.ask("trust").await?;
+pub(crate) async fn page(client: PageApiClient) -> Result<HtmlPage, PageError> {
+    let trust: Trust = client.fetch("trust").await?;
     let (content, freshness) = (render(&trust, clock::now()), Some(trust.freshness));
-    Ok(Page { title: "Trust".to_owned(), place: Place::Trust, freshness, content })
+    Ok(HtmlPage { title: "Trust".to_owned(), section: NavSection::Trust, freshness, content })
 }
 
 pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
@@ -28,7 +28,7 @@ pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
                     caption { "Certificates of the federation" }
                     thead { tr { @for head in ["Certificate", "Expires", "SHA-256"] { th scope="col" { (head) } } } }
                     tbody {
-                        @for it in &trust.roots { tr { th scope="row" { "root" } (root(it, now)) } }
+                        @for it in &trust.roots { tr { th scope="row" { "root" } (root_cells(it, now)) } }
                         @for server in &trust.servers {
                             tr {
                                 th scope="row" { "issuer of server " (server.id) }
@@ -57,41 +57,41 @@ pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
                             }
                         }
                     }
-                    tbody { @for it in clusters { (lines(it, now)) } }
+                    tbody { @for it in clusters { (cluster_rows(it, now)) } }
                 }
             }
         }
     }
 }
 
-fn lines(it: &ClusterRoots, now: Millis) -> Markup {
+fn cluster_rows(it: &ClusterRoots, now: Millis) -> Markup {
     let rows = it.roots.len().max(1);
     html! {
-        @for place in 0..rows {
+        @for index in 0..rows {
             tr {
-                @if place == 0 {
+                @if index == 0 {
                     th scope="rowgroup" rowspan=(rows) { (cluster(&it.cluster)) }
                     td rowspan=(rows) { (it.trust_domain) }
                 }
-                @match it.roots.get(place) {
-                    Some(it) => { (root(it, now)) }
+                @match it.roots.get(index) {
+                    Some(it) => { (root_cells(it, now)) }
                     None => { td colspan="2" { "none published yet" } }
                 }
-                @if place == 0 { td rowspan=(rows) { (instant(&it.agent_not_after, now)) } }
+                @if index == 0 { td rowspan=(rows) { (instant(&it.agent_not_after, now)) } }
             }
         }
     }
 }
 
 /// Renders a root certificate's expiry and fingerprint cells.
-fn root(it: &Root, now: Millis) -> Markup {
+fn root_cells(it: &Root, now: Millis) -> Markup {
     html! {
         td {
             @match &it.not_after {
                 Some(end) => { (instant(end, now)) }
                 None => { "cannot be read" }
             }
-            @if it.ending { " " (mark(Health::Warning, "renewal due")) }
+            @if it.ending { " " (status_badge(HealthLevel::Warning, "renewal due")) }
         }
         td { code.hash { (it.sha256) } }
     }

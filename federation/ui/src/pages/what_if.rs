@@ -1,43 +1,48 @@
 //! The what-if page: which callers would fail over, and which would lose a service, if some clusters were down.
 
-use crate::api_client::{Asking, Refusal};
-use crate::components::{Health, cluster, command, count, mark, query, service, several, typed};
-use crate::layout::{Page, Place};
+use crate::api_client::{PageApiClient, PageError};
+use crate::components::{
+    HealthLevel, cluster, comma_separated, command, count, query, service, status_badge, trimmed_param,
+};
+use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{CallersMoved, WhatIf};
 use serde::Deserialize;
 
 /// The maximum number of changes on the page, losses first.
-const MOST: usize = 1_000;
+const MAX_CHANGES_SHOWN: usize = 1_000;
 
 /// The query parameters of the what-if page.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct WhatIfPageParams {
     /// Comma-separated names of the clusters assumed to be down.
     cluster_down: Option<String>,
 }
 
 /// Serves `/ui/what-if`.
-pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
-    let names = typed(asked.cluster_down.as_ref()).split([',', ' ']).filter(|name| !name.is_empty());
+pub(crate) async fn page(
+    client: PageApiClient,
+    Query(params): Query<WhatIfPageParams>,
+) -> Result<HtmlPage, PageError> {
+    let names = trimmed_param(params.cluster_down.as_ref()).split([',', ' ']).filter(|name| !name.is_empty());
     let down = names.collect::<Vec<_>>().join(",");
     let path = format!("what-if{}", query([("cluster_down", Some(down.as_str()))]));
     let ask = async {
         match down.as_str() {
             "" => None,
-            _ => Some(asking.ask::<WhatIf>(&path).await),
+            _ => Some(client.fetch::<WhatIf>(&path).await),
         }
     };
-    let (clusters, found) = tokio::join!(asking.clusters(), ask);
+    let (clusters, found) = tokio::join!(client.clusters(), ask);
     let clusters = clusters?;
     let known: Vec<&str> = clusters.clusters.iter().map(|cluster| cluster.name.as_str()).collect();
     let content = render(found.as_ref(), &down, &known);
     let freshness = Some(clusters.freshness.clone());
-    Ok(Page { title: "What if".to_owned(), place: Place::WhatIf, freshness, content })
+    Ok(HtmlPage { title: "What if".to_owned(), section: NavSection::WhatIf, freshness, content })
 }
 
-pub(crate) fn render(found: Option<&Result<WhatIf, Refusal>>, down: &str, known: &[&str]) -> Markup {
+pub(crate) fn render(found: Option<&Result<WhatIf, PageError>>, down: &str, known: &[&str]) -> Markup {
     html! {
         form.filter method="get" action="/ui/what-if" {
             label {
@@ -64,16 +69,16 @@ fn table(found: &WhatIf) -> Markup {
     let mut changes: Vec<&CallersMoved> = found.changes.iter().collect();
     changes.sort_by_key(|change| !change.loses);
     let losses = changes.iter().filter(|change| change.loses).count();
-    let more = changes.len().saturating_sub(MOST);
-    changes.truncate(MOST);
+    let more = changes.len().saturating_sub(MAX_CHANGES_SHOWN);
+    changes.truncate(MAX_CHANGES_SHOWN);
     html! {
         @if found.left_out > 0 {
             p.note { "Imports not evaluated because most clusters still serve the service: " (found.left_out) }
         }
         @if changes.is_empty() { p.well { "No caller would be affected." } } @else {
             p {
-                @if losses > 0 { (mark(Health::Bad, &count(losses, "time"))) " a caller would lose a service." }
-                @else { (mark(Health::Well, "no service lost")) " Every caller would still reach its services, some in other clusters." }
+                @if losses > 0 { (status_badge(HealthLevel::Bad, &count(losses, "time"))) " a caller would lose a service." }
+                @else { (status_badge(HealthLevel::Good, "no service lost")) " Every caller would still reach its services, some in other clusters." }
             }
             .wide {
                 table {
@@ -86,9 +91,9 @@ fn table(found: &WhatIf) -> Markup {
                             tr {
                                 td { (cluster(&change.importer)) }
                                 td { (service(&change.service)) }
-                                td { (places(&change.before)) }
+                                td { (cluster_links(&change.before)) }
                                 td {
-                                    @if change.loses { (mark(Health::Bad, "nowhere")) } @else { (places(&change.after)) }
+                                    @if change.loses { (status_badge(HealthLevel::Bad, "nowhere")) } @else { (cluster_links(&change.after)) }
                                 }
                             }
                         }
@@ -100,8 +105,8 @@ fn table(found: &WhatIf) -> Markup {
 }
 
 /// Renders links to the clusters that calls are routed to.
-fn places(clusters: &[String]) -> Markup {
+fn cluster_links(clusters: &[String]) -> Markup {
     html! {
-        @if clusters.is_empty() { "nowhere" } @else { (several(clusters.iter().map(|name| cluster(name)))) }
+        @if clusters.is_empty() { "nowhere" } @else { (comma_separated(clusters.iter().map(|name| cluster(name)))) }
     }
 }

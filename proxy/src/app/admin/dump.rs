@@ -1,30 +1,30 @@
 //! The config dump at `/config`: the configuration that applies to new connections.
 
-use crate::authz::peer::Peer;
-use crate::balance::Standing;
-use crate::config::snapshot::{Choice, Door, Inbound, Outbound, Place};
-use crate::context::Context;
+use crate::authz::peer::PeerCluster;
+use crate::balance::EjectionState;
+use crate::config::snapshot::{Backend, GatewayPortTarget, InboundConfig, OutboundConfig, UpstreamChoice};
+use crate::context::ProxyContext;
 use crate::session::pool;
-use crate::telemetry::metrics::Direction;
-use sealane_core::model::service::{Tier, Turn};
+use crate::telemetry::metrics::TrafficDirection;
+use sealane_core::model::service::{FailoverPriority, Tier};
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Serialize;
 
 /// The body of `/config`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Config {
+pub(crate) struct ConfigDump {
     version: u64,
     revision: String,
     cluster: Option<String>,
     draining: bool,
     agent_connected: bool,
-    identity: IdentityShown,
-    outbound: Vec<OutboundShown>,
-    inbound: Vec<InboundShown>,
-    peers: Vec<PeerShown>,
+    identity: IdentityDump,
+    outbound: Vec<OutboundDump>,
+    inbound: Vec<InboundDump>,
+    peers: Vec<PeerDump>,
     /// The gateway ports for pods without a proxy.
-    doors: Vec<DoorShown>,
-    sessions: SessionsShown,
+    doors: Vec<GatewayPortDump>,
+    sessions: SessionsDump,
     pipes_in_use: usize,
     pipes_opened: usize,
     /// How often a direction of a connection switched to bulk transfer.
@@ -33,7 +33,7 @@ pub(crate) struct Config {
 
 /// The number of open sessions with other proxies, and of their streams.
 #[derive(Debug, Serialize)]
-struct SessionsShown {
+struct SessionsDump {
     calling: i64,
     calling_streams: i64,
     called: i64,
@@ -41,7 +41,7 @@ struct SessionsShown {
 }
 
 #[derive(Debug, Serialize)]
-struct IdentityShown {
+struct IdentityDump {
     spiffe_id: String,
     serial: String,
     not_before_ms: u64,
@@ -51,21 +51,21 @@ struct IdentityShown {
 }
 
 #[derive(Debug, Serialize)]
-struct OutboundShown {
+struct OutboundDump {
     service: String,
     addresses: Vec<String>,
-    ports: Vec<PortShown>,
+    ports: Vec<OutboundPortDump>,
 }
 
 #[derive(Debug, Serialize)]
-struct PortShown {
+struct OutboundPortDump {
     port: u16,
     /// Ordered by tier. All connections go to the first tier with a candidate that is not ejected.
-    candidates: Vec<CandidateShown>,
+    candidates: Vec<CandidateDump>,
 }
 
 #[derive(Debug, Serialize)]
-struct CandidateShown {
+struct CandidateDump {
     cluster: String,
     tier: &'static str,
     /// Whether its pods are terminating. It is then used only while no candidate is ready.
@@ -81,11 +81,11 @@ struct CandidateShown {
     ejected_for_ms: u64,
     unusable: Option<String>,
     /// The pooled sessions to this candidate.
-    sessions: Vec<pool::Shown>,
+    sessions: Vec<pool::PooledSessionDump>,
 }
 
 #[derive(Debug, Serialize)]
-struct DoorShown {
+struct GatewayPortDump {
     listen: u16,
     service: String,
     port: u16,
@@ -94,20 +94,20 @@ struct DoorShown {
 }
 
 #[derive(Debug, Serialize)]
-struct InboundShown {
+struct InboundDump {
     service: String,
     importers: Vec<String>,
-    ports: Vec<InboundPortShown>,
+    ports: Vec<InboundPortDump>,
 }
 
 #[derive(Debug, Serialize)]
-struct InboundPortShown {
+struct InboundPortDump {
     port: u16,
-    places: Vec<PlaceShown>,
+    places: Vec<BackendDump>,
 }
 
 #[derive(Debug, Serialize)]
-struct PlaceShown {
+struct BackendDump {
     endpoint: String,
     application: String,
     inbound_proxy: Option<String>,
@@ -117,7 +117,7 @@ struct PlaceShown {
 }
 
 #[derive(Debug, Serialize)]
-struct PeerShown {
+struct PeerDump {
     name: String,
     trust_domain: String,
     own: bool,
@@ -128,18 +128,18 @@ struct PeerShown {
     probes: Vec<String>,
 }
 
-impl Config {
+impl ConfigDump {
     /// Dumps the current snapshot.
-    pub(crate) fn of(context: &Context) -> Self {
+    pub(crate) fn of(context: &ProxyContext) -> Self {
         let snapshot = context.current.load();
         let svid = context.identity.current();
-        Config {
+        ConfigDump {
             version: snapshot.version,
             revision: snapshot.revision.to_string(),
             cluster: snapshot.cluster.as_ref().map(ToString::to_string),
             draining: context.drain.draining(),
             agent_connected: context.metrics.agent_connected.get() == 1,
-            identity: IdentityShown {
+            identity: IdentityDump {
                 spiffe_id: svid.spiffe_id.to_string(),
                 serial: svid.serial.to_string(),
                 not_before_ms: svid.not_before.0,
@@ -149,7 +149,7 @@ impl Config {
             outbound: snapshot.outbound.values().map(|o| outbound(o)).collect(),
             inbound: snapshot.inbound.values().map(|i| inbound(i)).collect(),
             peers: snapshot.peers.values().map(|p| peer(p)).collect(),
-            doors: snapshot.doors.iter().map(|(listen, d)| door(*listen, d)).collect(),
+            doors: snapshot.gateway_ports.iter().map(|(listen, d)| gateway_port(*listen, d)).collect(),
             sessions: sessions(context),
             pipes_in_use: context.pipes.in_use(),
             pipes_opened: context.pipes.opened(),
@@ -158,20 +158,20 @@ impl Config {
     }
 }
 
-fn sessions(context: &Context) -> SessionsShown {
+fn sessions(context: &ProxyContext) -> SessionsDump {
     let counts = &context.metrics.sessions;
-    let (calling, calling_streams) = counts.open(Direction::Outbound);
-    let (called, called_streams) = counts.open(Direction::Inbound);
-    SessionsShown { calling, calling_streams, called, called_streams }
+    let (calling, calling_streams) = counts.open(TrafficDirection::Outbound);
+    let (called, called_streams) = counts.open(TrafficDirection::Inbound);
+    SessionsDump { calling, calling_streams, called, called_streams }
 }
 
-fn outbound(outbound: &Outbound) -> OutboundShown {
+fn outbound(outbound: &OutboundConfig) -> OutboundDump {
     let ports = outbound.ports.iter();
-    OutboundShown {
+    OutboundDump {
         service: outbound.service.to_string(),
         addresses: outbound.addresses.iter().map(ToString::to_string).collect(),
         ports: ports
-            .map(|(number, port)| PortShown {
+            .map(|(number, port)| OutboundPortDump {
                 port: *number,
                 candidates: port.choices.iter().map(|c| candidate(c)).collect(),
             })
@@ -179,42 +179,42 @@ fn outbound(outbound: &Outbound) -> OutboundShown {
     }
 }
 
-fn candidate(choice: &Choice) -> CandidateShown {
+fn candidate(choice: &UpstreamChoice) -> CandidateDump {
     let now = now_ms();
-    let (failures, ejected_for_ms) = choice.health.shown(now);
+    let (failures, ejected_for_ms) = choice.health.stats(now);
     let dial = choice.dial.as_ref();
-    CandidateShown {
+    CandidateDump {
         cluster: choice.cluster.to_string(),
         tier: match choice.tier {
             Tier::Local => "local",
             Tier::Remote => "remote",
             Tier::Avoided => "avoided",
         },
-        draining: choice.turn == Turn::Draining,
+        draining: choice.priority == FailoverPriority::Draining,
         weight: choice.weight(),
         path: choice.via.kind(),
         endpoint: choice.via.endpoint().map(ToString::to_string),
         address: dial.map(|d| d.address.to_string()).ok(),
         sni: dial.map(|d| d.target.to_string()).ok(),
         identities: dial.map(|d| d.accepted.iter().map(ToString::to_string).collect()).unwrap_or_default(),
-        state: state(choice.health.standing(now)),
+        state: state(choice.health.state(now)),
         failures,
         ejected_for_ms,
         unusable: choice.dial.as_ref().err().map(ToString::to_string),
-        sessions: dial.map(|d| d.shelf.shown()).unwrap_or_default(),
+        sessions: dial.map(|d| d.pool.dump()).unwrap_or_default(),
     }
 }
 
-fn state(standing: Standing) -> &'static str {
+fn state(standing: EjectionState) -> &'static str {
     match standing {
-        Standing::Healthy => "healthy",
-        Standing::HalfOpen => "half-open",
-        Standing::Ejected => "ejected",
+        EjectionState::Healthy => "healthy",
+        EjectionState::HalfOpen => "half-open",
+        EjectionState::Ejected => "ejected",
     }
 }
 
-fn door(listen: u16, door: &Door) -> DoorShown {
-    DoorShown {
+fn gateway_port(listen: u16, door: &GatewayPortTarget) -> GatewayPortDump {
+    GatewayPortDump {
         listen,
         service: door.service.to_string(),
         port: door.port,
@@ -222,33 +222,33 @@ fn door(listen: u16, door: &Door) -> DoorShown {
     }
 }
 
-fn inbound(inbound: &Inbound) -> InboundShown {
+fn inbound(inbound: &InboundConfig) -> InboundDump {
     let ports = inbound.ports.iter();
-    InboundShown {
+    InboundDump {
         service: inbound.service.to_string(),
         importers: inbound.importers.iter().map(ToString::to_string).collect(),
         ports: ports
-            .map(|(port, places)| InboundPortShown {
+            .map(|(port, backends)| InboundPortDump {
                 port: *port,
-                places: places.iter().map(|p| place(p)).collect(),
+                places: backends.iter().map(|p| backend(p)).collect(),
             })
             .collect(),
     }
 }
 
-fn place(place: &Place) -> PlaceShown {
-    PlaceShown {
+fn backend(place: &Backend) -> BackendDump {
+    BackendDump {
         endpoint: place.endpoint.to_string(),
         application: place.application().to_string(),
         inbound_proxy: place.inbound_proxy().map(|p| p.to_string()),
         ready: place.ready,
-        state: state(place.health.standing(now_ms())),
+        state: state(place.health.state(now_ms())),
         connections: place.load.load(std::sync::atomic::Ordering::Relaxed),
     }
 }
 
-fn peer(peer: &Peer) -> PeerShown {
-    PeerShown {
+fn peer(peer: &PeerCluster) -> PeerDump {
+    PeerDump {
         name: peer.name.to_string(),
         trust_domain: peer.trust_domain.to_string(),
         own: peer.own,

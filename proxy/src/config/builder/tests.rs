@@ -1,9 +1,10 @@
 use super::*;
 use crate::role::tests::{
-    Cluster, LOCALHOST, Proxy, by_gateway, direct, gateway_address, inbound, outbound, port_name, target,
+    LOCALHOST, TestCluster, TestProxy, by_gateway, direct, gateway_address, inbound, outbound, port_name,
+    target,
 };
 use proptest::prelude::*;
-use sealane_core::compute::reachability::{Front, Ground};
+use sealane_core::compute::reachability::{ImportDataplane, ReachContext};
 use sealane_core::model::service::Tier;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -11,18 +12,18 @@ const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
 
 /// A change from the agent: an import or export is added, changed or removed.
 #[derive(Debug, Clone)]
-enum Step {
+enum ConfigStep {
     Import { service: u8, address: u8, candidates: u8 },
     Export { service: u8, places: u8 },
     Gone { service: u8, import: bool },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ConfigStep> {
     prop_oneof![
         4 => (0u8..4, 0u8..3, 0u8..3)
-            .prop_map(|(service, address, candidates)| Step::Import { service, address, candidates }),
-        2 => (0u8..4, 0u8..3).prop_map(|(service, places)| Step::Export { service, places }),
-        3 => (0u8..4, any::<bool>()).prop_map(|(service, import)| Step::Gone { service, import }),
+            .prop_map(|(service, address, candidates)| ConfigStep::Import { service, address, candidates }),
+        2 => (0u8..4, 0u8..3).prop_map(|(service, backends)| ConfigStep::Export { service, places: backends }),
+        3 => (0u8..4, any::<bool>()).prop_map(|(service, import)| ConfigStep::Gone { service, import }),
     ]
 }
 
@@ -30,47 +31,47 @@ fn service(number: u8) -> ServiceKey {
     ServiceKey::parse(&format!("shop/s{number}")).unwrap()
 }
 
-fn import(number: u8, address: u8, candidates: u8) -> Item {
+fn import(number: u8, address: u8, candidates: u8) -> ConfigItem {
     let to = |port: u8| SocketAddr::new(LOCALHOST, 1_000 + u16::from(port));
     let candidates = (0..candidates).map(|n| direct("west", Tier::Remote, ENDPOINT, to(n), None)).collect();
-    let Item::Outbound(mut item) = outbound(candidates) else { panic!("an import") };
+    let ConfigItem::Outbound(mut item) = outbound(candidates) else { panic!("an import") };
     item.import.service = service(number);
     item.addresses = vec![IpAddr::V4(Ipv4Addr::new(240, 0, 0, address))];
-    Item::Outbound(item)
+    ConfigItem::Outbound(item)
 }
 
-fn export(number: u8, places: u8) -> Item {
+fn export(number: u8, backends: u8) -> ConfigItem {
     let targets =
-        (0..places).map(|n| target(ENDPOINT, None, SocketAddr::new(LOCALHOST, 2_000 + u16::from(n))));
-    let Item::Inbound(mut item) = inbound(targets.collect(), &["east"]) else { panic!("an export") };
+        (0..backends).map(|n| target(ENDPOINT, None, SocketAddr::new(LOCALHOST, 2_000 + u16::from(n))));
+    let ConfigItem::Inbound(mut item) = inbound(targets.collect(), &["east"]) else { panic!("an export") };
     item.service = service(number);
-    Item::Inbound(item)
+    ConfigItem::Inbound(item)
 }
 
-fn builder() -> Builder {
-    let mut builder = Builder::new(crate::tls::tests::identity("east.test", "ns/shop/sa/web"));
-    builder.welcome(ClusterName::parse("east").unwrap());
+fn builder() -> SnapshotBuilder {
+    let mut builder = SnapshotBuilder::new(crate::tls::tests::identity("east.test", "ns/shop/sa/web"));
+    builder.set_cluster(ClusterName::parse("east").unwrap());
     builder
 }
 
-fn change(full: bool, upserts: Vec<(Key, Item)>, deletes: Vec<Key>) -> Change {
+fn change(full: bool, upserts: Vec<(ConfigKey, ConfigItem)>, deletes: Vec<ConfigKey>) -> ConfigDelta {
     let upserts = upserts.into_iter().map(|(key, item)| (key, item, Default::default())).collect();
-    Change { full, upserts, deletes, ..Change::default() }
+    ConfigDelta { full, upserts, deletes, ..ConfigDelta::default() }
 }
 
-type Told = (
+type SnapshotSummary = (
     BTreeMap<ServiceKey, (BTreeSet<SocketAddr>, usize)>,
     BTreeMap<ServiceKey, usize>,
     BTreeMap<SocketAddr, ServiceKey>,
 );
 
 /// Summarizes a snapshot for comparison.
-fn told(snapshot: &Snapshot) -> Told {
-    let choices = |o: &Outbound| o.ports.values().map(|p| p.choices.len()).sum::<usize>();
-    let places = |i: &Inbound| i.ports.values().map(Vec::len).sum::<usize>();
+fn summarize(snapshot: &ConfigSnapshot) -> SnapshotSummary {
+    let choices = |o: &OutboundConfig| o.ports.values().map(|p| p.choices.len()).sum::<usize>();
+    let backends = |i: &InboundConfig| i.ports.values().map(Vec::len).sum::<usize>();
     (
         snapshot.outbound.iter().map(|(k, o)| (k.clone(), (o.sockets(), choices(o)))).collect(),
-        snapshot.inbound.iter().map(|(k, i)| (k.clone(), places(i))).collect(),
+        snapshot.inbound.iter().map(|(k, i)| (k.clone(), backends(i))).collect(),
         snapshot.by_socket.iter().map(|(at, k)| (*at, k.clone())).collect(),
     )
 }
@@ -80,44 +81,44 @@ proptest! {
     #[test]
     fn what_follows_is_what_is_made_anew(steps in proptest::collection::vec(step(), 1..24)) {
         let mut following = builder();
-        let mut items: BTreeMap<Key, Item> = BTreeMap::new();
+        let mut items: BTreeMap<ConfigKey, ConfigItem> = BTreeMap::new();
         for step in steps {
             let (upserts, deletes) = match step {
-                Step::Import { service: n, address, candidates } => {
-                    (vec![(Key::Outbound(service(n)), import(n, address, candidates))], vec![])
+                ConfigStep::Import { service: n, address, candidates } => {
+                    (vec![(ConfigKey::Outbound(service(n)), import(n, address, candidates))], vec![])
                 }
-                Step::Export { service: n, places } => {
-                    (vec![(Key::Inbound(service(n)), export(n, places))], vec![])
+                ConfigStep::Export { service: n, places: backends } => {
+                    (vec![(ConfigKey::Inbound(service(n)), export(n, backends))], vec![])
                 }
-                Step::Gone { service: n, import: true } => (vec![], vec![Key::Outbound(service(n))]),
-                Step::Gone { service: n, import: false } => (vec![], vec![Key::Inbound(service(n))]),
+                ConfigStep::Gone { service: n, import: true } => (vec![], vec![ConfigKey::Outbound(service(n))]),
+                ConfigStep::Gone { service: n, import: false } => (vec![], vec![ConfigKey::Inbound(service(n))]),
             };
             items.extend(upserts.iter().cloned());
             items.retain(|key, _| !deletes.contains(key));
             let followed = following.apply(change(false, upserts, deletes));
-            let all: Vec<(Key, Item)> = items.clone().into_iter().collect();
+            let all: Vec<(ConfigKey, ConfigItem)> = items.clone().into_iter().collect();
             let anew = builder().apply(change(true, all.clone(), vec![]));
-            prop_assert_eq!(told(&followed), told(&anew));
+            prop_assert_eq!(summarize(&followed), summarize(&anew));
             let again = following.apply(change(true, all, vec![]));
-            prop_assert_eq!(told(&again), told(&anew));
+            prop_assert_eq!(summarize(&again), summarize(&anew));
         }
     }
 }
 
 #[test]
-fn a_place_is_dialled_exactly_where_it_is_said_to_be_reached() {
-    let (east, west) = (Cluster::new("east"), Cluster::new("west"));
+fn endpoint_is_dialed_exactly_when_it_is_reachable() {
+    let (east, west) = (TestCluster::new("east"), TestCluster::new("west"));
     let at = SocketAddr::new(LOCALHOST, 15_008);
     let id = || west.id("ns/shop/sa/cart");
     let near = |inbound: bool, id: Option<SpiffeId>| {
         let mut candidate = direct("west", Tier::Remote, ENDPOINT, at, id);
-        if let Path::Direct { inbound_port, .. } = &mut candidate.path {
+        if let CandidateRoute::Direct { inbound_port, .. } = &mut candidate.path {
             *inbound_port = inbound_port.filter(|_| inbound);
         }
         candidate
     };
     let mut stray = near(false, Some(id()));
-    if let Path::Direct { stray, .. } = &mut stray.path {
+    if let CandidateRoute::Direct { stray, .. } = &mut stray.path {
         *stray = true;
     }
     let candidates = [
@@ -133,12 +134,16 @@ fn a_place_is_dialled_exactly_where_it_is_said_to_be_reached() {
         for candidate in &candidates {
             let mut peer = west.peer(false);
             peer.probes = if gateway { vec![gateway_address(at)] } else { Vec::new() };
-            let Item::Outbound(item) = outbound(vec![candidate.clone()]) else { panic!("an import") };
-            let ground = Ground::of(&item.import, Front::Sidecars, |_| gateway);
+            let ConfigItem::Outbound(item) = outbound(vec![candidate.clone()]) else { panic!("an import") };
+            let ground = ReachContext::of(&item.import, ImportDataplane::Sidecars, |_| gateway);
             let said = reachability::access(&item.import, candidate, &ground).with_sidecar.is_ok();
 
-            let mut client = Proxy::new(&east, "ns/shop/sa/web");
-            client.tell(vec![Item::Peer(east.peer(true)), Item::Peer(peer), Item::Outbound(item)]);
+            let mut client = TestProxy::new(&east, "ns/shop/sa/web");
+            client.apply(vec![
+                ConfigItem::Peer(east.peer(true)),
+                ConfigItem::Peer(peer),
+                ConfigItem::Outbound(item),
+            ]);
             let snapshot = client.context.current.load();
             let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
             assert_eq!(choices.iter().any(|choice| choice.dial.is_ok()), said, "{gateway} {candidate:?}");
@@ -149,24 +154,24 @@ fn a_place_is_dialled_exactly_where_it_is_said_to_be_reached() {
 }
 
 #[test]
-fn an_endpoint_that_clients_keep_is_asked_for_by_name_and_has_one_mark_by_all_gateways() {
-    let west = Cluster::new("west");
+fn affinity_endpoint_is_named_in_sni_and_has_one_hash_across_gateways() {
+    let west = TestCluster::new("west");
     let by = |port| {
         let at = SocketAddr::new(LOCALHOST, port);
         let mut candidate = by_gateway("west", Tier::Remote, at, &[west.id("ns/shop/sa/cart")]);
-        if let Path::Gateway { endpoints, .. } = &mut candidate.path {
+        if let CandidateRoute::Gateway { endpoints, .. } = &mut candidate.path {
             endpoints.push((EndpointId::parse(ENDPOINT).unwrap(), None));
         }
         candidate
     };
     let choices = |affinity| {
-        let Item::Outbound(mut item) = outbound(vec![by(1), by(2)]) else { panic!("an import") };
+        let ConfigItem::Outbound(mut item) = outbound(vec![by(1), by(2)]) else { panic!("an import") };
         item.import.session_affinity = affinity;
         let key = item.import.service.clone();
-        let told = vec![(Key::Outbound(key.clone()), Item::Outbound(item))];
+        let told = vec![(ConfigKey::Outbound(key.clone()), ConfigItem::Outbound(item))];
         let snapshot = builder().apply(change(true, told, vec![]));
         let choices = &snapshot.outbound[&key].ports[&80].choices;
-        choices.iter().map(|choice| (choice.via.kind(), choice.mark)).collect::<Vec<_>>()
+        choices.iter().map(|choice| (choice.via.kind(), choice.affinity_hash)).collect::<Vec<_>>()
     };
     let kept = choices(SessionAffinity::ClientIp);
     let ways: Vec<&str> = kept.iter().map(|(via, _)| *via).collect();
@@ -178,15 +183,15 @@ fn an_endpoint_that_clients_keep_is_asked_for_by_name_and_has_one_mark_by_all_ga
 }
 
 /// Each cluster's share of the first connection attempts.
-fn shares(snapshot: &Snapshot) -> BTreeMap<(&'static str, String), u32> {
+fn shares(snapshot: &ConfigSnapshot) -> BTreeMap<(&'static str, String), u32> {
     let mut shares = BTreeMap::new();
     let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
     for choice in choices {
-        let turn = match choice.turn {
-            Turn::First => "first",
-            Turn::Next => "next",
-            Turn::Draining => "draining",
-            Turn::Last => "last",
+        let turn = match choice.priority {
+            FailoverPriority::First => "first",
+            FailoverPriority::Next => "next",
+            FailoverPriority::Draining => "draining",
+            FailoverPriority::Last => "last",
         };
         *shares.entry((turn, choice.cluster.to_string())).or_default() += choice.share;
     }
@@ -195,121 +200,130 @@ fn shares(snapshot: &Snapshot) -> BTreeMap<(&'static str, String), u32> {
 
 #[test]
 fn every_ready_endpoint_has_the_same_share() {
-    let clusters = ["east", "west", "edge"].map(Cluster::new);
+    let clusters = ["east", "west", "edge"].map(TestCluster::new);
     let [east, west, edge] = &clusters;
     let at = |port| SocketAddr::new(LOCALHOST, port);
     // East has one endpoint with a sidecar. West has one without, behind three terminating gateways. Edge has five behind
     // one gateway.
     let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
-    if let Path::Direct { inbound_port, locality, .. } = &mut bare.path {
+    if let CandidateRoute::Direct { inbound_port, locality, .. } = &mut bare.path {
         (*inbound_port, *locality) = (None, zone("near"));
     }
     let mut behind = by_gateway("edge", Tier::Remote, at(2), &[edge.id("ns/shop/sa/cart")]);
-    if let Path::Gateway { weights, .. } = &mut behind.path {
+    if let CandidateRoute::Gateway { weights, .. } = &mut behind.path {
         weights.values_mut().for_each(|weight| *weight = 5);
     }
     let own = direct("east", Tier::Local, ENDPOINT, at(3), Some(east.id("ns/shop/sa/cart")));
     let mut peer = west.peer(false);
     peer.probes = (4..7).map(|port| gateway_address(at(port))).collect();
     let of = |traffic| {
-        let Item::Outbound(item) = outbound(vec![own.clone(), bare.clone(), behind.clone()]) else {
+        let ConfigItem::Outbound(item) = outbound(vec![own.clone(), bare.clone(), behind.clone()]) else {
             panic!("an import")
         };
         let mut builder = builder();
-        builder.stand(zone("near"));
+        builder.set_locality(zone("near"));
         let peers = [east.peer(true), peer.clone(), edge.peer(false)];
-        let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
-        let import =
-            (Key::Outbound(item.import.service.clone()), Item::Outbound(OutboundItem { traffic, ..item }));
+        let peers =
+            peers.into_iter().map(|peer| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer)));
+        let import = (
+            ConfigKey::Outbound(item.import.service.clone()),
+            ConfigItem::Outbound(OutboundItem { traffic, ..item }),
+        );
         let snapshot = builder.apply(change(true, peers.chain([import]).collect(), vec![]));
         shares(&snapshot)
     };
     let expected = |all: [(&'static str, &str, u32); 3]| -> BTreeMap<_, _> {
-        all.into_iter().map(|(turn, cluster, share)| ((turn, cluster.to_owned()), share * SHARE)).collect()
+        all.into_iter()
+            .map(|(turn, cluster, share)| ((turn, cluster.to_owned()), share * ENDPOINT_SHARE))
+            .collect()
     };
     assert_eq!(
-        of(Traffic::Local),
+        of(TrafficPolicy::Local),
         expected([("first", "east", 1), ("next", "west", 1), ("next", "edge", 5)])
     );
     assert_eq!(
-        of(Traffic::Spread),
+        of(TrafficPolicy::Spread),
         expected([("first", "east", 1), ("first", "west", 1), ("first", "edge", 5)])
     );
-    assert_eq!(of(Traffic::Zone), expected([("next", "east", 1), ("first", "west", 1), ("next", "edge", 5)]));
+    assert_eq!(
+        of(TrafficPolicy::Zone),
+        expected([("next", "east", 1), ("first", "west", 1), ("next", "edge", 5)])
+    );
 }
 
 #[test]
 fn every_gateway_is_a_choice_and_more_gateways_attract_no_more_traffic() {
-    let [east, west, edge] = ["east", "west", "edge"].map(Cluster::new);
+    let [east, west, edge] = ["east", "west", "edge"].map(TestCluster::new);
     let at = |port| SocketAddr::new(LOCALHOST, port);
     // West has one endpoint without a sidecar, and six gateways. Edge has one endpoint behind two gateways.
     let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
-    if let Path::Direct { inbound_port, .. } = &mut bare.path {
+    if let CandidateRoute::Direct { inbound_port, .. } = &mut bare.path {
         *inbound_port = None;
     }
     let half = |port| {
         let mut behind = by_gateway("edge", Tier::Remote, at(port), &[edge.id("ns/shop/sa/cart")]);
-        if let Path::Gateway { milli_weights, .. } = &mut behind.path {
-            milli_weights.insert(port_name(), MILLI / 2);
+        if let CandidateRoute::Gateway { milli_weights, .. } = &mut behind.path {
+            milli_weights.insert(port_name(), MILLI_WEIGHT / 2);
         }
         behind
     };
     let mut peer = west.peer(false);
     peer.probes = (4..10).map(|port| gateway_address(at(port))).collect();
-    let Item::Outbound(item) = outbound(vec![bare, half(2), half(3)]) else { panic!("an import") };
+    let ConfigItem::Outbound(item) = outbound(vec![bare, half(2), half(3)]) else { panic!("an import") };
     let peers = [east.peer(true), peer, edge.peer(false)];
-    let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
-    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let peers = peers.into_iter().map(|peer| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer)));
+    let import = (ConfigKey::Outbound(item.import.service.clone()), ConfigItem::Outbound(item));
     let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
     assert_eq!(snapshot.outbound[&crate::role::tests::service()].ports[&80].choices.len(), 8);
-    assert_eq!(shares(&snapshot).into_values().collect::<Vec<_>>(), [SHARE, SHARE]);
+    assert_eq!(shares(&snapshot).into_values().collect::<Vec<_>>(), [ENDPOINT_SHARE, ENDPOINT_SHARE]);
 }
 
 #[test]
-fn a_gateway_is_accepted_for_the_part_of_the_calls_that_it_answers_itself() {
-    let (east, west) = (Cluster::new("east"), Cluster::new("west"));
+fn gateway_identity_is_accepted_only_for_its_terminated_share() {
+    let (east, west) = (TestCluster::new("east"), TestCluster::new("west"));
     let identities = [west.id("ns/shop/sa/cart"), west.id("sealane/gateway")];
     let choices = |by: Option<(u32, u32)>| {
         let mut behind = by_gateway("west", Tier::Remote, SocketAddr::new(LOCALHOST, 1), &identities);
-        if let Path::Gateway { weights, answered, .. } = &mut behind.path {
+        if let CandidateRoute::Gateway { weights, answered, .. } = &mut behind.path {
             weights.insert(port_name(), 2);
-            let by = by.map(|(by_proxies, by_gateway)| Answered { by_proxies, by_gateway });
+            let by = by.map(|(by_proxies, by_gateway)| TlsTerminationCounts { by_proxies, by_gateway });
             answered.extend(by.map(|by| (port_name(), by)));
         }
-        let Item::Outbound(item) = outbound(vec![behind]) else { panic!("an import") };
+        let ConfigItem::Outbound(item) = outbound(vec![behind]) else { panic!("an import") };
         let peers = [east.peer(true), west.peer(false)];
-        let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
-        let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+        let peers =
+            peers.into_iter().map(|peer| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer)));
+        let import = (ConfigKey::Outbound(item.import.service.clone()), ConfigItem::Outbound(item));
         let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
         let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
-        let accepted = |choice: &Choice| choice.dial.as_ref().unwrap().accepted.len();
+        let accepted = |choice: &UpstreamChoice| choice.dial.as_ref().unwrap().accepted.len();
         choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
     };
     // The server does not report the split, or the gateway terminates for all endpoints.
-    assert_eq!(choices(None), [("gateway", 2 * SHARE, 2)]);
-    assert_eq!(choices(Some((3, 0))), [("gateway", 2 * SHARE, 1)]);
-    let apart = [("gateway", 2 * SHARE * 3 / 4, 1), ("gateway-itself", 2 * SHARE / 4, 2)];
+    assert_eq!(choices(None), [("gateway", 2 * ENDPOINT_SHARE, 2)]);
+    assert_eq!(choices(Some((3, 0))), [("gateway", 2 * ENDPOINT_SHARE, 1)]);
+    let apart = [("gateway", 2 * ENDPOINT_SHARE * 3 / 4, 1), ("gateway-itself", 2 * ENDPOINT_SHARE / 4, 2)];
     assert_eq!(choices(Some((3, 1))), apart);
     let many = choices(Some((999, 1)));
     assert!(many[1].1 > 0, "one of very many is called too: {many:?}");
 }
 
 #[test]
-fn what_drains_has_its_turn_after_all_that_is_ready() {
-    let clusters = ["east", "west", "edge"].map(Cluster::new);
+fn draining_candidates_come_after_all_ready_ones() {
+    let clusters = ["east", "west", "edge"].map(TestCluster::new);
     let [east, west, edge] = &clusters;
-    let place = |cluster: &Cluster, tier, port| {
+    let place = |cluster: &TestCluster, tier, port| {
         let (name, id) = (cluster.name, Some(cluster.id("ns/shop/sa/cart")));
         direct(name, tier, ENDPOINT, SocketAddr::new(LOCALHOST, port), id)
     };
     let ending = Candidate { draining: true, ..place(east, Tier::Local, 1) };
     let far = Candidate { draining: true, ..place(edge, Tier::Avoided, 3) };
-    let Item::Outbound(item) = outbound(vec![place(west, Tier::Remote, 2), ending, far]) else {
+    let ConfigItem::Outbound(item) = outbound(vec![place(west, Tier::Remote, 2), ending, far]) else {
         panic!("an import")
     };
     let peers = [east.peer(true), west.peer(false), edge.peer(false)];
-    let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
-    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let peers = peers.into_iter().map(|peer| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer)));
+    let import = (ConfigKey::Outbound(item.import.service.clone()), ConfigItem::Outbound(item));
     let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
     let turns: Vec<_> = shares(&snapshot).into_keys().collect();
     let expected = [("draining", "east"), ("last", "edge"), ("next", "west")];
@@ -317,33 +331,33 @@ fn what_drains_has_its_turn_after_all_that_is_ready() {
 }
 
 #[test]
-fn a_proxy_that_starts_makes_each_import_once() {
+fn startup_builds_each_import_once() {
     let mut builder = builder();
-    builder.stand(zone("near"));
-    let peer = Cluster::new("west").peer(false);
-    let peer = (Key::Peer(peer.name.clone()), Item::Peer(peer));
-    let upserts = vec![peer, (Key::Outbound(service(0)), import(0, 0, 1))];
+    builder.set_locality(zone("near"));
+    let peer = TestCluster::new("west").peer(false);
+    let peer = (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer));
+    let upserts = vec![peer, (ConfigKey::Outbound(service(0)), import(0, 0, 1))];
     let first = builder.apply(change(true, upserts, vec![]));
     let next = builder.apply(change(false, vec![], vec![]));
     assert!(Arc::ptr_eq(&first.outbound[&service(0)], &next.outbound[&service(0)]));
 }
 
 #[test]
-fn ways_by_one_gateway_to_different_identities_keep_their_sessions_when_clusters_change() {
-    let (east, west) = (Cluster::new("east"), Cluster::new("west"));
+fn pools_for_different_identities_at_one_gateway_survive_peer_changes() {
+    let (east, west) = (TestCluster::new("east"), TestCluster::new("west"));
     let to = |account| by_gateway("west", Tier::Remote, SocketAddr::new(LOCALHOST, 1), &[west.id(account)]);
-    let Item::Outbound(item) = outbound(vec![to("ns/shop/sa/cart"), to("ns/shop/sa/basket")]) else {
+    let ConfigItem::Outbound(item) = outbound(vec![to("ns/shop/sa/cart"), to("ns/shop/sa/basket")]) else {
         panic!("an import")
     };
-    let told = |peer: PeerItem| (Key::Peer(peer.name.clone()), Item::Peer(peer));
+    let told = |peer: PeerItem| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer));
     let peers = || vec![told(east.peer(true)), told(west.peer(false))];
-    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let import = (ConfigKey::Outbound(item.import.service.clone()), ConfigItem::Outbound(item));
     let mut builder = builder();
     let first = builder.apply(change(true, [peers(), vec![import]].concat(), vec![]));
     let next = builder.apply(change(false, peers(), vec![]));
-    let shelves = |snapshot: &Snapshot| -> Vec<Arc<Shelf>> {
+    let shelves = |snapshot: &ConfigSnapshot| -> Vec<Arc<SessionPool>> {
         let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
-        choices.iter().map(|choice| Arc::clone(&choice.dial.as_ref().unwrap().shelf)).collect()
+        choices.iter().map(|choice| Arc::clone(&choice.dial.as_ref().unwrap().pool)).collect()
     };
     let (before, after) = (shelves(&first), shelves(&next));
     assert!(!Arc::ptr_eq(&before[0], &before[1]));

@@ -30,7 +30,7 @@ pub(crate) fn follows_fin(error: &io::Error) -> bool {
 
 /// How the dead side of a connection closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Close {
+pub(crate) enum CloseKind {
     /// The dead side sent all its data and missed none. A slow reader still gets everything, so there is no timeout.
     Graceful,
     /// Data was lost in one direction.
@@ -40,7 +40,7 @@ pub(crate) enum Close {
 /// Decides when the final flush is over.
 #[derive(Debug)]
 pub(crate) struct FinalFlush {
-    close: Close,
+    close: CloseKind,
     progress: ((u64, u64), SendQueue),
     progress_at: Instant,
     interval: Duration,
@@ -49,7 +49,7 @@ pub(crate) struct FinalFlush {
 
 impl FinalFlush {
     /// Starts the flush now.
-    pub(crate) fn new(close: Close) -> Self {
+    pub(crate) fn new(close: CloseKind) -> Self {
         FinalFlush {
             close,
             progress: ((0, 0), SendQueue::Empty),
@@ -60,13 +60,13 @@ impl FinalFlush {
     }
 
     /// How the dead side ended, as far as is known now.
-    pub(crate) fn close(&self) -> Close {
+    pub(crate) fn close(&self) -> CloseKind {
         self.close
     }
 
     /// Records that data was lost. The timeout applies from now on.
     pub(crate) fn abort(&mut self) {
-        if std::mem::replace(&mut self.close, Close::Aborted) == Close::Graceful {
+        if std::mem::replace(&mut self.close, CloseKind::Aborted) == CloseKind::Graceful {
             self.progress_at = Instant::now();
         }
     }
@@ -86,7 +86,7 @@ impl FinalFlush {
         let now = Instant::now();
         if std::mem::replace(&mut self.progress, (moved, queue)) != (moved, queue) {
             self.progress_at = now;
-        } else if self.close == Close::Aborted && now - self.progress_at >= FLUSH_TIMEOUT {
+        } else if self.close == CloseKind::Aborted && now - self.progress_at >= FLUSH_TIMEOUT {
             return Poll::Ready(());
         }
         ready!(self.timer.as_mut().poll(cx));
@@ -106,7 +106,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_an_aborted_flush_without_progress_times_out() {
-        let mut flush = FinalFlush::new(Close::Graceful);
+        let mut flush = FinalFlush::new(CloseKind::Graceful);
         let stalled = poll_fn(|cx| flush.poll_done(Poll::Pending, (0, 0), None, cx));
         timeout(100 * FLUSH_TIMEOUT, stalled).await.expect_err("a late reader is waited for");
         flush.abort();

@@ -4,8 +4,8 @@
 //! connection after more than 32 of them without data in between, so the pings stop before that.
 
 use crate::io::dead_peer::{self, SendQueue};
-use crate::io::poll_on_wake::{OnCall, on_call};
-use crate::io::tcp_stream::{Far, PING_INTERVAL};
+use crate::io::poll_on_wake::{OnCall, poll_on_wake};
+use crate::io::tcp_stream::{PING_INTERVAL, PeerStream};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -19,7 +19,7 @@ const MAX_UNANSWERED_CHECKS: u8 = 10;
 
 /// The action after a keepalive check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum KeepaliveAction {
     Wait,
     Ping,
     /// Stop the keepalive checks until data is sent.
@@ -38,25 +38,25 @@ struct IdleState {
 
 impl IdleState {
     /// Called twice per [`PING_INTERVAL`], so that the connection is never idle for longer.
-    fn check(&mut self, moved: (u64, u64), queue: SendQueue) -> Action {
+    fn check(&mut self, moved: (u64, u64), queue: SendQueue) -> KeepaliveAction {
         if moved != self.moved {
             let pings = if moved.0 == self.moved.0 { self.pings } else { 0 };
             *self = IdleState { moved, pings, ..IdleState::default() };
-            return Action::Wait;
+            return KeepaliveAction::Wait;
         }
         let has_just_pinged = std::mem::take(&mut self.has_just_pinged);
         match queue {
-            SendQueue::Dead if self.unanswered >= MAX_UNANSWERED_CHECKS => return Action::GiveUp,
+            SendQueue::Dead if self.unanswered >= MAX_UNANSWERED_CHECKS => return KeepaliveAction::GiveUp,
             SendQueue::Dead => self.unanswered += 1,
             SendQueue::Pending(_) => {}
             SendQueue::Empty if has_just_pinged => {}
-            SendQueue::Empty if self.pings >= MAX_PINGS => return Action::Stop,
+            SendQueue::Empty if self.pings >= MAX_PINGS => return KeepaliveAction::Stop,
             SendQueue::Empty => {
                 (self.pings, self.has_just_pinged, self.unanswered) = (self.pings + 1, true, 0);
-                return Action::Ping;
+                return KeepaliveAction::Ping;
             }
         }
-        Action::Wait
+        KeepaliveAction::Wait
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Keepalive {
 
 impl Keepalive {
     pub(super) fn new() -> Self {
-        let timer = Box::pin(on_call(sleep(PING_INTERVAL / 2)));
+        let timer = Box::pin(poll_on_wake(sleep(PING_INTERVAL / 2)));
         Keepalive { state: IdleState::default(), timer, is_stopped: false }
     }
 
@@ -79,7 +79,7 @@ impl Keepalive {
     /// Fails if the peer has stopped acknowledging.
     pub(super) fn poll_ping(
         &mut self,
-        tls: &mut impl Far,
+        tls: &mut impl PeerStream,
         moved: (u64, u64),
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
@@ -89,12 +89,12 @@ impl Keepalive {
         self.is_stopped = false;
         while !self.is_stopped {
             ready!(self.timer.as_mut().poll(cx));
-            self.timer.as_mut().again(PING_INTERVAL / 2);
+            self.timer.as_mut().restart(PING_INTERVAL / 2);
             match self.state.check(moved, tls.descriptor().map_or(SendQueue::Empty, dead_peer::send_queue)) {
-                Action::Wait => {}
-                Action::Ping if tls.ping() => return Poll::Ready(Ok(())),
-                Action::Ping | Action::Stop => self.is_stopped = true,
-                Action::GiveUp => return Poll::Ready(Err(dead_peer::gone())),
+                KeepaliveAction::Wait => {}
+                KeepaliveAction::Ping if tls.ping() => return Poll::Ready(Ok(())),
+                KeepaliveAction::Ping | KeepaliveAction::Stop => self.is_stopped = true,
+                KeepaliveAction::GiveUp => return Poll::Ready(Err(dead_peer::dead_peer_error())),
             }
         }
         Poll::Pending
@@ -103,7 +103,7 @@ impl Keepalive {
 
 #[cfg(test)]
 mod tests {
-    use super::Action::{GiveUp, Ping, Stop, Wait};
+    use super::KeepaliveAction::{GiveUp, Ping, Stop, Wait};
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
 use super::*;
-use crate::telemetry::connections::Connections;
-use crate::telemetry::metrics::{Direction, Metrics};
+use crate::telemetry::connections::ConnectionLog;
+use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::os::fd::BorrowedFd;
@@ -9,43 +9,43 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
 
 /// A TLS side that plays back a script, discards what it receives, and ends with the script.
-struct Script(VecDeque<io::Result<Vec<u8>>>, UdpSocket);
+struct ScriptedPeer(VecDeque<io::Result<Vec<u8>>>, UdpSocket);
 
-impl Far for Script {
+impl PeerStream for ScriptedPeer {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.1.as_fd())
     }
 
-    fn cut(&mut self) {}
+    fn abort(&mut self) {}
 }
 
-impl AsyncRead for Script {
+impl AsyncRead for ScriptedPeer {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         unreachable!("the relay reads by the buffer")
     }
 }
 
-impl AsyncBufRead for Script {
+impl AsyncBufRead for ScriptedPeer {
     fn poll_fill_buf(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        let said = &mut self.get_mut().0;
-        if matches!(said.front(), Some(Err(_))) {
-            return Poll::Ready(said.pop_front().transpose().map(|_| &[][..]));
+        let script = &mut self.get_mut().0;
+        if matches!(script.front(), Some(Err(_))) {
+            return Poll::Ready(script.pop_front().transpose().map(|_| &[][..]));
         }
-        Poll::Ready(Ok(said.front().and_then(|s| s.as_deref().ok()).unwrap_or_default()))
+        Poll::Ready(Ok(script.front().and_then(|s| s.as_deref().ok()).unwrap_or_default()))
     }
 
     fn consume(self: Pin<&mut Self>, n: usize) {
-        let said = &mut self.get_mut().0;
-        if let Some(Ok(chunk)) = said.front_mut() {
+        let script = &mut self.get_mut().0;
+        if let Some(Ok(chunk)) = script.front_mut() {
             chunk.drain(..n);
             if chunk.is_empty() {
-                said.pop_front();
+                script.pop_front();
             }
         }
     }
 }
 
-impl AsyncWrite for Script {
+impl AsyncWrite for ScriptedPeer {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Poll::Ready(Ok(bytes.len()))
     }
@@ -58,18 +58,18 @@ impl AsyncWrite for Script {
 }
 
 /// Runs the relay, and returns the bytes that the application received and the relay's result.
-async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (Side, bool)>) {
+async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (RelaySide, bool)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut application = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (mut plain, from) = listener.accept().await.unwrap();
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Inbound, None, from);
-    let mut tls = Script(script.into(), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Inbound, None, from);
+    let mut tls = ScriptedPeer(script.into(), UdpSocket::bind("127.0.0.1:0").unwrap());
     let relaying = async {
-        let mut opening = Opening::default();
+        let mut opening = ReplayBuffer::default();
         let result = relay(&mut plain, &mut tls, connection.traffic(), &mut opening, || ()).await;
         drop(plain);
-        result.map_err(|broken| (broken.side, broken.touched))
+        result.map_err(|broken| (broken.side, broken.has_read_data))
     };
     let reading = async {
         application.shutdown().await.unwrap();
@@ -78,7 +78,7 @@ async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (Side
     };
     let (result, (whole, got)) = tokio::join!(relaying, reading);
     assert_eq!(whole, result.is_ok(), "the application is told when it did not get all");
-    assert_eq!(connection.traffic().so_far(), (0, got.len() as u64));
+    assert_eq!(connection.traffic().totals(), (0, got.len() as u64));
     (got, result)
 }
 
@@ -98,7 +98,7 @@ async fn messages_and_streams_arrive_as_they_were_sent() {
     for lengths in [
         &[][..],
         &[1],
-        &[STREAM - 1, STREAM, STREAM + 1],
+        &[MIN_GATHER_BYTES - 1, MIN_GATHER_BYTES, MIN_GATHER_BYTES + 1],
         &[FULL, FULL, FULL, FULL, FULL, 7],
         &[3, FULL, 5, FULL, FULL],
         &[FULL; 40],
@@ -109,11 +109,11 @@ async fn messages_and_streams_arrive_as_they_were_sent() {
 }
 
 #[tokio::test]
-async fn what_came_before_a_break_is_delivered_and_the_break_is_told() {
+async fn data_before_a_break_is_delivered_and_the_break_is_reported() {
     let broken = || Err(io::ErrorKind::UnexpectedEof.into());
     for (lengths, touched) in [(&[][..], false), (&[100], true), (&[16 * 1024; 3], true)] {
         let sent = all(&records(lengths));
         let script = records(lengths).into_iter().chain([broken()]).collect();
-        assert_eq!(relayed(script).await, (sent, Err((Side::Tls, touched))), "{lengths:?}");
+        assert_eq!(relayed(script).await, (sent, Err((RelaySide::Tls, touched))), "{lengths:?}");
     }
 }

@@ -1,10 +1,10 @@
 //! How the two directions of a passthrough end, each by itself. After one socket died, the [final flush](crate::io::relay::final_flush) follows.
 
-use super::sockets::Source;
-use crate::io::byte_count::Traffic;
-use crate::io::dead_peer::{self, Fault, Watch};
+use super::sockets::SpliceSource;
+use crate::io::byte_count::ByteCounters;
+use crate::io::dead_peer::{self, SocketFault, Watch};
 use crate::io::linger::end_on_drop;
-use crate::io::relay::final_flush::{Close, FinalFlush, follows_fin};
+use crate::io::relay::final_flush::{CloseKind, FinalFlush, follows_fin};
 use std::future::poll_fn;
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -25,16 +25,16 @@ pub(super) enum CopyError {
 pub(super) type CopyFuture<'a> = Pin<&'a mut (dyn Future<Output = Result<(), CopyError>> + Send)>;
 
 /// A socket, and the direction that reads from it.
-pub(super) struct Half<'a> {
+pub(super) struct SpliceHalf<'a> {
     socket: &'a TcpStream,
     /// The copy from this socket; `None` once it has ended.
     copy: Option<CopyFuture<'a>>,
     has_fin: bool,
 }
 
-impl<'a> Half<'a> {
+impl<'a> SpliceHalf<'a> {
     pub(super) fn new(socket: &'a TcpStream, copy: CopyFuture<'a>) -> Self {
-        Half { socket, copy: Some(copy), has_fin: false }
+        SpliceHalf { socket, copy: Some(copy), has_fin: false }
     }
 
     /// Ready once, when the direction ends.
@@ -55,8 +55,8 @@ impl<'a> Half<'a> {
 ///
 /// # Errors
 /// Fails if a socket broke and data was lost.
-pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Result<()> {
-    let mut watch = pin!(Watch::new());
+pub(super) async fn run(mut halves: [SpliceHalf<'_>; 2], traffic: &ByteCounters) -> io::Result<()> {
+    let mut dead_peer = pin!(Watch::new());
     let dead = poll_fn(|cx| {
         for (from, to) in [(0, 1), (1, 0)] {
             match halves[from].poll_end(cx) {
@@ -74,11 +74,11 @@ pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Res
         }
         let sockets = halves.each_ref().map(|half| Some(half.socket.as_fd()));
         if halves.iter().any(|half| half.has_fin) {
-            watch.as_mut().keep_looking();
+            dead_peer.as_mut().keep_active();
         }
-        watch.as_mut().poll_fault(traffic.so_far(), sockets, cx).map(|fault| match fault {
-            (_, Fault::Gone) => Err(dead_peer::gone()),
-            (at, Fault::Closed(error)) => Ok(Some((at, error))),
+        dead_peer.as_mut().poll_fault(traffic.totals(), sockets, cx).map(|fault| match fault {
+            (_, SocketFault::DeadPeer) => Err(dead_peer::dead_peer_error()),
+            (at, SocketFault::Closed(error)) => Ok(Some((at, error))),
         })
     })
     .await?;
@@ -96,14 +96,15 @@ pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Res
 
 /// Forwards the data that the dead socket had received.
 async fn flush(
-    dead: &mut Half<'_>,
-    live: &mut Half<'_>,
-    traffic: &Traffic,
+    dead: &mut SpliceHalf<'_>,
+    live: &mut SpliceHalf<'_>,
+    traffic: &ByteCounters,
     error: io::Error,
 ) -> io::Result<()> {
     let has_fin = dead.has_fin || follows_fin(&error);
     let mut is_discarding = live.copy.is_none() && !live.has_fin;
-    let mut flush = FinalFlush::new(if has_fin && !is_discarding { Close::Graceful } else { Close::Aborted });
+    let mut flush =
+        FinalFlush::new(if has_fin && !is_discarding { CloseKind::Graceful } else { CloseKind::Aborted });
     let mut discarding = pin!(discard(live.socket));
     poll_fn(|cx| {
         match dead.poll_end(cx) {
@@ -120,18 +121,18 @@ async fn flush(
             is_discarding = true;
         }
         let written = if dead.copy.is_none() { Poll::Ready(()) } else { Poll::Pending };
-        let done = flush.poll_done(written, traffic.so_far(), Some(live.socket.as_fd()), cx);
+        let done = flush.poll_done(written, traffic.totals(), Some(live.socket.as_fd()), cx);
         // Poll this last, since it may use up the task's budget.
         is_discarding = is_discarding && discarding.as_mut().poll(cx).is_pending();
         done
     })
     .await;
-    if flush.close() == Close::Graceful { Ok(()) } else { Err(error) }
+    if flush.close() == CloseKind::Graceful { Ok(()) } else { Err(error) }
 }
 
 /// Reads and discards data until EOF or an error.
 async fn discard(socket: &TcpStream) {
-    let mut source = Source::of(socket);
+    let mut source = SpliceSource::of(socket);
     while let Ok((_, 1..)) = source.read().await {
         tokio::task::coop::consume_budget().await;
     }

@@ -4,7 +4,7 @@
 //! a worker for nothing, which would be more than half of a bulk transfer's cost at a gateway.
 #![allow(unsafe_code)]
 
-use crate::io::tcp_stream::Lent;
+use crate::io::tcp_stream::PooledBuffer;
 use rustix::io::Errno;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -14,21 +14,21 @@ use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 
 /// How often a blocked write is retried when no file descriptor is left to register.
-const UNTOLD: Duration = Duration::from_millis(5);
+const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The events of a source: data, and the urgent data mark, at which every read ends.
-const BYTES: Interest = Interest::READABLE.add(Interest::PRIORITY);
+const READ_INTEREST: Interest = Interest::READABLE.add(Interest::PRIORITY);
 
 /// A socket to read from.
 #[derive(Debug)]
-pub(super) struct Source<'a> {
+pub(super) struct SpliceSource<'a> {
     pub(super) socket: &'a TcpStream,
-    told: Option<AsyncFd<BorrowedFd<'a>>>,
+    registration: Option<AsyncFd<BorrowedFd<'a>>>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> SpliceSource<'a> {
     /// Wraps a socket that no reactor has registered.
     pub(super) fn of(socket: &'a TcpStream) -> Self {
-        Source { socket, told: None }
+        SpliceSource { socket, registration: None }
     }
 
     /// Waits until the socket is readable, according to its low-water mark.
@@ -43,11 +43,11 @@ impl<'a> Source<'a> {
     ///
     /// # Errors
     /// Fails on a socket error.
-    pub(super) async fn read(&mut self) -> io::Result<(Lent, usize)> {
+    pub(super) async fn read(&mut self) -> io::Result<(PooledBuffer, usize)> {
         let mut socket = self.socket;
         loop {
             let mut ready = self.ready().await?;
-            let mut buffer = Lent::take();
+            let mut buffer = PooledBuffer::take();
             match socket.read(&mut buffer) {
                 Ok(n) => {
                     // A short read drained the socket, unless it stopped at an urgent mark. Later data raises a new event.
@@ -63,35 +63,36 @@ impl<'a> Source<'a> {
     }
 
     async fn ready(&mut self) -> io::Result<AsyncFdReadyGuard<'_, BorrowedFd<'a>>> {
-        let told = match &mut self.told {
-            Some(told) => told,
+        let registration = match &mut self.registration {
+            Some(registration) => registration,
             none => {
                 // SAFETY: the descriptor is borrowed for as long as the registration may last.
-                let told = unsafe { AsyncFd::register_with_interest(self.socket.as_fd(), BYTES) };
-                none.insert(told?)
+                let registration =
+                    unsafe { AsyncFd::register_with_interest(self.socket.as_fd(), READ_INTEREST) };
+                none.insert(registration?)
             }
         };
-        told.ready(BYTES).await
+        registration.ready(READ_INTEREST).await
     }
 
     /// Deregisters the socket. The next wait registers it again, and sees all queued data.
-    pub(super) fn forget(&mut self) {
-        self.told = None;
+    pub(super) fn deregister(&mut self) {
+        self.registration = None;
     }
 }
 
 /// A socket to write to.
 #[derive(Debug)]
-pub(super) struct Sink<'a> {
+pub(super) struct SpliceSink<'a> {
     socket: &'a TcpStream,
     /// Set once the socket was full. It uses a duplicate descriptor, since the socket may also be registered as a source.
-    told: Option<AsyncFd<OwnedFd>>,
+    registration: Option<AsyncFd<OwnedFd>>,
 }
 
-impl<'a> Sink<'a> {
+impl<'a> SpliceSink<'a> {
     /// Wraps a socket that no reactor has registered.
     pub(super) fn of(socket: &'a TcpStream) -> Self {
-        Sink { socket, told: None }
+        SpliceSink { socket, registration: None }
     }
 
     /// Writes as soon as the socket is writable.
@@ -102,21 +103,21 @@ impl<'a> Sink<'a> {
         &mut self,
         mut write: impl FnMut(&TcpStream) -> io::Result<T>,
     ) -> io::Result<T> {
-        if self.told.is_none() {
+        if self.registration.is_none() {
             match write(self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 done => return done,
             }
         }
         loop {
-            let told = match &mut self.told {
-                Some(told) => told,
+            let registration = match &mut self.registration {
+                Some(registration) => registration,
                 none => {
                     let other = match rustix::io::fcntl_dupfd_cloexec(self.socket, 0) {
                         Ok(other) => other,
                         // Running out of descriptors must not break an open connection.
                         Err(Errno::MFILE | Errno::NFILE) => {
-                            tokio::time::sleep(UNTOLD).await;
+                            tokio::time::sleep(WRITE_POLL_INTERVAL).await;
                             match write(self.socket) {
                                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                                 done => return done,
@@ -125,11 +126,11 @@ impl<'a> Sink<'a> {
                         Err(error) => return Err(error.into()),
                     };
                     // SAFETY: the registration owns the descriptor.
-                    let told = unsafe { AsyncFd::register_with_interest(other, Interest::WRITABLE) };
-                    none.insert(told?)
+                    let registration = unsafe { AsyncFd::register_with_interest(other, Interest::WRITABLE) };
+                    none.insert(registration?)
                 }
             };
-            if let Ok(done) = told.writable().await?.try_io(|_| write(self.socket)) {
+            if let Ok(done) = registration.writable().await?.try_io(|_| write(self.socket)) {
                 return done;
             }
         }

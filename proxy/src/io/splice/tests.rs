@@ -1,6 +1,6 @@
 use super::*;
-use crate::telemetry::connections::Connections;
-use crate::telemetry::metrics::{Direction, Metrics};
+use crate::telemetry::connections::ConnectionLog;
+use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -12,17 +12,17 @@ async fn pair() -> (TcpStream, TcpStream) {
 }
 
 #[tokio::test]
-async fn only_what_comes_in_large_pieces_takes_a_pipe() {
+async fn only_large_chunks_take_a_pipe() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
-    let pipes = Pipes::new(2);
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
+    let pipes = PipePool::new(2);
     let begun = AtomicUsize::new(0);
     let begin = || {
         begun.fetch_add(1, Ordering::Relaxed);
     };
-    let passing = pass(&near, &far, connection.traffic(), &pipes, begin);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, begin);
     let talking = async {
         let mut message = [7u8; 1024];
         server.write_all(&message).await.unwrap();
@@ -50,18 +50,18 @@ async fn only_what_comes_in_large_pieces_takes_a_pipe() {
     passed.unwrap();
     assert_eq!(pipes.in_use(), 0);
     let messages = 200 * 1024;
-    assert_eq!(connection.traffic().so_far(), (messages + (8 << 20) + 20 * 1024, messages + 1024));
+    assert_eq!(connection.traffic().totals(), (messages + (8 << 20) + 20 * 1024, messages + 1024));
 }
 
 #[tokio::test]
-async fn a_stream_is_copied_while_the_kernel_grants_tiny_pipes_alone() {
+async fn copies_while_kernel_grants_only_tiny_pipes() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     // The pipe size that the kernel grants beyond a user's limit.
-    let pipes = Pipes::of_size(2, 8 * 1024);
-    let passing = pass(&near, &far, connection.traffic(), &pipes, || ());
+    let pipes = PipePool::of_size(2, 8 * 1024);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
     let start = std::time::Instant::now();
     let talking = async {
         stream(&mut client, &mut server, 64 << 20).await;
@@ -79,24 +79,24 @@ async fn stream(client: &mut TcpStream, server: &mut TcpStream, bytes: usize) {
     let sent: Vec<u8> = (0..bytes).map(|i| (i >> 7) as u8).collect();
     let mut got = vec![0; bytes];
     let both = async { tokio::join!(client.write_all(&sent), server.read_exact(&mut got)) };
-    let (written, read) = soon(both).await;
+    let (written, read) = with_timeout(both).await;
     written.unwrap();
     read.unwrap();
     assert!(got == sent, "the stream is whole");
 }
 
-async fn soon<T>(work: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), work).await.expect("in time")
 }
 
 #[tokio::test]
-async fn what_follows_a_stream_comes_at_once_however_little_it_is() {
+async fn small_data_after_bulk_transfer_arrives_at_once() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
-    let pipes = Pipes::new(2);
-    let passing = pass(&near, &far, connection.traffic(), &pipes, || ());
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
+    let pipes = PipePool::new(2);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
     let talking = async {
         for _ in 0..5 {
             stream(&mut client, &mut server, 24 << 20).await;
@@ -104,7 +104,7 @@ async fn what_follows_a_stream_comes_at_once_however_little_it_is() {
             for byte in 0..3 {
                 client.write_all(&[byte]).await.unwrap();
                 let mut got = [9];
-                soon(server.read_exact(&mut got)).await.unwrap();
+                with_timeout(server.read_exact(&mut got)).await.unwrap();
                 assert_eq!(got, [byte]);
             }
         }
@@ -120,7 +120,7 @@ async fn what_follows_a_stream_comes_at_once_however_little_it_is() {
             let mut got = Vec::new();
             server.read_to_end(&mut got).await.map(|_| got)
         };
-        let (done, got) = soon(async { tokio::join!(sending, receiving) }).await;
+        let (done, got) = with_timeout(async { tokio::join!(sending, receiving) }).await;
         done.unwrap();
         assert!(got.unwrap() == sent);
         server.shutdown().await.unwrap();
@@ -131,31 +131,31 @@ async fn what_follows_a_stream_comes_at_once_however_little_it_is() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_broken_off_ends_at_once() {
+async fn aborted_bulk_transfer_ends_at_once() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
-    let pipes = Pipes::new(2);
-    let passing = pass(&near, &far, connection.traffic(), &pipes, || ());
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
+    let pipes = PipePool::new(2);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
     let talking = async {
         stream(&mut client, &mut server, 24 << 20).await;
         crate::io::linger::reset_on_drop(&client);
         drop(client);
     };
-    let (passed, ()) = soon(async { tokio::join!(passing, talking) }).await;
+    let (passed, ()) = with_timeout(async { tokio::join!(passing, talking) }).await;
     assert_eq!(passed.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     assert_eq!(pipes.in_use(), 0);
 }
 
 /// Requests and responses that are too large to be copied, and too small for bulk mode.
-async fn converse() {
+async fn exchange_medium_messages() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
-    let pipes = Pipes::new(2);
-    let passing = pass(&near, &far, connection.traffic(), &pipes, || ());
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
+    let pipes = PipePool::new(2);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
     let talking = async {
         for kib in [70, 100, 300, 700, 90, 20, 1] {
             stream(&mut client, &mut server, kib * 1024).await;
@@ -169,13 +169,13 @@ async fn converse() {
 }
 
 /// Urgent data before, between and after copied and spliced data. The last urgent byte ends the stream.
-async fn hurry() {
+async fn exchange_urgent_data() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = Connections::new(Arc::new(Metrics::new()));
-    let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
-    let pipes = Pipes::new(2);
-    let passing = pass(&near, &far, connection.traffic(), &pipes, || ());
+    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
+    let pipes = PipePool::new(2);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
     let talking = async {
         for kib in [0, 1, 100, 24 << 10] {
             stream(&mut client, &mut server, kib * 1024).await;
@@ -186,7 +186,7 @@ async fn hurry() {
                 let mut got = vec![0; 101 + after];
                 let rest = vec![3; after];
                 let both = async { tokio::join!(client.write_all(&rest), server.read_exact(&mut got)) };
-                let (written, read) = soon(both).await;
+                let (written, read) = with_timeout(both).await;
                 written.unwrap();
                 read.unwrap();
                 assert_eq!(
@@ -200,7 +200,7 @@ async fn hurry() {
         client.write_all(&[3; 500]).await.unwrap();
         client.shutdown().await.unwrap();
         let mut got = Vec::new();
-        soon(server.read_to_end(&mut got)).await.unwrap();
+        with_timeout(server.read_to_end(&mut got)).await.unwrap();
         assert_eq!(got.len(), 501, "what follows urgent data is passed on before the end");
         server.shutdown().await.unwrap();
     };
@@ -208,7 +208,7 @@ async fn hurry() {
 }
 
 /// Runs in a separate thread with an outside timeout, since a spinning direction would block the timers of its own runtime.
-fn comes_to_its_end<F: Future<Output = ()>>(conversation: impl FnOnce() -> F + Send + 'static) {
+fn assert_terminates<F: Future<Output = ()>>(conversation: impl FnOnce() -> F + Send + 'static) {
     let (done, finished) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -220,10 +220,10 @@ fn comes_to_its_end<F: Future<Output = ()>>(conversation: impl FnOnce() -> F + S
 
 #[test]
 fn an_answer_follows_a_request_of_any_size() {
-    comes_to_its_end(converse);
+    assert_terminates(exchange_medium_messages);
 }
 
 #[test]
-fn urgent_data_is_passed_on_and_holds_nothing_up() {
-    comes_to_its_end(hurry);
+fn urgent_data_is_forwarded_and_blocks_nothing() {
+    assert_terminates(exchange_urgent_data);
 }

@@ -8,7 +8,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
 #[derive(Debug)]
-struct Unverified(Arc<CryptoProvider>);
+struct AcceptAnyCertVerifier(Arc<CryptoProvider>);
 
 /// A client configuration that verifies no certificate.
 ///
@@ -17,13 +17,13 @@ struct Unverified(Arc<CryptoProvider>);
 pub(super) fn config() -> Result<Arc<ClientConfig>, Error> {
     // Applications may speak TLS 1.2, which proxies never do with each other.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(Unverified(Arc::clone(&provider)));
+    let verifier = Arc::new(AcceptAnyCertVerifier(Arc::clone(&provider)));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     Ok(Arc::new(builder.with_no_client_auth()))
 }
 
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for AcceptAnyCertVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

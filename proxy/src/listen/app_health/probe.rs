@@ -5,14 +5,14 @@
 
 use super::insecure_tls;
 use crate::tls::client::connect;
-use crate::tls::why;
+use crate::tls::error_text;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use sealane_runtime::error_text::causes;
+use sealane_runtime::error_text::error_chain;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU16, NonZeroU32};
@@ -24,32 +24,32 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 /// Upper bound for a probe's timeout, whatever the probe specifies.
-const LONGEST: Duration = Duration::from_secs(300);
+const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The size limit of a gRPC health response: one status field, and room for extensions.
-const MAX_HEALTH: usize = 1024;
+const MAX_HEALTH_RESPONSE_SIZE: usize = 1024;
 
 /// A Kubernetes health probe of an application container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AppProbe {
     name: String,
-    how: How,
+    action: ProbeAction,
     timeout: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum How {
+enum ProbeAction {
     Http(HttpGet),
     Tcp(TcpSocket),
-    Grpc(Grpc),
+    GrpcProbe(GrpcProbe),
 }
 
 /// The fields of a Kubernetes probe that define its action. Scheduling is left to the kubelet.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Written {
+struct ProbeSpec {
     http_get: Option<HttpGet>,
     tcp_socket: Option<TcpSocket>,
-    grpc: Option<Grpc>,
+    grpc: Option<GrpcProbe>,
     timeout_seconds: Option<NonZeroU32>,
 }
 
@@ -61,14 +61,14 @@ struct HttpGet {
     #[serde(default)]
     path: String,
     #[serde(default)]
-    scheme: Scheme,
+    scheme: ProbeScheme,
     #[serde(default)]
-    http_headers: Vec<Header>,
+    http_headers: Vec<ProbeHeader>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-enum Scheme {
+enum ProbeScheme {
     #[default]
     Http,
     Https,
@@ -76,7 +76,7 @@ enum Scheme {
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Header {
+struct ProbeHeader {
     name: String,
     #[serde(default)]
     value: String,
@@ -90,7 +90,7 @@ struct TcpSocket {
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Grpc {
+struct GrpcProbe {
     port: NonZeroU16,
     service: Option<String>,
 }
@@ -117,27 +117,31 @@ impl FromStr for AppProbe {
 
     fn from_str(s: &str) -> Result<Self, String> {
         let form = "write CONTAINER/KIND=PROBE, as in cart/liveness={\"httpGet\":{\"path\":\"/healthz\",\"port\":8080}}";
-        let (name, written) = s.split_once('=').ok_or_else(|| format!("{s:?} is not valid: {form}"))?;
+        let (name, spec) = s.split_once('=').ok_or_else(|| format!("{s:?} is not valid: {form}"))?;
         if !name.split_once('/').is_some_and(|(container, kind)| !container.is_empty() && !kind.is_empty()) {
             return Err(format!("{name:?} does not name a probe: {form}"));
         }
-        let written: Written = serde_json::from_str(written)
-            .map_err(|error| format!("the probe {name} is not valid: {error}"))?;
-        let how = match (written.http_get, written.tcp_socket, written.grpc) {
+        let spec: ProbeSpec =
+            serde_json::from_str(spec).map_err(|error| format!("the probe {name} is not valid: {error}"))?;
+        let action = match (spec.http_get, spec.tcp_socket, spec.grpc) {
             (Some(get), None, None) => {
                 get.request(IpAddr::from([127, 0, 0, 1]))
                     .map_err(|e| format!("the probe {name} is not valid: {e}"))?;
-                How::Http(get)
+                ProbeAction::Http(get)
             }
-            (None, Some(socket), None) => How::Tcp(socket),
-            (None, None, Some(grpc)) => How::Grpc(grpc),
+            (None, Some(socket), None) => ProbeAction::Tcp(socket),
+            (None, None, Some(grpc)) => ProbeAction::GrpcProbe(grpc),
             _ => {
                 return Err(format!("the probe {name} must have exactly one of httpGet, tcpSocket and grpc"));
             }
         };
         // The default timeout is 1 s, as in Kubernetes.
-        let seconds = written.timeout_seconds.map_or(1, NonZeroU32::get);
-        Ok(AppProbe { name: name.to_owned(), how, timeout: Duration::from_secs(seconds.into()).min(LONGEST) })
+        let seconds = spec.timeout_seconds.map_or(1, NonZeroU32::get);
+        Ok(AppProbe {
+            name: name.to_owned(),
+            action,
+            timeout: Duration::from_secs(seconds.into()).min(MAX_PROBE_TIMEOUT),
+        })
     }
 }
 
@@ -151,22 +155,24 @@ impl AppProbe {
     ///
     /// # Errors
     /// Fails with the reason if the application is unhealthy.
-    pub(crate) async fn ask(&self, pod: IpAddr) -> Result<(), String> {
+    pub(crate) async fn run(&self, pod: IpAddr) -> Result<(), String> {
         let asked = async {
-            match &self.how {
-                How::Http(get) => get.ask(pod).await,
-                How::Tcp(socket) => reach(pod, socket.port).await.map(drop),
-                How::Grpc(grpc) => grpc.ask(pod).await,
+            match &self.action {
+                ProbeAction::Http(get) => get.run(pod).await,
+                ProbeAction::Tcp(socket) => connect_to_app(pod, socket.port).await.map(drop),
+                ProbeAction::GrpcProbe(grpc) => grpc.run(pod).await,
             }
         };
-        let silent = |_| format!("the application did not respond within {} s", self.timeout.as_secs());
-        timeout(self.timeout, asked).await.map_err(silent)?
+        let timed_out = |_| format!("the application did not respond within {} s", self.timeout.as_secs());
+        timeout(self.timeout, asked).await.map_err(timed_out)?
     }
 }
 
-async fn reach(pod: IpAddr, port: NonZeroU16) -> Result<tokio::net::TcpStream, String> {
+async fn connect_to_app(pod: IpAddr, port: NonZeroU16) -> Result<tokio::net::TcpStream, String> {
     let address = SocketAddr::new(pod, port.get());
-    connect(address, None).await.map_err(|error| format!("cannot connect to {address}: {}", why(&error)))
+    connect(address, None)
+        .await
+        .map_err(|error| format!("cannot connect to {address}: {}", error_text(&error)))
 }
 
 impl HttpGet {
@@ -178,21 +184,21 @@ impl HttpGet {
         let headers = request.headers_mut();
         headers.insert(header::HOST, host);
         headers.insert(header::USER_AGENT, HeaderValue::from_static("kube-probe/sealane"));
-        for Header { name, value } in &self.http_headers {
+        for ProbeHeader { name, value } in &self.http_headers {
             headers.insert(HeaderName::try_from(name)?, HeaderValue::try_from(value)?);
         }
         Ok(request)
     }
 
-    async fn ask(&self, pod: IpAddr) -> Result<(), String> {
+    async fn run(&self, pod: IpAddr) -> Result<(), String> {
         let request = self.request(pod).map_err(|error| error.to_string())?;
-        let stream = reach(pod, self.port).await?;
+        let stream = connect_to_app(pod, self.port).await?;
         let status = match self.scheme {
-            Scheme::Http => get(stream, request).await?,
-            Scheme::Https => {
+            ProbeScheme::Http => get(stream, request).await?,
+            ProbeScheme::Https => {
                 let tls = insecure_tls::config().map_err(|error| error.to_string())?;
                 let stream = TlsConnector::from(tls).connect(pod.into(), stream).await;
-                get(stream.map_err(|error| why(&error))?, request).await?
+                get(stream.map_err(|error| error_text(&error))?, request).await?
             }
         };
         match status.as_u16() {
@@ -206,16 +212,17 @@ async fn get<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<StatusCode,
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| causes(&e))?;
+    let (mut sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(|e| error_chain(&e))?;
     let answer = async {
-        let response = sender.send_request(request).await.map_err(|error| causes(&error))?;
+        let response = sender.send_request(request).await.map_err(|error| error_chain(&error))?;
         Ok::<_, String>(response.status())
     };
-    driven(answer, connection).await
+    drive_connection(answer, connection).await
 }
 
-impl Grpc {
-    async fn ask(&self, pod: IpAddr) -> Result<(), String> {
+impl GrpcProbe {
+    async fn run(&self, pod: IpAddr) -> Result<(), String> {
         let message = HealthCheckRequest { service: self.service.clone().unwrap_or_default() };
         let address = SocketAddr::new(pod, self.port.get());
         let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
@@ -223,16 +230,16 @@ impl Grpc {
             .header(header::TE, "trailers")
             .body(Full::new(framed(&message)))
             .map_err(|error| error.to_string())?;
-        let stream = TokioIo::new(reach(pod, self.port).await?);
+        let stream = TokioIo::new(connect_to_app(pod, self.port).await?);
         let handshake = http2::handshake(TokioExecutor::new(), stream).await;
-        let (mut sender, connection) = handshake.map_err(|error| causes(&error))?;
+        let (mut sender, connection) = handshake.map_err(|error| error_chain(&error))?;
         let answer = async {
-            let response = sender.send_request(request).await.map_err(|error| causes(&error))?;
-            let body = Limited::new(response.into_body(), MAX_HEALTH).collect().await;
+            let response = sender.send_request(request).await.map_err(|error| error_chain(&error))?;
+            let body = Limited::new(response.into_body(), MAX_HEALTH_RESPONSE_SIZE).collect().await;
             let body = body.map_err(|error| format!("cannot read the health service's response: {error}"))?;
             Ok::<_, String>(health(&body.to_bytes()))
         };
-        match driven(answer, connection).await? {
+        match drive_connection(answer, connection).await? {
             Some(SERVING) => Ok(()),
             Some(status) => {
                 Err(format!("the application's health service reports that it is not serving ({status})"))
@@ -257,7 +264,7 @@ fn health(answer: &[u8]) -> Option<i32> {
 }
 
 /// Awaits a response while driving its connection, which may end before the response is read.
-async fn driven<T>(
+async fn drive_connection<T>(
     answer: impl Future<Output = Result<T, String>>,
     connection: impl Future<Output = hyper::Result<()>>,
 ) -> Result<T, String> {
@@ -267,7 +274,7 @@ async fn driven<T>(
         answer = &mut answer => answer,
         // Many applications close after their response without a TLS close_notify. The response still counts.
         ended = &mut connection => match (answer.await, ended) {
-            (Err(_), Err(error)) => Err(causes(&error)),
+            (Err(_), Err(error)) => Err(error_chain(&error)),
             (answer, _) => answer,
         },
     }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::role::tests::{listener, nobody};
+use crate::role::tests::{closed_address, listener};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioExecutor;
 use sealane_trust::tls::{ClientAuth, server_config};
@@ -19,11 +19,11 @@ async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) -
 }
 
 /// The proxy's response to a probe request like the kubelet's.
-async fn asked(probe: &str) -> (u16, String) {
+async fn probe_result(probe: &str) -> (u16, String) {
     let (listener, address) = listener().await;
     let serving = tokio::spawn(serve(vec![probe.parse().unwrap()], listener));
     let (name, _) = probe.split_once('=').unwrap();
-    let said = get(address, &format!("{PATH}{name}")).await;
+    let said = get(address, &format!("{PATH_PREFIX}{name}")).await;
     assert_eq!(get(address, "/app-health/cart/other").await.0, 404);
     serving.abort();
     said
@@ -44,7 +44,7 @@ fn ok() -> (u16, String) {
 }
 
 #[tokio::test]
-async fn an_application_is_as_well_as_it_answers_over_http() {
+async fn http_probe_follows_application_status() {
     for (status, expected) in [
         (204, ok()),
         (302, ok()),
@@ -57,7 +57,7 @@ async fn an_application_is_as_well_as_it_answers_over_http() {
         let headers = r#"[{"name": "Host", "value": "cart.test"}, {"name": "x-probe", "value": "1"}]"#;
         let get = format!(r#"{{"port": {port}, "path": "healthz?full=1", "httpHeaders": {headers}}}"#);
         let probe = format!(r#"cart/liveness={{"httpGet": {get}, "periodSeconds": 3, "timeoutSeconds": 5}}"#);
-        assert_eq!(asked(&probe).await, expected);
+        assert_eq!(probe_result(&probe).await, expected);
         let head = serving.await.unwrap().to_lowercase();
         assert!(head.starts_with("get /healthz?full=1 http/1.1\r\n"), "{head}");
         assert!(head.contains("\r\nhost: cart.test\r\n") && head.contains("\r\nx-probe: 1\r\n"), "{head}");
@@ -65,7 +65,7 @@ async fn an_application_is_as_well_as_it_answers_over_http() {
 }
 
 #[tokio::test]
-async fn a_probe_believes_any_certificate() {
+async fn https_probe_accepts_any_certificate() {
     let (application, address) = listener().await;
     let tls = server_config(&crate::tls::tests::identity("app.test", "ns/a/sa/b"), ClientAuth::None, &[]);
     tokio::spawn(async move {
@@ -74,16 +74,19 @@ async fn a_probe_believes_any_certificate() {
         respond(stream, 200).await
     });
     let get = format!(r#"{{"port": {}, "scheme": "HTTPS"}}"#, address.port());
-    assert_eq!(asked(&format!(r#"cart/readiness={{"httpGet": {get}, "timeoutSeconds": 5}}"#)).await, ok());
+    assert_eq!(
+        probe_result(&format!(r#"cart/readiness={{"httpGet": {get}, "timeoutSeconds": 5}}"#)).await,
+        ok()
+    );
 }
 
 #[tokio::test]
-async fn a_port_is_well_while_somebody_listens() {
+async fn tcp_probe_succeeds_while_port_listens() {
     let (_application, address) = listener().await;
     let probe = |port: u16| format!(r#"cart/startup={{"tcpSocket": {{"port": {port}}}}}"#);
-    assert_eq!(asked(&probe(address.port())).await, ok());
-    let dead = nobody().await;
-    let (status, why) = asked(&probe(dead.port())).await;
+    assert_eq!(probe_result(&probe(address.port())).await, ok());
+    let dead = closed_address().await;
+    let (status, why) = probe_result(&probe(dead.port())).await;
     assert_eq!((status, why.starts_with(&format!("cannot connect to {dead}: "))), (503, true), "{why}");
 }
 
@@ -107,7 +110,7 @@ async fn health_service(message: &'static [u8]) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_health_service_says_whether_it_serves() {
+async fn grpc_probe_follows_health_service() {
     for (message, expected) in [
         (&b"\0\0\0\0\x02\x08\x01"[..], ok()),
         (
@@ -119,14 +122,14 @@ async fn a_health_service_says_whether_it_serves() {
         let port = health_service(message).await.port();
         let grpc = format!(r#"{{"port": {port}, "service": "cart"}}"#);
         assert_eq!(
-            asked(&format!(r#"cart/liveness={{"grpc": {grpc}, "timeoutSeconds": 5}}"#)).await,
+            probe_result(&format!(r#"cart/liveness={{"grpc": {grpc}, "timeoutSeconds": 5}}"#)).await,
             expected
         );
     }
 }
 
 #[test]
-fn what_is_no_probe_of_the_pod_is_refused() {
+fn invalid_probe_spec_is_rejected() {
     for (bad, why) in [
         ("cart/liveness", "CONTAINER/KIND=PROBE"),
         (r#"cart={"tcpSocket": {"port": 1}}"#, "does not name a probe"),

@@ -1,25 +1,28 @@
 //! Invariants of the PROXY protocol parser, for property tests and the fuzz target `proxy_header`.
 
-use super::{HEAD, MAX_REST, SIGNATURE, Whose, kind, whose};
+use super::{
+    FIXED_HEADER_LEN, MAX_PAYLOAD_LEN, PROXY_V2_SIGNATURE, ProxyHeaderSource, parse_fixed_header,
+    parse_source,
+};
 use std::net::{IpAddr, SocketAddr};
 
 /// Panics if the parser exceeds its length limit, rejects a complete payload, or returns a client that does not round-trip.
 pub(crate) fn check(bytes: &[u8]) {
-    let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() else { return };
-    let Ok((_, length)) = kind(head) else { return };
-    assert!(length <= MAX_REST, "it asks for {length} bytes");
-    let whose = read(bytes);
-    assert_eq!(whose.is_some(), rest.len() >= length, "{length} bytes of {} are read", rest.len());
-    if let Some(Whose::Client(client)) = whose {
-        assert_eq!(read(&header(client)), whose);
+    let Some((head, rest)) = bytes.split_first_chunk::<FIXED_HEADER_LEN>() else { return };
+    let Ok((_, length)) = parse_fixed_header(head) else { return };
+    assert!(length <= MAX_PAYLOAD_LEN, "it asks for {length} bytes");
+    let source = read(bytes);
+    assert_eq!(source.is_some(), rest.len() >= length, "{length} bytes of {} are read", rest.len());
+    if let Some(ProxyHeaderSource::Client(client)) = source {
+        assert_eq!(read(&header(client)), source);
     }
 }
 
 /// Parses a complete header; `None` if it is incomplete or invalid.
-pub(super) fn read(bytes: &[u8]) -> Option<Whose> {
-    let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
-    let (kind, length) = kind(head).ok()?;
-    whose(kind, rest.get(..length)?).ok()
+pub(super) fn read(bytes: &[u8]) -> Option<ProxyHeaderSource> {
+    let (head, rest) = bytes.split_first_chunk::<FIXED_HEADER_LEN>()?;
+    let (kind, length) = parse_fixed_header(head).ok()?;
+    parse_source(kind, rest.get(..length)?).ok()
 }
 
 /// Builds the PROXY protocol header that a load balancer sends for a client.
@@ -29,5 +32,5 @@ pub(super) fn header(client: SocketAddr) -> Vec<u8> {
         IpAddr::V6(address) => ([0x21, 0x21, 0, 36], address.octets().to_vec()),
     };
     let ours = vec![0u8; address.len()];
-    [&SIGNATURE[..], &family, &address, &ours, &client.port().to_be_bytes(), &[0x3c, 0x53]].concat()
+    [&PROXY_V2_SIGNATURE[..], &family, &address, &ours, &client.port().to_be_bytes(), &[0x3c, 0x53]].concat()
 }

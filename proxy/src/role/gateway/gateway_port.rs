@@ -4,16 +4,16 @@
 //! delegated certificate for the pod's workload. Unknown sources are rejected.
 
 use crate::balance::picker;
-use crate::config::snapshot::{Choice, Door, Outbound};
-use crate::config::workload_index::{Origin, Stranger};
-use crate::context::Context;
-use crate::identity::Behalves;
+use crate::config::snapshot::{GatewayPortTarget, OutboundConfig, UpstreamChoice};
+use crate::config::workload_index::{AddressOwner, UnknownSource};
+use crate::context::ProxyContext;
+use crate::identity::DelegatedCertCache;
 use crate::io::linger::reset_on_drop;
-use crate::listen::conn_limit::Gate;
-use crate::outbound::{self, Behalf, Call};
-use crate::telemetry::connection_stats::Failure;
-use crate::telemetry::metrics::{Direction, Verdict};
-use sealane_core::diagnostics::summary::Reason;
+use crate::listen::conn_limit::ConnectionLimiter;
+use crate::outbound::{self, DelegatedCaller, OutboundCall};
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
@@ -26,38 +26,42 @@ use tokio::time::timeout;
 
 /// How long a connection from an unknown source waits to be identified. The API server learns a new pod's address a second
 /// or two after the pod starts, and the pod may call at once.
-const NEW: Duration = Duration::from_secs(5);
+const NEW_POD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for an unknown source's reset, which marks an agent's port check. An agent resets right after it
 /// connects.
-const RING: Duration = Duration::from_millis(250);
+const PORT_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The minimum interval between warnings about one unknown source.
-const WARNED: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of sources warned about per interval.
-const MOST_WARNED: usize = 256;
+const MAX_WARNED_SOURCES: usize = 256;
 
 /// The state that all gateway ports share.
-pub(crate) struct Porter {
+pub(crate) struct GatewayPortServer {
     /// The shared proxy state.
-    pub(crate) context: Arc<Context>,
+    pub(crate) context: Arc<ProxyContext>,
     /// Limits connections from pods, so that one pod cannot starve the others.
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) limiter: Arc<ConnectionLimiter>,
     /// The delegated certificates for outbound calls.
-    pub(crate) behalves: Arc<Behalves>,
-    warned: Mutex<Warned>,
+    pub(crate) delegated_certs: Arc<DelegatedCertCache>,
+    warned: Mutex<WarnThrottle>,
 }
 
-impl Porter {
+impl GatewayPortServer {
     /// Creates the shared state.
-    pub(crate) fn new(context: Arc<Context>, gate: Arc<Gate>, behalves: Arc<Behalves>) -> Arc<Self> {
-        Arc::new(Porter { context, gate, behalves, warned: Mutex::default() })
+    pub(crate) fn new(
+        context: Arc<ProxyContext>,
+        limiter: Arc<ConnectionLimiter>,
+        delegated_certs: Arc<DelegatedCertCache>,
+    ) -> Arc<Self> {
+        Arc::new(GatewayPortServer { context, limiter, delegated_certs, warned: Mutex::default() })
     }
 
-    fn turn_away(&self, client: &TcpStream, from: IpAddr, door: &Door, why: Stranger) {
+    fn reject(&self, client: &TcpStream, from: IpAddr, gateway_port: &GatewayPortTarget, why: UnknownSource) {
         reset_on_drop(client);
-        self.context.metrics.turned_away("unknown_origin");
-        self.tell(door, from.to_string(), why.to_string());
-        let failure = Failure::new(Reason::NotAllowed, why.to_string());
-        self.context.connections.failed(Direction::Outbound, &door.service, failure);
+        self.context.metrics.rejected("unknown_origin");
+        self.report_rejection(gateway_port, from.to_string(), why.to_string());
+        let failure = ConnectFailure::new(CallFailureReason::NotAllowed, why.to_string());
+        self.context.connections.failed(TrafficDirection::Outbound, &gateway_port.service, failure);
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.is_due(from, Instant::now()) {
             tracing::warn!(address = %from, why = %why, "rejected a call to an import, because its source address belongs to no known pod");
@@ -66,19 +70,24 @@ impl Porter {
 
     /// Reports a rejected call to the agent. This is the only way for users to learn the reason: the caller just sees a
     /// reset.
-    fn tell(&self, door: &Door, caller: String, why: String) {
-        self.context.metrics.judged.turned_away(&door.service, caller, why, clock::now());
+    fn report_rejection(&self, gateway_port: &GatewayPortTarget, caller: String, why: String) {
+        self.context.metrics.authz_audit.record_gateway_rejection(
+            &gateway_port.service,
+            caller,
+            why,
+            clock::now(),
+        );
     }
 }
 
 /// Rate-limits warnings by source address.
 #[derive(Debug, Default)]
-struct Warned(BTreeMap<IpAddr, Instant>);
+struct WarnThrottle(BTreeMap<IpAddr, Instant>);
 
-impl Warned {
+impl WarnThrottle {
     fn is_due(&mut self, source: IpAddr, now: Instant) -> bool {
-        self.0.retain(|_, at| now.saturating_duration_since(*at) < WARNED);
-        let is_due = !self.0.contains_key(&source) && self.0.len() < MOST_WARNED;
+        self.0.retain(|_, at| now.saturating_duration_since(*at) < WARN_INTERVAL);
+        let is_due = !self.0.contains_key(&source) && self.0.len() < MAX_WARNED_SOURCES;
         if is_due {
             self.0.insert(source, now);
         }
@@ -87,116 +96,124 @@ impl Warned {
 }
 
 /// Handles a connection at a gateway port, if the port still has the same target.
-pub(crate) async fn connection(
-    porter: Arc<Porter>,
+pub(crate) async fn handle_connection(
+    port_server: Arc<GatewayPortServer>,
     client: TcpStream,
     from: SocketAddr,
-    (listen, door): (u16, Arc<Door>),
+    (listen, gateway_port): (u16, Arc<GatewayPortTarget>),
 ) {
-    let context = &porter.context;
+    let context = &port_server.context;
     let source = from.ip().to_canonical();
     let origin = tokio::select! {
         biased;
-        found = whose(&porter, source) => match found {
+        found = identify_source(&port_server, source) => match found {
             Ok(origin) => origin,
-            Err(stranger) => return porter.turn_away(&client, source, &door, stranger),
+            Err(unknown) => return port_server.reject(&client, source, &gateway_port, unknown),
         },
-        () = rang(&client) => return,
+        () = wait_port_check(&client) => return,
     };
     // An agent only checks that the port is open.
     if origin.workload.is_none() {
         return;
     }
-    let pass = match porter.gate.enter(source) {
-        Ok(pass) => pass,
-        Err(closed) => {
-            context.metrics.turned_away(closed.reason());
+    let permit = match port_server.limiter.acquire(source) {
+        Ok(permit) => permit,
+        Err(rejection) => {
+            context.metrics.rejected(rejection.reason());
             return reset_on_drop(&client);
         }
     };
     // There is no handshake, so the connection is never evicted.
-    pass.settle();
+    permit.end_handshake();
     let snapshot = context.current.load();
-    let outbound =
-        snapshot.outbound.get(&door.service).filter(|_| snapshot.doors.get(&listen) == Some(&door));
+    let outbound = snapshot
+        .outbound
+        .get(&gateway_port.service)
+        .filter(|_| snapshot.gateway_ports.get(&listen) == Some(&gateway_port));
     let Some(outbound) = outbound.cloned() else {
-        context.metrics.turned_away("closed_door");
+        context.metrics.rejected("closed_door");
         return reset_on_drop(&client);
     };
     drop(snapshot);
     // Boxed, so that port checks and unknown sources do not pay for this future's memory.
-    Box::pin(lead(&porter, client, (source, from), &origin, &door, &outbound)).await;
-    drop(pass);
+    Box::pin(forward(&port_server, client, (source, from), &origin, &gateway_port, &outbound)).await;
+    drop(permit);
 }
 
 /// Waits until a connection is reset before its first byte. That is an agent's port check, which a new agent makes before
 /// the gateway knows its address. It is not a call, and is not reported.
-async fn rang(client: &TcpStream) {
+async fn wait_port_check(client: &TcpStream) {
     if !client.peek(&mut [0]).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset) {
         std::future::pending::<()>().await;
     }
 }
 
 /// Looks up the owner of a source address. An unknown one may belong to a new pod or a new agent.
-async fn whose(porter: &Porter, source: IpAddr) -> Result<Arc<Origin>, Stranger> {
-    let origins = &porter.context.current.origins;
-    let known = origins.whose(source);
+async fn identify_source(
+    port_server: &GatewayPortServer,
+    source: IpAddr,
+) -> Result<Arc<AddressOwner>, UnknownSource> {
+    let origins = &port_server.context.current.origins;
+    let known = origins.lookup(source);
     if known.is_ok() {
         return known;
     }
     // A waiting connection counts as a pending handshake, so unknown sources evict each other, never known pods.
-    let Ok(pass) = porter.gate.enter(source) else { return known };
-    if !matches!(known, Err(Stranger::NoPod)) {
+    let Ok(permit) = port_server.limiter.acquire(source) else { return known };
+    if !matches!(known, Err(UnknownSource::NoPod)) {
         // The source stays rejected, whatever the agent reports meanwhile.
-        let _ = timeout(RING, pass.evicted()).await;
+        let _ = timeout(PORT_CHECK_TIMEOUT, permit.evicted()).await;
         return known;
     }
     tokio::select! {
-        found = origins.whose_soon(source, NEW) => found,
-        () = pass.evicted() => known,
+        found = origins.lookup_or_wait(source, NEW_POD_TIMEOUT) => found,
+        () = permit.evicted() => known,
     }
 }
 
-async fn lead(
-    porter: &Porter,
+async fn forward(
+    port_server: &GatewayPortServer,
     client: TcpStream,
     (source, from): (IpAddr, SocketAddr),
-    origin: &Origin,
-    door: &Door,
-    outbound: &Outbound,
+    origin: &AddressOwner,
+    gateway_port: &GatewayPortTarget,
+    outbound: &OutboundConfig,
 ) {
-    let Porter { context, behalves, .. } = porter;
-    let connection = context.connections.begin(Direction::Outbound, Some(&door.service), from);
-    let (Some(choices), Some(workload)) = (choices(outbound, door), &origin.workload) else {
+    let GatewayPortServer { context, delegated_certs, .. } = port_server;
+    let connection = context.connections.begin(TrafficDirection::Outbound, Some(&gateway_port.service), from);
+    let (Some(choices), Some(workload)) = (choices(outbound, gateway_port), &origin.workload) else {
         reset_on_drop(&client);
-        let Door { service, port, .. } = door;
+        let GatewayPortTarget { service, port, .. } = gateway_port;
         let why = format!("port {port} of {service} is not imported here");
-        let failure = Failure::new(Reason::NowhereToGo, &why);
-        return connection.fail(Verdict::Refused, why, &[failure]);
+        let failure = ConnectFailure::new(CallFailureReason::NowhereToGo, &why);
+        return connection.fail(ConnectionResult::Refused, why, &[failure]);
     };
-    let identity = match behalves.of(workload).await {
+    let identity = match delegated_certs.get(workload).await {
         Ok(identity) => identity,
         Err(error) => {
             reset_on_drop(&client);
             let why = format!("no certificate to call on behalf of {workload}: {error}");
-            porter.tell(door, format!("{source} ({workload})"), why.clone());
-            let failure = Failure::new(Reason::Certificate, &why);
-            return connection.fail(Verdict::Failed, why, &[failure]);
+            port_server.report_rejection(gateway_port, format!("{source} ({workload})"), why.clone());
+            let failure = ConnectFailure::new(CallFailureReason::Certificate, &why);
+            return connection.fail(ConnectionResult::Failed, why, &[failure]);
         }
     };
-    let keeps = outbound.affinity == SessionAffinity::ClientIp;
-    let call = Call {
+    let has_affinity = outbound.affinity == SessionAffinity::ClientIp;
+    let call = OutboundCall {
         choices,
-        client: keeps.then(|| picker::mark(source.to_string().as_bytes())),
-        behalf: Some(Behalf { identity, source: Some(source), over: origin.over.clone() }),
+        client: has_affinity.then(|| picker::stable_hash(source.to_string().as_bytes())),
+        delegated: Some(DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() }),
     };
-    outbound::opaque(context, client, &call, connection).await;
+    outbound::proxy_opaque(context, client, &call, connection).await;
 }
 
 /// The choices for a gateway port. A port for a single endpoint never fails over to another.
-fn choices<'a>(outbound: &'a Outbound, door: &Door) -> Option<&'a [Arc<Choice>]> {
-    let port = outbound.ports.get(&door.port)?;
-    match &door.endpoint {
+fn choices<'a>(
+    outbound: &'a OutboundConfig,
+    gateway_port: &GatewayPortTarget,
+) -> Option<&'a [Arc<UpstreamChoice>]> {
+    let port = outbound.ports.get(&gateway_port.port)?;
+    match &gateway_port.endpoint {
         None => Some(&port.choices),
         Some(endpoint) => port.endpoints.get(endpoint).map(Vec::as_slice),
     }
@@ -207,13 +224,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_source_is_named_once_a_minute_and_few_of_many() {
-        let (mut warned, start) = (Warned::default(), Instant::now());
+    fn warnings_are_throttled_per_source_and_in_total() {
+        let (mut warned, start) = (WarnThrottle::default(), Instant::now());
         let ip = |n: u16| IpAddr::from([10, 0, n.to_be_bytes()[0], n.to_be_bytes()[1]]);
         assert!(warned.is_due(ip(0), start));
-        assert!(!warned.is_due(ip(0), start + WARNED / 2) && warned.is_due(ip(1), start + WARNED / 2));
-        assert!(warned.is_due(ip(0), start + WARNED));
-        let due = (0..1000).filter(|n| warned.is_due(ip(*n), start + 3 * WARNED)).count();
-        assert_eq!(due, MOST_WARNED);
+        assert!(
+            !warned.is_due(ip(0), start + WARN_INTERVAL / 2)
+                && warned.is_due(ip(1), start + WARN_INTERVAL / 2)
+        );
+        assert!(warned.is_due(ip(0), start + WARN_INTERVAL));
+        let due = (0..1000).filter(|n| warned.is_due(ip(*n), start + 3 * WARN_INTERVAL)).count();
+        assert_eq!(due, MAX_WARNED_SOURCES);
     }
 }

@@ -3,9 +3,9 @@
 //! Invariant: a listener serves one target. When its port moves to another import, the listener and its backlog are closed
 //! before the next one opens. Accepted connections continue.
 
-use crate::config::snapshot::{Current, Door, Opened};
+use crate::config::snapshot::{GatewayPortStatus, GatewayPortTarget, SharedConfig};
 use crate::listen::accept;
-use crate::role::gateway::gateway_port::{self, Porter};
+use crate::role::gateway::gateway_port::{self, GatewayPortServer};
 use imbl::OrdMap;
 use sealane_runtime::acceptor;
 use std::collections::BTreeMap;
@@ -16,92 +16,98 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The delay before a failed bind is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of ports that an error text lists.
-const NAMED: usize = 4;
+const MAX_LISTED_ERRORS: usize = 4;
 
 /// Keeps a listener on each gateway port, at the gateway's IP address, until the drain. The gateway is not ready until the
 /// ports of its first configuration are bound.
-pub(crate) fn serve(porter: Arc<Porter>, at: IpAddr) -> impl Future<Output = ()> + Send + 'static {
-    porter.context.current.doors.send_modify(|opened| opened.is_awaited = true);
-    follow(porter, at)
+pub(crate) fn serve(
+    port_server: Arc<GatewayPortServer>,
+    at: IpAddr,
+) -> impl Future<Output = ()> + Send + 'static {
+    port_server.context.current.gateway_port_status.send_modify(|status| status.is_pending = true);
+    sync_listeners(port_server, at)
 }
 
 /// Waits until each gateway port of the first configuration has had one bind attempt.
-pub(crate) async fn tried(current: &Current) {
-    let mut changes = current.doors.subscribe();
-    let is_about_to = || {
-        let opened = current.doors.borrow();
-        opened.is_awaited && opened.trouble.is_empty()
+pub(crate) async fn wait_first_bind_attempt(current: &SharedConfig) {
+    let mut changes = current.gateway_port_status.subscribe();
+    let is_untried = || {
+        let status = current.gateway_port_status.borrow();
+        status.is_pending && status.error.is_empty()
     };
-    while is_about_to() && changes.changed().await.is_ok() {}
+    while is_untried() && changes.changed().await.is_ok() {}
 }
 
-async fn follow(porter: Arc<Porter>, at: IpAddr) {
-    let context = Arc::clone(&porter.context);
+async fn sync_listeners(port_server: Arc<GatewayPortServer>, at: IpAddr) {
+    let context = Arc::clone(&port_server.context);
     let mut changes = context.current.changes();
     let mut open = BTreeMap::new();
     let mut done = None;
     loop {
         changes.mark_unchanged();
-        let wanted = context.current.load().doors.clone();
-        let mut failed = !context.current.doors.borrow().trouble.is_empty();
+        let wanted = context.current.load().gateway_ports.clone();
+        let mut failed = !context.current.gateway_port_status.borrow().error.is_empty();
         if failed || done.as_ref().is_none_or(|done| !wanted.ptr_eq(done)) {
-            let closed = listen(&porter, at, &wanted, &mut open).await;
-            failed = !closed.is_empty();
-            tell(&porter, trouble(&closed));
+            let failures = listen(&port_server, at, &wanted, &mut open).await;
+            failed = !failures.is_empty();
+            publish_status(&port_server, error_text(&failures));
             done = Some(wanted);
         }
         tokio::select! {
-            () = context.drain.began() => return,
+            () = context.drain.wait_draining() => return,
             changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if failed => {}
+            () = tokio::time::sleep(BIND_RETRY_DELAY), if failed => {}
         }
     }
 }
 
 /// Publishes the bind status, if it changed.
-fn tell(porter: &Porter, trouble: String) {
-    porter.context.current.doors.send_if_modified(|opened| {
-        let next = Opened { is_awaited: opened.is_awaited && !trouble.is_empty(), trouble };
-        if *opened == next {
+fn publish_status(port_server: &GatewayPortServer, trouble: String) {
+    port_server.context.current.gateway_port_status.send_if_modified(|status| {
+        let next = GatewayPortStatus { is_pending: status.is_pending && !trouble.is_empty(), error: trouble };
+        if *status == next {
             return false;
         }
-        if !next.trouble.is_empty() {
+        if !next.error.is_empty() {
             tracing::error!(
-                error = next.trouble,
+                error = next.error,
                 "cannot listen for pods without a proxy; retrying every second"
             );
         }
-        *opened = next;
+        *status = next;
         true
     });
 }
 
 /// The listener on one gateway port.
-struct Listening {
-    door: Arc<Door>,
+struct GatewayPortListener {
+    gateway_port: Arc<GatewayPortTarget>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 /// A gateway port that cannot be bound.
 #[derive(Debug, PartialEq, Eq)]
-struct Closed {
+struct BindFailure {
     address: SocketAddr,
-    door: Arc<Door>,
+    gateway_port: Arc<GatewayPortTarget>,
     why: String,
 }
 
 /// Closes and opens listeners to match `wanted`. Returns the failed binds.
 async fn listen(
-    porter: &Arc<Porter>,
+    port_server: &Arc<GatewayPortServer>,
     at: IpAddr,
-    wanted: &OrdMap<u16, Arc<Door>>,
-    open: &mut BTreeMap<u16, Listening>,
-) -> Vec<Closed> {
-    let stale: Vec<u16> =
-        open.iter().filter(|(port, l)| wanted.get(*port) != Some(&l.door)).map(|(port, _)| *port).collect();
+    wanted: &OrdMap<u16, Arc<GatewayPortTarget>>,
+    open: &mut BTreeMap<u16, GatewayPortListener>,
+) -> Vec<BindFailure> {
+    let stale: Vec<u16> = open
+        .iter()
+        .filter(|(port, l)| wanted.get(*port) != Some(&l.gateway_port))
+        .map(|(port, _)| *port)
+        .collect();
     for port in stale {
         if let Some(listening) = open.remove(&port) {
             listening.stop.cancel();
@@ -109,8 +115,8 @@ async fn listen(
             let _ = listening.task.await;
         }
     }
-    let mut closed = Vec::new();
-    for (port, door) in wanted {
+    let mut failures = Vec::new();
+    for (port, gateway_port) in wanted {
         if open.contains_key(port) {
             continue;
         }
@@ -118,41 +124,52 @@ async fn listen(
         match acceptor::bind(address) {
             Ok(listener) => {
                 let stop = CancellationToken::new();
-                let (porter, leads, end) = (Arc::clone(porter), (*port, Arc::clone(door)), stop.clone());
+                let (port_server, target, end) =
+                    (Arc::clone(port_server), (*port, Arc::clone(gateway_port)), stop.clone());
                 let task = tokio::spawn(async move {
-                    let drain = porter.context.drain.clone();
+                    let drain = port_server.context.drain.clone();
                     let over = async {
                         tokio::select! {
-                            () = drain.began() => {}
+                            () = drain.wait_draining() => {}
                             () = end.cancelled() => {}
                         }
                     };
                     accept(listener, over, |stream, from| {
-                        drain.serve(gateway_port::connection(
-                            Arc::clone(&porter),
+                        drain.serve(gateway_port::handle_connection(
+                            Arc::clone(&port_server),
                             stream,
                             from,
-                            leads.clone(),
+                            target.clone(),
                         ));
                     })
                     .await;
                 });
-                open.insert(*port, Listening { door: Arc::clone(door), stop, task });
+                open.insert(
+                    *port,
+                    GatewayPortListener { gateway_port: Arc::clone(gateway_port), stop, task },
+                );
             }
-            Err(error) => closed.push(Closed { address, door: Arc::clone(door), why: error.to_string() }),
+            Err(error) => failures.push(BindFailure {
+                address,
+                gateway_port: Arc::clone(gateway_port),
+                why: error.to_string(),
+            }),
         }
     }
-    closed
+    failures
 }
 
 /// The failed binds as one bounded text; empty if there are none.
-fn trouble(closed: &[Closed]) -> String {
-    let named = closed.iter().take(NAMED).map(|Closed { address, door, why }| {
-        format!("cannot listen on {address} for port {} of {}: {why}", door.port, door.service)
+fn error_text(failures: &[BindFailure]) -> String {
+    let named = failures.iter().take(MAX_LISTED_ERRORS).map(|BindFailure { address, gateway_port, why }| {
+        format!(
+            "cannot listen on {address} for port {} of {}: {why}",
+            gateway_port.port, gateway_port.service
+        )
     });
     let mut text = named.collect::<Vec<_>>().join("; ");
-    if closed.len() > NAMED {
-        text.push_str(&format!("; and {} more", closed.len() - NAMED));
+    if failures.len() > MAX_LISTED_ERRORS {
+        text.push_str(&format!("; and {} more", failures.len() - MAX_LISTED_ERRORS));
     }
     text
 }
@@ -162,14 +179,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_not_be_opened_is_named_up_to_a_number() {
-        let door = Arc::new(Door { service: "shop/cart".parse().unwrap(), port: 80, endpoint: None });
-        let closed = |n: u16| -> Vec<Closed> {
+    fn bind_error_list_is_truncated() {
+        let gateway_port =
+            Arc::new(GatewayPortTarget { service: "shop/cart".parse().unwrap(), port: 80, endpoint: None });
+        let failures = |n: u16| -> Vec<BindFailure> {
             let at = |n: u16| SocketAddr::from(([127, 0, 0, 1], 20_000 + n));
-            (0..n).map(|n| Closed { address: at(n), door: Arc::clone(&door), why: "taken".into() }).collect()
+            (0..n)
+                .map(|n| BindFailure {
+                    address: at(n),
+                    gateway_port: Arc::clone(&gateway_port),
+                    why: "taken".into(),
+                })
+                .collect()
         };
-        assert_eq!(trouble(&closed(0)), "");
-        assert_eq!(trouble(&closed(1)), "cannot listen on 127.0.0.1:20000 for port 80 of shop/cart: taken");
-        assert!(trouble(&closed(7)).ends_with("127.0.0.1:20003 for port 80 of shop/cart: taken; and 3 more"));
+        assert_eq!(error_text(&failures(0)), "");
+        assert_eq!(
+            error_text(&failures(1)),
+            "cannot listen on 127.0.0.1:20000 for port 80 of shop/cart: taken"
+        );
+        assert!(
+            error_text(&failures(7)).ends_with("127.0.0.1:20003 for port 80 of shop/cart: taken; and 3 more")
+        );
     }
 }

@@ -20,7 +20,7 @@ const RULES: &str = "table ip capture {
 
 /// Runs the test below as root in a private namespace.
 #[test]
-fn the_kernels_redirect_is_followed() {
+fn kernel_redirect_is_followed() {
     let script = "ip link set lo up && ip route add local 10.77.0.0/16 dev lo && printf '%s' \"$RULES\" | nft -f - || exit 77
         exec \"$EXE\" --exact role::tests::capture::inside_the_namespace --ignored --nocapture --test-threads 1";
     let output = Command::new("unshare")
@@ -53,26 +53,26 @@ fn the_kernels_redirect_is_followed() {
 #[ignore = "only inside the namespace that the test above makes"]
 async fn inside_the_namespace() {
     assert!(capture::may_mark(), "root of the namespace may mark");
-    let mut chain = Chain::to(says("west").await).await;
+    let mut chain = ProxyChain::to(greeting_app("west").await).await;
     let capture: SocketAddr = CAPTURE.parse().unwrap();
     let client = &mut chain.client;
     // The chain's own context sets no mark; captured connections need one that does.
-    let mut marking = Proxy::with(client.context.identity.clone(), &chain.east, vec![capture]);
+    let mut marking = TestProxy::with(client.context.identity.clone(), &chain.east, vec![capture]);
     let accepted = [chain.west.id("ns/shop/sa/cart")];
     let via = by_gateway("west", Tier::Remote, chain.gateway_address, &accepted);
-    let Item::Outbound(mut import) = outbound(vec![via]) else { unreachable!() };
+    let ConfigItem::Outbound(mut import) = outbound(vec![via]) else { unreachable!() };
     import.addresses = vec![IpAddr::from(IMPORT)];
-    marking.tell(vec![
-        Item::Peer(chain.east.peer(true)),
-        Item::Peer(chain.west.peer(false)),
-        Item::Outbound(import),
+    marking.apply(vec![
+        ConfigItem::Peer(chain.east.peer(true)),
+        ConfigItem::Peer(chain.west.peer(false)),
+        ConfigItem::Outbound(import),
     ]);
     let context = Arc::get_mut(&mut marking.context).unwrap();
-    context.mark = Some(capture::MARK);
+    context.mark = Some(capture::SOCKET_MARK);
     tokio::spawn(capture::serve(Arc::clone(&marking.context), TcpListener::bind(capture).await.unwrap()));
 
     assert_eq!(
-        hear((IpAddr::from(IMPORT), 80).into()).await.as_deref(),
+        read_response((IpAddr::from(IMPORT), 80).into()).await.as_deref(),
         Ok("west"),
         "an import, by its address"
     );
@@ -84,11 +84,11 @@ async fn inside_the_namespace() {
         let (mut stream, _) = plain.accept().await.unwrap();
         stream.write_all(b"untouched").await.unwrap();
     });
-    assert_eq!(hear(elsewhere).await.as_deref(), Ok("untouched"), "no import");
+    assert_eq!(read_response(elsewhere).await.as_deref(), Ok("untouched"), "no import");
     let passed = &marking.connections("passthrough", 1).await[0];
     assert_eq!(passed["upstream"], elsewhere.to_string());
 
-    assert!(hear(capture).await.is_err(), "made to the listener itself");
+    assert!(read_response(capture).await.is_err(), "made to the listener itself");
     let metrics = marking.context.metrics.text();
     assert!(metrics.contains("turned_away_total{reason=\"made_to_the_capture_listener\"} 1"), "{metrics}");
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::balance::address_health::AddressHealth;
-use crate::balance::{Health, Standing};
-use crate::session::transport::SILENCE;
+use crate::balance::{EjectionState, EndpointHealth};
+use crate::session::transport::SILENCE_TIMEOUT;
 use crate::tls::client::Dialer;
 use futures::future::join_all;
 use sealane_runtime::egress::DnsCache;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
-const MODES: [Carries; 2] = [Carries::Sessions, Carries::Single];
+const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];
 
 /// A TCP relay that can behave like a stopped process: the kernel accepts connections, but nothing responds.
 struct Freezer {
@@ -50,7 +50,7 @@ impl Freezer {
     /// Freezes the relay, and waits until sessions through it stop sending early data.
     async fn freeze(&self) {
         self.is_frozen.send_replace(true);
-        sleep(SILENCE).await;
+        sleep(SILENCE_TIMEOUT).await;
     }
 
     fn thaw(&self) {
@@ -92,39 +92,44 @@ fn endpoint(letter: u8) -> String {
     format!("e-{}", char::from(letter).to_string().repeat(13))
 }
 
-fn serving(targets: Vec<TargetItem>, carries: Carries) -> Item {
+fn serving(targets: Vec<TargetItem>, multiplex_mode: MultiplexMode) -> ConfigItem {
     let item = inbound(targets, &["east"]);
-    if carries == Carries::Sessions { with_sessions(item) } else { item }
+    if multiplex_mode == MultiplexMode::Sessions { with_sessions(item) } else { item }
 }
 
 /// Starts a sidecar in west in front of an application.
-async fn sidecar(chain: &Chain, letter: u8, app: SocketAddr, carries: Carries) -> SocketAddr {
-    let mut proxy = Proxy::new(&chain.west, "ns/shop/sa/cart");
-    proxy.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
-    proxy.tell(vec![serving(vec![target(&endpoint(letter), None, app)], carries)]);
+async fn sidecar(
+    chain: &ProxyChain,
+    letter: u8,
+    app: SocketAddr,
+    multiplex_mode: MultiplexMode,
+) -> SocketAddr {
+    let mut proxy = TestProxy::new(&chain.west, "ns/shop/sa/cart");
+    proxy.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
+    proxy.apply(vec![serving(vec![target(&endpoint(letter), None, app)], multiplex_mode)]);
     proxy.sidecar().await
 }
 
-fn via_gateway(chain: &Chain, tier: Tier, gateway: SocketAddr, endpoints: usize) -> Candidate {
+fn via_gateway(chain: &ProxyChain, tier: Tier, gateway: SocketAddr, endpoints: usize) -> Candidate {
     let mut via = by_gateway("west", tier, gateway, &[chain.west.id("ns/shop/sa/cart")]);
-    if let Path::Gateway { weights, .. } = &mut via.path {
+    if let CandidateRoute::Gateway { weights, .. } = &mut via.path {
         weights.insert(port_name(), endpoints.try_into().unwrap());
     }
     via
 }
 
 /// A chain to pods `a`, `b`, ... with these applications, and a freezer in front of each sidecar.
-async fn pods(apps: &[SocketAddr], carries: Carries) -> (Chain, Vec<Freezer>) {
-    let mut chain = Chain::to(nobody().await).await;
+async fn pods(apps: &[SocketAddr], multiplex_mode: MultiplexMode) -> (ProxyChain, Vec<Freezer>) {
+    let mut chain = ProxyChain::to(closed_address().await).await;
     let (mut targets, mut freezers) = (Vec::new(), Vec::new());
     for (letter, app) in (b'a'..).zip(apps) {
-        let freezer = Freezer::before(sidecar(&chain, letter, *app, carries).await).await;
+        let freezer = Freezer::before(sidecar(&chain, letter, *app, multiplex_mode).await).await;
         targets.push(target(&endpoint(letter), Some(freezer.address), *app));
         freezers.push(freezer);
     }
-    chain.gateway.tell(vec![inbound(targets, &["east"])]);
+    chain.gateway.apply(vec![inbound(targets, &["east"])]);
     let via = via_gateway(&chain, Tier::Remote, chain.gateway_address, apps.len());
-    chain.client.tell(vec![outbound(vec![via])]);
+    chain.client.apply(vec![outbound(vec![via])]);
     (chain, freezers)
 }
 
@@ -133,11 +138,11 @@ async fn applications(count: usize) -> Vec<SocketAddr> {
 }
 
 /// Checks that an endpoint stays ejected for as long as it is frozen, and is used again after it is unfrozen.
-async fn is_ejected_until_thawed(health: &Health, freezer: &Freezer) {
-    assert_eq!(health.standing(u64::MAX), Standing::Ejected);
+async fn is_ejected_until_thawed(health: &EndpointHealth, freezer: &Freezer) {
+    assert_eq!(health.state(u64::MAX), EjectionState::Ejected);
     freezer.thaw();
     let recovered = async {
-        while health.standing(u64::MAX) != Standing::Healthy {
+        while health.state(u64::MAX) != EjectionState::Healthy {
             sleep(Duration::from_millis(20)).await;
         }
     };
@@ -146,8 +151,8 @@ async fn is_ejected_until_thawed(health: &Health, freezer: &Freezer) {
 
 #[tokio::test]
 async fn a_frozen_sidecar_behind_a_gateway_fails_no_call() {
-    join_all(MODES.map(async |carries| {
-        let (chain, freezers) = pods(&applications(3).await, carries).await;
+    join_all(MODES.map(async |multiplex_mode| {
+        let (chain, freezers) = pods(&applications(3).await, multiplex_mode).await;
         answers(chain.entry, 6).await;
         freezers[0].freeze().await;
         assert!(!answers(chain.entry, 9).await.contains(&b'a'));
@@ -160,9 +165,10 @@ async fn a_frozen_sidecar_behind_a_gateway_fails_no_call() {
 
 #[tokio::test]
 async fn a_frozen_gateway_or_directly_called_sidecar_fails_no_call() {
-    let cases = MODES.into_iter().flat_map(|carries| [(carries, true), (carries, false)]);
-    join_all(cases.map(async |(carries, is_gateway)| {
-        let (mut chain, sidecars) = pods(&applications(1).await, carries).await;
+    let cases =
+        MODES.into_iter().flat_map(|multiplex_mode| [(multiplex_mode, true), (multiplex_mode, false)]);
+    join_all(cases.map(async |(multiplex_mode, is_gateway)| {
+        let (mut chain, sidecars) = pods(&applications(1).await, multiplex_mode).await;
         let freezer =
             Freezer::before(if is_gateway { chain.gateway_address } else { sidecars[0].address }).await;
         let preferred = match is_gateway {
@@ -180,7 +186,7 @@ async fn a_frozen_gateway_or_directly_called_sidecar_fails_no_call() {
         );
         let other =
             if is_gateway { other } else { via_gateway(&chain, Tier::Remote, chain.gateway_address, 1) };
-        chain.client.tell(vec![outbound(vec![preferred, other])]);
+        chain.client.apply(vec![outbound(vec![preferred, other])]);
         answers(chain.entry, 2).await;
         freezer.freeze().await;
         assert_eq!(answers(chain.entry, 4).await, b"aaaa");
@@ -198,7 +204,7 @@ async fn gateway_without_hedging(sidecars: Vec<SocketAddr>) -> SocketAddr {
             let sidecars = sidecars.clone();
             tokio::spawn(async move {
                 let Ok(hello) = crate::tls::read_hello::hello(&mut near).await else { return };
-                let slot = hello.asks.server_name.as_ref().unwrap().as_bytes()[1] - b'0';
+                let slot = hello.parsed.server_name.as_ref().unwrap().as_bytes()[1] - b'0';
                 let mut far = TcpStream::connect(sidecars[usize::from(slot)]).await.unwrap();
                 far.write_all(hello.bytes.rest()).await.unwrap();
                 let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
@@ -209,12 +215,12 @@ async fn gateway_without_hedging(sidecars: Vec<SocketAddr>) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_caller_changes_the_slot_if_its_gateway_does_not_pass_by_a_frozen_sidecar() {
-    join_all(MODES.map(async |carries| {
-        let (mut chain, freezers) = pods(&applications(3).await, carries).await;
+async fn caller_changes_slot_if_gateway_does_not_skip_frozen_sidecar() {
+    join_all(MODES.map(async |multiplex_mode| {
+        let (mut chain, freezers) = pods(&applications(3).await, multiplex_mode).await;
         let gateway = gateway_without_hedging(freezers.iter().map(|freezer| freezer.address).collect()).await;
         let via = via_gateway(&chain, Tier::Remote, gateway, 3);
-        chain.client.tell(vec![outbound(vec![via])]);
+        chain.client.apply(vec![outbound(vec![via])]);
         answers(chain.entry, 6).await;
         freezers[0].freeze().await;
         assert!(!answers(chain.entry, 12).await.contains(&b'a'));
@@ -231,7 +237,7 @@ struct NamedGateway {
 }
 
 impl NamedGateway {
-    fn new(chain: &Chain, port: u16, answers: Vec<Vec<SocketAddr>>) -> Self {
+    fn new(chain: &ProxyChain, port: u16, answers: Vec<Vec<SocketAddr>>) -> Self {
         let answers = std::sync::Mutex::new(answers.into_iter());
         let dns = Box::leak(Box::new(DnsCache::new(move |_| {
             let answer = answers.lock().unwrap().next();
@@ -265,7 +271,7 @@ fn loopback(last: u8, port: u16) -> SocketAddr {
 
 #[tokio::test]
 async fn every_address_of_a_name_is_tried_and_a_frozen_one_last() {
-    let chain = Chain::to(application(b'a').await).await;
+    let chain = ProxyChain::to(application(b'a').await).await;
     let (working, port) = (chain.gateway_address, chain.gateway_address.port());
     let frozen = Freezer::on(TcpListener::bind(loopback(2, port)).await.unwrap(), working);
     frozen.is_frozen.send_replace(true);
@@ -280,7 +286,7 @@ async fn every_address_of_a_name_is_tried_and_a_frozen_one_last() {
 
 #[tokio::test]
 async fn a_dial_follows_a_changed_name_and_does_not_need_dns_afterwards() {
-    let chain = Chain::to(application(b'a').await).await;
+    let chain = ProxyChain::to(application(b'a').await).await;
     let (working, port) = (chain.gateway_address, chain.gateway_address.port());
     let gateway = NamedGateway::new(&chain, port, vec![vec![loopback(2, port)], vec![working]]);
     gateway.dialer.dns.resolve("gateway.test", port).await.unwrap();
@@ -301,9 +307,9 @@ fn listener_with_backlog(backlog: u32) -> (TcpListener, SocketAddr) {
 
 #[tokio::test]
 async fn all_clients_of_a_busy_last_endpoint_are_served() {
-    join_all(MODES.map(async |carries| {
+    join_all(MODES.map(async |multiplex_mode| {
         let (listener, app) = listener_with_backlog(5);
-        let (chain, _freezers) = pods(&[app], carries).await;
+        let (chain, _freezers) = pods(&[app], multiplex_mode).await;
         tokio::spawn(async move {
             // One request at a time. The first leaves an established session, and the second outlasts the timeout of a stream.
             for millis in [0, 2_500].into_iter().chain(std::iter::repeat(5)) {
@@ -326,7 +332,7 @@ async fn all_clients_of_a_busy_last_endpoint_are_served() {
 async fn a_call_that_its_client_resets_while_it_waits_is_given_up() {
     let (_listener, hung) = listener_with_backlog(0);
     let _queued = TcpStream::connect(hung).await.unwrap();
-    let (chain, _freezers) = pods(&[hung], Carries::Single).await;
+    let (chain, _freezers) = pods(&[hung], MultiplexMode::Dedicated).await;
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
     client.write_u8(b'?').await.unwrap();
     let connections = &chain.client.context.connections;
@@ -343,11 +349,11 @@ async fn a_call_that_its_client_resets_while_it_waits_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_burst_passes_by_an_application_whose_listen_queue_stays_full() {
-    join_all(MODES.map(async |carries| {
+async fn burst_skips_application_whose_listen_queue_stays_full() {
+    join_all(MODES.map(async |multiplex_mode| {
         let (_listener, hung) = listener_with_backlog(0);
         let _queued = TcpStream::connect(hung).await.unwrap();
-        let (chain, _freezers) = pods(&[hung, application(b'b').await], carries).await;
+        let (chain, _freezers) = pods(&[hung, application(b'b').await], multiplex_mode).await;
         let served = join_all((0..16).map(|_| call(chain.entry))).await;
         assert!(served.iter().all(|(letter, _)| *letter == b'b'));
     }))
@@ -356,13 +362,13 @@ async fn a_burst_passes_by_an_application_whose_listen_queue_stays_full() {
 
 #[tokio::test]
 async fn lasting_connections_spread_over_all_pods_behind_a_gateway() {
-    for (carries, count, is_burst) in [
-        (Carries::Sessions, 6, false),
-        (Carries::Sessions, 5, true),
-        (Carries::Sessions, 2, true),
-        (Carries::Single, 6, false),
+    for (multiplex_mode, count, is_burst) in [
+        (MultiplexMode::Sessions, 6, false),
+        (MultiplexMode::Sessions, 5, true),
+        (MultiplexMode::Sessions, 2, true),
+        (MultiplexMode::Dedicated, 6, false),
     ] {
-        let (chain, _freezers) = pods(&applications(count).await, carries).await;
+        let (chain, _freezers) = pods(&applications(count).await, multiplex_mode).await;
         let letters = match is_burst {
             true => {
                 join_all((0..60).map(|_| call(chain.entry))).await.iter().map(|(letter, _)| *letter).collect()
@@ -375,7 +381,7 @@ async fn lasting_connections_spread_over_all_pods_behind_a_gateway() {
         let is_disturbed = chain.gateway.context.metrics.ejections.get() > 0;
         assert!(
             is_disturbed || spread.iter().all(|got| got.abs_diff(60 / count) <= 2),
-            "{carries:?} {spread:?}"
+            "{multiplex_mode:?} {spread:?}"
         );
     }
 }

@@ -1,71 +1,76 @@
 //! Pods of `east` without a proxy call through the ports of their own gateway.
 
 use super::*;
-use crate::config::snapshot::Door;
-use crate::config::workload_index::{Stranger, Told, Workload};
-use crate::identity::Behalves;
-use crate::role::gateway::gateway_port::Porter;
+use crate::config::snapshot::GatewayPortTarget;
+use crate::config::workload_index::{OriginsUpdate, SourceWorkload, UnknownSource};
+use crate::identity::DelegatedCertCache;
+use crate::role::gateway::gateway_port::GatewayPortServer;
 use crate::role::gateway::port_listeners;
-use sealane_trust::tls::FederationPeers;
+use sealane_trust::tls::TrustDomainPolicy;
 use tokio::time::Instant;
 
 const WEB: &str = "spiffe://east.test/sealane/gateway/ns/shop/sa/web";
 
-fn workload(account: &str) -> Option<Workload> {
-    Some(Workload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
+fn workload(account: &str) -> Option<SourceWorkload> {
+    Some(SourceWorkload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
 }
 
 /// An import with a gateway port.
-fn with_door(item: Item, listen: u16, endpoint: Option<&str>) -> Item {
-    let Item::Outbound(mut item) = item else { panic!("an import") };
+fn with_gateway_port(item: ConfigItem, listen: u16, endpoint: Option<&str>) -> ConfigItem {
+    let ConfigItem::Outbound(mut item) = item else { panic!("an import") };
     let endpoint = endpoint.map(|endpoint| EndpointId::parse(endpoint).unwrap());
-    let door = Door { service: item.import.service.clone(), port: 80, endpoint };
-    item.doors.insert(listen, Arc::new(door));
-    Item::Outbound(item)
+    let door = GatewayPortTarget { service: item.import.service.clone(), port: 80, endpoint };
+    item.gateway_ports.insert(listen, Arc::new(door));
+    ConfigItem::Outbound(item)
 }
 
 /// An import through west's gateway, with one named endpoint.
-fn cart(chain: &Chain) -> Item {
+fn cart(chain: &ProxyChain) -> ConfigItem {
     let identities = [chain.west.id("ns/shop/sa/cart")];
     let mut candidate = by_gateway("west", Tier::Remote, chain.gateway_address, &identities);
-    if let Path::Gateway { endpoints, .. } = &mut candidate.path {
+    if let CandidateRoute::Gateway { endpoints, .. } = &mut candidate.path {
         endpoints.push((EndpointId::parse(ENDPOINT).unwrap(), None));
     }
     outbound(vec![candidate])
 }
 
 /// A gateway of east with these imports. Its clients belong to the workload `web`.
-async fn gateway(chain: &Chain, imports: Vec<Item>) -> Proxy {
-    let mut gateway = Proxy::new(&chain.east, "sealane/gateway");
-    gateway.tell(vec![Item::Peer(chain.east.peer(true)), Item::Peer(chain.west.peer(false))]);
-    gateway.tell(imports);
-    belongs(&gateway, workload("web"));
+async fn gateway(chain: &ProxyChain, imports: Vec<ConfigItem>) -> TestProxy {
+    let mut gateway = TestProxy::new(&chain.east, "sealane/gateway");
+    gateway.apply(vec![ConfigItem::Peer(chain.east.peer(true)), ConfigItem::Peer(chain.west.peer(false))]);
+    gateway.apply(imports);
+    assign_source(&gateway, workload("web"));
     let identity = chain.east.ca.identity("sealane/gateway/ns/shop/sa/web");
     let own = gateway.context.identity.clone();
-    let agent = Arc::new(FederationPeers::matching(chain.east.ca.bundle(), |_| true));
-    let behalves = Behalves::new(own, agent, move |_| Box::pin(std::future::ready(Ok(identity.clone()))));
-    let porter = Porter::new(Arc::clone(&gateway.context), Gate::new(Limits::default()), behalves);
-    tokio::spawn(port_listeners::serve(porter, LOCALHOST));
-    port_listeners::tried(&gateway.context.current).await;
-    assert_eq!(gateway.context.current.doors.borrow().trouble, "");
+    let agent = Arc::new(TrustDomainPolicy::matching(chain.east.ca.bundle(), |_| true));
+    let delegated_certs =
+        DelegatedCertCache::new(own, agent, move |_| Box::pin(std::future::ready(Ok(identity.clone()))));
+    let port_server = GatewayPortServer::new(
+        Arc::clone(&gateway.context),
+        ConnectionLimiter::new(ListenerLimits::default()),
+        delegated_certs,
+    );
+    tokio::spawn(port_listeners::serve(port_server, LOCALHOST));
+    port_listeners::wait_first_bind_attempt(&gateway.context.current).await;
+    assert_eq!(gateway.context.current.gateway_port_status.borrow().error, "");
     gateway
 }
 
 /// Assigns the source address of all test clients to a workload.
-fn belongs(gateway: &Proxy, to: Option<Workload>) {
-    let told = Told { watched: true, upserts: vec![(LOCALHOST, to)], deletes: Vec::new() };
-    gateway.context.current.origins.apply(told, false);
+fn assign_source(gateway: &TestProxy, to: Option<SourceWorkload>) {
+    let update = OriginsUpdate { watched: true, upserts: vec![(LOCALHOST, to)], deletes: Vec::new() };
+    gateway.context.current.origins.apply(update, false);
 }
 
 #[tokio::test]
-async fn a_pod_without_a_proxy_is_heard_under_its_own_name() {
-    let chain = Chain::to(echo_at_end().await).await;
-    let at = nobody().await;
-    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
-    there_and_back(at).await;
+async fn pod_without_proxy_calls_under_its_delegated_identity() {
+    let chain = ProxyChain::to(echo_at_end().await).await;
+    let at = closed_address().await;
+    let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
+    assert_round_trip(at).await;
     let out = &gateway.connections("outbound", 1).await[0];
-    let arrived = &chain.server.connections("inbound", 1).await[0];
-    assert_eq!((&out["local_identity"], &arrived["peer_identity"]), (&WEB.into(), &WEB.into()));
+    let incoming = &chain.server.connections("inbound", 1).await[0];
+    assert_eq!((&out["local_identity"], &incoming["peer_identity"]), (&WEB.into(), &WEB.into()));
     assert_eq!(
         (&out["sni"], &out["result"]),
         (&"p80.cart.shop.svc.clusterset.local".into(), &"closed".into())
@@ -75,14 +80,18 @@ async fn a_pod_without_a_proxy_is_heard_under_its_own_name() {
 #[tokio::test]
 async fn each_of_many_pods_without_a_proxy_keeps_a_session_of_its_own() {
     const PODS: u8 = 20;
-    let app = says("hello").await;
-    let mut chain = Chain::to(app).await;
-    chain.server.tell(vec![with_sessions(inbound(vec![target(ENDPOINT, None, app)], &["east"]))]);
-    let at = nobody().await;
-    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    let app = greeting_app("hello").await;
+    let mut chain = ProxyChain::to(app).await;
+    chain.server.apply(vec![with_sessions(inbound(vec![target(ENDPOINT, None, app)], &["east"]))]);
+    let at = closed_address().await;
+    let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     let pods: Vec<IpAddr> = (10..10 + PODS).map(|last| Ipv4Addr::new(127, 0, 0, last).into()).collect();
     let upserts = pods.iter().map(|pod| (*pod, workload("web"))).collect();
-    gateway.context.current.origins.apply(Told { watched: true, upserts, deletes: Vec::new() }, false);
+    gateway
+        .context
+        .current
+        .origins
+        .apply(OriginsUpdate { watched: true, upserts, deletes: Vec::new() }, false);
     for pod in pods.iter().chain(&pods) {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((*pod, 0).into()).unwrap();
@@ -95,50 +104,50 @@ async fn each_of_many_pods_without_a_proxy_keeps_a_session_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_door_of_one_endpoint_leads_to_no_other() {
-    let chain = Chain::to(says("hello").await).await;
-    let (there, gone) = (nobody().await, nobody().await);
-    let import = with_door(cart(&chain), there.port(), Some(ENDPOINT));
-    let gateway = gateway(&chain, vec![with_door(import, gone.port(), Some(OTHER_ENDPOINT))]).await;
-    assert_eq!(hear(there).await.as_deref(), Ok("hello"));
-    assert!(hear(gone).await.is_err());
+async fn gateway_port_of_one_endpoint_never_fails_over() {
+    let chain = ProxyChain::to(greeting_app("hello").await).await;
+    let (there, gone) = (closed_address().await, closed_address().await);
+    let import = with_gateway_port(cart(&chain), there.port(), Some(ENDPOINT));
+    let gateway = gateway(&chain, vec![with_gateway_port(import, gone.port(), Some(OTHER_ENDPOINT))]).await;
+    assert_eq!(read_response(there).await.as_deref(), Ok("hello"));
+    assert!(read_response(gone).await.is_err());
     let ended = gateway.connections("outbound", 2).await;
     assert_eq!(ended[0]["sni"], format!("{ENDPOINT}.p80.cart.shop.svc.clusterset.local"));
     assert_eq!(ended[1]["reason"], "this cluster has no route to any of its endpoints");
 }
 
 #[tokio::test]
-async fn who_is_not_known_calls_nobody_and_an_agent_only_asks() {
-    let chain = Chain::to(says("hello").await).await;
-    let at = nobody().await;
-    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
-    belongs(&gateway, None);
-    assert_eq!(hear(at).await.as_deref(), Ok(""));
-    let nobodys = Told { watched: true, upserts: Vec::new(), deletes: vec![LOCALHOST] };
+async fn unknown_source_is_rejected_and_agent_port_check_is_ignored() {
+    let chain = ProxyChain::to(greeting_app("hello").await).await;
+    let at = closed_address().await;
+    let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
+    assign_source(&gateway, None);
+    assert_eq!(read_response(at).await.as_deref(), Ok(""));
+    let nobodys = OriginsUpdate { watched: true, upserts: Vec::new(), deletes: vec![LOCALHOST] };
     gateway.context.current.origins.apply(nobodys, false);
     // A new agent, whose address the gateway does not know yet.
     crate::io::linger::reset_on_drop(&tokio::net::TcpStream::connect(at).await.unwrap());
-    assert_eq!(hear(at).await, Err(std::io::ErrorKind::ConnectionReset));
+    assert_eq!(read_response(at).await, Err(std::io::ErrorKind::ConnectionReset));
     let metrics = gateway.context.metrics.text();
     assert!(metrics.contains("turned_away_total{reason=\"unknown_origin\"} 1"), "{metrics}");
     assert!(gateway.context.connections.dump().is_empty());
-    let report = gateway.context.metrics.judged.report();
-    let told = report.iter().map(|call| (call.caller.as_str(), call.reason.clone()));
-    assert_eq!(told.collect::<Vec<_>>(), [("127.0.0.1", Stranger::Former.to_string())]);
+    let report = gateway.context.metrics.authz_audit.report();
+    let update = report.iter().map(|call| (call.caller.as_str(), call.reason.clone()));
+    assert_eq!(update.collect::<Vec<_>>(), [("127.0.0.1", UnknownSource::PodGone.to_string())]);
 }
 
 #[tokio::test]
-async fn a_new_pod_is_heard_once_its_address_is_known() {
-    let chain = Chain::to(says("hello").await).await;
-    let at = nobody().await;
-    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
-    gateway.context.current.origins.apply(Told { watched: true, ..Told::default() }, true);
-    let (heard, ()) = tokio::join!(hear(at), async {
+async fn new_pod_is_served_once_its_address_is_known() {
+    let chain = ProxyChain::to(greeting_app("hello").await).await;
+    let at = closed_address().await;
+    let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
+    gateway.context.current.origins.apply(OriginsUpdate { watched: true, ..OriginsUpdate::default() }, true);
+    let (heard, ()) = tokio::join!(read_response(at), async {
         // The connection comes first.
         for _ in 0..1000 {
             tokio::task::yield_now().await;
         }
-        belongs(&gateway, workload("web"));
+        assign_source(&gateway, workload("web"));
     });
     assert_eq!(heard.as_deref(), Ok("hello"));
 }
@@ -146,33 +155,33 @@ async fn a_new_pod_is_heard_once_its_address_is_known() {
 #[tokio::test]
 async fn a_connection_ends_when_its_address_belongs_to_another_workload() {
     let (listener, app) = listener().await;
-    let chain = Chain::to(app).await;
-    let at = nobody().await;
-    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    let chain = ProxyChain::to(app).await;
+    let at = closed_address().await;
+    let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     let mut open = TcpStream::connect(at).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
     server.write_all(b"hello").await.unwrap();
     let mut hello = [0u8; 5];
     open.read_exact(&mut hello).await.unwrap();
-    belongs(&gateway, workload("web"));
+    assign_source(&gateway, workload("web"));
     assert_eq!(gateway.context.connections.open().len(), 1, "the same one once more changes nothing");
-    belongs(&gateway, workload("other"));
+    assign_source(&gateway, workload("other"));
     assert_eq!(open.read(&mut hello).await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     let why = "the caller's address was released or now belongs to another workload";
     assert_eq!(gateway.connections("outbound", 1).await[0]["reason"], why);
 }
 
 #[tokio::test]
-async fn a_door_that_is_given_to_another_import_leads_there_and_open_connections_stay() {
+async fn reassigned_gateway_port_routes_to_new_import_and_keeps_open_connections() {
     let (listener, app) = listener().await;
-    let chain = Chain::to(app).await;
-    let at = nobody().await;
-    let mut gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    let chain = ProxyChain::to(app).await;
+    let at = closed_address().await;
+    let mut gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     let mut open = TcpStream::connect(at).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
-    let Item::Outbound(mut other) = outbound(Vec::new()) else { panic!("an import") };
+    let ConfigItem::Outbound(mut other) = outbound(Vec::new()) else { panic!("an import") };
     other.import.service = ServiceKey::parse("shop/other").unwrap();
-    gateway.tell(vec![with_door(Item::Outbound(other), at.port(), None), cart(&chain)]);
+    gateway.apply(vec![with_gateway_port(ConfigItem::Outbound(other), at.port(), None), cart(&chain)]);
 
     let deadline = Instant::now() + Duration::from_secs(20);
     let reached = || -> Vec<serde_json::Value> {
@@ -201,10 +210,14 @@ fn header(client: [u8; 4]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_load_balancer_says_for_whom_it_calls_and_its_health_checks_are_no_broken_clients() {
-    let chain = Chain::to(says("x").await).await;
+async fn proxy_protocol_sets_client_address_and_health_checks_are_not_failures() {
+    let chain = ProxyChain::to(greeting_app("x").await).await;
     let balancers = vec!["127.0.0.0/8".parse().unwrap()];
-    let limits = Limits { allow: vec!["192.0.2.0/24".parse().unwrap()], balancers, ..Limits::default() };
+    let limits = ListenerLimits {
+        allow: vec!["192.0.2.0/24".parse().unwrap()],
+        balancers,
+        ..ListenerLimits::default()
+    };
     let at = chain.gateway.gateway(limits).await;
     let said = async |bytes: &[u8]| {
         let mut stream = TcpStream::connect(at).await.unwrap();

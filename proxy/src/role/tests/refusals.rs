@@ -13,7 +13,7 @@ async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn garbage_and_unknown_names_get_an_alert() {
-    let chain = Chain::to(nobody().await).await;
+    let chain = ProxyChain::to(closed_address().await).await;
     let alert = |code: u8| vec![21, 3, 3, 0, 2, 2, code];
     assert_eq!(raw(chain.gateway_address, b"GET / HTTP/1.1\r\n\r\n").await, alert(50));
     let sidecar = chain.server.sidecar().await;
@@ -24,9 +24,9 @@ async fn garbage_and_unknown_names_get_an_alert() {
 
 #[tokio::test]
 async fn an_unknown_service_is_refused_by_the_gateway() {
-    let mut chain = Chain::to(says("x").await).await;
-    chain.gateway.change(Vec::new(), vec![Key::Inbound(service())]);
-    assert!(hear(chain.entry).await.is_err());
+    let mut chain = ProxyChain::to(greeting_app("x").await).await;
+    chain.gateway.change(Vec::new(), vec![ConfigKey::Inbound(service())]);
+    assert!(read_response(chain.entry).await.is_err());
     let out = &chain.client.connections("outbound", 1).await[0];
     assert_eq!(out["result"], "refused");
     assert!(out["reason"].as_str().unwrap().contains("UnrecognisedName"), "{out}");
@@ -35,8 +35,8 @@ async fn an_unknown_service_is_refused_by_the_gateway() {
 }
 
 #[tokio::test]
-async fn a_gateway_leads_only_to_what_its_cluster_exports_in_however_many_pieces_it_is_asked() {
-    let chain = Chain::to(says("x").await).await;
+async fn gateway_routes_only_to_exports_also_with_fragmented_client_hello() {
+    let chain = ProxyChain::to(greeting_app("x").await).await;
     let answer = async |name: &str| {
         let hello = crate::tls::client_hello::tests::real(name);
         // Split one TLS message into several records, and the records into several TCP segments.
@@ -60,18 +60,22 @@ async fn a_gateway_leads_only_to_what_its_cluster_exports_in_however_many_pieces
         "probe.east.sealane.internal",
         "cart.shop.svc.cluster.local",
     ] {
-        assert_eq!(answer(name).await, crate::tls::client_hello::Alert::UnrecognizedName.record(), "{name}");
+        assert_eq!(
+            answer(name).await,
+            crate::tls::client_hello::TlsAlert::UnrecognizedName.record(),
+            "{name}"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_service_that_is_exported_no_more_is_refused_by_the_sidecar_and_open_connections_stay() {
+async fn unexported_service_is_refused_by_sidecar_and_open_connections_stay() {
     let (listener, app) = listener().await;
-    let mut chain = Chain::to(app).await;
+    let mut chain = ProxyChain::to(app).await;
     let mut open = TcpStream::connect(chain.entry).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
-    chain.server.change(Vec::new(), vec![Key::Inbound(service())]);
-    assert!(hear(chain.entry).await.is_err());
+    chain.server.change(Vec::new(), vec![ConfigKey::Inbound(service())]);
+    assert!(read_response(chain.entry).await.is_err());
     server.write_all(b"still").await.unwrap();
     drop(server);
     let mut heard = String::new();
@@ -80,41 +84,41 @@ async fn a_service_that_is_exported_no_more_is_refused_by_the_sidecar_and_open_c
 }
 
 #[tokio::test]
-async fn a_cluster_that_does_not_import_is_not_admitted_and_it_says_so() {
-    let app = says("secret").await;
-    let mut chain = Chain::to(app).await;
-    chain.server.tell(vec![inbound(vec![target(ENDPOINT, None, app)], &["west"])]);
-    assert!(hear(chain.entry).await.is_err());
-    let arrived = &chain.server.connections("inbound", 1).await[0];
-    assert_eq!(arrived["result"], "refused", "{arrived}");
-    assert_eq!(arrived["bytes_sent"], 0);
+async fn non_importing_cluster_is_denied_with_a_reason() {
+    let app = greeting_app("secret").await;
+    let mut chain = ProxyChain::to(app).await;
+    chain.server.apply(vec![inbound(vec![target(ENDPOINT, None, app)], &["west"])]);
+    assert!(read_response(chain.entry).await.is_err());
+    let incoming = &chain.server.connections("inbound", 1).await[0];
+    assert_eq!(incoming["result"], "refused", "{incoming}");
+    assert_eq!(incoming["bytes_sent"], 0);
     let out = &chain.client.connections("outbound", 1).await[0];
     assert_eq!(out["result"], "refused");
     assert!(out["reason"].as_str().unwrap().contains("the peer refuses this side's certificate"), "{out}");
 }
 
 #[tokio::test]
-async fn what_was_said_to_a_place_that_refuses_a_valid_certificate_is_said_to_the_next() {
+async fn data_is_replayed_to_next_candidate_after_certificate_rejection() {
     let app = echo_at_end().await;
-    let mut chain = Chain::to(app).await;
-    let mut refusing = Proxy::new(&chain.west, "ns/shop/sa/cart");
-    refusing.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
-    refusing.tell(vec![inbound(vec![target(OTHER_ENDPOINT, None, app)], &["west"])]);
+    let mut chain = ProxyChain::to(app).await;
+    let mut refusing = TestProxy::new(&chain.west, "ns/shop/sa/cart");
+    refusing.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
+    refusing.apply(vec![inbound(vec![target(OTHER_ENDPOINT, None, app)], &["west"])]);
     let id = chain.west.id("ns/shop/sa/cart");
     let refuses = direct("west", Tier::Local, OTHER_ENDPOINT, refusing.sidecar().await, Some(id.clone()));
     let serves = by_gateway("west", Tier::Remote, chain.gateway_address, &[id]);
-    chain.client.tell(vec![outbound(vec![refuses, serves])]);
-    there_and_back(chain.entry).await;
+    chain.client.apply(vec![outbound(vec![refuses, serves])]);
+    assert_round_trip(chain.entry).await;
     assert_eq!(refusing.connections("inbound", 1).await[0]["result"], "refused");
     assert_eq!(chain.client.context.metrics.ejections.get(), 1, "it counts against the first");
 }
 
 #[tokio::test]
-async fn no_place_is_blamed_when_our_own_certificate_has_ended() {
-    let chain = Chain::to(says("secret").await).await;
+async fn own_expired_certificate_ejects_no_endpoint() {
+    let chain = ProxyChain::to(greeting_app("secret").await).await;
     chain.client.expire(&chain.east, "ns/shop/sa/web");
     for _ in 0..3 {
-        assert!(hear(chain.entry).await.is_err());
+        assert!(read_response(chain.entry).await.is_err());
     }
     let out = &chain.client.connections("outbound", 1).await[0];
     assert!(out["reason"].as_str().unwrap().starts_with("this proxy's own certificate expired at "), "{out}");
@@ -122,7 +126,7 @@ async fn no_place_is_blamed_when_our_own_certificate_has_ended() {
 }
 
 /// An application that counts its connections and greets on each.
-async fn counts_and_says_hello() -> (SocketAddr, Arc<AtomicUsize>) {
+async fn counting_app() -> (SocketAddr, Arc<AtomicUsize>) {
     let (listener, app) = listener().await;
     let counted = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&counted);
@@ -137,9 +141,9 @@ async fn counts_and_says_hello() -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn strangers_that_come_at_once_reach_an_application_a_few_times_and_others_are_served() {
-    let (app, counted) = counts_and_says_hello().await;
-    let chain = Chain::to(app).await;
+async fn preauth_limit_bounds_concurrent_unauthenticated_peers_and_serves_others() {
+    let (app, counted) = counting_app().await;
+    let chain = ProxyChain::to(app).await;
     let sidecar = chain.server.sidecar().await;
     let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     let mut silent = Vec::new();
@@ -150,43 +154,43 @@ async fn strangers_that_come_at_once_reach_an_application_a_few_times_and_others
         silent.push(stream);
     }
     assert_eq!(counted.load(Ordering::Relaxed), 3);
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("hello"), "whoever proves itself is served");
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"), "whoever proves itself is served");
     assert_eq!(counted.load(Ordering::Relaxed), 4);
 }
 
 #[tokio::test]
-async fn callers_that_are_not_let_in_reach_an_application_a_few_times_and_no_more() {
-    let (app, counted) = counts_and_says_hello().await;
-    let mut chain = Chain::to(app).await;
+async fn preauth_limit_bounds_app_connections_of_denied_callers() {
+    let (app, counted) = counting_app().await;
+    let mut chain = ProxyChain::to(app).await;
     let admitting = |importers: &[&str]| vec![inbound(vec![target(ENDPOINT, None, app)], importers)];
-    chain.server.tell(admitting(&["west"]));
+    chain.server.apply(admitting(&["west"]));
     for _ in 0..12 {
-        assert!(hear(chain.entry).await.is_err());
+        assert!(read_response(chain.entry).await.is_err());
     }
     assert_eq!(counted.load(Ordering::Relaxed), 3, "and a database would have blocked the proxy");
-    chain.server.tell(admitting(&["east", "west"]));
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("hello"));
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("hello"));
+    chain.server.apply(admitting(&["east", "west"]));
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
 }
 
 #[tokio::test]
 async fn an_identity_outside_the_set_is_refused_by_the_caller() {
-    let mut chain = Chain::to(says("impostor").await).await;
+    let mut chain = ProxyChain::to(greeting_app("impostor").await).await;
     let other = chain.west.id("ns/shop/sa/other");
     let via = by_gateway("west", Tier::Remote, chain.gateway_address, &[other]);
-    chain.client.tell(vec![outbound(vec![via])]);
-    assert!(hear(chain.entry).await.is_err());
+    chain.client.apply(vec![outbound(vec![via])]);
+    assert!(read_response(chain.entry).await.is_err());
     let out = &chain.client.connections("outbound", 1).await[0];
     assert!(out["reason"].as_str().unwrap().contains("which is not accepted here"), "{out}");
 }
 
 #[tokio::test]
-async fn an_identity_of_another_cluster_is_refused_whatever_it_says() {
+async fn identity_signed_by_another_ca_is_refused() {
     // The same trust domain name, signed by another CA.
-    let mut chain = Chain::to(says("impostor").await).await;
-    let impostor = Cluster::new("west");
-    chain.client.tell(vec![Item::Peer(impostor.peer(false))]);
-    assert!(hear(chain.entry).await.is_err());
+    let mut chain = ProxyChain::to(greeting_app("impostor").await).await;
+    let impostor = TestCluster::new("west");
+    chain.client.apply(vec![ConfigItem::Peer(impostor.peer(false))]);
+    assert!(read_response(chain.entry).await.is_err());
     let out = &chain.client.connections("outbound", 1).await[0];
     assert!(out["reason"].as_str().unwrap().contains("not signed by a root that is trusted here"), "{out}");
 }
@@ -195,15 +199,15 @@ async fn an_identity_of_another_cluster_is_refused_whatever_it_says() {
 async fn a_removed_cluster_has_its_connections_ended_on_both_sides() {
     let (listener, app) = listener().await;
     for removed_at_server in [true, false] {
-        let mut chain = Chain::to(app).await;
+        let mut chain = ProxyChain::to(app).await;
         let mut client = TcpStream::connect(chain.entry).await.unwrap();
         client.write_all(b"x").await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.read_exact(&mut [0u8; 1]).await.unwrap();
         if removed_at_server {
-            chain.server.change(Vec::new(), vec![Key::Peer(name("east"))]);
+            chain.server.change(Vec::new(), vec![ConfigKey::Peer(name("east"))]);
         } else {
-            chain.client.change(Vec::new(), vec![Key::Peer(name("west"))]);
+            chain.client.change(Vec::new(), vec![ConfigKey::Peer(name("west"))]);
         }
         let mut byte = [0u8; 1];
         let ended =
@@ -214,9 +218,10 @@ async fn a_removed_cluster_has_its_connections_ended_on_both_sides() {
 }
 
 #[tokio::test]
-async fn those_who_dally_make_room_and_cost_little() {
-    let chain = Chain::to(says("served").await).await;
-    let limits = Limits { dallying: 8, spared: Duration::ZERO, ..Limits::default() };
+async fn slow_handshakes_are_evicted_and_cost_little() {
+    let chain = ProxyChain::to(greeting_app("served").await).await;
+    let limits =
+        ListenerLimits { max_handshakes: 8, eviction_grace: Duration::ZERO, ..ListenerLimits::default() };
     let door = chain.gateway.gateway(limits).await;
     let mut slow = Vec::new();
     for _ in 0..50 {
@@ -226,8 +231,8 @@ async fn those_who_dally_make_room_and_cost_little() {
     }
     let mut client = chain.client;
     let accepted = [chain.west.id("ns/shop/sa/cart")];
-    client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, door, &accepted)])]);
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("served"), "a prompt client gets through");
+    client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, door, &accepted)])]);
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("served"), "a prompt client gets through");
     let metrics = chain.gateway.context.metrics.text();
     let evicted =
         metrics.lines().find_map(|l| l.strip_prefix("sealane_proxy_turned_away_total{reason=\"evicted\"} "));
@@ -235,10 +240,16 @@ async fn those_who_dally_make_room_and_cost_little() {
 }
 
 #[tokio::test]
-async fn whole_client_hellos_of_a_stranger_do_not_fill_the_gateway() {
-    let chain = Chain::to(says("served").await).await;
-    let door =
-        chain.gateway.gateway(Limits { dallying: 8, spared: Duration::ZERO, ..Limits::default() }).await;
+async fn unauthenticated_client_hellos_do_not_fill_gateway() {
+    let chain = ProxyChain::to(greeting_app("served").await).await;
+    let door = chain
+        .gateway
+        .gateway(ListenerLimits {
+            max_handshakes: 8,
+            eviction_grace: Duration::ZERO,
+            ..ListenerLimits::default()
+        })
+        .await;
     let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     let mut slow = Vec::new();
     for _ in 0..20 {
@@ -254,13 +265,13 @@ async fn whole_client_hellos_of_a_stranger_do_not_fill_the_gateway() {
     );
     let mut client = chain.client;
     let accepted = [chain.west.id("ns/shop/sa/cart")];
-    client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, door, &accepted)])]);
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("served"), "a prompt client gets through");
+    client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, door, &accepted)])]);
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("served"), "a prompt client gets through");
 }
 
 #[tokio::test]
-async fn half_a_record_and_then_nothing_keeps_no_place_at_a_gateway() {
-    let chain = Chain::to(says("secret").await).await;
+async fn stalled_partial_record_holds_no_gateway_slot() {
+    let chain = ProxyChain::to(greeting_app("secret").await).await;
     let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     // Half of a plausible response to the server, and a complete but invalid one.
     let half = [&[23u8, 3, 3, 0x10, 0][..], &[7; 200]].concat();
@@ -274,7 +285,7 @@ async fn half_a_record_and_then_nothing_keeps_no_place_at_a_gateway() {
         silent.push(stream);
     }
     let ended = async {
-        while chain.gateway.context.metrics.active(Direction::Gateway).get() > 0 {
+        while chain.gateway.context.metrics.active(TrafficDirection::Gateway).get() > 0 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -283,7 +294,7 @@ async fn half_a_record_and_then_nothing_keeps_no_place_at_a_gateway() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_hello_has_five_seconds() {
+async fn client_hello_times_out_after_five_seconds() {
     let (listener, address) = listener().await;
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(&[22, 3, 1]).await.unwrap();
@@ -294,25 +305,25 @@ async fn a_client_hello_has_five_seconds() {
 }
 
 #[tokio::test]
-async fn what_is_not_imported_is_refused_with_a_reason() {
-    let chain = Chain::to(nobody().await).await;
+async fn unimported_service_is_refused_with_a_reason() {
+    let chain = ProxyChain::to(closed_address().await).await;
     let mut client = chain.client;
-    client.change(Vec::new(), vec![Key::Outbound(service())]);
-    assert!(hear(chain.entry).await.is_err());
+    client.change(Vec::new(), vec![ConfigKey::Outbound(service())]);
+    assert!(read_response(chain.entry).await.is_err());
     let out = &client.connections("outbound", 1).await[0];
     assert_eq!(out["reason"], "port 80 of shop/cart is not imported here");
 }
 
 #[tokio::test]
 async fn every_candidate_is_named_when_none_answers() {
-    let chain = Chain::to(nobody().await).await;
+    let chain = ProxyChain::to(closed_address().await).await;
     let mut client = chain.client;
     let id = chain.west.id("ns/shop/sa/cart");
-    client.tell(vec![outbound(vec![
-        direct("west", Tier::Remote, ENDPOINT, nobody().await, Some(id)),
-        direct("edge", Tier::Remote, OTHER_ENDPOINT, nobody().await, None),
+    client.apply(vec![outbound(vec![
+        direct("west", Tier::Remote, ENDPOINT, closed_address().await, Some(id)),
+        direct("edge", Tier::Remote, OTHER_ENDPOINT, closed_address().await, None),
     ])]);
-    assert!(hear(chain.entry).await.is_err());
+    assert!(read_response(chain.entry).await.is_err());
     let reason = client.connections("outbound", 1).await[0]["reason"].as_str().unwrap().to_owned();
     assert!(
         reason.starts_with(
@@ -323,13 +334,13 @@ async fn every_candidate_is_named_when_none_answers() {
 }
 
 #[tokio::test]
-async fn a_connection_that_says_nothing_has_little_room() {
+async fn silent_connection_uses_little_memory() {
     let (_listener, address) = listener().await;
-    let (context, gate) = (context(Vec::new()), Gate::new(Limits::default()));
+    let (context, limiter) = (context(Vec::new()), ConnectionLimiter::new(ListenerLimits::default()));
     let open = || TcpStream::connect(address);
     let (one, other) = (open().await.unwrap(), open().await.unwrap());
-    let sidecar = sidecar::connection(Arc::clone(&context), Arc::clone(&gate), one, address);
-    let gateway = gateway::connection(context, gate, other, address);
+    let sidecar = sidecar::handle_connection(Arc::clone(&context), Arc::clone(&limiter), one, address);
+    let gateway = gateway::handle_connection(context, limiter, other, address);
     let sizes = (size_of_val(&sidecar), size_of_val(&gateway));
     assert!(
         sizes.0 <= 2048 && sizes.1 <= 2048,

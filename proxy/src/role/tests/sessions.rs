@@ -3,14 +3,14 @@
 use super::*;
 use crate::config::snapshot::tls_name;
 use crate::io::tcp_stream::ClientStream;
-use crate::session::memory_budget::TOO_MUCH;
-use crate::session::pool::MOST;
-use crate::session::transport::SILENCE;
-use crate::session::{IDLE, STREAMS, TUNNEL};
+use crate::session::memory_budget::MEMORY_EXCEEDED;
+use crate::session::pool::MAX_SESSIONS_PER_CALLER;
+use crate::session::transport::SILENCE_TIMEOUT;
+use crate::session::{MAX_STREAMS, SESSION_IDLE_TIMEOUT, TUNNEL_PROTOCOL};
 use crate::tls;
 use crate::tls::client::DialError;
-use crate::tls::client_hello::Alert;
-use crate::tls::expected_peer::Answerer;
+use crate::tls::client_hello::TlsAlert;
+use crate::tls::expected_peer::TlsTerminator;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{Method, Request, StatusCode};
@@ -27,27 +27,27 @@ mod transparency;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An inbound service with sessions enabled.
-fn kept(app: SocketAddr, importers: &[&str]) -> Item {
+fn session_service(app: SocketAddr, importers: &[&str]) -> ConfigItem {
     with_sessions(inbound(vec![target(ENDPOINT, None, app)], importers))
 }
 
 /// A test proxy chain with sessions enabled.
-async fn chain(app: SocketAddr) -> Chain {
-    let mut chain = Chain::to(app).await;
-    chain.server.tell(vec![kept(app, &["east", "west"])]);
+async fn chain(app: SocketAddr) -> ProxyChain {
+    let mut chain = ProxyChain::to(app).await;
+    chain.server.apply(vec![session_service(app, &["east", "west"])]);
     chain
 }
 
 /// The numbers of a proxy's outbound sessions and of their streams.
-fn calling(proxy: &Proxy) -> (i64, i64) {
-    proxy.context.metrics.sessions.open(Direction::Outbound)
+fn outbound_session_counts(proxy: &TestProxy) -> (i64, i64) {
+    proxy.context.metrics.sessions.open(TrafficDirection::Outbound)
 }
 
 /// The sessions in the caller's pool.
-fn on_shelf(chain: &Chain) -> Vec<serde_json::Value> {
+fn pooled_sessions(chain: &ProxyChain) -> Vec<serde_json::Value> {
     let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
     let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
-    dial.shelf.shown().iter().map(|shown| serde_json::to_value(shown).unwrap()).collect()
+    dial.pool.dump().iter().map(|shown| serde_json::to_value(shown).unwrap()).collect()
 }
 
 /// Waits until a condition holds.
@@ -64,11 +64,11 @@ async fn eventually(what: &str, holds: impl Fn() -> bool) {
 async fn connections_that_follow_each_other_share_a_session_and_are_recorded_one_by_one() {
     let chain = chain(echo_at_end().await).await;
     for _ in 0..5 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
-    assert_eq!(calling(&chain.client).0, 1);
+    assert_eq!(outbound_session_counts(&chain.client).0, 1);
     assert_eq!(
-        chain.gateway.context.metrics.active(Direction::Gateway).get(),
+        chain.gateway.context.metrics.active(TrafficDirection::Gateway).get(),
         1,
         "one connection carried all"
     );
@@ -91,12 +91,12 @@ async fn connections_that_follow_each_other_share_a_session_and_are_recorded_one
 
 #[tokio::test]
 async fn a_server_may_speak_first_in_both_protocols() {
-    let app = says("welcome").await;
-    for item in [kept(app, &["east"]), inbound(vec![target(ENDPOINT, None, app)], &["east"])] {
-        let mut chain = Chain::to(app).await;
-        chain.server.tell(vec![item]);
+    let app = greeting_app("welcome").await;
+    for item in [session_service(app, &["east"]), inbound(vec![target(ENDPOINT, None, app)], &["east"])] {
+        let mut chain = ProxyChain::to(app).await;
+        chain.server.apply(vec![item]);
         for _ in 0..3 {
-            assert_eq!(hear(chain.entry).await.as_deref(), Ok("welcome"));
+            assert_eq!(read_response(chain.entry).await.as_deref(), Ok("welcome"));
         }
     }
 }
@@ -115,12 +115,12 @@ async fn exchange(stream: TcpStream, bytes: Vec<u8>) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn much_in_both_directions_at_once_arrives_exactly_in_both_protocols() {
+async fn bidirectional_bulk_arrives_intact_in_both_protocols() {
     const SIZE: usize = 8 * 1024 * 1024;
     let (listener, app) = listener().await;
-    for item in [kept(app, &["east"]), inbound(vec![target(ENDPOINT, None, app)], &["east"])] {
-        let mut chain = Chain::to(app).await;
-        chain.server.tell(vec![item]);
+    for item in [session_service(app, &["east"]), inbound(vec![target(ENDPOINT, None, app)], &["east"])] {
+        let mut chain = ProxyChain::to(app).await;
+        chain.server.apply(vec![item]);
         let (mut up, mut down) = (vec![0u8; SIZE], vec![0u8; SIZE]);
         rand::Rng::fill(&mut rand::rng(), &mut up[..]);
         rand::Rng::fill(&mut rand::rng(), &mut down[..]);
@@ -132,7 +132,7 @@ async fn much_in_both_directions_at_once_arrives_exactly_in_both_protocols() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_on_its_way_arrives_exactly_while_windows_become_small_and_large_again() {
+async fn data_in_flight_arrives_intact_while_windows_shrink_and_grow() {
     const SIZE: usize = 8 * 1024 * 1024;
     const PEERS: [&str; 2] = ["spiffe://east.test/ns/shop/sa/web", "spiffe://west.test/ns/shop/sa/cart"];
     let (listener, app) = listener().await;
@@ -140,10 +140,10 @@ async fn what_is_on_its_way_arrives_exactly_while_windows_become_small_and_large
     let (mut up, mut down) = (vec![0u8; SIZE], vec![0u8; SIZE]);
     rand::Rng::fill(&mut rand::rng(), &mut up[..]);
     rand::Rng::fill(&mut rand::rng(), &mut down[..]);
-    let both = [&chain.client, &chain.server].map(|proxy| Arc::clone(&proxy.context.held));
+    let both = [&chain.client, &chain.server].map(|proxy| Arc::clone(&proxy.context.memory_budget));
     let changing = tokio::spawn(async move {
         for heavy in [2, 0].into_iter().cycle() {
-            both.iter().for_each(|held| held.believe_heavy(&PEERS[..heavy]));
+            both.iter().for_each(|held| held.set_heavy_for_test(&PEERS[..heavy]));
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
@@ -155,7 +155,7 @@ async fn what_is_on_its_way_arrives_exactly_while_windows_become_small_and_large
 }
 
 #[tokio::test]
-async fn a_cut_answer_is_never_taken_for_a_whole_one() {
+async fn truncated_response_is_never_seen_as_complete() {
     let (listener, app) = listener().await;
     let chain = chain(app).await;
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
@@ -186,11 +186,11 @@ async fn the_last_answer_of_an_application_arrives_although_a_reset_follows_it()
         let ended = client.read_to_end(&mut heard).await.unwrap_err().kind();
         assert_eq!((&heard[..], ended), (&b"413"[..], ErrorKind::ConnectionReset));
     }
-    assert_eq!(calling(&chain.client).0, 1);
+    assert_eq!(outbound_session_counts(&chain.client).0, 1);
 }
 
 /// An application that answers after EOF. If the request starts with `!`, it sends without end.
-async fn talks_without_end() -> SocketAddr {
+async fn endless_app() -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
         loop {
@@ -214,9 +214,9 @@ async fn talks_without_end() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn whoever_does_not_read_keeps_nobody_waiting() {
-    let chain = chain(talks_without_end().await).await;
-    there_and_back(chain.entry).await;
+async fn stalled_reader_blocks_no_other_stream() {
+    let chain = chain(endless_app().await).await;
+    assert_round_trip(chain.entry).await;
     let mut slow = Vec::new();
     for _ in 0..16 {
         let mut stream = TcpStream::connect(chain.entry).await.unwrap();
@@ -225,21 +225,21 @@ async fn whoever_does_not_read_keeps_nobody_waiting() {
         slow.push(stream);
     }
     for _ in 0..10 {
-        timeout(PATIENCE, there_and_back(chain.entry)).await.expect("an answer in time");
+        timeout(PATIENCE, assert_round_trip(chain.entry)).await.expect("an answer in time");
     }
 }
 
 #[tokio::test]
-async fn the_right_to_call_is_asked_for_each_stream_and_open_ones_stay() {
+async fn each_stream_is_authorized_and_open_ones_stay() {
     let (listener, app) = listener().await;
     let mut chain = chain(app).await;
     let mut open = TcpStream::connect(chain.entry).await.unwrap();
     open.write_all(b"x").await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
     server.read_exact(&mut [0u8; 1]).await.unwrap();
-    assert_eq!(calling(&chain.client).0, 1);
-    chain.server.tell(vec![kept(app, &["west"])]);
-    assert!(hear(chain.entry).await.is_err());
+    assert_eq!(outbound_session_counts(&chain.client).0, 1);
+    chain.server.apply(vec![session_service(app, &["west"])]);
+    assert!(read_response(chain.entry).await.is_err());
     let refused = &chain.server.connections("inbound", 1).await[0];
     assert_eq!((&refused["result"], &refused["bytes_sent"]), (&"refused".into(), &0.into()), "{refused}");
     server.write_all(b"still").await.unwrap();
@@ -250,60 +250,60 @@ async fn the_right_to_call_is_asked_for_each_stream_and_open_ones_stay() {
 }
 
 #[tokio::test]
-async fn a_service_that_wants_no_sessions_any_more_gets_single_connections_at_once() {
+async fn disabling_sessions_switches_to_dedicated_connections_at_once() {
     let app = echo_at_end().await;
     let mut chain = chain(app).await;
-    there_and_back(chain.entry).await;
-    assert_eq!(calling(&chain.client).0, 1);
-    chain.server.tell(vec![inbound(vec![target(ENDPOINT, None, app)], &["east"])]);
+    assert_round_trip(chain.entry).await;
+    assert_eq!(outbound_session_counts(&chain.client).0, 1);
+    chain.server.apply(vec![inbound(vec![target(ENDPOINT, None, app)], &["east"])]);
     for _ in 0..3 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
-    eventually("the session ends", || calling(&chain.client).0 == 0).await;
+    eventually("the session ends", || outbound_session_counts(&chain.client).0 == 0).await;
     assert_eq!(chain.client.context.metrics.ejections.get(), 0, "nobody failed");
 }
 
 #[tokio::test]
-async fn while_much_is_unread_each_new_connection_is_by_itself() {
+async fn memory_pressure_makes_new_connections_dedicated() {
     let chain = chain(echo_at_end().await).await;
-    there_and_back(chain.entry).await;
-    chain.client.context.held.believe_much();
-    there_and_back(chain.entry).await;
+    assert_round_trip(chain.entry).await;
+    chain.client.context.memory_budget.set_pressure_for_test();
+    assert_round_trip(chain.entry).await;
     // The session's connection is still open.
     assert_eq!(chain.gateway.connections("gateway", 1).await.len(), 1);
-    assert_eq!(calling(&chain.client).0, 1);
+    assert_eq!(outbound_session_counts(&chain.client).0, 1);
 }
 
 #[tokio::test]
-async fn a_called_proxy_that_holds_much_takes_connections_by_themselves_and_nothing_fails() {
+async fn called_proxy_under_memory_pressure_accepts_dedicated_connections() {
     let chain = chain(echo_at_end().await).await;
-    there_and_back(chain.entry).await;
-    chain.server.context.held.believe_much();
+    assert_round_trip(chain.entry).await;
+    chain.server.context.memory_budget.set_pressure_for_test();
     for _ in 0..3 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
-    eventually("the session ends", || calling(&chain.client).0 == 0).await;
+    eventually("the session ends", || outbound_session_counts(&chain.client).0 == 0).await;
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);
 }
 
 #[tokio::test]
-async fn connections_beyond_the_sessions_that_are_kept_are_by_themselves() {
+async fn connections_beyond_pool_capacity_are_dedicated() {
     let (listener, app) = listener().await;
     let chain = chain(app).await;
     let mut open = Vec::new();
-    for _ in 0..MOST * STREAMS as usize + 2 {
+    for _ in 0..MAX_SESSIONS_PER_CALLER * MAX_STREAMS as usize + 2 {
         let mut client = TcpStream::connect(chain.entry).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.write_all(b"!").await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'!');
         open.push((client, server));
     }
-    assert_eq!(calling(&chain.client).0, i64::try_from(MOST).unwrap());
+    assert_eq!(outbound_session_counts(&chain.client).0, i64::try_from(MAX_SESSIONS_PER_CALLER).unwrap());
 }
 
 #[tokio::test]
 async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_streams() {
-    let mut chain = chain(nobody().await).await;
+    let mut chain = chain(closed_address().await).await;
     let (listener, at) = listener().await;
     let own = &chain.server.context.identity;
     let config = sealane_trust::tls::server_config(own, ClientAuth::None, &[tls::ALPN_SESSION]);
@@ -323,63 +323,63 @@ async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_strea
         }
     });
     let identities = [chain.west.id("ns/shop/sa/cart")];
-    chain.client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, at, &identities)])]);
+    chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, at, &identities)])]);
     let mut open = Vec::new();
     for sessions in [1, 1, 2, 2, 3] {
         let mut client = TcpStream::connect(chain.entry).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'!');
         // A stream without capacity would have timed out, and its session would have left the pool.
-        assert_eq!(on_shelf(&chain).len(), sessions);
+        assert_eq!(pooled_sessions(&chain).len(), sessions);
         open.push(client);
     }
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);
 }
 
 #[tokio::test]
-async fn another_certificate_makes_another_session() {
+async fn new_certificate_opens_new_session() {
     let chain = chain(echo_at_end().await).await;
-    there_and_back(chain.entry).await;
+    assert_round_trip(chain.entry).await;
     let (certificates, key) = chain.east.ca.certify("ns/shop/sa/web");
     chain.client.context.identity.replace(certificates, &key).unwrap();
-    there_and_back(chain.entry).await;
-    assert_eq!(calling(&chain.client).0, 2);
+    assert_round_trip(chain.entry).await;
+    assert_eq!(outbound_session_counts(&chain.client).0, 2);
 }
 
 #[tokio::test]
 async fn a_proxy_that_drains_sends_its_callers_elsewhere_without_a_failure() {
     let app = echo_at_end().await;
     let mut chain = chain(app).await;
-    there_and_back(chain.entry).await;
-    let mut other = Proxy::new(&chain.west, "ns/shop/sa/cart");
-    other.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
-    other.tell(vec![kept(app, &["east"])]);
+    assert_round_trip(chain.entry).await;
+    let mut other = TestProxy::new(&chain.west, "ns/shop/sa/cart");
+    other.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
+    other.apply(vec![session_service(app, &["east"])]);
     chain
         .gateway
-        .tell(vec![inbound(vec![target(OTHER_ENDPOINT, Some(other.sidecar().await), app)], &["east"])]);
+        .apply(vec![inbound(vec![target(OTHER_ENDPOINT, Some(other.sidecar().await), app)], &["east"])]);
     let drain = chain.server.context.drain.clone();
     drain.begin();
     for _ in 0..3 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
     timeout(PATIENCE, drain.finish(Duration::from_secs(60), Duration::ZERO)).await.expect("nothing is open");
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);
 }
 
 #[tokio::test]
-async fn a_calling_proxy_that_drains_waits_until_its_sessions_have_ended_which_they_do_soon() {
+async fn draining_caller_closes_its_sessions_promptly() {
     let chain = chain(echo_at_end().await).await;
-    there_and_back(chain.entry).await;
-    assert_eq!(calling(&chain.client).0, 1);
+    assert_round_trip(chain.entry).await;
+    assert_eq!(outbound_session_counts(&chain.client).0, 1);
     let drain = chain.client.context.drain.clone();
     drain.begin();
     let finished = drain.finish(Duration::from_secs(60), Duration::ZERO);
-    timeout(IDLE, finished).await.expect("no session is kept for others");
-    assert_eq!(calling(&chain.client).0, 0);
+    timeout(SESSION_IDLE_TIMEOUT, finished).await.expect("no session is kept for others");
+    assert_eq!(outbound_session_counts(&chain.client).0, 0);
 }
 
 #[tokio::test]
-async fn an_application_that_stops_costs_no_call_beside_another() {
-    let app = says("alive").await;
+async fn stopped_application_fails_over_to_another() {
+    let app = greeting_app("alive").await;
     let mut chain = chain(app).await;
     let (stopping, stops) = listener().await;
     let running = tokio::spawn(async move {
@@ -388,26 +388,26 @@ async fn an_application_that_stops_costs_no_call_beside_another() {
             let _ = stream.write_all(b"stops").await;
         }
     });
-    let mut other = Proxy::new(&chain.west, "ns/shop/sa/cart");
-    other.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
-    other.tell(vec![with_sessions(inbound(vec![target(OTHER_ENDPOINT, None, stops)], &["east"]))]);
+    let mut other = TestProxy::new(&chain.west, "ns/shop/sa/cart");
+    other.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
+    other.apply(vec![with_sessions(inbound(vec![target(OTHER_ENDPOINT, None, stops)], &["east"]))]);
     let second = target(OTHER_ENDPOINT, Some(other.sidecar().await), stops);
-    chain.gateway.tell(vec![inbound(vec![second.clone()], &["east"])]);
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("stops"));
+    chain.gateway.apply(vec![inbound(vec![second.clone()], &["east"])]);
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("stops"));
     let first = target(ENDPOINT, Some(chain.server.sidecar().await), app);
-    chain.gateway.tell(vec![inbound(vec![first, second], &["east"])]);
+    chain.gateway.apply(vec![inbound(vec![first, second], &["east"])]);
     running.abort();
     let _ = running.await;
     for _ in 0..20 {
-        assert_eq!(hear(chain.entry).await.as_deref(), Ok("alive"));
+        assert_eq!(read_response(chain.entry).await.as_deref(), Ok("alive"));
     }
     assert_eq!(chain.client.context.metrics.ejections.get(), 0, "the gateway is not to blame");
 }
 
 /// An import with several endpoints behind a gateway.
-fn to_several(chain: &Chain, gateway: SocketAddr, endpoints: u32) -> Item {
+fn to_several(chain: &ProxyChain, gateway: SocketAddr, endpoints: u32) -> ConfigItem {
     let mut via = by_gateway("west", Tier::Remote, gateway, &[chain.west.id("ns/shop/sa/cart")]);
-    if let Path::Gateway { weights, .. } = &mut via.path {
+    if let CandidateRoute::Gateway { weights, .. } = &mut via.path {
         weights.insert(port_name(), endpoints);
     }
     outbound(vec![via])
@@ -415,73 +415,73 @@ fn to_several(chain: &Chain, gateway: SocketAddr, endpoints: u32) -> Item {
 
 #[tokio::test]
 async fn sessions_through_a_gateway_go_to_different_endpoints() {
-    let (one, two) = (says("one").await, says("two").await);
+    let (one, two) = (greeting_app("one").await, greeting_app("two").await);
     let mut chain = chain(one).await;
-    let mut other = Proxy::new(&chain.west, "ns/shop/sa/cart");
-    other.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
-    other.tell(vec![with_sessions(inbound(vec![target(OTHER_ENDPOINT, None, two)], &["east"]))]);
+    let mut other = TestProxy::new(&chain.west, "ns/shop/sa/cart");
+    other.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
+    other.apply(vec![with_sessions(inbound(vec![target(OTHER_ENDPOINT, None, two)], &["east"]))]);
     let targets = vec![
         target(ENDPOINT, Some(chain.server.sidecar().await), one),
         target(OTHER_ENDPOINT, Some(other.sidecar().await), two),
     ];
-    chain.gateway.tell(vec![inbound(targets, &["east"])]);
+    chain.gateway.apply(vec![inbound(targets, &["east"])]);
     let way = to_several(&chain, chain.gateway_address, 2);
-    chain.client.tell(vec![way]);
-    let heard = [hear(chain.entry).await.unwrap(), hear(chain.entry).await.unwrap()];
+    chain.client.apply(vec![way]);
+    let heard = [read_response(chain.entry).await.unwrap(), read_response(chain.entry).await.unwrap()];
     assert_ne!(heard[0], heard[1]);
-    let opened = calling(&chain.client).0;
+    let opened = outbound_session_counts(&chain.client).0;
     for _ in 0..20 {
-        hear(chain.entry).await.unwrap();
+        read_response(chain.entry).await.unwrap();
     }
-    assert_eq!(calling(&chain.client).0, opened, "no further one is needed");
+    assert_eq!(outbound_session_counts(&chain.client).0, opened, "no further one is needed");
 }
 
 #[tokio::test]
-async fn a_connection_that_one_session_sends_away_does_not_ask_the_others() {
+async fn stream_refused_by_one_session_skips_the_other_pooled_ones() {
     let app = echo_at_end().await;
     let mut chain = chain(app).await;
     let way = to_several(&chain, chain.gateway_address, 3);
-    chain.client.tell(vec![way]);
+    chain.client.apply(vec![way]);
     for _ in 0..3 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
-    assert_eq!(calling(&chain.client).0, 3);
+    assert_eq!(outbound_session_counts(&chain.client).0, 3);
     // Now each session would refuse the stream.
-    chain.server.tell(vec![inbound(vec![target(ENDPOINT, None, app)], &["east"])]);
-    there_and_back(chain.entry).await;
-    eventually("one has ended", || calling(&chain.client).0 == 2).await;
+    chain.server.apply(vec![inbound(vec![target(ENDPOINT, None, app)], &["east"])]);
+    assert_round_trip(chain.entry).await;
+    eventually("one has ended", || outbound_session_counts(&chain.client).0 == 2).await;
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);
 }
 
 #[tokio::test]
-async fn sessions_through_gateways_that_cut_connections_at_once_are_not_kept() {
+async fn sessions_through_gateways_without_drain_time_are_not_pooled() {
     let mut chain = chain(echo_at_end().await).await;
-    chain.server.drains(Some(0));
+    chain.server.set_gateway_drain(Some(0));
     for _ in 0..3 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
-    let all_end = eventually("all end", || calling(&chain.client).0 == 0);
-    timeout(IDLE, all_end).await.expect("none waits for others");
-    chain.server.drains(Some(300));
+    let all_end = eventually("all end", || outbound_session_counts(&chain.client).0 == 0);
+    timeout(SESSION_IDLE_TIMEOUT, all_end).await.expect("none waits for others");
+    chain.server.set_gateway_drain(Some(300));
     // The first connection learns the drain time, and the others share the next session.
     for _ in 0..4 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
-    eventually("one is kept", || calling(&chain.client) == (1, 0)).await;
+    eventually("one is kept", || outbound_session_counts(&chain.client) == (1, 0)).await;
     let metrics = chain.client.context.metrics.text();
     assert!(metrics.contains("sessions_total{direction=\"outbound\"} 5\n"), "{metrics}");
 }
 
 /// A gateway that supports neither slots nor sessions, in front of another one.
-async fn former_gateway(to: SocketAddr) -> SocketAddr {
+async fn legacy_gateway(to: SocketAddr) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
         loop {
             let (mut near, _) = listener.accept().await.unwrap();
             tokio::spawn(async move {
                 let hello = tls::read_hello::hello(&mut near).await.unwrap();
-                if !hello.asks.server_name.as_ref().unwrap().starts_with('p') {
-                    return tls::read_hello::refuse(near, Alert::UnrecognizedName).await;
+                if !hello.parsed.server_name.as_ref().unwrap().starts_with('p') {
+                    return tls::read_hello::refuse(near, TlsAlert::UnrecognizedName).await;
                 }
                 let mut far = TcpStream::connect(to).await.unwrap();
                 far.write_all(hello.bytes.rest()).await.unwrap();
@@ -493,32 +493,32 @@ async fn former_gateway(to: SocketAddr) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_gateway_without_slots_is_asked_again_by_the_plain_name_and_nothing_fails() {
-    let mut chain = chain(says("hello").await).await;
-    let former = former_gateway(chain.gateway_address).await;
+async fn gateway_without_slots_is_retried_with_plain_sni() {
+    let mut chain = chain(greeting_app("hello").await).await;
+    let former = legacy_gateway(chain.gateway_address).await;
     let way = to_several(&chain, former, 3);
-    chain.client.tell(vec![way]);
+    chain.client.apply(vec![way]);
     for _ in 0..5 {
-        assert_eq!(hear(chain.entry).await.as_deref(), Ok("hello"));
+        assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
     }
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);
-    eventually("each session had one stream", || calling(&chain.client) == (0, 0)).await;
+    eventually("each session had one stream", || outbound_session_counts(&chain.client) == (0, 0)).await;
     let through = chain.gateway.connections("gateway", 5).await;
     assert!(through.iter().all(|one| one["sni"] == "p80.cart.shop.svc.clusterset.local"), "{through:#?}");
 }
 
 /// A relay that, once triggered, drops all data on the connections opened before.
-async fn forgetful(to: SocketAddr, word: CancellationToken) -> SocketAddr {
+async fn blackhole_relay(to: SocketAddr, trigger: CancellationToken) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
         loop {
             let (mut near, _) = listener.accept().await.unwrap();
-            let (word, is_late) = (word.clone(), word.is_cancelled());
+            let (trigger, is_late) = (trigger.clone(), trigger.is_cancelled());
             tokio::spawn(async move {
                 let mut far = TcpStream::connect(to).await.unwrap();
                 tokio::select! {
                     _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
-                    () = word.cancelled(), if !is_late => std::future::pending::<()>().await,
+                    () = trigger.cancelled(), if !is_late => std::future::pending::<()>().await,
                 }
             });
         }
@@ -527,23 +527,27 @@ async fn forgetful(to: SocketAddr, word: CancellationToken) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_call_to_whom_nobody_has_heard_for_a_while_can_still_go_elsewhere() {
+async fn call_on_a_silent_session_can_still_fail_over() {
     let mut chain = chain(echo_at_end().await).await;
-    let word = CancellationToken::new();
-    let way = forgetful(chain.gateway_address, word.clone()).await;
+    let trigger = CancellationToken::new();
+    let way = blackhole_relay(chain.gateway_address, trigger.clone()).await;
     let identities = [chain.west.id("ns/shop/sa/cart")];
-    chain.client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, way, &identities)])]);
-    there_and_back(chain.entry).await;
-    word.cancel();
-    tokio::time::sleep(SILENCE).await;
-    timeout(PATIENCE, there_and_back(chain.entry)).await.expect("an answer by another session");
+    chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, way, &identities)])]);
+    assert_round_trip(chain.entry).await;
+    trigger.cancel();
+    tokio::time::sleep(SILENCE_TIMEOUT).await;
+    timeout(PATIENCE, assert_round_trip(chain.entry)).await.expect("an answer by another session");
 }
 
 /// Connects to a proxy of west as a proxy of east, offering these ALPN protocols.
-async fn speaks(chain: &Chain, at: SocketAddr, protocols: &[&[u8]]) -> Result<ClientStream, DialError> {
+async fn dial_with_alpn(
+    chain: &ProxyChain,
+    at: SocketAddr,
+    protocols: &[&[u8]],
+) -> Result<ClientStream, DialError> {
     let accepted = BTreeSet::from([chain.west.id("ns/shop/sa/cart")]);
     let (own, roots) = (&chain.client.context.identity, chain.west.ca.bundle());
-    let config = tls::client::config(own, roots, accepted, Answerer::Anyone);
+    let config = tls::client::config(own, roots, accepted, TlsTerminator::Any);
     let mut config = rustls::ClientConfig::clone(&config);
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     let name = tls_name(&ServerName::parse("p80.cart.shop.svc.clusterset.local").unwrap()).unwrap();
@@ -552,27 +556,27 @@ async fn speaks(chain: &Chain, at: SocketAddr, protocols: &[&[u8]]) -> Result<Cl
 }
 
 #[tokio::test]
-async fn a_former_caller_is_served_as_before() {
-    let chain = chain(says("hello").await).await;
-    let mut stream = speaks(&chain, chain.gateway_address, &[tls::ALPN]).await.unwrap();
+async fn legacy_caller_without_sessions_is_served() {
+    let chain = chain(greeting_app("hello").await).await;
+    let mut stream = dial_with_alpn(&chain, chain.gateway_address, &[tls::ALPN]).await.unwrap();
     let mut heard = String::new();
     stream.read_to_string(&mut heard).await.unwrap();
     assert_eq!(heard, "hello");
 }
 
 #[tokio::test]
-async fn a_gateway_passes_on_protocols_that_are_yet_to_come() {
-    let chain = chain(says("hello").await).await;
-    let refused = speaks(&chain, chain.gateway_address, &[b"sealane-next/1"]).await.err();
+async fn gateway_forwards_unknown_alpn_protocols() {
+    let chain = chain(greeting_app("hello").await).await;
+    let refused = dial_with_alpn(&chain, chain.gateway_address, &[b"sealane-next/1"]).await.err();
     let Some(DialError::Handshake { source, .. }) = refused else { panic!("{refused:?}") };
     assert_eq!(tls::alert_of(&source), Some(rustls::AlertDescription::NoApplicationProtocol));
     assert_eq!(chain.gateway.connections("gateway", 1).await[0]["path"], "spliced");
 }
 
 /// A raw HTTP/2 session that can send arbitrary requests.
-async fn session(chain: &Chain) -> SendRequest<Bytes> {
+async fn session(chain: &ProxyChain) -> SendRequest<Bytes> {
     let sidecar = chain.server.sidecar().await;
-    let stream = speaks(chain, sidecar, &[tls::ALPN_SESSION]).await.unwrap();
+    let stream = dial_with_alpn(chain, sidecar, &[tls::ALPN_SESSION]).await.unwrap();
     let (requests, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
     requests
@@ -588,20 +592,20 @@ fn request(protocol: &'static str) -> Request<()> {
 
 #[tokio::test]
 async fn an_unknown_request_is_refused_and_the_session_goes_on() {
-    let chain = chain(says("hello").await).await;
+    let chain = chain(greeting_app("hello").await).await;
     let mut session = session(&chain).await;
     let (answer, _) = session.send_request(request("websocket"), false).unwrap();
     let answer = answer.await.unwrap();
     assert_eq!(answer.status(), StatusCode::BAD_REQUEST);
     assert_eq!(answer.headers()["proxy-status"], "sealane; error=http_request_error");
-    let (answer, _send) = session.send_request(request(TUNNEL), false).unwrap();
+    let (answer, _send) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     let mut answer = answer.await.unwrap();
     assert_eq!(answer.status(), StatusCode::OK);
     assert_eq!(answer.body_mut().data().await.unwrap().unwrap(), "hello");
 }
 
 #[tokio::test]
-async fn what_comes_for_an_application_that_is_still_dialled_is_counted_and_can_be_ended() {
+async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted() {
     const SENT: usize = 60_000;
     // The listen queue holds exactly one connection.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -609,47 +613,47 @@ async fn what_comes_for_an_application_that_is_still_dialled_is_counted_and_can_
     let hanging = socket.listen(0).unwrap();
     let chain = chain(hanging.local_addr().unwrap()).await;
     let mut session = session(&chain).await;
-    let (taken, _first) = session.send_request(request(TUNNEL), false).unwrap();
+    let (taken, _first) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     assert_eq!(taken.await.unwrap().status(), StatusCode::OK);
-    let (refused, mut second) = session.send_request(request(TUNNEL), false).unwrap();
+    let (refused, mut second) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     // More frames than h2 may queue.
     for _ in 0..SENT / 2 {
         second.send_data(Bytes::from_static(b"ab"), false).unwrap();
     }
     let server = &chain.server.context;
-    eventually("it is counted", || server.held.bytes() == SENT).await;
+    eventually("it is counted", || server.memory_budget.bytes() == SENT).await;
     for open in server.connections.open() {
-        open.revoked.tell(TOO_MUCH);
+        open.revoked.revoke(MEMORY_EXCEEDED);
     }
     let refused = timeout(PATIENCE, refused).await.expect("an answer").unwrap();
     assert_eq!(refused.headers()["proxy-status"], "sealane; error=connection_limit_reached");
-    eventually("it is let go", || server.held.bytes() == 0).await;
+    eventually("it is let go", || server.memory_budget.bytes() == 0).await;
 }
 
 #[tokio::test]
-async fn a_session_beyond_those_that_a_caller_may_keep_carries_one_stream() {
-    let chain = chain(says("hello").await).await;
-    let held = &chain.server.context.held;
+async fn session_beyond_callers_limit_carries_one_stream() {
+    let chain = chain(greeting_app("hello").await).await;
+    let held = &chain.server.context.memory_budget;
     let caller = Arc::from("spiffe://east.test/ns/shop/sa/web");
-    let all: Vec<_> = std::iter::from_fn(|| held.enter(&caller)).collect();
+    let all: Vec<_> = std::iter::from_fn(|| held.admit_session(&caller)).collect();
     assert!(!all.is_empty());
     let session = session(&chain).await;
     // Both requests are sent before any response arrives.
-    let (first, _first) = session.clone().send_request(request(TUNNEL), false).unwrap();
-    let (second, _second) = session.clone().send_request(request(TUNNEL), false).unwrap();
+    let (first, _first) = session.clone().send_request(request(TUNNEL_PROTOCOL), false).unwrap();
+    let (second, _second) = session.clone().send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     assert_eq!(first.await.unwrap().status(), StatusCode::OK);
     assert_eq!(second.await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
 }
 
 #[tokio::test]
-async fn a_session_that_must_end_does_so_although_its_caller_reads_nothing() {
+async fn aborted_session_closes_although_caller_reads_nothing() {
     const MUCH: u32 = 64 * 1024 * 1024;
-    let chain = chain(talks_without_end().await).await;
-    let stream = speaks(&chain, chain.server.sidecar().await, &[tls::ALPN_SESSION]).await.unwrap();
+    let chain = chain(endless_app().await).await;
+    let stream = dial_with_alpn(&chain, chain.server.sidecar().await, &[tls::ALPN_SESSION]).await.unwrap();
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(MUCH).initial_connection_window_size(MUCH);
     let (mut session, mut connection) = builder.handshake::<_, Bytes>(stream).await.unwrap();
-    let (answer, mut send) = session.send_request(request(TUNNEL), false).unwrap();
+    let (answer, mut send) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     send.send_data(Bytes::from_static(b"!"), false).unwrap();
     let mut body = tokio::select! {
         ended = &mut connection => panic!("{ended:?}"),
@@ -661,25 +665,25 @@ async fn a_session_that_must_end_does_so_although_its_caller_reads_nothing() {
     }
     // From here on the caller reads nothing, and the buffers soon fill up.
     let server = &chain.server.context;
-    let (sent, _) = server.metrics.flows(Direction::Inbound, Some(&service()));
+    let (sent, _) = server.metrics.byte_counters(TrafficDirection::Inbound, Some(&service()));
     let mut before = 0;
     while sent.get() != before {
         before = sent.get();
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let east: ClusterName = "east".parse().unwrap();
-    server.current.load().peers.get(&east).unwrap().gone.cancel();
-    eventually("it ends", || server.metrics.sessions.open(Direction::Inbound).0 == 0).await;
+    server.current.load().peers.get(&east).unwrap().removed.cancel();
+    eventually("it ends", || server.metrics.sessions.open(TrafficDirection::Inbound).0 == 0).await;
 }
 
 #[tokio::test]
-async fn streams_that_are_taken_back_without_end_cost_their_session_and_nobody_else_anything() {
-    let chain = chain(says("hello").await).await;
+async fn rapid_reset_ends_only_its_own_session() {
+    let chain = chain(greeting_app("hello").await).await;
     let session = session(&chain).await;
     let flood = async {
         loop {
             // A clone is not held to the stream limit.
-            match session.clone().send_request(request(TUNNEL), false) {
+            match session.clone().send_request(request(TUNNEL_PROTOCOL), false) {
                 Ok((_, mut stream)) => stream.send_reset(h2::Reason::CANCEL),
                 Err(error) => return error,
             }
@@ -688,5 +692,5 @@ async fn streams_that_are_taken_back_without_end_cost_their_session_and_nobody_e
     };
     let ended = timeout(PATIENCE, flood).await.expect("the session ends");
     assert!(ended.is_remote() || ended.is_io(), "{ended}");
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("hello"));
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
 }

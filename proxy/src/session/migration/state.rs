@@ -5,30 +5,34 @@
 
 /// The path that one direction uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Way {
+pub(super) enum DirectionPath {
     /// The session stream.
     #[default]
     Stream,
     /// The dedicated connection.
-    Own,
+    Dedicated,
     /// The direction has ended.
-    Over,
+    Closed,
 }
 
-impl Way {
+impl DirectionPath {
     /// Switches writes to the confirmed dedicated connection. Returns whether the stream must be ended with the migration
     /// trailer.
-    pub(super) fn moves(&mut self) -> bool {
-        let moves = *self == Way::Stream;
+    pub(super) fn migrate(&mut self) -> bool {
+        let moves = *self == DirectionPath::Stream;
         if moves {
-            *self = Way::Own;
+            *self = DirectionPath::Dedicated;
         }
         moves
     }
 
     /// Handles EOF on the current path. `is_continued` is set if the migration trailer came with it.
-    pub(super) fn ends(&mut self, is_continued: bool) {
-        *self = if *self == Way::Stream && is_continued { Way::Own } else { Way::Over };
+    pub(super) fn end(&mut self, is_continued: bool) {
+        *self = if *self == DirectionPath::Stream && is_continued {
+            DirectionPath::Dedicated
+        } else {
+            DirectionPath::Closed
+        };
     }
 }
 
@@ -40,62 +44,62 @@ mod tests {
 
     /// A unit of data on a path.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum Piece {
+    enum ModelFrame {
         Byte(u8),
-        End { is_continued: bool },
+        ModelEnd { is_continued: bool },
     }
 
     /// One end of a connection, with the data that it has sent on its two paths.
     #[derive(Debug, Default)]
-    struct End {
-        says: Way,
-        hears: Way,
-        has_own: bool,
-        stream: VecDeque<Piece>,
-        own: VecDeque<Piece>,
-        said: Vec<u8>,
-        heard: Vec<u8>,
+    struct ModelEnd {
+        write_path: DirectionPath,
+        read_path: DirectionPath,
+        has_dedicated: bool,
+        stream: VecDeque<ModelFrame>,
+        dedicated: VecDeque<ModelFrame>,
+        sent: Vec<u8>,
+        received: Vec<u8>,
     }
 
-    impl End {
-        fn put(&mut self, piece: Piece) {
-            match self.says {
-                Way::Stream => self.stream.push_back(piece),
-                Way::Own => self.own.push_back(piece),
-                Way::Over => unreachable!("nothing is said after the end"),
+    impl ModelEnd {
+        fn put(&mut self, piece: ModelFrame) {
+            match self.write_path {
+                DirectionPath::Stream => self.stream.push_back(piece),
+                DirectionPath::Dedicated => self.dedicated.push_back(piece),
+                DirectionPath::Closed => unreachable!("nothing is said after the end"),
             }
         }
 
-        fn say(&mut self, byte: u8) {
-            if self.says != Way::Over {
-                self.put(Piece::Byte(byte));
-                self.said.push(byte);
+        fn send(&mut self, byte: u8) {
+            if self.write_path != DirectionPath::Closed {
+                self.put(ModelFrame::Byte(byte));
+                self.sent.push(byte);
             }
         }
 
         fn end(&mut self) {
-            if self.says != Way::Over {
-                self.put(Piece::End { is_continued: false });
-                self.says.ends(false);
+            if self.write_path != DirectionPath::Closed {
+                self.put(ModelFrame::ModelEnd { is_continued: false });
+                self.write_path.end(false);
             }
         }
 
-        fn get_own(&mut self) {
-            self.has_own = true;
-            if self.says.moves() {
-                self.stream.push_back(Piece::End { is_continued: true });
+        fn get_dedicated(&mut self) {
+            self.has_dedicated = true;
+            if self.write_path.migrate() {
+                self.stream.push_back(ModelFrame::ModelEnd { is_continued: true });
             }
         }
 
-        fn hear(&mut self, other: &mut End) -> bool {
-            let piece = match self.hears {
-                Way::Stream => other.stream.pop_front(),
-                Way::Own if self.has_own => other.own.pop_front(),
-                Way::Own | Way::Over => None,
+        fn receive(&mut self, other: &mut ModelEnd) -> bool {
+            let piece = match self.read_path {
+                DirectionPath::Stream => other.stream.pop_front(),
+                DirectionPath::Dedicated if self.has_dedicated => other.dedicated.pop_front(),
+                DirectionPath::Dedicated | DirectionPath::Closed => None,
             };
             match piece {
-                Some(Piece::Byte(byte)) => self.heard.push(byte),
-                Some(Piece::End { is_continued }) => self.hears.ends(is_continued),
+                Some(ModelFrame::Byte(byte)) => self.received.push(byte),
+                Some(ModelFrame::ModelEnd { is_continued }) => self.read_path.end(is_continued),
                 None => return false,
             }
             true
@@ -107,7 +111,7 @@ mod tests {
         fn all_that_is_said_is_heard_once_and_in_order_whenever_the_ends_move(
             steps in proptest::collection::vec((0u8..8, any::<bool>()), 0..200),
         ) {
-            let (mut caller, mut called) = (End::default(), End::default());
+            let (mut caller, mut called) = (ModelEnd::default(), ModelEnd::default());
             for (number, (step, is_caller)) in steps.into_iter().enumerate() {
                 let (one, other) = match is_caller {
                     true => (&mut caller, &mut called),
@@ -116,21 +120,21 @@ mod tests {
                 match step {
                     0 if number % 4 == 0 => one.end(),
                     // The caller confirms, and the called side receives that later.
-                    1 if is_caller || other.has_own => one.get_own(),
-                    2..=4 => { one.hear(other); }
-                    _ => one.say(number as u8),
+                    1 if is_caller || other.has_dedicated => one.get_dedicated(),
+                    2..=4 => { one.receive(other); }
+                    _ => one.send(number as u8),
                 }
             }
-            if caller.has_own {
-                called.get_own();
+            if caller.has_dedicated {
+                called.get_dedicated();
             }
             caller.end();
             called.end();
-            while caller.hear(&mut called) || called.hear(&mut caller) {}
-            prop_assert_eq!(&caller.heard, &called.said);
-            prop_assert_eq!(&called.heard, &caller.said);
-            prop_assert_eq!([caller.hears, called.hears, caller.says, called.says], [Way::Over; 4]);
-            prop_assert!([&caller, &called].iter().all(|end| end.stream.is_empty() && end.own.is_empty()));
+            while caller.receive(&mut called) || called.receive(&mut caller) {}
+            prop_assert_eq!(&caller.received, &called.sent);
+            prop_assert_eq!(&called.received, &caller.sent);
+            prop_assert_eq!([caller.read_path, called.read_path, caller.write_path, called.write_path], [DirectionPath::Closed; 4]);
+            prop_assert!([&caller, &called].iter().all(|end| end.stream.is_empty() && end.dedicated.is_empty()));
         }
     }
 }

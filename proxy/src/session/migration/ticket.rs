@@ -5,26 +5,26 @@ use sealane_core::name::EndpointId;
 use std::fmt;
 
 /// The header with the ticket, in the response that accepts a stream.
-const CONTINUE: &str = "sealane-continue";
+const CONTINUE_HEADER: &str = "sealane-continue";
 /// The length of a token in hex digits.
-const DIGITS: usize = 32;
+const TOKEN_HEX_DIGITS: usize = 32;
 
 /// A stream's endpoint, and a secret token that only its caller knows.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Ticket {
+pub(crate) struct MigrationTicket {
     /// The endpoint to name in the SNI.
     pub(crate) endpoint: EndpointId,
     /// The random, single-use token.
     pub(crate) token: u128,
 }
 
-impl fmt::Debug for Ticket {
+impl fmt::Debug for MigrationTicket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Ticket").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
 }
 
-impl Ticket {
+impl MigrationTicket {
     /// Adds the ticket to response headers.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         let text = format!("{}.{:032x}", self.endpoint, self.token);
@@ -32,16 +32,17 @@ impl Ticket {
         if let Ok(mut value) = HeaderValue::try_from(text) {
             // Each value is used once, so keep it out of the HPACK table.
             value.set_sensitive(true);
-            headers.insert(CONTINUE, value);
+            headers.insert(CONTINUE_HEADER, value);
         }
     }
 
     /// Parses the ticket from response headers; `None` if the stream cannot migrate.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
-        let (endpoint, token) = headers.get(CONTINUE)?.to_str().ok()?.split_once('.')?;
-        let is_token = token.len() == DIGITS && token.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let (endpoint, token) = headers.get(CONTINUE_HEADER)?.to_str().ok()?.split_once('.')?;
+        let is_token =
+            token.len() == TOKEN_HEX_DIGITS && token.bytes().all(|digit| digit.is_ascii_hexdigit());
         let token = u128::from_str_radix(token, 16).ok().filter(|_| is_token)?;
-        Some(Ticket { endpoint: EndpointId::parse(endpoint).ok()?, token })
+        Some(MigrationTicket { endpoint: EndpointId::parse(endpoint).ok()?, token })
     }
 }
 
@@ -50,9 +51,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn read(text: &str) -> Option<Ticket> {
-        Ticket::read(&HeaderMap::from_iter([(
-            CONTINUE.parse().unwrap(),
+    fn read(text: &str) -> Option<MigrationTicket> {
+        MigrationTicket::read(&HeaderMap::from_iter([(
+            CONTINUE_HEADER.parse().unwrap(),
             HeaderValue::from_str(text).unwrap(),
         )]))
     }
@@ -60,18 +61,18 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_written_is_read(token: u128) {
-            let ticket = Ticket { endpoint: EndpointId::parse("e-aaaaaaaaaaaaa").unwrap(), token };
+            let ticket = MigrationTicket { endpoint: EndpointId::parse("e-aaaaaaaaaaaaa").unwrap(), token };
             let mut headers = HeaderMap::new();
             ticket.write(&mut headers);
-            prop_assert_eq!(Ticket::read(&headers), Some(ticket));
+            prop_assert_eq!(MigrationTicket::read(&headers), Some(ticket));
         }
     }
 
     #[test]
-    fn nothing_else_is_read() {
+    fn malformed_ticket_is_ignored() {
         let token = "0123456789abcdef0123456789abcdef";
         assert!(read(&format!("e-aaaaaaaaaaaaa.{token}")).is_some());
-        assert_eq!(Ticket::read(&HeaderMap::new()), None);
+        assert_eq!(MigrationTicket::read(&HeaderMap::new()), None);
         for text in [
             String::new(),
             token.to_owned(),
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn no_log_shows_the_token() {
-        let ticket = Ticket { endpoint: EndpointId::parse("e-aaaaaaaaaaaaa").unwrap(), token: 7 };
+        let ticket = MigrationTicket { endpoint: EndpointId::parse("e-aaaaaaaaaaaaa").unwrap(), token: 7 };
         assert_eq!(format!("{ticket:?}"), "Ticket { endpoint: \"e-aaaaaaaaaaaaa\", .. }");
     }
 }

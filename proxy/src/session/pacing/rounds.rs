@@ -1,44 +1,48 @@
 //! Delay-based congestion control for pacing: how much one stream may send per round, given the last round-trip times. Pure.
 
-use crate::session::WINDOW;
+use crate::session::STREAM_WINDOW_SIZE;
 use std::time::Duration;
 
 /// A link with at least this round-trip time is slow. On a faster one, head-of-line delay is too small to justify pacing.
-const SLOW: Duration = Duration::from_millis(10);
+const SLOW_LINK_MIN_DELAY: Duration = Duration::from_millis(10);
 /// Queueing delay is compared with the round-trip time, but at least with this: busy machines delay some replies by half of
 /// it.
-const JITTER: Duration = Duration::from_millis(20);
+const MIN_REFERENCE_DELAY: Duration = Duration::from_millis(20);
 /// The initial and minimum share: about TCP's initial congestion window.
-pub(super) const FIRST: usize = 16 * 1024;
+pub(super) const INITIAL_SHARE_BYTES: usize = 16 * 1024;
 /// The maximum share.
-const MOST: usize = WINDOW as usize;
+const MAX_SHARE_BYTES: usize = STREAM_WINDOW_SIZE as usize;
 /// After this many idle round trips, slow start begins again, as in TCP.
-const PAUSE: u32 = 4;
+const IDLE_RESTART_RTTS: u32 = 4;
 
 /// A session's estimate of its link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Rounds {
+pub(super) struct LinkEstimate {
     /// The round-trip time of a ping that is not queued behind our data.
-    pub(super) trip: Duration,
+    pub(super) rtt: Duration,
     share: usize,
     /// The share doubles up to this threshold. Above it, it grows slowly, as in TCP congestion avoidance.
-    safe: usize,
+    slow_start_threshold: usize,
 }
 
-impl Rounds {
+impl LinkEstimate {
     /// Creates an estimate from the first ping's round-trip time.
-    pub(super) fn new(trip: Duration) -> Self {
-        Rounds { trip, share: FIRST, safe: MOST }
+    pub(super) fn new(rtt: Duration) -> Self {
+        LinkEstimate { rtt, share: INITIAL_SHARE_BYTES, slow_start_threshold: MAX_SHARE_BYTES }
     }
 
     /// Whether streams are paced.
     pub(super) fn is_slow(self) -> bool {
-        self.trip >= SLOW
+        self.rtt >= SLOW_LINK_MIN_DELAY
     }
 
     /// The estimate after an idle period.
-    pub(super) fn rested(self, pause: Duration) -> Self {
-        if pause > PAUSE * self.trip { Rounds { share: FIRST, ..self } } else { self }
+    pub(super) fn after_idle(self, idle: Duration) -> Self {
+        if idle > IDLE_RESTART_RTTS * self.rtt {
+            LinkEstimate { share: INITIAL_SHARE_BYTES, ..self }
+        } else {
+            self
+        }
     }
 
     /// The bytes that a stream may send before it waits for the next pacing round.
@@ -48,22 +52,26 @@ impl Rounds {
 
     /// The estimate after a round whose ping took this long. Any time above the round trip is queueing delay behind the
     /// streams' data.
-    pub(super) fn after(self, took: Duration) -> Self {
-        let Rounds { trip, share, safe } = self;
-        let (waited, unit) = (took.saturating_sub(trip), trip.max(JITTER));
-        if waited < unit / 2 {
-            let share = (2 * share).min(safe).max(share + share / 8).min(MOST);
-            return Rounds { trip: trip.min(took), share, safe: safe.max(share) };
+    pub(super) fn after_round(self, took: Duration) -> Self {
+        let LinkEstimate { rtt, share, slow_start_threshold } = self;
+        let (queue_delay, unit) = (took.saturating_sub(rtt), rtt.max(MIN_REFERENCE_DELAY));
+        if queue_delay < unit / 2 {
+            let share = (2 * share).min(slow_start_threshold).max(share + share / 8).min(MAX_SHARE_BYTES);
+            return LinkEstimate {
+                rtt: rtt.min(took),
+                share,
+                slow_start_threshold: slow_start_threshold.max(share),
+            };
         }
-        if share == FIRST {
+        if share == INITIAL_SHARE_BYTES {
             // Even the minimum share is delayed: other traffic fills the link, or the route has become longer.
-            return Rounds { trip: trip + waited / 8, ..self };
+            return LinkEstimate { rtt: rtt + queue_delay / 8, ..self };
         }
-        if waited < unit * 3 / 4 {
+        if queue_delay < unit * 3 / 4 {
             return self;
         }
-        let share = (share / 2).max(FIRST);
-        Rounds { trip, share, safe: share }
+        let share = (share / 2).max(INITIAL_SHARE_BYTES);
+        LinkEstimate { rtt, share, slow_start_threshold: share }
     }
 }
 
@@ -77,42 +85,43 @@ mod tests {
 
     #[test]
     fn the_share_doubles_until_a_ping_waits_and_grows_slowly_after_that() {
-        let mut rounds = Rounds::new(ms(50));
+        let mut rounds = LinkEstimate::new(ms(50));
         for (took, kibibytes) in
             [(50, 32), (74, 64), (75, 64), (50, 128), (87, 128), (88, 64), (50, 72), (50, 81)]
         {
-            rounds = rounds.after(ms(took));
+            rounds = rounds.after_round(ms(took));
             assert_eq!(rounds.share(), kibibytes * 1024, "after {took} ms");
         }
-        assert_eq!(rounds.rested(ms(200)), rounds);
-        let mut rested = rounds.rested(ms(201));
+        assert_eq!(rounds.after_idle(ms(200)), rounds);
+        let mut rested = rounds.after_idle(ms(201));
         for kibibytes in [16, 32, 64, 81] {
             assert_eq!(rested.share(), kibibytes * 1024);
-            rested = rested.after(ms(50));
+            rested = rested.after_round(ms(50));
         }
     }
 
     #[test]
-    fn the_share_stays_within_its_bounds_and_recovers_on_a_way_that_became_longer() {
-        let mut rounds = Rounds::new(ms(20));
+    fn share_stays_in_bounds_and_recovers_on_a_longer_route() {
+        let mut rounds = LinkEstimate::new(ms(20));
         for _ in 0..50 {
-            rounds = rounds.after(ms(100));
-            assert!((FIRST..=MOST).contains(&rounds.share()), "{rounds:?}");
+            rounds = rounds.after_round(ms(100));
+            assert!((INITIAL_SHARE_BYTES..=MAX_SHARE_BYTES).contains(&rounds.share()), "{rounds:?}");
         }
-        assert_eq!(rounds.share(), MOST);
+        assert_eq!(rounds.share(), MAX_SHARE_BYTES);
     }
 
     #[test]
     fn neither_jitter_nor_a_late_first_answer_keeps_the_share_small() {
-        let rounds =
-            [40, 19, 10, 19].into_iter().fold(Rounds::new(ms(10)), |rounds, took| rounds.after(ms(took)));
-        assert_eq!(rounds.share(), 8 * FIRST);
+        let rounds = [40, 19, 10, 19]
+            .into_iter()
+            .fold(LinkEstimate::new(ms(10)), |rounds, took| rounds.after_round(ms(took)));
+        assert_eq!(rounds.share(), 8 * INITIAL_SHARE_BYTES);
     }
 
     #[test]
     fn one_quick_answer_shows_that_the_link_is_not_slow() {
-        let rounds = Rounds::new(ms(30));
-        assert!(rounds.is_slow() && !rounds.after(ms(1)).is_slow());
-        assert!(!rounds.after(ms(1)).after(ms(30)).is_slow());
+        let rounds = LinkEstimate::new(ms(30));
+        assert!(rounds.is_slow() && !rounds.after_round(ms(1)).is_slow());
+        assert!(!rounds.after_round(ms(1)).after_round(ms(30)).is_slow());
     }
 }

@@ -1,12 +1,12 @@
 //! Tunnels of a real HTTP/2 session over a link with latency, in simulated time.
 
-use super::rounds::{FIRST, Rounds};
-use super::{PATIENCE, Pace, Spent};
-use crate::session::memory_budget::Holder;
-use crate::session::recv_buffer::Stock;
-use crate::session::transport::Told;
+use super::rounds::{INITIAL_SHARE_BYTES, LinkEstimate};
+use super::{PING_TIMEOUT, Pacer, StreamPacing};
+use crate::session::memory_budget::BufferAccount;
+use crate::session::recv_buffer::RecvBuffer;
+use crate::session::transport::TransportState;
 use crate::session::tunnel::Tunnel;
-use crate::session::{self, STREAMS, WINDOW};
+use crate::session::{self, MAX_STREAMS, STREAM_WINDOW_SIZE};
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const TRIP: Duration = Duration::from_millis(50);
+const ROUND_TRIP_DELAY: Duration = Duration::from_millis(50);
 
 /// One direction of a link that carries a kilobyte per millisecond. Like a gateway, it buffers without limit.
 fn carry(
@@ -55,26 +55,26 @@ fn link(trip: Duration) -> (DuplexStream, DuplexStream) {
 type Stream = (Tunnel, RecvStream, SendStream<Bytes>);
 
 /// Opens a session with `count` streams. Returns them, and the task of the called side.
-async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
+async fn open_session(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
     let (near, far) = link(trip);
     let (mut requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
     tokio::spawn(connection);
     let mut called = session::server().handshake::<_, Bytes>(far).await.unwrap();
-    let (told, pings) = (Arc::<Told>::default(), called.ping_pong());
+    let (told, pings) = (Arc::<TransportState>::default(), called.ping_pong());
     let (give, mut tunnels) = mpsc::unbounded_channel();
     let driving = tokio::spawn(async move {
         let accepting = async {
             while let Some(Ok((request, mut respond))) = called.accept().await {
                 let send = respond.send_response(Response::new(()), false).unwrap();
-                let (held, end) = (Arc::default(), Arc::default());
-                let holder = Holder { held, peer: "caller".into(), is_ours: false, end };
-                let came = (request.into_body(), Stock::default());
-                let _ = give.send(Tunnel::taken(came, send, Arc::clone(&told), holder));
+                let (budget, revocation) = (Arc::default(), Arc::default());
+                let holder = BufferAccount { budget, peer: "caller".into(), is_outbound: false, revocation };
+                let came = (request.into_body(), RecvBuffer::default());
+                let _ = give.send(Tunnel::inbound(came, send, Arc::clone(&told), holder));
             }
         };
         tokio::select! {
             () = accepting => {}
-            () = told.pace.keep(pings) => {}
+            () = told.pacer.run_rounds(pings) => {}
         }
     });
     let mut streams = Vec::new();
@@ -87,7 +87,7 @@ async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
     (streams, driving)
 }
 
-async fn hear(receive: &mut RecvStream, mut bytes: usize) {
+async fn receive_bytes(receive: &mut RecvStream, mut bytes: usize) {
     while bytes > 0 {
         let piece = receive.data().await.unwrap().unwrap();
         receive.flow_control().release_capacity(piece.len()).unwrap();
@@ -98,38 +98,40 @@ async fn hear(receive: &mut RecvStream, mut bytes: usize) {
 #[tokio::test(start_paused = true)]
 async fn a_download_delays_small_messages_by_little_more_than_a_round_trip() {
     const MUCH: usize = 1024 * 1024;
-    let (mut streams, _driving) = opened(TRIP, 2).await;
+    let (mut streams, _driving) = open_session(ROUND_TRIP_DELAY, 2).await;
     let (mut small, mut hears_small, _open) = streams.remove(0);
     let (mut large, mut hears_large, _open) = streams.remove(0);
     let download = tokio::spawn(async move {
         let (began, bytes) = (Instant::now(), vec![7u8; MUCH]);
-        tokio::join!(large.write_all(&bytes), hear(&mut hears_large, MUCH)).0.unwrap();
+        tokio::join!(large.write_all(&bytes), receive_bytes(&mut hears_large, MUCH)).0.unwrap();
         began.elapsed()
     });
     let mut longest = Duration::ZERO;
     while !download.is_finished() {
         let began = Instant::now();
         small.write_all(&[7; 1_000]).await.unwrap();
-        hear(&mut hears_small, 1_000).await;
-        longest = longest.max(began.elapsed() - TRIP / 2);
+        receive_bytes(&mut hears_small, 1_000).await;
+        longest = longest.max(began.elapsed() - ROUND_TRIP_DELAY / 2);
     }
     // A whole window would take ten round trips.
-    assert!(longest < TRIP * 3 / 2, "{longest:?}");
+    assert!(longest < ROUND_TRIP_DELAY * 3 / 2, "{longest:?}");
     let took = download.await.unwrap();
-    assert!(took < 3 * 21 * TRIP, "the link alone needs 21 round trips, and this took {took:?}");
+    assert!(took < 3 * 21 * ROUND_TRIP_DELAY, "the link alone needs 21 round trips, and this took {took:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_on_a_quick_link_or_with_less_than_a_share_in_a_round_trip() {
-    for (trip, bytes) in [(Duration::from_millis(2), 3 * FIRST), (TRIP, FIRST)] {
-        let (mut streams, _driving) = opened(trip, 1).await;
+async fn no_pacing_on_a_fast_link_or_below_one_share_per_round_trip() {
+    for (trip, bytes) in
+        [(Duration::from_millis(2), 3 * INITIAL_SHARE_BYTES), (ROUND_TRIP_DELAY, INITIAL_SHARE_BYTES)]
+    {
+        let (mut streams, _driving) = open_session(trip, 1).await;
         let (mut tunnel, mut receive, _open) = streams.remove(0);
         sleep(2 * trip).await;
         for _ in 0..5 {
             let began = Instant::now();
             tunnel.write_all(&vec![7; bytes]).await.unwrap();
             assert_eq!(began.elapsed(), Duration::ZERO, "{trip:?}");
-            hear(&mut receive, bytes).await;
+            receive_bytes(&mut receive, bytes).await;
             sleep(trip).await;
         }
     }
@@ -137,9 +139,9 @@ async fn nobody_waits_on_a_quick_link_or_with_less_than_a_share_in_a_round_trip(
 
 #[tokio::test(start_paused = true)]
 async fn a_steady_flow_stops_waiting_once_its_share_is_large_enough() {
-    let (mut streams, _driving) = opened(TRIP, 1).await;
+    let (mut streams, _driving) = open_session(ROUND_TRIP_DELAY, 1).await;
     let (mut tunnel, mut receive, _open) = streams.remove(0);
-    tokio::spawn(async move { hear(&mut receive, 1_000_000).await });
+    tokio::spawn(async move { receive_bytes(&mut receive, 1_000_000).await });
     for message in 0..1_000 {
         let began = Instant::now();
         tunnel.write_all(&[7; 1_000]).await.unwrap();
@@ -150,33 +152,33 @@ async fn a_steady_flow_stops_waiting_once_its_share_is_large_enough() {
 
 #[tokio::test(start_paused = true)]
 async fn before_the_first_answer_a_stream_sends_one_share() {
-    let (pace, mut spent) = (Pace::default(), Spent::default());
-    assert_eq!(poll_fn(|cx| spent.poll_room(&pace, cx)).await, FIRST);
-    spent.sent(FIRST);
-    sleep(PATIENCE).await;
-    assert!(timeout(PATIENCE, poll_fn(|cx| spent.poll_room(&pace, cx))).await.is_err());
-    pace.end(Rounds::new(Duration::ZERO));
-    assert_eq!(poll_fn(|cx| spent.poll_room(&pace, cx)).await, usize::MAX);
+    let (pacer, mut spent) = (Pacer::default(), StreamPacing::default());
+    assert_eq!(poll_fn(|cx| spent.poll_room(&pacer, cx)).await, INITIAL_SHARE_BYTES);
+    spent.sent(INITIAL_SHARE_BYTES);
+    sleep(PING_TIMEOUT).await;
+    assert!(timeout(PING_TIMEOUT, poll_fn(|cx| spent.poll_room(&pacer, cx))).await.is_err());
+    pacer.end_round(LinkEstimate::new(Duration::ZERO));
+    assert_eq!(poll_fn(|cx| spent.poll_room(&pacer, cx)).await, usize::MAX);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_round_that_gets_no_answer_ends_the_session() {
-    let (near, far) = link(TRIP);
+    let (near, far) = link(ROUND_TRIP_DELAY);
     let (_requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
     let mut called = session::server().handshake::<_, Bytes>(far).await.unwrap();
-    let (pace, pings) = (Pace::default(), called.ping_pong());
+    let (pacer, pings) = (Pacer::default(), called.ping_pong());
     tokio::spawn(async move { called.accept().await.map(drop) });
     let caller = async {
         let mut connection = pin!(connection);
-        timeout(4 * TRIP, &mut connection).await.unwrap_err();
+        timeout(4 * ROUND_TRIP_DELAY, &mut connection).await.unwrap_err();
         // From here on the peer reads nothing.
-        pace.wanted.notify_one();
-        sleep(2 * PATIENCE).await;
+        pacer.round_requested.notify_one();
+        sleep(2 * PING_TIMEOUT).await;
     };
     let began = Instant::now();
     tokio::select! {
         () = caller => panic!("the session goes on"),
-        () = pace.keep(pings) => assert!(began.elapsed() > PATIENCE),
+        () = pacer.run_rounds(pings) => assert!(began.elapsed() > PING_TIMEOUT),
     }
 }
 
@@ -184,20 +186,20 @@ async fn a_round_that_gets_no_answer_ends_the_session() {
 async fn the_first_answer_is_overdue_only_when_a_stream_waits_for_it() {
     let (near, _silent) = duplex(1024);
     let (_requests, mut connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
-    let pace = Pace::default();
-    let mut keeping = pin!(pace.keep(connection.ping_pong()));
-    timeout(2 * PATIENCE, &mut keeping).await.unwrap_err();
-    pace.wanted.notify_one();
-    timeout(2 * PATIENCE, keeping).await.expect("the session ends");
+    let pacer = Pacer::default();
+    let mut keeping = pin!(pacer.run_rounds(connection.ping_pong()));
+    timeout(2 * PING_TIMEOUT, &mut keeping).await.unwrap_err();
+    pacer.round_requested.notify_one();
+    timeout(2 * PING_TIMEOUT, keeping).await.expect("the session ends");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_waits_for_a_round_hears_of_its_end() {
+async fn stream_waiting_for_a_round_notices_its_own_end() {
     for whole_session in [false, true] {
-        let (mut streams, driving) = opened(TRIP, 1).await;
+        let (mut streams, driving) = open_session(ROUND_TRIP_DELAY, 1).await;
         let (mut tunnel, _receive, mut send) = streams.remove(0);
-        sleep(2 * TRIP).await;
-        let writing = tokio::spawn(async move { tunnel.write_all(&[7; FIRST + 1]).await });
+        sleep(2 * ROUND_TRIP_DELAY).await;
+        let writing = tokio::spawn(async move { tunnel.write_all(&[7; INITIAL_SHARE_BYTES + 1]).await });
         sleep(Duration::from_millis(1)).await;
         assert!(!writing.is_finished());
         if whole_session {
@@ -205,17 +207,17 @@ async fn a_stream_that_waits_for_a_round_hears_of_its_end() {
         } else {
             send.send_reset(Reason::CANCEL)
         }
-        timeout(PATIENCE, writing).await.expect("it is woken").unwrap().unwrap_err();
+        timeout(PING_TIMEOUT, writing).await.expect("it is woken").unwrap().unwrap_err();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_with_full_windows_leave_the_last_one_its_own() {
-    let (mut streams, _driving) = opened(Duration::ZERO, STREAMS).await;
-    let window = vec![7u8; WINDOW as usize];
+async fn streams_with_full_windows_do_not_block_the_last_one() {
+    let (mut streams, _driving) = open_session(Duration::ZERO, MAX_STREAMS).await;
+    let window = vec![7u8; STREAM_WINDOW_SIZE as usize];
     for (tunnel, ..) in &mut streams {
-        timeout(PATIENCE, tunnel.write_all(&window)).await.expect("the session has room").unwrap();
+        timeout(PING_TIMEOUT, tunnel.write_all(&window)).await.expect("the session has room").unwrap();
     }
     let (_, last, _) = streams.last_mut().unwrap();
-    timeout(PATIENCE, hear(last, window.len())).await.expect("it arrives");
+    timeout(PING_TIMEOUT, receive_bytes(last, window.len())).await.expect("it arrives");
 }

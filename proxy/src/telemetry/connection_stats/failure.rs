@@ -1,10 +1,10 @@
 //! Classifies connection failures by error type, never by error text.
 
-use crate::balance::retry::is_ours;
+use crate::balance::retry::is_local_exhaustion;
 use crate::tls::client::DialError;
-use crate::tls::why;
+use crate::tls::error_text;
 use rustls::CertificateError;
-use sealane_core::diagnostics::summary::Reason;
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::ClusterName;
 use sealane_trust::verify::VerifyError;
 use std::fmt::Display;
@@ -13,82 +13,87 @@ use std::net::SocketAddr;
 
 /// Why a connection failed at one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct ConnectFailure {
     /// The classified reason for the failure.
-    pub(crate) reason: Reason,
+    pub(crate) reason: CallFailureReason,
     /// The cluster that was tried, if it differs from the connection's.
     pub(crate) cluster: Option<ClusterName>,
     /// The address that was tried; empty where there was none.
-    pub(crate) place: String,
+    pub(crate) address: String,
     /// The reason as text.
-    pub(crate) said: String,
+    pub(crate) message: String,
 }
 
 /// What a proxy of the called cluster connects to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum TargetKind {
     /// The connection target is the application.
     Application,
     /// The application's sidecar.
     Proxy,
 }
 
-impl Failure {
+impl ConnectFailure {
     /// Creates a failure without an address.
-    pub(crate) fn new(reason: Reason, said: impl Into<String>) -> Self {
-        Failure { reason, cluster: None, place: String::new(), said: said.into() }
+    pub(crate) fn new(reason: CallFailureReason, message: impl Into<String>) -> Self {
+        ConnectFailure { reason, cluster: None, address: String::new(), message: message.into() }
     }
 
     /// Sets the address.
-    pub(crate) fn at(self, place: impl Display) -> Self {
-        Failure { place: place.to_string(), ..self }
+    pub(crate) fn at(self, address: impl Display) -> Self {
+        ConnectFailure { address: address.to_string(), ..self }
     }
 
     /// Sets the cluster.
-    pub(crate) fn of(self, cluster: &ClusterName) -> Self {
-        Failure { cluster: Some(cluster.clone()), ..self }
+    pub(crate) fn in_cluster(self, cluster: &ClusterName) -> Self {
+        ConnectFailure { cluster: Some(cluster.clone()), ..self }
     }
 
     /// Classifies a failed connect on the last hop.
-    pub(crate) fn connecting(end: End, to: SocketAddr, error: &io::Error) -> Self {
-        let why = why(error);
-        let (reason, said) = match (end, error.kind()) {
-            _ if is_ours(error) => (Reason::OwnLimit, format!("this proxy cannot connect to {to}: {why}")),
-            (End::Application, io::ErrorKind::ConnectionRefused) => {
-                (Reason::ApplicationRefused, format!("the application refused the connection at {to}"))
+    pub(crate) fn from_connect_error(end: TargetKind, to: SocketAddr, error: &io::Error) -> Self {
+        let why = error_text(error);
+        let (reason, message) = match (end, error.kind()) {
+            _ if is_local_exhaustion(error) => {
+                (CallFailureReason::OwnLimit, format!("this proxy cannot connect to {to}: {why}"))
             }
-            (End::Application, io::ErrorKind::TimedOut) => (
-                Reason::ApplicationHangs,
+            (TargetKind::Application, io::ErrorKind::ConnectionRefused) => (
+                CallFailureReason::ApplicationRefused,
+                format!("the application refused the connection at {to}"),
+            ),
+            (TargetKind::Application, io::ErrorKind::TimedOut) => (
+                CallFailureReason::ApplicationHangs,
                 format!("the application did not accept the connection at {to} in time"),
             ),
-            (End::Application, _) => {
-                (Reason::PlaceUnreachable, format!("the application's pod is unreachable at {to}: {why}"))
-            }
-            (End::Proxy, _) => {
-                (Reason::PlaceUnreachable, format!("the endpoint's proxy at {to} is not responding: {why}"))
-            }
+            (TargetKind::Application, _) => (
+                CallFailureReason::PlaceUnreachable,
+                format!("the application's pod is unreachable at {to}: {why}"),
+            ),
+            (TargetKind::Proxy, _) => (
+                CallFailureReason::PlaceUnreachable,
+                format!("the endpoint's proxy at {to} is not responding: {why}"),
+            ),
         };
-        Failure::new(reason, said).at(to)
+        ConnectFailure::new(reason, message).at(to)
     }
 
     /// The application accepted a connection, but does not respond.
     pub(crate) fn unanswered(by: SocketAddr) -> Self {
-        let said = format!("the application accepted the connection at {by}, but does not respond");
-        Failure::new(Reason::ApplicationHangs, said).at(by)
+        let message = format!("the application accepted the connection at {by}, but does not respond");
+        ConnectFailure::new(CallFailureReason::ApplicationHangs, message).at(by)
     }
 
     /// Classifies a caller's failure to reach another cluster, or a pod of its own cluster.
-    pub(crate) fn dialling(error: &DialError) -> Self {
+    pub(crate) fn from_dial_error(error: &DialError) -> Self {
         let reason = match error {
-            _ if error.is_ours() => Reason::OwnLimit,
-            DialError::Resolve { .. } | DialError::Connect { .. } => Reason::PlaceUnreachable,
-            DialError::Handshake { source, .. } => match tls(source) {
-                None => Reason::PlaceUnreachable,
-                Some(rustls::Error::InvalidCertificate(_)) => Reason::Certificate,
-                Some(_) => Reason::FarEnd,
+            _ if error.is_local_exhaustion() => CallFailureReason::OwnLimit,
+            DialError::Resolve { .. } | DialError::Connect { .. } => CallFailureReason::PlaceUnreachable,
+            DialError::Handshake { source, .. } => match tls_error(source) {
+                None => CallFailureReason::PlaceUnreachable,
+                Some(rustls::Error::InvalidCertificate(_)) => CallFailureReason::Certificate,
+                Some(_) => CallFailureReason::FarEnd,
             },
         };
-        let failure = Failure::new(reason, error.to_string());
+        let failure = ConnectFailure::new(reason, error.to_string());
         match error {
             DialError::Resolve { address, .. } => failure.at(address),
             DialError::Connect { address, .. } | DialError::Handshake { address, .. } => failure.at(address),
@@ -97,25 +102,27 @@ impl Failure {
 
     /// Classifies a failed inbound handshake. Returns `None` if the client left before it presented a certificate: that may
     /// be just a port check.
-    pub(crate) fn arriving(error: &io::Error) -> Option<Self> {
-        let reason = match tls(error) {
-            None if is_ours(error) => Reason::OwnLimit,
-            Some(rustls::Error::InvalidCertificate(refusal)) if is_stranger(refusal) => Reason::NotAllowed,
-            Some(rustls::Error::InvalidCertificate(_)) => Reason::Certificate,
-            Some(rustls::Error::AlertReceived(_)) => Reason::FarEnd,
+    pub(crate) fn from_handshake_error(error: &io::Error) -> Option<Self> {
+        let reason = match tls_error(error) {
+            None if is_local_exhaustion(error) => CallFailureReason::OwnLimit,
+            Some(rustls::Error::InvalidCertificate(refusal)) if is_unauthorized(refusal) => {
+                CallFailureReason::NotAllowed
+            }
+            Some(rustls::Error::InvalidCertificate(_)) => CallFailureReason::Certificate,
+            Some(rustls::Error::AlertReceived(_)) => CallFailureReason::FarEnd,
             _ => return None,
         };
-        Some(Failure::new(reason, why(error)))
+        Some(ConnectFailure::new(reason, error_text(error)))
     }
 }
 
 /// The rustls error inside an I/O error, if any.
-fn tls(error: &io::Error) -> Option<&rustls::Error> {
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// Whether the certificate is valid, but its identity is not authorized.
-fn is_stranger(refusal: &CertificateError) -> bool {
+fn is_unauthorized(refusal: &CertificateError) -> bool {
     let CertificateError::Other(refusal) = refusal else { return false };
     matches!(refusal.0.downcast_ref(), Some(VerifyError::WrongIdentity(_)))
 }
@@ -140,48 +147,60 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_is_not_there_is_told_from_one_that_hangs() {
+    fn refusing_application_is_distinguished_from_hung_one() {
         let to: SocketAddr = TO.parse().unwrap();
-        let reason = |end, errno: Errno| Failure::connecting(end, to, &errno.into()).reason;
+        let reason = |end, errno: Errno| ConnectFailure::from_connect_error(end, to, &errno.into()).reason;
         for (errno, expected) in [
-            (Errno::CONNREFUSED, [Reason::ApplicationRefused, Reason::PlaceUnreachable]),
-            (Errno::TIMEDOUT, [Reason::ApplicationHangs, Reason::PlaceUnreachable]),
-            (Errno::HOSTUNREACH, [Reason::PlaceUnreachable; 2]),
-            (Errno::MFILE, [Reason::OwnLimit; 2]),
+            (
+                Errno::CONNREFUSED,
+                [CallFailureReason::ApplicationRefused, CallFailureReason::PlaceUnreachable],
+            ),
+            (Errno::TIMEDOUT, [CallFailureReason::ApplicationHangs, CallFailureReason::PlaceUnreachable]),
+            (Errno::HOSTUNREACH, [CallFailureReason::PlaceUnreachable; 2]),
+            (Errno::MFILE, [CallFailureReason::OwnLimit; 2]),
         ] {
-            assert_eq!([End::Application, End::Proxy].map(|end| reason(end, errno)), expected, "{errno}");
+            assert_eq!(
+                [TargetKind::Application, TargetKind::Proxy].map(|end| reason(end, errno)),
+                expected,
+                "{errno}"
+            );
         }
-        let refused = Failure::connecting(End::Application, to, &Errno::CONNREFUSED.into());
+        let refused =
+            ConnectFailure::from_connect_error(TargetKind::Application, to, &Errno::CONNREFUSED.into());
         assert_eq!(
-            (refused.said.as_str(), refused.place.as_str()),
+            (refused.message.as_str(), refused.address.as_str()),
             ("the application refused the connection at 10.1.2.3:8080", TO)
         );
     }
 
     #[test]
-    fn who_does_not_answer_is_told_from_who_refuses() {
+    fn unreachable_peer_is_distinguished_from_refusing_one() {
         let address: SocketAddr = TO.parse().unwrap();
-        let shake = |source| Failure::dialling(&DialError::Handshake { address, source });
-        let connect = |source| Failure::dialling(&DialError::Connect { address, source });
+        let shake = |source| ConnectFailure::from_dial_error(&DialError::Handshake { address, source });
+        let connect = |source| ConnectFailure::from_dial_error(&DialError::Connect { address, source });
         for (failure, expected) in [
-            (connect(Errno::CONNREFUSED.into()), Reason::PlaceUnreachable),
-            (connect(Errno::ADDRNOTAVAIL.into()), Reason::OwnLimit),
-            (shake(io::ErrorKind::TimedOut.into()), Reason::PlaceUnreachable),
-            (shake(alert()), Reason::FarEnd),
-            (shake(certificate(CertificateError::UnknownIssuer)), Reason::Certificate),
+            (connect(Errno::CONNREFUSED.into()), CallFailureReason::PlaceUnreachable),
+            (connect(Errno::ADDRNOTAVAIL.into()), CallFailureReason::OwnLimit),
+            (shake(io::ErrorKind::TimedOut.into()), CallFailureReason::PlaceUnreachable),
+            (shake(alert()), CallFailureReason::FarEnd),
+            (shake(certificate(CertificateError::UnknownIssuer)), CallFailureReason::Certificate),
         ] {
-            assert_eq!((failure.reason, failure.place.as_str()), (expected, TO), "{}", failure.said);
+            assert_eq!((failure.reason, failure.address.as_str()), (expected, TO), "{}", failure.message);
         }
     }
 
     #[test]
-    fn a_caller_that_may_not_come_in_is_told_from_one_with_a_bad_certificate() {
+    fn unauthorized_caller_is_distinguished_from_bad_certificate() {
         let id = SpiffeId::parse("spiffe://east.test/ns/shop/sa/web").unwrap();
         let stranger = CertificateError::Other(OtherError(Arc::new(VerifyError::WrongIdentity(id))));
-        let reason = |error: io::Error| Failure::arriving(&error).map(|failure| failure.reason);
-        assert_eq!(reason(certificate(stranger)), Some(Reason::NotAllowed));
-        assert_eq!(reason(certificate(CertificateError::UnknownIssuer)), Some(Reason::Certificate));
-        assert_eq!(reason(alert()), Some(Reason::FarEnd));
+        let reason =
+            |error: io::Error| ConnectFailure::from_handshake_error(&error).map(|failure| failure.reason);
+        assert_eq!(reason(certificate(stranger)), Some(CallFailureReason::NotAllowed));
+        assert_eq!(
+            reason(certificate(CertificateError::UnknownIssuer)),
+            Some(CallFailureReason::Certificate)
+        );
+        assert_eq!(reason(alert()), Some(CallFailureReason::FarEnd));
         assert_eq!(reason(io::ErrorKind::UnexpectedEof.into()), None);
     }
 }

@@ -7,25 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// How long an application may respond to no caller, and may keep half-closed connections open, before it counts as hung.
-pub(crate) const PATIENCE: u64 = 10_000;
+pub(crate) const APP_HANG_TIMEOUT_MS: u64 = 10_000;
 
 /// How many callers must have given up. A single one may have half-closed and be waiting for a slow response.
-const WAITING: usize = 3;
+const MIN_ABANDONED_CONNECTIONS: usize = 3;
 
 /// The number of applications tracked. The least recently active one is evicted.
-const KNOWN: usize = 1024;
+const MAX_TRACKED_APPS: usize = 1024;
 
 /// The time of each application's last activity, in milliseconds.
 ///
 /// Invariant: an application that has never responded does not count as hung. Its protocol may have no responses.
 #[derive(Debug, Default)]
-pub(crate) struct Answers(BTreeMap<SocketAddr, u64>);
+pub(crate) struct AppHangDetector(BTreeMap<SocketAddr, u64>);
 
-impl Answers {
+impl AppHangDetector {
     /// Records that an application sent bytes.
-    pub(crate) fn heard(&mut self, application: SocketAddr, now: u64) {
+    pub(crate) fn record_response(&mut self, application: SocketAddr, now: u64) {
         self.0.insert(application, now);
-        if self.0.len() > KNOWN {
+        if self.0.len() > MAX_TRACKED_APPS {
             let oldest = self.0.iter().min_by_key(|(_, last)| **last).map(|(application, _)| *application);
             if let Some(oldest) = oldest {
                 self.0.remove(&oldest);
@@ -34,14 +34,14 @@ impl Answers {
     }
 
     /// Records that an application closed a connection, before or after its caller's EOF.
-    pub(crate) fn closed(&mut self, application: SocketAddr, now: u64) {
+    pub(crate) fn record_close(&mut self, application: SocketAddr, now: u64) {
         if let Some(last) = self.0.get_mut(&application) {
             *last = now;
         }
     }
 
     /// Returns the hung applications. `waiting` names an application once for each abandoned connection.
-    pub(crate) fn hanging(
+    pub(crate) fn hung_apps(
         &self,
         waiting: impl Iterator<Item = SocketAddr>,
         now: u64,
@@ -52,9 +52,10 @@ impl Answers {
         }
         let is_silent = |application: &SocketAddr| {
             let last = self.0.get(application);
-            last.is_some_and(|last| now.saturating_sub(*last) >= PATIENCE)
+            last.is_some_and(|last| now.saturating_sub(*last) >= APP_HANG_TIMEOUT_MS)
         };
-        connections.retain(|application, count| *count >= WAITING && is_silent(application));
+        connections
+            .retain(|application, count| *count >= MIN_ABANDONED_CONNECTIONS && is_silent(application));
         connections.into_keys().collect()
     }
 }
@@ -68,31 +69,31 @@ mod tests {
     }
 
     #[test]
-    fn an_application_hangs_when_it_leaves_several_callers_without_an_answer_and_answers_nobody_else() {
-        let mut answers = Answers::default();
-        let hangs = |answers: &Answers, waiting, now| {
-            !answers.hanging(std::iter::repeat_n(application(80), waiting), now).is_empty()
+    fn application_is_hung_if_several_callers_gave_up_and_it_responds_to_none() {
+        let mut answers = AppHangDetector::default();
+        let hangs = |answers: &AppHangDetector, waiting, now| {
+            !answers.hung_apps(std::iter::repeat_n(application(80), waiting), now).is_empty()
         };
         assert!(!hangs(&answers, 9, 99_999), "it has never answered anybody");
-        answers.heard(application(80), 1_000);
+        answers.record_response(application(80), 1_000);
         assert!(!hangs(&answers, 9, 10_999), "somebody was answered just now");
         assert!(!hangs(&answers, 2, 11_000), "two may wait for what takes long");
         assert!(hangs(&answers, 3, 11_000));
-        answers.heard(application(80), 12_000);
+        answers.record_response(application(80), 12_000);
         assert!(!hangs(&answers, 9, 12_000), "it goes on");
-        answers.closed(application(80), 21_999);
+        answers.record_close(application(80), 21_999);
         assert!(!hangs(&answers, 9, 22_000), "it notices when callers go away");
-        answers.closed(application(81), 0);
+        answers.record_close(application(81), 0);
         assert!(!answers.0.contains_key(&application(81)), "it has never answered anybody");
     }
 
     #[test]
-    fn a_bounded_number_of_applications_is_remembered() {
-        let mut answers = Answers::default();
+    fn number_of_tracked_applications_is_bounded() {
+        let mut answers = AppHangDetector::default();
         for port in 1..=2_000 {
-            answers.heard(application(port), u64::from(port));
+            answers.record_response(application(port), u64::from(port));
         }
-        assert_eq!(answers.0.len(), KNOWN);
+        assert_eq!(answers.0.len(), MAX_TRACKED_APPS);
         assert!(answers.0.contains_key(&application(2_000)) && !answers.0.contains_key(&application(1)));
     }
 }

@@ -1,39 +1,39 @@
 //! Builds the periodic report of connection stats for the agent.
 
-use crate::telemetry::connections::Connections;
-use sealane_core::diagnostics::summary::Experience;
+use crate::telemetry::connections::ConnectionLog;
+use sealane_core::diagnostics::summary::ProxyStatsReport;
 use sealane_core::time::Millis;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::sync::Arc;
 
 /// Reports connection stats to the agent.
 #[derive(Debug)]
-pub(crate) struct Teller {
-    connections: Arc<Connections>,
-    identity: Identity,
+pub(crate) struct StatsReporter {
+    connections: Arc<ConnectionLog>,
+    identity: TlsIdentity,
     /// The certificate expiry that was last reported.
-    told: Option<Millis>,
+    reported_expiry: Option<Millis>,
 }
 
-impl Teller {
+impl StatsReporter {
     /// Creates a reporter that has reported nothing yet.
-    pub(crate) fn new(connections: Arc<Connections>, identity: Identity) -> Self {
-        Teller { connections, identity, told: None }
+    pub(crate) fn new(connections: Arc<ConnectionLog>, identity: TlsIdentity) -> Self {
+        StatsReporter { connections, identity, reported_expiry: None }
     }
 
     /// Resets for a new stream to the agent, and discards the stats counted before it.
-    pub(crate) fn begin(&mut self) {
-        drop(self.connections.experienced());
-        self.told = None;
+    pub(crate) fn reset(&mut self) {
+        drop(self.connections.take_stats());
+        self.reported_expiry = None;
     }
 
     /// The next report; `None` if there is nothing new.
-    pub(crate) fn say(&mut self) -> Option<Experience> {
-        let (failures, traffic) = self.connections.experienced();
+    pub(crate) fn take_report(&mut self) -> Option<ProxyStatsReport> {
+        let (failures, traffic) = self.connections.take_stats();
         let not_after = self.identity.current().not_after;
-        let is_known = self.told.replace(not_after) == Some(not_after);
+        let is_known = self.reported_expiry.replace(not_after) == Some(not_after);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        (!is_known || !failures.is_empty() || !traffic.is_empty()).then_some(Experience {
+        (!is_known || !failures.is_empty() || !traffic.is_empty()).then_some(ProxyStatsReport {
             failures,
             traffic,
             not_after,

@@ -1,12 +1,12 @@
 //! The JSON form of the connection log.
 
-use super::{Entry, lock};
-use crate::telemetry::metrics::Route;
+use super::{ConnectionRecord, lock};
+use crate::telemetry::metrics::ConnectionPath;
 use serde::Serialize;
 
 /// One record of `/connections`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Shown {
+pub(crate) struct ConnectionDump {
     pub(super) number: u64,
     pub(super) direction: &'static str,
     from: String,
@@ -25,27 +25,27 @@ pub(crate) struct Shown {
     pub(super) reason: Option<String>,
 }
 
-impl Shown {
-    pub(super) fn of(entry: &Entry) -> Self {
-        let facts = lock(&entry.facts).clone();
-        let (bytes_sent, bytes_received) = entry.traffic.so_far();
-        Shown {
+impl ConnectionDump {
+    pub(super) fn of(entry: &ConnectionRecord) -> Self {
+        let info = lock(&entry.info).clone();
+        let (bytes_sent, bytes_received) = entry.traffic.totals();
+        ConnectionDump {
             number: entry.number,
             direction: entry.direction.as_str(),
             from: entry.from.to_string(),
-            service: facts.service.map(|s| s.to_string()),
-            sni: facts.sni,
-            local_identity: facts.local.map(|s| s.to_string()),
-            peer_identity: facts.peer.map(|s| s.to_string()),
-            peer_cluster: facts.cluster.map(|cluster| cluster.to_string()),
-            path: facts.route.unwrap_or(Route::None).as_str(),
-            upstream: facts.upstream,
+            service: info.service.map(|s| s.to_string()),
+            sni: info.sni,
+            local_identity: info.local.map(|s| s.to_string()),
+            peer_identity: info.peer.map(|s| s.to_string()),
+            peer_cluster: info.cluster.map(|cluster| cluster.to_string()),
+            path: info.route.unwrap_or(ConnectionPath::None).as_str(),
+            upstream: info.upstream,
             bytes_sent,
             bytes_received,
             started_ms: entry.started.0,
-            ended_ms: facts.end.as_ref().map(|e| e.2.0),
-            result: facts.end.as_ref().map_or("active", |e| e.0.as_str()),
-            reason: facts.end.map(|e| e.1).filter(|r| !r.is_empty()),
+            ended_ms: info.end.as_ref().map(|e| e.2.0),
+            result: info.end.as_ref().map_or("active", |e| e.0.as_str()),
+            reason: info.end.map(|e| e.1).filter(|r| !r.is_empty()),
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Invariants of the ClientHello parser, for property tests and the fuzz target `client_hello`.
 
-use super::{MAX_HELLO, MAX_PROTOCOLS, parse};
+use super::{MAX_HELLO_SIZE, MAX_PROTOCOLS, parse};
 use rustls::server::Acceptor;
 
 /// Panics if the parser waits beyond its size limit, depends on how the bytes are split, or disagrees with rustls.
 pub(crate) fn check(bytes: &[u8]) {
     let read = parse(bytes);
     assert!(
-        read != Ok(None) || bytes.len() < MAX_HELLO,
+        read != Ok(None) || bytes.len() < MAX_HELLO_SIZE,
         "the parser still waits for input after {} bytes",
         bytes.len()
     );
@@ -16,7 +16,7 @@ pub(crate) fn check(bytes: &[u8]) {
         assert!(sooner == Ok(None) || sooner == read, "{sooner:?} after {length} bytes, then {read:?}");
     }
     if let Ok(Some(ours)) = read
-        && let Some((name, protocols)) = by_library(bytes)
+        && let Some((name, protocols)) = parse_with_rustls(bytes)
     {
         // rustls ignores an IP address in the SNI.
         if let Some(name) = name {
@@ -27,7 +27,7 @@ pub(crate) fn check(bytes: &[u8]) {
 }
 
 /// The lowercase server name and the protocols, as rustls parses them; `None` if it rejects the ClientHello.
-fn by_library(mut bytes: &[u8]) -> Option<(Option<String>, Vec<Vec<u8>>)> {
+fn parse_with_rustls(mut bytes: &[u8]) -> Option<(Option<String>, Vec<Vec<u8>>)> {
     let mut acceptor = Acceptor::default();
     while acceptor.read_tls(&mut bytes).ok()? > 0 {
         if let Some(accepted) = acceptor.accept().ok()? {

@@ -28,7 +28,7 @@ fn recut(bytes: &[u8], sizes: &[usize]) -> Vec<u8> {
     let mut sizes = sizes.iter().copied().cycle();
     while !message.is_empty() {
         let n = sizes.next().unwrap().clamp(1, message.len());
-        out.extend_from_slice(&[HANDSHAKE, 3, 1]);
+        out.extend_from_slice(&[CONTENT_TYPE_HANDSHAKE, 3, 1]);
         out.extend_from_slice(&u16::try_from(n).unwrap().to_be_bytes());
         out.extend_from_slice(&message[..n]);
         message = &message[n..];
@@ -48,7 +48,7 @@ fn a_hello_is_read_when_whole_and_not_before() {
 }
 
 #[test]
-fn what_can_not_become_a_hello_is_refused_at_once() {
+fn invalid_prefix_is_rejected_at_once() {
     assert_eq!(parse(b"GET / HTTP/1.1\r\n"), Err(HelloError::NotTls));
     assert_eq!(parse(&[22, 2]), Err(HelloError::NotTls));
     assert_eq!(parse(&[22, 3, 1, 0, 0]), Err(HelloError::Malformed));
@@ -60,7 +60,7 @@ fn what_can_not_become_a_hello_is_refused_at_once() {
 }
 
 #[test]
-fn records_are_counted() {
+fn record_count_is_limited() {
     let bytes = real(NAME);
     let message = bytes.len() - RECORD_HEADER;
     assert_eq!(parse(&recut(&bytes, &[message.div_ceil(MAX_RECORDS - 1)])), Ok(Some(expected(NAME))));
@@ -68,11 +68,11 @@ fn records_are_counted() {
 }
 
 #[test]
-fn what_is_too_large_stays_so_whatever_follows() {
+fn too_large_result_is_final() {
     // A record of maximum size, with the start of a slightly larger message.
-    let mut bytes = vec![HANDSHAKE, 3, 1, 0x3f, 0xfb, CLIENT_HELLO, 0, 0x40, 0];
-    bytes.resize(MAX_HELLO, 0);
-    assert_eq!(parse(&bytes[..MAX_HELLO - 1]), Ok(None));
+    let mut bytes = vec![CONTENT_TYPE_HANDSHAKE, 3, 1, 0x3f, 0xfb, CLIENT_HELLO, 0, 0x40, 0];
+    bytes.resize(MAX_HELLO_SIZE, 0);
+    assert_eq!(parse(&bytes[..MAX_HELLO_SIZE - 1]), Ok(None));
     assert_eq!(parse(&bytes), Err(HelloError::TooLarge));
     bytes.extend(b"GET / HTTP/1.1");
     assert_eq!(parse(&bytes), Err(HelloError::TooLarge));
@@ -81,7 +81,7 @@ fn what_is_too_large_stays_so_whatever_follows() {
 
 #[test]
 fn an_alert_is_a_fatal_record_in_the_clear() {
-    assert_eq!(Alert::UnrecognizedName.record(), [21, 3, 3, 0, 2, 2, 112]);
+    assert_eq!(TlsAlert::UnrecognizedName.record(), [21, 3, 3, 0, 2, 2, 112]);
 }
 
 proptest! {
@@ -98,7 +98,7 @@ proptest! {
     #[test]
     fn garbage_never_panics_nor_waits_for_ever(bytes in proptest::collection::vec(any::<u8>(), 0..64), tail in any::<u8>()) {
         check::check(&bytes);
-        check::check(&[&bytes[..], &vec![tail; MAX_HELLO]].concat());
+        check::check(&[&bytes[..], &vec![tail; MAX_HELLO_SIZE]].concat());
     }
 
     #[test]

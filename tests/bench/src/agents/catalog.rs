@@ -1,6 +1,6 @@
 //! The catalog of a simulated cluster.
 
-use super::member::Member;
+use super::member::SimulatedMember;
 use anyhow::Result;
 use sealane_core::command::CatalogChange;
 use sealane_core::model::endpoint::Endpoint;
@@ -11,7 +11,7 @@ use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{EndpointId, Namespace, NetworkName, PortName, ServiceKey};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
-use sealane_trust::issue::{Authority, Validity};
+use sealane_trust::issue::{CertificateAuthority, Validity};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -23,8 +23,8 @@ const PORT: &str = "http";
 ///
 /// # Errors
 /// Fails if a name is invalid or the root CA cannot be created.
-pub(crate) fn whole(
-    member: &Member,
+pub(crate) fn full_catalog(
+    member: &SimulatedMember,
     network: &str,
     interest: &[&str],
     exports: &[ServiceKey],
@@ -66,9 +66,9 @@ pub(crate) fn endpoint(service: &ServiceKey, value: u8) -> Result<CatalogChange>
     Ok(CatalogChange::PutEndpoints { service: service.clone(), endpoints: vec![endpoint] })
 }
 
-fn bundle(member: &Member) -> Result<Bundle> {
+fn bundle(member: &SimulatedMember) -> Result<Bundle> {
     let validity = Validity::starting(clock::now(), Duration::from_secs(86_400));
-    let root = Authority::root(&member.trust_domain, "root of a simulated cluster", validity)?;
+    let root = CertificateAuthority::root(&member.trust_domain, "root of a simulated cluster", validity)?;
     let roots = vec![root.root_certificate().to_vec()];
     Ok(Bundle { trust_domain: member.trust_domain.clone(), sequence: 1, refresh_hint_s: 300, roots })
 }

@@ -2,13 +2,13 @@
 
 use crate::usage;
 use anyhow::{Context, Result};
-use sealane_demo::harness::federation::Server;
-use sealane_demo::harness::{Federation, inspect};
+use sealane_demo::harness::federation::LocalServer;
+use sealane_demo::harness::{LocalFederation, inspect};
 use std::time::Duration;
 
 /// Counters and resource usage, summed over all servers.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Cost {
+pub(crate) struct ServerCost {
     /// Recomputed view items, one per cluster and service.
     pub(crate) recomputed: u64,
     /// The number of view deltas sent to watchers.
@@ -23,13 +23,13 @@ pub(crate) struct Cost {
     pub(crate) cpu: Duration,
 }
 
-impl Cost {
+impl ServerCost {
     /// Reads the current totals.
     ///
     /// # Errors
     /// Fails if a server does not respond.
-    pub(crate) async fn now(federation: &Federation) -> Result<Self> {
-        let mut cost = Cost::default();
+    pub(crate) async fn now(federation: &LocalFederation) -> Result<Self> {
+        let mut cost = ServerCost::default();
         for server in &federation.servers {
             let process = server.process.as_ref().context("a server does not run")?;
             cost.cpu += usage::cpu(process.id())?;
@@ -47,8 +47,8 @@ impl Cost {
     }
 
     /// The difference from an earlier reading.
-    pub(crate) fn since(&self, before: &Cost) -> Cost {
-        Cost {
+    pub(crate) fn since(&self, before: &ServerCost) -> ServerCost {
+        ServerCost {
             recomputed: self.recomputed - before.recomputed,
             deltas: self.deltas - before.deltas,
             delta_bytes: self.delta_bytes - before.delta_bytes,
@@ -63,7 +63,7 @@ impl Cost {
 ///
 /// # Errors
 /// Fails if a server is not running.
-pub(crate) fn resident(federation: &Federation) -> Result<Vec<u64>> {
-    let of = |s: &Server| s.process.as_ref().context("a server does not run")?.resident();
+pub(crate) fn resident(federation: &LocalFederation) -> Result<Vec<u64>> {
+    let of = |s: &LocalServer| s.process.as_ref().context("a server does not run")?.resident();
     federation.servers.iter().map(of).collect()
 }

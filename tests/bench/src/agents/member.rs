@@ -5,7 +5,7 @@ use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_core::identity::FederationId;
 use sealane_core::name::TrustDomain;
-use sealane_demo::harness::Federation;
+use sealane_demo::harness::LocalFederation;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_client::AdminClient;
 use sealane_proto::federation::v1::create_token_request::Scope;
@@ -16,16 +16,16 @@ use sealane_trust::bundle::{Bundle, RootHash};
 use sealane_trust::csr::Csr;
 use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::{ALPN_H2, FederationPeers, Identity, client_config};
+use sealane_trust::tls::{ALPN_H2, TlsIdentity, TrustDomainPolicy, client_config};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// How long to retry while a server is not ready.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay between retries.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Enrolls clusters through the admin API. Clones share the connection.
 #[derive(Debug, Clone)]
@@ -39,14 +39,14 @@ pub(crate) struct Registrar {
 
 /// A simulated cluster that has joined the federation.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct SimulatedMember {
     /// The cluster's name.
     pub(crate) name: String,
     /// The trust domain of the cluster's workloads.
     pub(crate) trust_domain: TrustDomain,
     /// The ID of the federation that the cluster joined.
     pub(crate) federation: FederationId,
-    identity: Identity,
+    identity: TlsIdentity,
     servers: Bundle,
 }
 
@@ -55,7 +55,7 @@ impl Registrar {
     ///
     /// # Errors
     /// Fails if the admin context is unusable.
-    pub(crate) fn of(federation: &Federation) -> Result<Self> {
+    pub(crate) fn of(federation: &LocalFederation) -> Result<Self> {
         let context = AdminContext::load(&federation.context)?;
         let bundle = Bundle::new(context.trust_domain().clone(), context.roots().to_vec())?;
         Ok(Registrar {
@@ -70,7 +70,7 @@ impl Registrar {
     ///
     /// # Errors
     /// Fails if the cluster is not admitted.
-    pub(crate) async fn enrol(&self, name: &str) -> Result<Member> {
+    pub(crate) async fn enrol(&self, name: &str) -> Result<SimulatedMember> {
         let token = self.token(name).await.with_context(|| format!("a token for {name}"))?;
         self.join(name, &token).await.with_context(|| format!("{name} can not join"))
     }
@@ -86,7 +86,7 @@ impl Registrar {
             imports: any,
         };
         let request = pb::CreateTokenRequest {
-            key: admin::key()?,
+            key: admin::idempotency_key()?,
             secret_hash: token.secret_hash().to_vec(),
             ttl_s: 600,
             scope: Some(Scope::Cluster(scope)),
@@ -95,7 +95,7 @@ impl Registrar {
         Ok(token)
     }
 
-    async fn join(&self, name: &str, token: &JoinToken) -> Result<Member> {
+    async fn join(&self, name: &str, token: &JoinToken) -> Result<SimulatedMember> {
         let key = PrivateKey::generate()?;
         let tls = client_config(None, Arc::new(PinnedRoot::new(token.root_hash)), &[ALPN_H2]);
         let channel = channel(&self.servers, tls, &DialOptions::default())?;
@@ -105,7 +105,7 @@ impl Registrar {
             projected: None,
         };
         let client = EnrollClient::new(channel);
-        let reply = patiently(|| {
+        let reply = retry_while_unavailable(|| {
             let (mut client, request) = (client.clone(), request.clone());
             async move { Ok(client.join(request).await?.into_inner()) }
         })
@@ -115,11 +115,11 @@ impl Registrar {
         };
         ensure!(joined.name == name, "the federation admitted {} instead", joined.name);
         let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
-        Ok(Member {
+        Ok(SimulatedMember {
             name: joined.name,
             trust_domain: TrustDomain::parse(&joined.trust_domain)?,
             federation: self.federation,
-            identity: Identity::new(chain, &key)?,
+            identity: TlsIdentity::new(chain, &key)?,
             servers: self.bundle.clone(),
         })
     }
@@ -129,28 +129,30 @@ impl Registrar {
 ///
 /// # Errors
 /// Fails on any other error, or on timeout.
-pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(mut call: impl FnMut() -> F) -> Result<T> {
-    let end = Instant::now() + PATIENCE;
+pub(crate) async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
+    mut call: impl FnMut() -> F,
+) -> Result<T> {
+    let end = Instant::now() + RETRY_TIMEOUT;
     loop {
         let error = match call().await {
             Err(error) if Instant::now() < end => error,
             done => return done,
         };
-        let passing = |s: &Status| matches!(s.code(), Code::Unavailable | Code::ResourceExhausted);
-        if !error.downcast_ref::<Status>().is_some_and(passing) {
+        let is_transient = |s: &Status| matches!(s.code(), Code::Unavailable | Code::ResourceExhausted);
+        if !error.downcast_ref::<Status>().is_some_and(is_transient) {
             return Err(error);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-impl Member {
+impl SimulatedMember {
     /// Opens a gRPC channel to one server, authenticated as this cluster's agent.
     ///
     /// # Errors
     /// Fails if the address is malformed.
     pub(crate) fn channel(&self, server: &str) -> Result<Channel> {
-        let policy = Arc::new(FederationPeers::servers(self.servers.clone()));
+        let policy = Arc::new(TrustDomainPolicy::servers(self.servers.clone()));
         let tls = client_config(Some(&self.identity), policy, &[ALPN_H2]);
         Ok(channel(&[server.to_owned()], tls, &DialOptions::default())?)
     }

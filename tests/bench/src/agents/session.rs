@@ -1,6 +1,6 @@
 //! A simulated agent's catalog session: a heartbeat every second, and writes acknowledged in order.
 
-use super::member::{Member, patiently};
+use super::member::{SimulatedMember, retry_while_unavailable};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_core::command::CatalogChange;
 use sealane_proto::federation::v1 as pb;
@@ -16,30 +16,30 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 /// The same as in the real agent.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Room for one write and a few heartbeats.
-const OUTGOING: usize = 4;
+const SEND_QUEUE_CAPACITY: usize = 4;
 
 /// An open catalog session. Dropping it closes the session.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct SimulatedSession {
     requests: mpsc::Sender<pb::ExportRequest>,
     written: mpsc::Receiver<u64>,
     sequence: u64,
-    _keeper: JoinSet<Result<()>>,
+    _task: JoinSet<Result<()>>,
 }
 
-impl Session {
+impl SimulatedSession {
     /// Opens a session.
     ///
     /// # Errors
     /// Fails if the server refuses.
-    pub(crate) async fn open(member: &Member, channel: Channel) -> Result<Self> {
-        patiently(|| Self::attempt(member.clone(), channel.clone())).await
+    pub(crate) async fn open(member: &SimulatedMember, channel: Channel) -> Result<Self> {
+        retry_while_unavailable(|| Self::attempt(member.clone(), channel.clone())).await
     }
 
-    async fn attempt(member: Member, channel: Channel) -> Result<Self> {
-        let (requests, stream) = mpsc::channel(OUTGOING);
+    async fn attempt(member: SimulatedMember, channel: Channel) -> Result<Self> {
+        let (requests, stream) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let open = pb::Open {
             hello: Some(hello::hello(Some(member.federation))),
             session: sealane_trust::random::<16>()?.to_vec(),
@@ -52,8 +52,8 @@ impl Session {
         ensure!(matches!(first, Some(Answer::Opened(_))), "the session of {} was not opened", member.name);
         let (done, written) = mpsc::channel(1);
         let mut keeper = JoinSet::new();
-        keeper.spawn(keep(requests.clone(), answers, done));
-        Ok(Session { requests, written, sequence: 0, _keeper: keeper })
+        keeper.spawn(run_session(requests.clone(), answers, done));
+        Ok(SimulatedSession { requests, written, sequence: 0, _task: keeper })
     }
 
     /// Writes changes and waits until they are committed and applied. One write at a time, like the real agent.
@@ -73,12 +73,12 @@ impl Session {
 }
 
 /// Sends heartbeats and forwards write acknowledgements.
-async fn keep(
+async fn run_session(
     requests: mpsc::Sender<pb::ExportRequest>,
     mut answers: Streaming<pb::ExportReply>,
     done: mpsc::Sender<u64>,
 ) -> Result<()> {
-    let mut beats = tokio::time::interval(HEARTBEAT);
+    let mut beats = tokio::time::interval(HEARTBEAT_INTERVAL);
     let mut number = 0;
     loop {
         tokio::select! {

@@ -13,32 +13,32 @@ use tokio::sync::oneshot;
 pub(crate) const REQUEST: &[u8] =
     b"GET /1k HTTP/1.1\r\nHost: echo.shop\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n";
 /// Asks the backend to discard everything that follows.
-pub(crate) const SINK: &[u8] = b"S";
+pub(crate) const UPLOAD_REQUEST: &[u8] = b"S";
 /// The request for an endless download.
-pub(crate) const SOURCE: &[u8] = b"D";
+pub(crate) const DOWNLOAD_REQUEST: &[u8] = b"D";
 /// The request for a download of [`PIECE_BYTES`]. More requests may follow it.
-pub(crate) const PIECE: &[u8] = b"P";
+pub(crate) const PIECE_REQUEST: &[u8] = b"P";
 /// The size of a fixed-size download.
 pub(crate) const PIECE_BYTES: usize = 4 * CHUNK;
 /// The size of one read or write.
 pub(crate) const CHUNK: usize = 256 * 1024;
 
 /// The size of a response body, in bytes.
-const BODY: usize = 1024;
+const RESPONSE_BODY_BYTES: usize = 1024;
 
 /// A buffer for a response, with room for headers that proxies add.
-pub(crate) fn room() -> [u8; 2 * BODY] {
-    [0; 2 * BODY]
+pub(crate) fn response_buffer() -> [u8; 2 * RESPONSE_BODY_BYTES] {
+    [0; 2 * RESPONSE_BODY_BYTES]
 }
 
 /// Whether these bytes are a complete response.
 ///
 /// # Errors
 /// Fails if they are not the backend's response.
-pub(crate) fn is_whole(answer: &[u8]) -> Result<bool> {
+pub(crate) fn is_complete_response(answer: &[u8]) -> Result<bool> {
     let Some(head) = answer.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(false) };
     ensure!(answer.starts_with(b"HTTP/1.1 200 OK\r\n"), "not the answer of the backend");
-    Ok(answer.len() >= head + 4 + BODY)
+    Ok(answer.len() >= head + 4 + RESPONSE_BODY_BYTES)
 }
 
 /// Builds the HTTP response: a small header and a 1 KiB body.
@@ -46,19 +46,19 @@ fn response() -> Vec<u8> {
     let head = "HTTP/1.1 200 OK\r\nServer: bench\r\nContent-Type: application/octet-stream\r\n\
                 Content-Length: 1024\r\nConnection: keep-alive\r\n\r\n";
     let mut response = head.as_bytes().to_vec();
-    response.resize(head.len() + BODY, b'x');
+    response.resize(head.len() + RESPONSE_BODY_BYTES, b'x');
     response
 }
 
 /// The benchmark's backend server. Dropping it stops the server and closes all connections.
 #[derive(Debug)]
-pub(crate) struct Backend {
+pub(crate) struct BenchBackend {
     /// The upload bytes received so far.
-    pub(crate) swallowed: Arc<AtomicU64>,
+    pub(crate) bytes_received: Arc<AtomicU64>,
     _stop: oneshot::Sender<()>,
 }
 
-impl Backend {
+impl BenchBackend {
     /// Binds the address and serves on a dedicated thread.
     ///
     /// # Errors
@@ -72,8 +72,8 @@ impl Backend {
             .build()
             .context("no runtime for the backend")?;
         let (stop, stopped) = oneshot::channel::<()>();
-        let swallowed = Arc::<AtomicU64>::default();
-        let counter = Arc::clone(&swallowed);
+        let bytes_received = Arc::<AtomicU64>::default();
+        let counter = Arc::clone(&bytes_received);
         std::thread::spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -84,22 +84,22 @@ impl Backend {
                 }
             });
         });
-        Ok(Backend { swallowed, _stop: stop })
+        Ok(BenchBackend { bytes_received, _stop: stop })
     }
 }
 
-async fn accept(listener: std::net::TcpListener, swallowed: Arc<AtomicU64>) -> Result<()> {
+async fn accept(listener: std::net::TcpListener, bytes_received: Arc<AtomicU64>) -> Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let response: Arc<[u8]> = response().into();
     loop {
         let (stream, _) = listener.accept().await?;
-        let (response, swallowed) = (Arc::clone(&response), Arc::clone(&swallowed));
+        let (response, bytes_received) = (Arc::clone(&response), Arc::clone(&bytes_received));
         // The load generator notices and counts connection errors.
-        tokio::spawn(async move { serve(stream, &response, &swallowed).await });
+        tokio::spawn(async move { serve(stream, &response, &bytes_received).await });
     }
 }
 
-async fn serve(mut stream: TcpStream, response: &[u8], swallowed: &AtomicU64) -> std::io::Result<()> {
+async fn serve(mut stream: TcpStream, response: &[u8], bytes_received: &AtomicU64) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut request = [0u8; 1024];
     let mut have = 0;
@@ -110,8 +110,8 @@ async fn serve(mut stream: TcpStream, response: &[u8], swallowed: &AtomicU64) ->
         }
         have += n;
         match request[0] {
-            b'S' => return swallow(stream, swallowed).await,
-            b'D' => return pour(stream).await,
+            b'S' => return discard_input(stream, bytes_received).await,
+            b'D' => return send_forever(stream).await,
             b'P' => {
                 have = 0;
                 stream.write_all(&vec![b'x'; PIECE_BYTES]).await?;
@@ -127,18 +127,18 @@ async fn serve(mut stream: TcpStream, response: &[u8], swallowed: &AtomicU64) ->
     }
 }
 
-async fn swallow(mut stream: TcpStream, swallowed: &AtomicU64) -> std::io::Result<()> {
+async fn discard_input(mut stream: TcpStream, bytes_received: &AtomicU64) -> std::io::Result<()> {
     let mut chunk = vec![0u8; CHUNK];
     loop {
         let n = stream.read(&mut chunk).await?;
         if n == 0 {
             return Ok(());
         }
-        swallowed.fetch_add(n as u64, Ordering::Relaxed);
+        bytes_received.fetch_add(n as u64, Ordering::Relaxed);
     }
 }
 
-async fn pour(mut stream: TcpStream) -> std::io::Result<()> {
+async fn send_forever(mut stream: TcpStream) -> std::io::Result<()> {
     let chunk = vec![b'x'; CHUNK];
     loop {
         stream.write_all(&chunk).await?;
@@ -152,8 +152,9 @@ mod tests {
     #[test]
     fn an_answer_is_whole_with_its_last_byte() {
         let answer = response();
-        let whole: Vec<usize> = (0..=answer.len()).filter(|n| is_whole(&answer[..*n]).unwrap()).collect();
+        let whole: Vec<usize> =
+            (0..=answer.len()).filter(|n| is_complete_response(&answer[..*n]).unwrap()).collect();
         assert_eq!(whole, [answer.len()]);
-        assert!(is_whole(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").is_err());
+        assert!(is_complete_response(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").is_err());
     }
 }

@@ -4,28 +4,32 @@
 //! Invariant: the clusters run before and after the benchmark, which leaves no objects in them. Every process runs from the
 //! first load to the last.
 
-mod alike;
+mod congestion;
+mod deploy;
 mod objects;
-mod stage;
 
-use super::hop::{HOPS, Way};
-use super::{Args, envoy, tell};
-use crate::report::Report;
-use alike::CONGESTION_CONTROL;
+use super::hop::{BenchRoute, HOPS};
+use super::{DatapathArgs, envoy, results};
+use crate::report::BenchReport;
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use congestion::CONGESTION_CONTROL;
+use deploy::{BenchClusters, BenchDeployment};
 use sealane_tests::clusters::layout::{Plan, Topology};
 use sealane_tests::clusters::{Environment, Place};
-use stage::{Sides, Stage};
 use std::path::Path;
 
 /// The measured routes, in the same order as in the deployment.
-const WAYS: [Way; 2] = [
-    Way { name: "With sidecars: ", hops: &HOPS, blind: Some(1) },
-    Way { name: "Without proxies in the pods: ", hops: &["calling gateway", "called gateway"], blind: None },
+const ROUTES: [BenchRoute; 2] = [
+    BenchRoute { name: "With sidecars: ", hops: &HOPS, passthrough_hop: Some(1) },
+    BenchRoute {
+        name: "Without proxies in the pods: ",
+        hops: &["calling gateway", "called gateway"],
+        passthrough_hop: None,
+    },
 ];
 
 /// Runs the benchmark and then removes its pods, even when interrupted.
-pub(super) async fn run(args: Args, folder: &Path) -> Result<Report> {
+pub(super) async fn run(args: DatapathArgs, folder: &Path) -> Result<BenchReport> {
     ensure!(!cfg!(debug_assertions), "this is a debug build: run it with cargo run --release");
     ensure!(rustix::process::geteuid().is_root(), "run this as root, who alone enters the networks of pods");
     super::raise_descriptor_limit()?;
@@ -37,7 +41,7 @@ pub(super) async fn run(args: Args, folder: &Path) -> Result<Report> {
             folder.display()
         );
     };
-    let sides = Sides { environment: &environment, caller, called };
+    let sides = BenchClusters { environment: &environment, caller, called };
     sides.clear().await.context("the pods of an earlier run can not be removed")?;
     let measured = tokio::select! {
         measured = measure(sides, &args) => measured,
@@ -48,12 +52,12 @@ pub(super) async fn run(args: Args, folder: &Path) -> Result<Report> {
     cleared.map(|()| report)
 }
 
-async fn measure(sides: Sides<'_>, args: &Args) -> Result<Report> {
+async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchReport> {
     let envoy = envoy::binary::fetch().await?;
-    let stage = sides.set(&super::binary()?, &envoy).await?;
+    let stage = sides.deploy(&super::binary()?, &envoy).await?;
     let mut found = [Vec::new(), Vec::new()];
     for number in 0..args.repetitions {
-        for ((way, targets), found) in WAYS.iter().zip(&stage.ways).zip(&mut found) {
+        for ((way, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
             eprintln!("{}repetition {} of {}", way.name, number + 1, args.repetitions);
             let (args, targets) = (args.clone(), targets.clone());
             // The loads run on their own threads and block.
@@ -62,15 +66,15 @@ async fn measure(sides: Sides<'_>, args: &Args) -> Result<Report> {
             found.push(measured.await??);
         }
     }
-    let mut report = Report::new("Data path between pods of two Kubernetes clusters");
-    for (way, found) in WAYS.iter().zip(&found) {
-        tell::add(&mut report, way, args, found);
+    let mut report = BenchReport::new("Data path between pods of two Kubernetes clusters");
+    for (way, found) in ROUTES.iter().zip(&found) {
+        results::add(&mut report, way, args, found);
     }
     report.notes = notes(args, &stage);
     Ok(report)
 }
 
-fn notes(args: &Args, stage: &Stage) -> Vec<String> {
+fn notes(args: &DatapathArgs, stage: &BenchDeployment) -> Vec<String> {
     let [calling, called] = stage.gateways;
     vec![
         format!(

@@ -1,41 +1,41 @@
-//! Envoy as a [`Product`] to compare with.
+//! Envoy as a [`PeerProduct`] to compare with.
 
 pub(crate) mod binary;
 pub(crate) mod config;
 
 use super::identities::SERVER_NAME;
-use super::peer::{Plan, Product};
-use config::{Passage, Speaks};
+use super::peer::{ChainAddresses, PeerProduct};
+use config::{EnvoyProtocol, SniRoute};
 use std::path::Path;
 
 /// Envoy with a given protocol between its sidecars.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Envoy<'a> {
+pub(crate) struct EnvoyProduct<'a> {
     /// The path of the Envoy binary.
     pub(crate) binary: &'a Path,
     /// The protocol between the sidecars.
-    pub(crate) speaks: Speaks,
+    pub(crate) protocol: EnvoyProtocol,
 }
 
-impl Product for Envoy<'_> {
+impl PeerProduct for EnvoyProduct<'_> {
     fn name(&self) -> &'static str {
-        match self.speaks {
-            Speaks::Tcp => "envoy-tcp",
-            Speaks::Http1 => "envoy-http1",
-            Speaks::Http2 => "envoy-http2",
+        match self.protocol {
+            EnvoyProtocol::Tcp => "envoy-tcp",
+            EnvoyProtocol::Http1 => "envoy-http1",
+            EnvoyProtocol::Http2 => "envoy-http2",
         }
     }
 
     fn network(&self) -> u8 {
-        12 + self.speaks as u8
+        12 + self.protocol as u8
     }
 
-    fn configurations(&self, plan: &Plan) -> [String; 3] {
-        let passage = Passage { name: SERVER_NAME, to: plan.inbound, ends: None };
+    fn configurations(&self, plan: &ChainAddresses) -> [String; 3] {
+        let passage = SniRoute { name: SERVER_NAME, to: plan.inbound, terminate_with: None };
         [
-            config::first(plan.entry, plan.gateway, SERVER_NAME, &plan.files, self.speaks),
+            config::outbound_sidecar(plan.entry, plan.gateway, SERVER_NAME, &plan.files, self.protocol),
             config::gateway(plan.gateway, &[passage]),
-            config::last(plan.inbound, plan.backend, &plan.files, self.speaks),
+            config::inbound_sidecar(plan.inbound, plan.backend, &plan.files, self.protocol),
         ]
         .map(|configuration| configuration.to_string())
     }

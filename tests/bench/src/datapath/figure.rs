@@ -4,33 +4,37 @@ use std::fmt;
 
 /// A measured value, with its result in each repetition.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Figure {
+pub(crate) struct RepeatedMeasurement {
     /// The value over all repetitions.
-    pub(crate) all: f64,
+    pub(crate) overall: f64,
     /// The value of each repetition.
     pub(crate) each: Vec<f64>,
 }
 
-impl Figure {
+impl RepeatedMeasurement {
     /// The median of the repetitions, or `None` if there are none.
-    pub(crate) fn median(each: &[f64]) -> Option<Figure> {
+    pub(crate) fn median(each: &[f64]) -> Option<RepeatedMeasurement> {
         let mut sorted = each.to_vec();
         sorted.sort_by(f64::total_cmp);
         let lower = sorted.get(sorted.len().checked_sub(1)? / 2)?;
-        Some(Figure { all: (lower + sorted[sorted.len() / 2]) / 2.0, each: sorted })
+        Some(RepeatedMeasurement { overall: (lower + sorted[sorted.len() / 2]) / 2.0, each: sorted })
     }
 
     /// Combines two figures, both overall and per repetition.
-    pub(crate) fn with(&self, other: &Figure, of: impl Fn(f64, f64) -> f64) -> Figure {
+    pub(crate) fn combine(
+        &self,
+        other: &RepeatedMeasurement,
+        of: impl Fn(f64, f64) -> f64,
+    ) -> RepeatedMeasurement {
         let each = self.each.iter().zip(&other.each).map(|(one, other)| of(*one, *other)).collect();
-        Figure { all: of(self.all, other.all), each }
+        RepeatedMeasurement { overall: of(self.overall, other.overall), each }
     }
 }
 
 /// Prints the value with its minimum and maximum, or alone for a single repetition.
-impl fmt::Display for Figure {
+impl fmt::Display for RepeatedMeasurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&digits(self.all))?;
+        f.write_str(&digits(self.overall))?;
         if self.each.len() > 1 {
             let least = self.each.iter().copied().fold(f64::INFINITY, f64::min);
             let most = self.each.iter().copied().fold(f64::NEG_INFINITY, f64::max);
@@ -55,8 +59,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_median_is_told_with_its_range() {
-        let told = |values: &[f64]| Figure::median(values).map(|figure| figure.to_string());
+    fn median_is_printed_with_its_range() {
+        let told = |values: &[f64]| RepeatedMeasurement::median(values).map(|figure| figure.to_string());
         assert_eq!(told(&[]), None);
         assert_eq!(told(&[0.456]).as_deref(), Some("0.46"));
         assert_eq!(told(&[30.0, 1.0, 200.4]).as_deref(), Some("30.0 [1.00 - 200]"));

@@ -1,10 +1,10 @@
-//! HAProxy as a [`Product`]. Its sidecars proxy HTTP/1.1 and reuse all connections, and its gateway splices. It cannot check
+//! HAProxy as a [`PeerProduct`]. Its sidecars proxy HTTP/1.1 and reuse all connections, and its gateway splices. It cannot check
 //! SPIFFE IDs, so it checks the root and the server name.
 
-use super::identities::{CALLED, CALLER, ROOT, SERVER_NAME};
-use super::peer::{Plan, Product};
+use super::identities::{CALLED, CALLER, ROOT_CERT_FILE, SERVER_NAME};
+use super::peer::{ChainAddresses, PeerProduct};
 use anyhow::{Context, Result};
-use sealane_tests::debian::{self, Program};
+use sealane_tests::debian::{self, DebianProgram};
 use std::path::Path;
 use std::process::Command;
 
@@ -26,27 +26,30 @@ defaults
 
 /// The installed HAProxy, or else the one from Debian's package.
 #[derive(Debug, Clone)]
-pub(crate) struct Haproxy {
-    program: Program,
+pub(crate) struct HaproxyProduct {
+    program: DebianProgram,
     /// HAProxy's name and version.
     pub(crate) name: String,
 }
 
-impl Haproxy {
+impl HaproxyProduct {
     /// Downloads HAProxy if it is not installed.
     ///
     /// # Errors
     /// Fails if HAProxy cannot be downloaded or does not run.
     pub(crate) fn fetch() -> Result<Self> {
         let program = debian::with_libraries("haproxy", "haproxy", "usr/sbin/haproxy")?;
-        let said = Command::new(&program.binary).envs(program.environment.clone()).arg("-v").output();
-        let said = said.with_context(|| format!("cannot run {}", program.binary.display()))?.stdout;
-        let version = String::from_utf8_lossy(&said).split([' ', '-']).nth(2).map(str::to_owned);
-        Ok(Haproxy { name: format!("HAProxy {}", version.context("HAProxy tells no version")?), program })
+        let output = Command::new(&program.binary).envs(program.environment.clone()).arg("-v").output();
+        let output = output.with_context(|| format!("cannot run {}", program.binary.display()))?.stdout;
+        let version = String::from_utf8_lossy(&output).split([' ', '-']).nth(2).map(str::to_owned);
+        Ok(HaproxyProduct {
+            name: format!("HAProxy {}", version.context("HAProxy tells no version")?),
+            program,
+        })
     }
 }
 
-impl Product for Haproxy {
+impl PeerProduct for HaproxyProduct {
     fn name(&self) -> &'static str {
         "haproxy"
     }
@@ -55,10 +58,10 @@ impl Product for Haproxy {
         15
     }
 
-    fn configurations(&self, plan: &Plan) -> [String; 3] {
-        let Plan { entry, gateway, inbound, backend, files } = plan;
+    fn configurations(&self, plan: &ChainAddresses) -> [String; 3] {
+        let ChainAddresses { entry, gateway, inbound, backend, files } = plan;
         let tls = |own: &str| {
-            let (own, root) = (files.join(format!("{own}.pem")), files.join(ROOT));
+            let (own, root) = (files.join(format!("{own}.pem")), files.join(ROOT_CERT_FILE));
             format!("ssl verify required crt '{}' ca-file '{}'", own.display(), root.display())
         };
         let (caller, called) = (tls(CALLER.file), tls(CALLED.file));

@@ -11,20 +11,20 @@ pub(crate) const HOPS: [&str; 3] = ["out", "gateway", "in"];
 
 /// A route from client to backend, shared by all chains of a comparison.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Way {
+pub(crate) struct BenchRoute {
     /// The prefix of the route's ratios and tables. Empty if the report has only one route.
     pub(crate) name: &'static str,
     /// The route's hops, in request order.
     pub(crate) hops: &'static [&'static str],
     /// The index of the hop that passes TLS through, if any.
-    pub(crate) blind: Option<usize>,
+    pub(crate) passthrough_hop: Option<usize>,
 }
 
 /// The process IDs of each hop in a chain. A gateway may have several. Empty for the direct connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Hops(Vec<Vec<u32>>);
+pub(crate) struct HopProcesses(Vec<Vec<u32>>);
 
-impl Hops {
+impl HopProcesses {
     /// Creates hops with one process each.
     pub(crate) fn new(pids: [u32; 3]) -> Self {
         Self::of(pids.map(|pid| vec![pid]).into())
@@ -32,11 +32,11 @@ impl Hops {
 
     /// Hops with the given processes, in route order.
     pub(crate) fn of(hops: Vec<Vec<u32>>) -> Self {
-        Hops(hops)
+        HopProcesses(hops)
     }
 
     /// Each hop's CPU time so far: user and system, of all threads.
-    pub(crate) fn used(&self) -> Result<Vec<Duration>> {
+    pub(crate) fn cpu_time(&self) -> Result<Vec<Duration>> {
         self.each(usage::cpu)
     }
 
@@ -61,10 +61,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hop_holds_what_its_processes_hold() {
+    fn hop_memory_is_the_sum_of_its_processes() {
         let own = std::process::id();
-        let held = Hops::of(vec![vec![own], vec![own, own]]).resident().unwrap();
+        let held = HopProcesses::of(vec![vec![own], vec![own, own]]).resident().unwrap();
         assert!(held[0] > 100_000 && held[1] > held[0] + 100_000, "{held:?}");
-        assert_eq!(Hops::new([own; 3]).used().unwrap().len(), 3);
+        assert_eq!(HopProcesses::new([own; 3]).cpu_time().unwrap().len(), 3);
     }
 }

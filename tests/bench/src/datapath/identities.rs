@@ -4,7 +4,7 @@ use anyhow::Result;
 use sealane_core::name::TrustDomain;
 use sealane_runtime::key_file;
 use sealane_trust::clock;
-use sealane_trust::issue::{Authority, Leaf, Validity};
+use sealane_trust::issue::{CertificateAuthority, LeafParams, Validity};
 use sealane_trust::key::PrivateKey;
 use std::path::Path;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use std::time::Duration;
 pub(super) const SERVER_NAME: &str = "p80.echo.shop.west.sealane.internal";
 const TRUST_DOMAIN: &str = "west.bench.local";
 /// Longer than any run.
-const LIFE: Duration = Duration::from_secs(24 * 3600);
+const CERTIFICATE_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The identity of one side of a TLS connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct End {
+pub(super) struct TlsPeerFiles {
     /// The base name of the peer's certificate and key files.
     pub(super) file: &'static str,
     /// The peer's SPIFFE ID.
@@ -25,26 +25,28 @@ pub(super) struct End {
 }
 
 /// The TLS client.
-pub(super) const CALLER: End = End { file: "caller", id: "spiffe://west.bench.local/ns/shop/sa/client" };
+pub(super) const CALLER: TlsPeerFiles =
+    TlsPeerFiles { file: "caller", id: "spiffe://west.bench.local/ns/shop/sa/client" };
 /// The TLS server.
-pub(super) const CALLED: End = End { file: "called", id: "spiffe://west.bench.local/ns/shop/sa/echo" };
+pub(super) const CALLED: TlsPeerFiles =
+    TlsPeerFiles { file: "called", id: "spiffe://west.bench.local/ns/shop/sa/echo" };
 /// The file name of the root certificate that both peers trust.
-pub(super) const ROOT: &str = "root.pem";
+pub(super) const ROOT_CERT_FILE: &str = "root.pem";
 
 /// Writes the certificates and keys of both peers into a directory.
 pub(crate) fn write(directory: &Path) -> Result<()> {
-    let validity = Validity::starting(clock::now(), LIFE);
-    let root = Authority::root(&TrustDomain::parse(TRUST_DOMAIN)?, "bench", validity)?;
-    for End { file, id } in [CALLER, CALLED] {
+    let validity = Validity::starting(clock::now(), CERTIFICATE_TTL);
+    let root = CertificateAuthority::root(&TrustDomain::parse(TRUST_DOMAIN)?, "bench", validity)?;
+    for TlsPeerFiles { file, id } in [CALLER, CALLED] {
         let key = PrivateKey::generate()?;
         // A DNS SAN, for products that cannot check SPIFFE IDs.
         let dns_sans = vec![SERVER_NAME.parse()?];
-        let leaf = Leaf { spiffe_id: id.parse()?, cluster_id: None, validity, dns_sans };
+        let leaf = LeafParams { spiffe_id: id.parse()?, cluster_id: None, validity, dns_sans };
         let issued = root.issue(key.public(), &leaf)?;
         std::fs::write(directory.join(format!("{file}.pem")), issued.chain_pem())?;
         // HAProxy looks for a key under this name.
         key_file::write(&directory.join(format!("{file}.pem.key")), &key)?;
     }
-    std::fs::write(directory.join(ROOT), root.chain_pem())?;
+    std::fs::write(directory.join(ROOT_CERT_FILE), root.chain_pem())?;
     Ok(())
 }

@@ -5,19 +5,19 @@
 //! with sessions on, every stream of a turn starts in one session. An endless transfer migrates out of it, without loss
 //! before counting begins. The 1 MiB downloads stay in it.
 
-mod device;
+mod emulator;
 mod exchange;
-mod road;
-mod tell;
+mod results;
+mod tun;
 
-use super::backend::Backend;
-use super::sealane::{self, Chain, Reach, Sessions};
+use super::backend::BenchBackend;
+use super::sealane::{self, ChainTopology, SealaneChain, SessionMode};
 use super::{binary, namespace};
-use crate::report::Report;
+use crate::report::BenchReport;
 use anyhow::Result;
-use exchange::Heard;
-use road::{Nature, Road};
-use sealane_demo::harness::Lab;
+use emulator::{EmulatedLink, LinkParams};
+use exchange::TurnStats;
+use sealane_demo::harness::LocalLab;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +25,10 @@ use tokio::time::{Instant, sleep_until};
 
 /// The age at which a session through a gateway stops accepting new streams. From 12 s on, a new stream opens the next
 /// session.
-const LIFE: Duration = Duration::from_millis(15_500);
+const SESSION_MAX_AGE: Duration = Duration::from_millis(15_500);
 
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct LinkArgs {
     /// The number of repetitions, each with new processes. One takes about six minutes.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
@@ -46,28 +46,28 @@ pub(crate) struct Args {
     bandwidth: u64,
     /// How the calling proxy reaches the called one. The link is in front of the gateway, or between the two proxies.
     #[arg(long, value_enum, default_value = "gateway")]
-    reach: Reach,
+    reach: ChainTopology,
     /// The TCP congestion control of every socket. With round trips this long and this much loss, cubic behaves like reno.
     #[arg(long, value_name = "NAME", default_value = "reno")]
     congestion_control: String,
     /// Run only these background loads; all by default. The case without background load always runs.
     #[arg(long, value_enum, value_delimiter = ',')]
-    beside: Vec<Beside>,
+    beside: Vec<BackgroundLoad>,
 }
 
-impl Args {
+impl LinkArgs {
     fn round_trip(&self) -> Duration {
         Duration::from_millis(self.round_trip)
     }
 
-    fn wants(&self, beside: Beside) -> bool {
-        beside == Beside::Nothing || self.beside.is_empty() || self.beside.contains(&beside)
+    fn wants(&self, beside: BackgroundLoad) -> bool {
+        beside == BackgroundLoad::Nothing || self.beside.is_empty() || self.beside.contains(&beside)
     }
 }
 
 /// The background load that shares the session with the small exchanges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Beside {
+pub(crate) enum BackgroundLoad {
     /// An idle connection.
     Nothing,
     /// An endless download.
@@ -80,22 +80,27 @@ pub(crate) enum Beside {
     Unread,
 }
 
-const BESIDE: [Beside; 5] =
-    [Beside::Nothing, Beside::Download, Beside::Pieces, Beside::Upload, Beside::Unread];
+const BACKGROUND_LOADS: [BackgroundLoad; 5] = [
+    BackgroundLoad::Nothing,
+    BackgroundLoad::Download,
+    BackgroundLoad::Pieces,
+    BackgroundLoad::Upload,
+    BackgroundLoad::Unread,
+];
 
 /// One benchmark case. Its ordering sorts the result tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Case {
+pub(crate) struct LinkCase {
     /// Lost packets per 10,000.
     loss: u64,
-    beside: Beside,
-    sessions: Sessions,
+    beside: BackgroundLoad,
+    sessions: SessionMode,
 }
 
 /// The measurements of each case.
-type Found = BTreeMap<Case, Heard>;
+type LinkResults = BTreeMap<LinkCase, TurnStats>;
 
-pub(crate) async fn run(args: Args) -> Result<Report> {
+pub(crate) async fn run(args: LinkArgs) -> Result<BenchReport> {
     binary()?;
     if !namespace::inside() {
         let Err(why) = namespace::enter();
@@ -103,41 +108,47 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
     }
     namespace::set_congestion_control(&args.congestion_control)?;
     let port = match args.reach {
-        Reach::Gateway => 15_443,
-        Reach::Direct => 15_008,
+        ChainTopology::Gateway => 15_443,
+        ChainTopology::Direct => 15_008,
     };
-    let nature = Nature { port, trip: args.round_trip(), bytes_per_second: args.bandwidth * 1_000_000 / 8 };
-    let road = Road::build(nature)?;
-    let mut found = Found::new();
+    let link_params =
+        LinkParams { port, round_trip: args.round_trip(), bytes_per_second: args.bandwidth * 1_000_000 / 8 };
+    let link = EmulatedLink::build(link_params)?;
+    let mut found = LinkResults::new();
     for number in 0..args.repetitions {
-        for sessions in [Sessions::Kept, Sessions::Off] {
+        for sessions in [SessionMode::Kept, SessionMode::Off] {
             eprintln!("repetition {} of {}, sessions {sessions:?}", number + 1, args.repetitions);
-            repeat(&args, &road, sessions, &mut found).await?;
+            repeat(&args, &link, sessions, &mut found).await?;
         }
     }
-    Ok(tell::report(&args, &found, &road.fate()))
+    Ok(results::report(&args, &found, &link.packet_counts()))
 }
 
-async fn repeat(args: &Args, road: &Road, sessions: Sessions, found: &mut Found) -> Result<()> {
-    road.lose(0);
-    let lab = Lab::new(binary()?, &std::env::temp_dir(), "info")?;
-    let chain = Chain::start(&lab, args.reach, sessions).await?;
-    let backend = Arc::new(Backend::start(sealane::backend(&lab))?);
-    let entry = chain.stand().await?;
+async fn repeat(
+    args: &LinkArgs,
+    link: &EmulatedLink,
+    sessions: SessionMode,
+    found: &mut LinkResults,
+) -> Result<()> {
+    link.set_loss(0);
+    let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "info")?;
+    let chain = SealaneChain::start(&lab, args.reach, sessions).await?;
+    let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);
+    let entry = chain.wait_until_reachable().await?;
     let mut began = Instant::now();
     let span = Duration::from_secs(args.seconds);
     for loss in [0, args.loss] {
-        for beside in BESIDE.into_iter().filter(|beside| args.wants(*beside)) {
-            sleep_until(began + LIFE).await;
-            road.lose(loss);
+        for beside in BACKGROUND_LOADS.into_iter().filter(|beside| args.wants(*beside)) {
+            sleep_until(began + SESSION_MAX_AGE).await;
+            link.set_loss(loss);
             began = Instant::now();
             let (before, backend) = (chain.sessions().await?, Arc::clone(&backend));
             // The turn blocks, so it gets its own thread.
             let turn = tokio::task::spawn_blocking(move || exchange::turn(entry, &backend, beside, span));
-            let mut heard = turn.await??;
-            heard.sessions = chain.sessions().await? - before;
-            eprintln!("  {beside:?}, {loss} of 10,000 packets lost: {}", heard.in_short());
-            found.entry(Case { loss, beside, sessions }).or_default().add(heard);
+            let mut stats = turn.await??;
+            stats.sessions = chain.sessions().await? - before;
+            eprintln!("  {beside:?}, {loss} of 10,000 packets lost: {}", stats.summary());
+            found.entry(LinkCase { loss, beside, sessions }).or_default().add(stats);
         }
     }
     Ok(())

@@ -1,10 +1,12 @@
 //! The load generators, the same for every target. Counting starts after the connections are established and warm.
 
-use super::backend::{Backend, CHUNK, REQUEST, SINK, SOURCE, is_whole, room};
-use super::hop::Hops;
-use crate::quantile::Samples;
+use super::backend::{
+    BenchBackend, CHUNK, DOWNLOAD_REQUEST, REQUEST, UPLOAD_REQUEST, is_complete_response, response_buffer,
+};
+use super::hop::HopProcesses;
+use crate::quantile::LatencySamples;
 use anyhow::{Context, Result, anyhow, ensure};
-use sealane_tests::clusters::Network;
+use sealane_tests::clusters::PodNetwork;
 use std::cell::{Cell, RefCell};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -17,102 +19,102 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
 /// The warm-up time of a load before measurement starts.
-const WARM: Duration = Duration::from_millis(500);
+const WARM_UP_PERIOD: Duration = Duration::from_millis(500);
 /// The number of warm-up requests on each connection of the open loop.
 const WARM_ROUNDS: usize = 100;
 /// The number of connections of the paced (open-loop) load.
-const PACED: u32 = 32;
+const PACED_CONNECTIONS: u32 = 32;
 /// The number of clients that open connections concurrently.
-const OPENERS: usize = 16;
+const CONNECT_CONCURRENCY: usize = 16;
 /// The timeout for one response. Exceeding it aborts the run.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of one load on one target.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Done {
+pub(crate) struct LoadResult {
     /// The number of requests, connections or bytes.
     pub(crate) count: u64,
     /// The measured duration.
     pub(crate) span: Duration,
     /// The latency of each request or connection, if measured.
-    pub(crate) latency: Samples,
+    pub(crate) latency: LatencySamples,
     /// The CPU time of each hop.
-    pub(crate) used: Vec<Duration>,
+    pub(crate) cpu_time: Vec<Duration>,
 }
 
-impl Done {
+impl LoadResult {
     /// The count per second.
     pub(crate) fn rate(&self) -> f64 {
         self.count as f64 / self.span.as_secs_f64()
     }
 
     /// Merges the results of two turns.
-    pub(crate) fn and(mut self, other: Done) -> Done {
+    pub(crate) fn merge(mut self, other: LoadResult) -> LoadResult {
         self.latency.extend(other.latency);
-        Done {
+        LoadResult {
             count: self.count + other.count,
             span: self.span + other.span,
             latency: self.latency,
-            used: self.used.iter().zip(&other.used).map(|(one, other)| *one + *other).collect(),
+            cpu_time: self.cpu_time.iter().zip(&other.cpu_time).map(|(one, other)| *one + *other).collect(),
         }
     }
 
     /// Each hop's CPU time in microseconds per `unit` requests, connections or bytes.
     pub(crate) fn cost(&self, unit: f64) -> Vec<f64> {
-        self.used.iter().map(|used| used.as_secs_f64() * 1e6 * unit / self.count.max(1) as f64).collect()
+        self.cpu_time.iter().map(|used| used.as_secs_f64() * 1e6 * unit / self.count.max(1) as f64).collect()
     }
 }
 
 /// Measures elapsed time and the hops' CPU time.
-struct Watch<'a> {
-    hops: &'a Hops,
+struct CpuStopwatch<'a> {
+    hops: &'a HopProcesses,
     used: Vec<Duration>,
     start: Instant,
 }
 
-impl<'a> Watch<'a> {
-    fn start(hops: &'a Hops) -> Result<Self> {
-        Ok(Watch { hops, used: hops.used()?, start: Instant::now() })
+impl<'a> CpuStopwatch<'a> {
+    fn start(hops: &'a HopProcesses) -> Result<Self> {
+        Ok(CpuStopwatch { hops, used: hops.cpu_time()?, start: Instant::now() })
     }
 
-    fn stop(self, count: u64, latency: Samples) -> Result<Done> {
+    fn stop(self, count: u64, latency: LatencySamples) -> Result<LoadResult> {
         let span = self.start.elapsed();
-        let after = self.hops.used()?;
-        let used =
+        let after = self.hops.cpu_time()?;
+        let cpu_time =
             after.iter().zip(&self.used).map(|(after, before)| after.saturating_sub(*before)).collect();
         ensure!(count > 0, "nothing came through");
-        Ok(Done { count, span, latency, used })
+        Ok(LoadResult { count, span, latency, cpu_time })
     }
 }
 
 /// A proxy chain under load.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
+pub(crate) struct LoadTarget {
     /// The address that clients connect to.
     pub(crate) entry: SocketAddr,
     /// The chain's processes.
-    pub(crate) hops: Hops,
+    pub(crate) hops: HopProcesses,
     /// The backend behind the chain.
-    pub(crate) backend: Arc<Backend>,
+    pub(crate) backend: Arc<BenchBackend>,
     /// The client pod's network namespace. `None` means the benchmark's own.
-    pub(crate) client: Option<Network>,
+    pub(crate) client: Option<PodNetwork>,
 }
 
 /// Sends one request on an open connection, and reads the response.
-pub(crate) async fn ask(stream: &mut TcpStream, answer: &mut [u8]) -> Result<()> {
+pub(crate) async fn round_trip(stream: &mut TcpStream, answer: &mut [u8]) -> Result<()> {
     let exchange = async {
         stream.write_all(REQUEST).await?;
         let mut have = 0;
-        while !is_whole(&answer[..have])? {
-            have += some(stream.read(&mut answer[have..]).await)?;
+        while !is_complete_response(&answer[..have])? {
+            have += nonzero_read(stream.read(&mut answer[have..]).await)?;
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, exchange).await.context("no answer in time")?
+    tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await.context("no answer in time")?
 }
 
 /// Checks a read result, treating end of stream as an error.
-fn some(read: std::io::Result<usize>) -> Result<usize> {
+fn nonzero_read(read: std::io::Result<usize>) -> Result<usize> {
     let read = read.context("no answer")?;
     ensure!(read > 0, "the connection ended before the answer did");
     Ok(read)
@@ -120,25 +122,25 @@ fn some(read: std::io::Result<usize>) -> Result<usize> {
 
 /// Opens a client connection.
 pub(crate) async fn open(entry: SocketAddr) -> Result<TcpStream> {
-    let stream = tokio::time::timeout(PATIENCE, TcpStream::connect(entry)).await;
+    let stream = tokio::time::timeout(RESPONSE_TIMEOUT, TcpStream::connect(entry)).await;
     let stream = stream.context("not accepted in time")?.context("can not connect")?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
 /// Sends one request on a new connection, to check that a chain works.
-pub(crate) async fn once(entry: SocketAddr) -> Result<()> {
-    ask(&mut open(entry).await?, &mut room()).await
+pub(crate) async fn request_once(entry: SocketAddr) -> Result<()> {
+    round_trip(&mut open(entry).await?, &mut response_buffer()).await
 }
 
 /// Runs a future on this thread only, so that every target gets a single-threaded load.
-pub(crate) fn alone<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) fn block_on_local<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, work)
 }
 
 /// Fails if a client task has ended early.
-pub(crate) fn end(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
+pub(crate) fn check_still_running(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
     match tasks.try_join_next() {
         Some(Ok(Err(error))) => Err(error),
         Some(other) => Err(anyhow!("a client ended early: {other:?}")),
@@ -146,9 +148,9 @@ pub(crate) fn end(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
     }
 }
 
-impl Target {
+impl LoadTarget {
     /// Runs a closure in the client's network namespace.
-    pub(crate) fn there<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    pub(crate) fn in_client_network<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         match &self.client {
             Some(network) => network.within(work),
             None => work(),
@@ -156,54 +158,54 @@ impl Target {
     }
 
     /// Sends one request from the client's network namespace.
-    pub(crate) fn answers(&self) -> Result<()> {
-        self.there(|| alone(once(self.entry)))
+    pub(crate) fn check_reachable(&self) -> Result<()> {
+        self.in_client_network(|| block_on_local(request_once(self.entry)))
     }
 
     /// Runs a closed loop: each client has its own connection, and sends the next request after each response.
-    pub(crate) fn requests(&self, clients: usize, span: Duration) -> Result<Done> {
-        alone(async {
+    pub(crate) fn requests(&self, clients: usize, span: Duration) -> Result<LoadResult> {
+        block_on_local(async {
             let count = Rc::new(Cell::new(0u64));
             let mut tasks = JoinSet::new();
             for _ in 0..clients {
                 let mut stream = open(self.entry).await?;
                 let count = Rc::clone(&count);
                 tasks.spawn_local(async move {
-                    let mut answer = room();
+                    let mut answer = response_buffer();
                     loop {
-                        ask(&mut stream, &mut answer).await?;
+                        round_trip(&mut stream, &mut answer).await?;
                         count.set(count.get() + 1);
                     }
                 });
             }
-            tokio::time::sleep(WARM).await;
-            let (watch, before) = (Watch::start(&self.hops)?, count.get());
+            tokio::time::sleep(WARM_UP_PERIOD).await;
+            let (watch, before) = (CpuStopwatch::start(&self.hops)?, count.get());
             tokio::time::sleep(span).await;
-            let done = watch.stop(count.get() - before, Samples::default())?;
-            end(&mut tasks)?;
+            let done = watch.stop(count.get() - before, LatencySamples::default())?;
+            check_still_running(&mut tasks)?;
             Ok(done)
         })
     }
 
     /// Runs an open loop: requests are scheduled at fixed times. Latency counts from the scheduled time, even if a request
     /// is sent late.
-    pub(crate) fn paced(&self, rate: u32, span: Duration) -> Result<Done> {
+    pub(crate) fn paced(&self, rate: u32, span: Duration) -> Result<LoadResult> {
         let mut streams = Vec::new();
-        for _ in 0..PACED {
+        for _ in 0..PACED_CONNECTIONS {
             let stream = std::net::TcpStream::connect(self.entry).context("can not connect")?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             streams.push(stream);
         }
         warm(&mut streams)?;
-        let watch = Watch::start(&self.hops)?;
+        let watch = CpuStopwatch::start(&self.hops)?;
         let start = Instant::now() + Duration::from_millis(20);
         let latency = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..PACED)
+            let threads: Vec<_> = (0..PACED_CONNECTIONS)
                 .zip(&mut streams)
                 .map(|(first, stream)| scope.spawn(move || keep_pace(stream, first, rate, start, span)))
                 .collect();
-            let mut all = Samples::default();
+            let mut all = LatencySamples::default();
             for thread in threads {
                 all.extend(thread.join().map_err(|_| anyhow!("a client panicked"))??);
             }
@@ -213,12 +215,12 @@ impl Target {
     }
 
     /// Uploads one stream to the backend at full speed. The bytes are counted at the backend.
-    pub(crate) fn upload(&self, span: Duration) -> Result<Done> {
+    pub(crate) fn upload(&self, span: Duration) -> Result<LoadResult> {
         let mut stream = std::net::TcpStream::connect(self.entry).context("can not connect")?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        stream.write_all(SINK)?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.write_all(UPLOAD_REQUEST)?;
         let stop = AtomicBool::new(false);
-        let arrived = || self.backend.swallowed.load(Ordering::Relaxed);
+        let arrived = || self.backend.bytes_received.load(Ordering::Relaxed);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| -> Result<()> {
                 let chunk = vec![b'x'; CHUNK];
@@ -227,7 +229,7 @@ impl Target {
                 }
                 Ok(())
             });
-            let done = self.stretch(span, &arrived);
+            let done = self.measure_throughput(span, &arrived);
             stop.store(true, Ordering::Relaxed);
             writer.join().map_err(|_| anyhow!("the writer panicked"))??;
             done
@@ -235,10 +237,10 @@ impl Target {
     }
 
     /// Downloads one stream from the backend.
-    pub(crate) fn download(&self, span: Duration) -> Result<Done> {
+    pub(crate) fn download(&self, span: Duration) -> Result<LoadResult> {
         let mut stream = std::net::TcpStream::connect(self.entry).context("can not connect")?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.write_all(SOURCE)?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.write_all(DOWNLOAD_REQUEST)?;
         let (stop, read) = (AtomicBool::new(false), AtomicU64::new(0));
         std::thread::scope(|scope| {
             let reader = scope.spawn(|| -> Result<()> {
@@ -251,7 +253,7 @@ impl Target {
                 // The backend never ends the download itself.
                 stream.shutdown(Shutdown::Both).context("can not close")
             });
-            let done = self.stretch(span, &|| read.load(Ordering::Relaxed));
+            let done = self.measure_throughput(span, &|| read.load(Ordering::Relaxed));
             stop.store(true, Ordering::Relaxed);
             reader.join().map_err(|_| anyhow!("the reader panicked"))??;
             done
@@ -259,48 +261,48 @@ impl Target {
     }
 
     /// Counts the bytes that arrive during `span`, after a warm-up.
-    fn stretch(&self, span: Duration, arrived: &dyn Fn() -> u64) -> Result<Done> {
-        std::thread::sleep(WARM);
-        let (watch, before) = (Watch::start(&self.hops)?, arrived());
+    fn measure_throughput(&self, span: Duration, arrived: &dyn Fn() -> u64) -> Result<LoadResult> {
+        std::thread::sleep(WARM_UP_PERIOD);
+        let (watch, before) = (CpuStopwatch::start(&self.hops)?, arrived());
         std::thread::sleep(span);
-        watch.stop(arrived() - before, Samples::default())
+        watch.stop(arrived() - before, LatencySamples::default())
     }
 
     /// Opens new connections with one request each, from a few closed-loop clients.
-    pub(crate) fn connects(&self, span: Duration) -> Result<Done> {
-        alone(async {
-            let latency = Rc::new(RefCell::new(Samples::default()));
+    pub(crate) fn connects(&self, span: Duration) -> Result<LoadResult> {
+        block_on_local(async {
+            let latency = Rc::new(RefCell::new(LatencySamples::default()));
             let mut tasks = JoinSet::new();
-            for _ in 0..OPENERS {
+            for _ in 0..CONNECT_CONCURRENCY {
                 let (entry, latency) = (self.entry, Rc::clone(&latency));
                 tasks.spawn_local(async move {
-                    let mut answer = room();
+                    let mut answer = response_buffer();
                     loop {
                         let start = Instant::now();
-                        ask(&mut open(entry).await?, &mut answer).await?;
+                        round_trip(&mut open(entry).await?, &mut answer).await?;
                         latency.borrow_mut().push(start.elapsed());
                     }
                 });
             }
-            tokio::time::sleep(WARM).await;
-            let watch = Watch::start(&self.hops)?;
+            tokio::time::sleep(WARM_UP_PERIOD).await;
+            let watch = CpuStopwatch::start(&self.hops)?;
             latency.take();
             tokio::time::sleep(span).await;
             let latency = latency.take();
             let done = watch.stop(latency.len() as u64, latency)?;
-            end(&mut tasks)?;
+            check_still_running(&mut tasks)?;
             Ok(done)
         })
     }
 
     /// Opens connections with one request each, lets them idle, and returns each hop's resident memory.
     pub(crate) fn idle(&self, connections: usize, rest: Duration) -> Result<Vec<u64>> {
-        alone(async {
+        block_on_local(async {
             let mut open_now = Vec::with_capacity(connections);
-            let mut answer = room();
+            let mut answer = response_buffer();
             for _ in 0..connections {
                 let mut stream = open(self.entry).await?;
-                ask(&mut stream, &mut answer).await?;
+                round_trip(&mut stream, &mut answer).await?;
                 open_now.push(stream);
             }
             tokio::time::sleep(rest).await;
@@ -314,7 +316,7 @@ impl Target {
 fn warm(streams: &mut [std::net::TcpStream]) -> Result<()> {
     for _ in 0..WARM_ROUNDS {
         streams.iter_mut().try_for_each(send)?;
-        streams.iter_mut().try_for_each(|stream| receive(stream, &mut room()))?;
+        streams.iter_mut().try_for_each(|stream| receive(stream, &mut response_buffer()))?;
     }
     Ok(())
 }
@@ -325,25 +327,25 @@ fn send(stream: &mut std::net::TcpStream) -> Result<()> {
 
 fn receive(stream: &mut std::net::TcpStream, answer: &mut [u8]) -> Result<()> {
     let mut have = 0;
-    while !is_whole(&answer[..have])? {
-        have += some(stream.read(&mut answer[have..]))?;
+    while !is_complete_response(&answer[..have])? {
+        have += nonzero_read(stream.read(&mut answer[have..]))?;
     }
     Ok(())
 }
 
-/// Sends one connection's share of the schedule: every `PACED`th request.
+/// Sends one connection's share of the schedule: every `PACED_CONNECTIONS`th request.
 fn keep_pace(
     stream: &mut std::net::TcpStream,
     first: u32,
     rate: u32,
     start: Instant,
     span: Duration,
-) -> Result<Samples> {
+) -> Result<LatencySamples> {
     // Reduce the timer slack, or the kernel may wake the thread 50 us late.
     rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
-    let mut latency = Samples::default();
-    let mut answer = room();
-    for number in (first..).step_by(PACED as usize) {
+    let mut latency = LatencySamples::default();
+    let mut answer = response_buffer();
+    for number in (first..).step_by(PACED_CONNECTIONS as usize) {
         let due = Duration::from_secs_f64(f64::from(number) / f64::from(rate));
         if due >= span {
             break;

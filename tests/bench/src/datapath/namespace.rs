@@ -7,11 +7,11 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 /// Set in the process that runs inside the namespace.
-const INSIDE: &str = "SEALANE_BENCH_NAMESPACE";
+const INSIDE_ENV_VAR: &str = "SEALANE_BENCH_NAMESPACE";
 
 /// Sets up the namespace. Uses Reno because every kernel allows it, and because a pacing algorithm (BBR) would add its own
 /// pauses to the measurement.
-const SCRIPT: &str = "ip link set lo up \
+const SETUP_SCRIPT: &str = "ip link set lo up \
     && echo reno > /proc/sys/net/ipv4/tcp_congestion_control \
     && echo '10000 65535' > /proc/sys/net/ipv4/ip_local_port_range \
     && exec \"$@\"";
@@ -21,7 +21,7 @@ const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 
 /// Whether this process runs inside the namespace.
 pub(crate) fn inside() -> bool {
-    std::env::var_os(INSIDE).is_some()
+    std::env::var_os(INSIDE_ENV_VAR).is_some()
 }
 
 /// Re-executes this program with the same arguments inside a new namespace.
@@ -31,7 +31,7 @@ pub(crate) fn inside() -> bool {
 pub(crate) fn enter() -> Result<Infallible> {
     let namespace = |inside: &[&str]| {
         let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--net", "sh", "-c", SCRIPT, "sh"]).args(inside);
+        command.args(["--user", "--map-root-user", "--net", "sh", "-c", SETUP_SCRIPT, "sh"]).args(inside);
         command
     };
     let tried = namespace(&["true"]).stdin(Stdio::null()).stdout(Stdio::null()).output();
@@ -41,7 +41,7 @@ pub(crate) fn enter() -> Result<Infallible> {
     }
     let own = std::env::current_exe().context("no path of the benchmark itself")?;
     let mut command = namespace(&[]);
-    Err(command.arg(own).args(std::env::args_os().skip(1)).env(INSIDE, "1").exec().into())
+    Err(command.arg(own).args(std::env::args_os().skip(1)).env(INSIDE_ENV_VAR, "1").exec().into())
 }
 
 /// The TCP congestion control algorithm of this process and its children.

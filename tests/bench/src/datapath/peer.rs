@@ -1,20 +1,20 @@
 //! Runs another product in the same chain as Sealane: two sidecars with mTLS between them, and a gateway that routes by SNI
 //! without decrypting.
 
-use super::hop::{HOPS, Hops};
+use super::hop::{HOPS, HopProcesses};
 use super::{identities, load};
 use anyhow::{Context, Result};
-use sealane_demo::harness::{Lab, Launcher, Process, wait};
+use sealane_demo::harness::{ChildProcess, LocalLab, ProcessLauncher, wait};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The timeout for all three processes to start.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The listen addresses and the certificate directory of a chain's processes.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct ChainAddresses {
     /// The address of the caller's sidecar.
     pub(crate) entry: SocketAddr,
     /// The gateway's address.
@@ -28,7 +28,7 @@ pub(crate) struct Plan {
 }
 
 /// A competing proxy in one of its modes.
-pub(crate) trait Product {
+pub(crate) trait PeerProduct {
     /// The name used in file names.
     fn name(&self) -> &'static str;
 
@@ -36,7 +36,7 @@ pub(crate) trait Product {
     fn network(&self) -> u8;
 
     /// The configuration files of the product's hops, in the order of [`HOPS`].
-    fn configurations(&self, plan: &Plan) -> [String; 3];
+    fn configurations(&self, plan: &ChainAddresses) -> [String; 3];
 
     /// The command that starts one hop with its configuration file.
     fn command(&self, configuration: &Path) -> Vec<String>;
@@ -44,24 +44,33 @@ pub(crate) trait Product {
 
 /// The running processes of another product.
 #[derive(Debug)]
-pub(crate) struct Chain {
+pub(crate) struct PeerChain {
     /// The address that the client connects to.
     pub(crate) entry: SocketAddr,
     /// The chain's three processes.
-    pub(crate) hops: Hops,
-    _processes: Vec<Process>,
+    pub(crate) hops: HopProcesses,
+    _processes: Vec<ChildProcess>,
 }
 
-impl Chain {
+impl PeerChain {
     /// Starts the chain in front of a running backend.
-    pub(crate) async fn start(lab: &Lab, product: &impl Product, backend: SocketAddr) -> Result<Self> {
+    pub(crate) async fn start(
+        lab: &LocalLab,
+        product: &impl PeerProduct,
+        backend: SocketAddr,
+    ) -> Result<Self> {
         let (name, at) = (product.name(), |host, port| lab.socket(product.network(), host, port));
         let files = lab.directory(name)?;
         identities::write(&files)?;
-        let plan =
-            Plan { entry: at(1, 18_001), gateway: at(2, 15_443), inbound: at(3, 15_008), backend, files };
+        let plan = ChainAddresses {
+            entry: at(1, 18_001),
+            gateway: at(2, 15_443),
+            inbound: at(3, 15_008),
+            backend,
+            files,
+        };
         // Use `setpriv`, because other products do not exit when their parent dies.
-        let launcher = Launcher::new("setpriv".into(), lab.launcher().logs().into(), "info");
+        let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
         let mut processes = Vec::new();
         for (hop, configuration) in HOPS.into_iter().zip(product.configurations(&plan)) {
             // Envoy detects the format by the extension, and HAProxy ignores it.
@@ -71,10 +80,10 @@ impl Chain {
             let arguments = [vec!["--pdeathsig".into(), "KILL".into()], product.command(&file)].concat();
             processes.push(launcher.start(&format!("{name}-{hop}"), &arguments)?);
         }
-        let answered = async || load::once(plan.entry).await.map(Some);
-        let standing = wait::until(&format!("the chain of {name} answers"), PATIENCE, answered).await;
-        standing.with_context(|| processes.iter().map(Process::said).collect::<String>())?;
-        let hops = Hops::of(processes.iter().map(|process| vec![process.id()]).collect());
-        Ok(Chain { entry: plan.entry, hops, _processes: processes })
+        let answered = async || load::request_once(plan.entry).await.map(Some);
+        let standing = wait::until(&format!("the chain of {name} answers"), STARTUP_TIMEOUT, answered).await;
+        standing.with_context(|| processes.iter().map(ChildProcess::log_text).collect::<String>())?;
+        let hops = HopProcesses::of(processes.iter().map(|process| vec![process.id()]).collect());
+        Ok(PeerChain { entry: plan.entry, hops, _processes: processes })
     }
 }

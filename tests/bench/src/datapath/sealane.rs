@@ -1,15 +1,18 @@
 //! Sealane's chain: a real federation of two clusters.
 
-use super::hop::Hops;
+use super::hop::HopProcesses;
 use super::load;
 use anyhow::{Context, Result};
-use sealane_demo::harness::{Federation, Lab, Launcher, PodSpec, Process, Site, SiteSpec, inspect, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, ProcessLauncher,
+    inspect, wait,
+};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 /// The timeout for the exported service to become reachable.
-const PATIENCE: Duration = Duration::from_secs(20);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Network numbers in the lab's address block.
 const EAST: u8 = 1;
 const WEST: u8 = 3;
@@ -17,13 +20,13 @@ const EAST_PODS: u8 = 8;
 const WEST_PODS: u8 = 9;
 
 /// The listen address of every chain's backend.
-pub(crate) fn backend(lab: &Lab) -> SocketAddr {
+pub(crate) fn backend(lab: &LocalLab) -> SocketAddr {
     lab.socket(WEST_PODS, 10, 8080)
 }
 
 /// How the caller's sidecar reaches the called one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Reach {
+pub(crate) enum ChainTopology {
     /// Through the called cluster's gateway, because the clusters are in different networks.
     Gateway,
     /// Directly: both clusters are in one network.
@@ -32,7 +35,7 @@ pub(crate) enum Reach {
 
 /// Whether the export allows multiplexed sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Sessions {
+pub(crate) enum SessionMode {
     /// Proxies multiplex connections over sessions.
     Kept,
     /// Each client connection gets its own TLS connection.
@@ -41,44 +44,45 @@ pub(crate) enum Sessions {
 
 /// The running federation and its two clusters.
 #[derive(Debug)]
-pub(crate) struct Chain {
-    _federation: Federation,
-    east: Site,
-    west: Site,
+pub(crate) struct SealaneChain {
+    _federation: LocalFederation,
+    east: LabCluster,
+    west: LabCluster,
 }
 
-impl Chain {
+impl SealaneChain {
     /// Starts everything except the backend.
-    pub(crate) async fn start(lab: &Lab, reach: Reach, sessions: Sessions) -> Result<Self> {
-        let federation = Federation::of(lab, 1).await?;
+    pub(crate) async fn start(lab: &LocalLab, reach: ChainTopology, sessions: SessionMode) -> Result<Self> {
+        let federation = LocalFederation::of(lab, 1).await?;
         let site = |name, block| {
-            let mut spec = SiteSpec::new(name, block);
-            if reach == Reach::Direct {
+            let mut spec = LabClusterSpec::new(name, block);
+            if reach == ChainTopology::Direct {
                 spec = spec.in_network("lan");
             }
             spec.proxies = vec!["--workers".into(), "1".into()];
-            Site::enrol(&federation, lab, spec)
+            LabCluster::enrol(&federation, lab, spec)
         };
         let (mut east, mut west) = tokio::try_join!(site("east", EAST), site("west", WEST))?;
         west.serve("shop", "echo", 80)?;
-        let echo = PodSpec::server("echo-1", "echo", lab.address(WEST_PODS, 10), 8080, 15_008).of("echo");
+        let echo =
+            LocalPodSpec::server("echo-1", "echo", lab.address(WEST_PODS, 10), 8080, 15_008).of("echo");
         west.start_pod(echo).await?;
         match sessions {
-            Sessions::Kept => west.export("shop", "echo")?,
-            Sessions::Off => west.export_without_sessions("shop", "echo")?,
+            SessionMode::Kept => west.export("shop", "echo")?,
+            SessionMode::Off => west.export_without_sessions("shop", "echo")?,
         }
-        let client = PodSpec::client("client", "client", lab.address(EAST_PODS, 10), 15_008);
+        let client = LocalPodSpec::client("client", "client", lab.address(EAST_PODS, 10), 15_008);
         east.start_pod(client.calling("echo", 80, 18_001)).await?;
         // Replace the demo application with the benchmark's backend.
         west.pod_mut("echo-1")?.kill_app()?;
-        Ok(Chain { _federation: federation, east, west })
+        Ok(SealaneChain { _federation: federation, east, west })
     }
 
     /// Waits until the running backend responds through the chain. Returns the address for clients.
-    pub(crate) async fn stand(&self) -> Result<SocketAddr> {
+    pub(crate) async fn wait_until_reachable(&self) -> Result<SocketAddr> {
         let entry = self.east.pod("client")?.calls("shop/echo:80")?;
-        let answered = async || load::once(entry).await.map(Some);
-        wait::until("Sealane's chain answers", PATIENCE, answered).await?;
+        let answered = async || load::request_once(entry).await.map(Some);
+        wait::until("Sealane's chain answers", EXPORT_TIMEOUT, answered).await?;
         Ok(entry)
     }
 
@@ -90,13 +94,13 @@ impl Chain {
 
     /// Starts a second client sidecar from the `sealane-proxy` binary, and returns its resident bytes after one request.
     /// Returns `None` if that binary was not built.
-    pub(crate) async fn small(&self, lab: &Lab, sealane: &Path) -> Result<Option<u64>> {
+    pub(crate) async fn proxy_only_memory(&self, lab: &LocalLab, sealane: &Path) -> Result<Option<u64>> {
         let program = sealane.with_file_name("sealane-proxy");
         if !program.exists() {
             return Ok(None);
         }
-        let whom = ["--namespace", "shop", "--service-account", "client"];
-        let token = self.east.workload_token("small", &whom).await?;
+        let identity_args = ["--namespace", "shop", "--service-account", "client"];
+        let token = self.east.workload_token("small", &identity_args).await?;
         let at = |port| lab.socket(EAST_PODS, 11, port);
         let entry = at(18_001);
         let path = |path: &Path| path.to_string_lossy().into_owned();
@@ -111,18 +115,19 @@ impl Chain {
         let mut arguments = vec!["--pdeathsig".to_owned(), "KILL".to_owned(), path(&program)];
         arguments.extend(["--role".to_owned(), "sidecar".to_owned()]);
         arguments.extend(options.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
-        let launcher = Launcher::new("setpriv".into(), lab.launcher().logs().into(), "info");
+        let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
         let mut process = launcher.start("sidecar-small", &arguments)?;
         process.ready().await?;
-        let answered = async || load::once(entry).await.map(Some);
-        wait::until("the small sidecar's way answers", PATIENCE, answered).await?;
+        let answered = async || load::request_once(entry).await.map(Some);
+        wait::until("the small sidecar's way answers", EXPORT_TIMEOUT, answered).await?;
         process.resident().map(Some)
     }
 
     /// The three proxies: client sidecar, server-side gateway and server sidecar.
-    pub(crate) fn hops(&self) -> Result<Hops> {
-        let running = |process: &Option<Process>| process.as_ref().map(Process::id).context("a proxy ended");
-        Ok(Hops::new([
+    pub(crate) fn hops(&self) -> Result<HopProcesses> {
+        let running =
+            |process: &Option<ChildProcess>| process.as_ref().map(ChildProcess::id).context("a proxy ended");
+        Ok(HopProcesses::new([
             running(&self.east.pod("client")?.sidecar)?,
             running(&self.west.gateway)?,
             running(&self.west.pod("echo-1")?.sidecar)?,

@@ -1,15 +1,15 @@
 //! Formats the growth benchmark's tables.
 
-use super::{Args, Measured, REPETITIONS};
-use crate::report::{Report, Table};
+use super::{GrowthArgs, GrowthMeasurement, REPETITIONS};
+use crate::report::{BenchReport, ReportTable};
 use std::time::Duration;
 
 const MIB: f64 = 1024.0 * 1024.0;
 
-pub(super) fn report(args: &Args, all: &[Measured]) -> Report {
-    let mut report = Report::new("What a cluster costs, by the number of services that it exports");
+pub(super) fn report(args: &GrowthArgs, all: &[GrowthMeasurement]) -> BenchReport {
+    let mut report = BenchReport::new("What a cluster costs, by the number of services that it exports");
     if let (Some(few), Some(many)) = (all.first(), all.last()) {
-        let agents = |m: &Measured| millis(m.cpu[0] + m.cpu[1]);
+        let agents = |m: &GrowthMeasurement| millis(m.cpu[0] + m.cpu[1]);
         report.ratios.push(format!(
             "One change costs both agents together {} ms of processor time with {} services, and {} ms with {}",
             agents(few),
@@ -33,7 +33,7 @@ pub(super) fn report(args: &Args, all: &[Measured]) -> Report {
     report
 }
 
-fn starts(all: &[Measured]) -> Table {
+fn starts(all: &[GrowthMeasurement]) -> ReportTable {
     let columns = [
         "services",
         "exporting agent ready (s)",
@@ -43,7 +43,7 @@ fn starts(all: &[Measured]) -> Table {
         "importing agent (MiB)",
         "largest server (MiB)",
     ];
-    let mut table = Table::new("Start, from the start of each agent, and memory:", &columns);
+    let mut table = ReportTable::new("Start, from the start of each agent, and memory:", &columns);
     for m in all {
         let times = [m.started, m.imported, m.resumed].map(|time| format!("{:.2}", time.as_secs_f64()));
         let memory = m.resident.map(|bytes| format!("{:.1}", bytes as f64 / MIB));
@@ -52,7 +52,7 @@ fn starts(all: &[Measured]) -> Table {
     table
 }
 
-fn changes(all: &[Measured]) -> Table {
+fn changes(all: &[GrowthMeasurement]) -> ReportTable {
     let columns = [
         "services",
         "CPU exporting agent (ms)",
@@ -61,7 +61,7 @@ fn changes(all: &[Measured]) -> Table {
         "until it is written p50 (ms)",
         "max (ms)",
     ];
-    let mut table = Table::new("One change of one service:", &columns);
+    let mut table = ReportTable::new("One change of one service:", &columns);
     for m in all {
         let row = [m.services.to_string()].into_iter().chain(m.cpu.map(millis));
         table.rows.push(row.chain([0.5, 1.0].map(|share| m.change.millis(share))).collect());
@@ -69,11 +69,11 @@ fn changes(all: &[Measured]) -> Table {
     table
 }
 
-fn commands(all: &[Measured]) -> Table {
+fn commands(all: &[GrowthMeasurement]) -> ReportTable {
     let sizes = all.iter().map(|m| format!("{} services (ms)", m.services));
     let columns: Vec<String> = std::iter::once("command".to_owned()).chain(sizes).collect();
     let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
-    let mut table = Table::new("Each command, p50:", &columns);
+    let mut table = ReportTable::new("Each command, p50:", &columns);
     for (at, (line, _)) in all.first().into_iter().flat_map(|m| &m.commands).enumerate() {
         let times = all.iter().map(|m| m.commands[at].1.millis(0.5));
         table.rows.push(std::iter::once(format!("sealane {line}")).chain(times).collect());

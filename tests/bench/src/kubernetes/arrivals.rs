@@ -1,7 +1,7 @@
 //! Plain Kubernetes watches that record when an object reaches the expected state.
 
 use super::services::{mcs, slices};
-use crate::listener::PROBE;
+use crate::simulated_proxy::PROBE_SERVICE;
 use anyhow::{Context, Result, bail, ensure};
 use futures::StreamExt;
 use kube::Client;
@@ -12,19 +12,19 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// A watch event: the object's name, its endpoint count and the arrival time.
-type Told = (String, usize, Instant);
+type ArrivalEvent = (String, usize, Instant);
 
 /// A Kubernetes watch that runs until it is dropped.
-pub(super) struct Arrivals {
-    told: mpsc::UnboundedReceiver<Told>,
+pub(super) struct ArrivalWatch {
+    events: mpsc::UnboundedReceiver<ArrivalEvent>,
     _task: JoinSet<()>,
 }
 
-impl Arrivals {
+impl ArrivalWatch {
     /// Watches the measured Service's EndpointSlices, selected by `label`.
     pub(super) fn of_probe(client: &Client, label: &str) -> Self {
-        let (sender, told) = mpsc::unbounded_channel();
-        let config = watcher::Config::default().labels(&format!("{label}={PROBE}"));
+        let (sender, events) = mpsc::unbounded_channel();
+        let config = watcher::Config::default().labels(&format!("{label}={PROBE_SERVICE}"));
         let stream = watcher(slices(client), config);
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -35,19 +35,19 @@ impl Arrivals {
                     Ok(Event::Apply(slice) | Event::InitApply(slice)) => {
                         let count = slice.endpoints.map_or(0, |e| e.len());
                         // The receiver may be gone.
-                        let _ = sender.send((PROBE.to_owned(), count, now));
+                        let _ = sender.send((PROBE_SERVICE.to_owned(), count, now));
                     }
-                    Ok(Event::Delete(_)) => drop(sender.send((PROBE.to_owned(), 0, now))),
+                    Ok(Event::Delete(_)) => drop(sender.send((PROBE_SERVICE.to_owned(), 0, now))),
                     _ => {}
                 }
             }
         });
-        Arrivals { told, _task: task }
+        ArrivalWatch { events, _task: task }
     }
 
     /// Watches a cluster's ServiceImports.
     pub(super) fn of_imports(client: &Client) -> Self {
-        let (sender, told) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         let stream = watcher(mcs(client, "ServiceImport", "serviceimports"), watcher::Config::default());
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -59,12 +59,12 @@ impl Arrivals {
                 }
             }
         });
-        Arrivals { told, _task: task }
+        ArrivalWatch { events, _task: task }
     }
 
     /// Discards the events so far.
-    pub(super) fn forget(&mut self) {
-        while self.told.try_recv().is_ok() {}
+    pub(super) fn clear(&mut self) {
+        while self.events.try_recv().is_ok() {}
     }
 
     /// Returns when the measured Service first had this many endpoints since the last `clear`.
@@ -73,7 +73,7 @@ impl Arrivals {
     /// Fails if all endpoints are withdrawn first.
     pub(super) async fn endpoints(&mut self, wanted: usize) -> Result<Instant> {
         loop {
-            let (_, count, at) = self.told.recv().await.context("a bare watch ended")?;
+            let (_, count, at) = self.events.recv().await.context("a bare watch ended")?;
             ensure!(count > 0, "all endpoints were withdrawn");
             if count == wanted {
                 return Ok(at);
@@ -83,7 +83,7 @@ impl Arrivals {
 
     /// Waits for an object with this name, and returns the time when it was first seen.
     pub(super) async fn named(&mut self, wanted: &str) -> Result<Instant> {
-        while let Some((name, _, at)) = self.told.recv().await {
+        while let Some((name, _, at)) = self.events.recv().await {
             if name == wanted {
                 return Ok(at);
             }

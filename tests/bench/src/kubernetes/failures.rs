@@ -4,8 +4,8 @@
 //! "Nothing withdrawn" is verified: every EndpointSlice that `east` imports from `west` keeps its resource version.
 
 use super::wire::replace_slice;
-use super::{PATIENCE, Watchers, World, services, within};
-use crate::listener::{Listener, NAMESPACE, PROBE};
+use super::{CHANGE_TIMEOUT, KubernetesFixture, ProbeWatchers, await_arrival, services};
+use crate::simulated_proxy::{NAMESPACE, PROBE_SERVICE, SimulatedProxy};
 use anyhow::{Context, Result, ensure};
 use kube::api::ListParams;
 use sealane_demo::harness::wait::until_true;
@@ -17,10 +17,14 @@ use tokio::time::sleep_until;
 const GOAL: &str = "goal 2";
 
 /// A table row: the failure and the observation.
-pub(super) type Row = [String; 2];
+pub(super) type FailureRow = [String; 2];
 
 /// Runs each failure in turn. If one cannot be measured, its row says why and the others still run.
-pub(super) async fn run(world: &mut World, watchers: &mut Watchers, away: Duration) -> Vec<Row> {
+pub(super) async fn run(
+    world: &mut KubernetesFixture,
+    watchers: &mut ProbeWatchers,
+    away: Duration,
+) -> Vec<FailureRow> {
     let seconds = away.as_secs();
     let mut rows = Vec::new();
     eprintln!("the API server of west is away for {seconds} s, and the agent of east starts anew meanwhile");
@@ -32,28 +36,35 @@ pub(super) async fn run(world: &mut World, watchers: &mut Watchers, away: Durati
     rows.push([format!("the API server of west is away for {seconds} s"), server]);
     rows.push(["the agent of east is killed meanwhile, and started again".to_owned(), importer]);
     eprintln!("the agent of west is away for {seconds} s");
-    let seen = match world.mend().await {
+    let seen = match world.restart_missing().await {
         Ok(()) => exporting_agent(world, watchers, away).await,
         Err(error) => Err(error),
     };
-    rows.push([format!("the agent of west is killed, and started again after {seconds} s"), told(seen)]);
+    rows.push([
+        format!("the agent of west is killed, and started again after {seconds} s"),
+        describe_outcome(seen),
+    ]);
     eprintln!("the agent of east starts anew");
-    let seen = match world.mend().await {
+    let seen = match world.restart_missing().await {
         Ok(()) => importing_agent(world, watchers).await,
         Err(error) => Err(error),
     };
-    rows.push(["the agent of east is killed, and started again".to_owned(), told(seen)]);
+    rows.push(["the agent of east is killed, and started again".to_owned(), describe_outcome(seen)]);
     rows
 }
 
-fn told(seen: Result<String>) -> String {
+fn describe_outcome(seen: Result<String>) -> String {
     seen.unwrap_or_else(|error| format!("not measured: {error:#}"))
 }
 
 /// Measures an outage of the exporter's API server, with a restart of the importer's agent halfway through.
-async fn api_server(world: &mut World, watchers: &mut Watchers, away: Duration) -> Result<[String; 2]> {
-    let before = imported(world).await?;
-    let unavailable = async |world: &World| {
+async fn api_server(
+    world: &mut KubernetesFixture,
+    watchers: &mut ProbeWatchers,
+    away: Duration,
+) -> Result<[String; 2]> {
+    let before = imported_slice_versions(world).await?;
+    let unavailable = async |world: &KubernetesFixture| {
         let status = world.west.status().await?;
         anyhow::Ok(!status["source"]["unavailable"].is_null())
     };
@@ -63,11 +74,11 @@ async fn api_server(world: &mut World, watchers: &mut Watchers, away: Duration) 
     let said =
         until_true("the agent says that its API server is away", away, async || unavailable(world).await)
             .await;
-    stays(world, &before, killed + away / 2).await?;
-    let back = Back::of_importer(world, watchers).await?;
-    stays(world, &before, killed + away).await?;
+    assert_unchanged_until(world, &before, killed + away / 2).await?;
+    let back = ImporterRestart::of_importer(world, watchers).await?;
+    assert_unchanged_until(world, &before, killed + away).await?;
     world.west.plane.restart_server().await?;
-    let first = again(world, watchers).await?;
+    let first = measure_next_change(world, watchers).await?;
     let said = said.map_or("never".to_owned(), |said| format!("after {:.1} s", said.as_secs_f64()));
     Ok([
         format!(
@@ -80,8 +91,12 @@ async fn api_server(world: &mut World, watchers: &mut Watchers, away: Duration) 
 }
 
 /// Measures an outage of the exporter's agent that lasts several leases.
-async fn exporting_agent(world: &mut World, watchers: &mut Watchers, away: Duration) -> Result<String> {
-    let before = imported(world).await?;
+async fn exporting_agent(
+    world: &mut KubernetesFixture,
+    watchers: &mut ProbeWatchers,
+    away: Duration,
+) -> Result<String> {
+    let before = imported_slice_versions(world).await?;
     world.west.agent.take().context("the agent of west runs")?.kill();
     let killed = Instant::now();
     until_true("the store suspects west", away, async || {
@@ -92,11 +107,11 @@ async fn exporting_agent(world: &mut World, watchers: &mut Watchers, away: Durat
     })
     .await?;
     let suspected = killed.elapsed();
-    stays(world, &before, killed + away).await?;
+    assert_unchanged_until(world, &before, killed + away).await?;
     let standing = serde_json::to_value(world.federation.client()?.cluster("west").await?.cluster.standing)?;
     ensure!(standing == "suspect", "in the end west is {standing}");
     // Make the change while the agent is down, so that its latency counts from the agent's start.
-    let expected = Expected::change(world, watchers).await?;
+    let expected = PendingChange::change(world, watchers).await?;
     let start = Instant::now();
     world.west.start().await?;
     let ready = start.elapsed();
@@ -109,39 +124,39 @@ async fn exporting_agent(world: &mut World, watchers: &mut Watchers, away: Durat
     ))
 }
 
-async fn importing_agent(world: &mut World, watchers: &mut Watchers) -> Result<String> {
-    let before = imported(world).await?;
-    let back = Back::of_importer(world, watchers).await?;
-    stays(world, &before, Instant::now()).await?;
-    let first = again(world, watchers).await?;
+async fn importing_agent(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers) -> Result<String> {
+    let before = imported_slice_versions(world).await?;
+    let back = ImporterRestart::of_importer(world, watchers).await?;
+    assert_unchanged_until(world, &before, Instant::now()).await?;
+    let first = measure_next_change(world, watchers).await?;
     Ok(format!("nothing withdrawn; {back}; the first change then {first}"))
 }
 
 /// The timings of a restart of the importer's agent.
-struct Back {
+struct ImporterRestart {
     ready: Duration,
     known: Duration,
     services: u32,
 }
 
-impl Back {
+impl ImporterRestart {
     /// Kills and restarts the agent, then connects a fresh proxy. An existing proxy would just keep its configuration.
-    async fn of_importer(world: &mut World, watchers: &mut Watchers) -> Result<Self> {
+    async fn of_importer(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers) -> Result<Self> {
         // Create the token beforehand, as for any proxy.
-        let token = world.east.listener().await?;
+        let token = world.east.listener_token().await?;
         world.east.agent.take().context("the agent of east runs")?.kill();
         let killed = Instant::now();
         world.east.start().await?;
         let ready = killed.elapsed();
-        watchers.proxy = Listener::open(&token).await?;
-        watchers.proxy.until_known(world.exported, PATIENCE).await?;
-        Ok(Back { ready, known: killed.elapsed(), services: world.exported })
+        watchers.proxy = SimulatedProxy::open(&token).await?;
+        watchers.proxy.until_known(world.exported, CHANGE_TIMEOUT).await?;
+        Ok(ImporterRestart { ready, known: killed.elapsed(), services: world.exported })
     }
 }
 
-impl std::fmt::Display for Back {
+impl std::fmt::Display for ImporterRestart {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Back { ready, known, services } = self;
+        let ImporterRestart { ready, known, services } = self;
         let (ready, known) = (ready.as_secs_f64(), known.as_secs_f64());
         write!(
             f,
@@ -151,34 +166,34 @@ impl std::fmt::Display for Back {
 }
 
 /// A change of the measured Service that was made but has not arrived yet.
-struct Expected(u32);
+struct PendingChange(u32);
 
-impl Expected {
-    async fn change(world: &mut World, watchers: &mut Watchers) -> Result<Self> {
+impl PendingChange {
+    async fn change(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers) -> Result<Self> {
         let next = world.next();
-        watchers.slice.forget();
+        watchers.slice.clear();
         watchers.proxy.expect(next.count);
         replace_slice(&world.west.client, &next).await?;
-        Ok(Expected(next.count))
+        Ok(PendingChange(next.count))
     }
 
     /// Waits for the change and returns its latency from `start`. Skips the baseline watch, which may reconnect more slowly
     /// than the agents.
-    async fn since(self, start: Instant, watchers: &mut Watchers) -> Result<Arrived> {
+    async fn since(self, start: Instant, watchers: &mut ProbeWatchers) -> Result<ArrivalLatency> {
         let (slice, proxy) = tokio::try_join!(
-            within("the EndpointSlices of east", watchers.slice.endpoints(self.0 as usize)),
-            within("the proxy", watchers.proxy.came()),
+            await_arrival("the EndpointSlices of east", watchers.slice.endpoints(self.0 as usize)),
+            await_arrival("the proxy", watchers.proxy.wait_for_arrival()),
         )?;
-        Ok(Arrived { slice: slice - start, proxy: proxy - start })
+        Ok(ArrivalLatency { slice: slice - start, proxy: proxy - start })
     }
 }
 
-struct Arrived {
+struct ArrivalLatency {
     slice: Duration,
     proxy: Duration,
 }
 
-impl std::fmt::Display for Arrived {
+impl std::fmt::Display for ArrivalLatency {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (proxy, slice) = (self.proxy.as_secs_f64(), self.slice.as_secs_f64());
         write!(f, "is at the proxy after {proxy:.2} s and in the EndpointSlice after {slice:.2} s ({GOAL})")
@@ -186,26 +201,33 @@ impl std::fmt::Display for Arrived {
 }
 
 /// Makes the next change and measures its latency.
-async fn again(world: &mut World, watchers: &mut Watchers) -> Result<Arrived> {
+async fn measure_next_change(
+    world: &mut KubernetesFixture,
+    watchers: &mut ProbeWatchers,
+) -> Result<ArrivalLatency> {
     let start = Instant::now();
-    Expected::change(world, watchers).await?.since(start, watchers).await
+    PendingChange::change(world, watchers).await?.since(start, watchers).await
 }
 
 /// The slices that east imports from west, with their resource versions.
-async fn imported(world: &World) -> Result<BTreeMap<String, String>> {
+async fn imported_slice_versions(world: &KubernetesFixture) -> Result<BTreeMap<String, String>> {
     let of_west = ListParams::default().labels("multicluster.kubernetes.io/source-cluster=west");
     let found = services::slices(&world.east.client).list_metadata(&of_west).await?;
     let found = found.items.into_iter().map(|slice| slice.metadata);
     let found: BTreeMap<_, _> =
         found.filter_map(|metadata| Some((metadata.name?, metadata.resource_version?))).collect();
-    ensure!(!found.is_empty(), "east has nothing of west in {NAMESPACE}, not even {PROBE}");
+    ensure!(!found.is_empty(), "east has nothing of west in {NAMESPACE}, not even {PROBE_SERVICE}");
     Ok(found)
 }
 
 /// Waits until `until`, and fails if a slice was written or removed meanwhile.
-async fn stays(world: &World, before: &BTreeMap<String, String>, until: Instant) -> Result<()> {
+async fn assert_unchanged_until(
+    world: &KubernetesFixture,
+    before: &BTreeMap<String, String>,
+    until: Instant,
+) -> Result<()> {
     sleep_until(until.into()).await;
-    let now = imported(world).await?;
+    let now = imported_slice_versions(world).await?;
     let changed = before.iter().filter(|(name, version)| now.get(*name) != Some(version));
     let changed: Vec<&str> = changed.map(|(name, _)| name.as_str()).collect();
     ensure!(changed.is_empty(), "{} slices of east changed: {}", changed.len(), changed.join(", "));

@@ -3,7 +3,7 @@
 //! The load is open-loop: a change starts when it is due, whatever happened to earlier ones. If too many are in flight it is
 //! dropped and not made up, so no backlog grows. Completed changes are counted.
 
-use super::services::Others;
+use super::services::BackgroundServices;
 use super::wire::replace_slice;
 use anyhow::{Context, Result};
 use kube::Client;
@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// The maximum number of changes in flight: 500 per second at 30 ms each.
-const UNDER_WAY: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 /// The maximum delay of a scheduled change.
-const LATE: Duration = Duration::from_millis(50);
+const MAX_START_DELAY: Duration = Duration::from_millis(50);
 
 /// The arrival process of background changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,20 +30,20 @@ pub(super) enum Spacing {
 
 /// The rate and kind of background changes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Load {
+pub(super) struct SliceChurn {
     pub(super) rate: u32,
     pub(super) spacing: Spacing,
     /// Whether the background Services are exported, so that every change also reaches the other cluster.
     pub(super) exported: bool,
 }
 
-impl Load {
+impl SliceChurn {
     /// No load, then each rate with both spacings, then the highest rate also for unexported Services.
-    pub(super) fn all(rates: &[u32]) -> Vec<Load> {
+    pub(super) fn all(rates: &[u32]) -> Vec<SliceChurn> {
         let both = |rate, exported| {
-            [Spacing::Even, Spacing::Poisson].map(|spacing| Load { rate, spacing, exported })
+            [Spacing::Even, Spacing::Poisson].map(|spacing| SliceChurn { rate, spacing, exported })
         };
-        let mut all = vec![Load { rate: 0, spacing: Spacing::Even, exported: true }];
+        let mut all = vec![SliceChurn { rate: 0, spacing: Spacing::Even, exported: true }];
         all.extend(rates.iter().filter(|rate| **rate > 0).flat_map(|rate| both(*rate, true)));
         all.extend(
             rates.iter().max().filter(|rate| **rate > 0).into_iter().flat_map(|rate| both(*rate, false)),
@@ -52,7 +52,7 @@ impl Load {
     }
 
     /// The delay until the next change.
-    fn wait(self, random: &mut Random) -> Duration {
+    fn wait(self, random: &mut XorShift) -> Duration {
         match self.spacing {
             Spacing::Even => Duration::from_secs(1) / self.rate,
             Spacing::Poisson => Duration::from_secs_f64(-random.unit().ln() / f64::from(self.rate)),
@@ -60,7 +60,7 @@ impl Load {
     }
 }
 
-impl std::fmt::Display for Load {
+impl std::fmt::Display for SliceChurn {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.rate, self.spacing) {
             (0, _) => return f.write_str("at rest"),
@@ -73,32 +73,32 @@ impl std::fmt::Display for Load {
 
 /// The numbers of changes that were made, and that were due but dropped.
 #[derive(Debug, Default)]
-struct Count {
+struct ChurnCounters {
     made: AtomicU64,
     dropped: AtomicU64,
 }
 
 /// A running background load.
-pub(super) struct Going {
-    count: Arc<Count>,
+pub(super) struct RunningChurn {
+    count: Arc<ChurnCounters>,
     stop: watch::Sender<()>,
     task: JoinSet<Result<()>>,
 }
 
-impl Going {
+impl RunningChurn {
     /// Starts the load: each other Service in turn loses or regains an endpoint.
-    pub(super) fn begin(client: &Client, load: Load, others: Others) -> Self {
+    pub(super) fn begin(client: &Client, load: SliceChurn, others: BackgroundServices) -> Self {
         let (stop, stopped) = watch::channel(());
-        let count = Arc::<Count>::default();
+        let count = Arc::<ChurnCounters>::default();
         let mut task = JoinSet::new();
         if load.rate > 0 {
-            task.spawn(changing(client.clone(), load, others, count.clone(), stopped));
+            task.spawn(run_churn(client.clone(), load, others, count.clone(), stopped));
         }
-        Going { count, stop, task }
+        RunningChurn { count, stop, task }
     }
 
     /// The numbers of changes made and dropped so far.
-    pub(super) fn so_far(&self) -> [u64; 2] {
+    pub(super) fn counts(&self) -> [u64; 2] {
         [&self.count.made, &self.count.dropped].map(|count| count.load(Ordering::Relaxed))
     }
 
@@ -110,15 +110,15 @@ impl Going {
     }
 }
 
-async fn changing(
+async fn run_churn(
     client: Client,
-    load: Load,
-    others: Others,
-    count: Arc<Count>,
+    load: SliceChurn,
+    others: BackgroundServices,
+    count: Arc<ChurnCounters>,
     mut stopped: watch::Receiver<()>,
 ) -> Result<()> {
-    let mut under_way: JoinSet<Result<()>> = JoinSet::new();
-    let (mut at, mut random, mut number) = (Instant::now(), Random::new(), 0);
+    let mut in_flight: JoinSet<Result<()>> = JoinSet::new();
+    let (mut at, mut random, mut number) = (Instant::now(), XorShift::new(), 0);
     loop {
         at += load.wait(&mut random);
         tokio::select! {
@@ -126,33 +126,33 @@ async fn changing(
             _ = stopped.changed() => break,
             () = sleep_until(at) => {}
         }
-        while let Some(done) = under_way.try_join_next() {
+        while let Some(done) = in_flight.try_join_next() {
             done??;
         }
-        if under_way.len() >= UNDER_WAY || at.elapsed() > LATE {
+        if in_flight.len() >= MAX_IN_FLIGHT || at.elapsed() > MAX_START_DELAY {
             count.dropped.fetch_add(1, Ordering::Relaxed);
             continue;
         }
         let (client, count, next) = (client.clone(), count.clone(), others.change(number));
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             replace_slice(&client, &next).await?;
             count.made.fetch_add(1, Ordering::Relaxed);
             Ok(())
         });
         number += 1;
     }
-    while let Some(done) = under_way.join_next().await {
+    while let Some(done) = in_flight.join_next().await {
         done??;
     }
     Ok(())
 }
 
 /// A deterministic pseudo-random number generator (xorshift64*).
-struct Random(u64);
+struct XorShift(u64);
 
-impl Random {
+impl XorShift {
     fn new() -> Self {
-        Random(0x9e37_79b9_7f4a_7c15)
+        XorShift(0x9e37_79b9_7f4a_7c15)
     }
 
     /// The next number, above 0 and at most 1.
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn waits_have_the_mean_that_was_asked_for() {
         for spacing in [Spacing::Even, Spacing::Poisson] {
-            let (load, mut random) = (Load { rate: 500, spacing, exported: true }, Random::new());
+            let (load, mut random) = (SliceChurn { rate: 500, spacing, exported: true }, XorShift::new());
             let mean = (0..100_000).map(|_| load.wait(&mut random).as_secs_f64()).sum::<f64>() / 100_000.0;
             assert!((0.001_96..0.002_04).contains(&mean), "{spacing:?}: {mean}");
         }

@@ -1,10 +1,10 @@
 //! A benchmark cluster: a real Kubernetes API server and one agent.
 
-use crate::listener;
+use crate::simulated_proxy;
 use anyhow::{Context, Result};
 use kube::Client;
-use sealane_demo::harness::process::READY;
-use sealane_demo::harness::{Federation, Lab, Process, inspect};
+use sealane_demo::harness::process::READY_TIMEOUT;
+use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab, inspect};
 use sealane_tests::charts;
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use serde_json::Value;
@@ -16,24 +16,29 @@ use std::time::Duration;
 const NETWORK: u8 = 14;
 
 /// A cluster, stopped on drop.
-pub(super) struct Member {
+pub(super) struct BenchCluster {
     // Dropped in this order, so that the agent stops before its API server.
-    pub(super) agent: Option<Process>,
+    pub(super) agent: Option<ChildProcess>,
     pub(super) plane: ControlPlane,
     pub(super) client: Client,
-    lab: Lab,
-    place: u8,
+    lab: LocalLab,
+    host: u8,
     token: PathBuf,
 }
 
-impl Member {
+impl BenchCluster {
     /// Starts a cluster, admits it to the federation, and starts its agent.
-    pub(super) async fn enrol(federation: &Federation, lab: &Lab, name: &str, place: u8) -> Result<Self> {
-        let plane = ControlPlane::start(lab, Shape::new(name, place)).await?;
+    pub(super) async fn enrol(
+        federation: &LocalFederation,
+        lab: &LocalLab,
+        name: &str,
+        host: u8,
+    ) -> Result<Self> {
+        let plane = ControlPlane::start(lab, Shape::new(name, host)).await?;
         let crds = charts::path("sealane-crds").join("files").to_string_lossy().into_owned();
         plane.kubectl(&["apply", "--server-side", "--filename", &crds]).await?;
         plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
-        for namespace in ["sealane-system", listener::NAMESPACE] {
+        for namespace in ["sealane-system", simulated_proxy::NAMESPACE] {
             plane.kubectl(&["create", "namespace", namespace]).await?;
         }
         let token = lab.directory(name)?.join("join.token");
@@ -45,14 +50,14 @@ impl Member {
             replica: "bench".to_owned(),
         };
         let client = sealane_agent_k8s::client(&access).await?;
-        let mut member = Member { agent: None, plane, client, lab: lab.clone(), place, token };
+        let mut member = BenchCluster { agent: None, plane, client, lab: lab.clone(), host, token };
         member.start().await?;
         Ok(member)
     }
 
     /// Starts the agent, which must not be running.
     pub(super) async fn start(&mut self) -> Result<()> {
-        self.start_within(READY).await
+        self.start_within(READY_TIMEOUT).await
     }
 
     /// Starts the agent with a custom timeout for its initial sync.
@@ -70,12 +75,12 @@ impl Member {
 
     /// Disables imports. Otherwise the agent also writes imported EndpointSlices for the cluster's own Services.
     pub(super) async fn import_nothing(&self) -> Result<()> {
-        let words = ["label", "namespace", listener::NAMESPACE, "sealane.dev/import=disabled"];
+        let words = ["label", "namespace", simulated_proxy::NAMESPACE, "sealane.dev/import=disabled"];
         self.plane.kubectl(&words).await.map(drop)
     }
 
     /// Creates a workload token for the simulated proxy.
-    pub(super) async fn listener(&self) -> Result<PathBuf> {
+    pub(super) async fn listener_token(&self) -> Result<PathBuf> {
         let (directory, file) = (text(&self.directory()?), self.directory()?.join("listener.token"));
         // Remove the previous token: it is used up, and the command does not overwrite files.
         if file.exists() {
@@ -83,7 +88,7 @@ impl Member {
         }
         let out = text(&file);
         let mut words = vec!["agent", "workload-token", "--dir", &directory];
-        words.extend(listener::WHOM);
+        words.extend(simulated_proxy::IDENTITY_ARGS);
         words.extend(["--out", &out]);
         self.lab.launcher().run(&words).await?;
         Ok(file)
@@ -95,7 +100,7 @@ impl Member {
     }
 
     /// The running agent process.
-    pub(super) fn agent(&self) -> Result<&Process> {
+    pub(super) fn agent(&self) -> Result<&ChildProcess> {
         self.agent.as_ref().context("the agent does not run")
     }
 
@@ -104,7 +109,7 @@ impl Member {
     }
 
     fn address(&self, port: u16) -> SocketAddr {
-        self.lab.socket(NETWORK, self.place, port)
+        self.lab.socket(NETWORK, self.host, port)
     }
 
     fn admin(&self) -> SocketAddr {

@@ -1,8 +1,8 @@
 //! Creates a cluster's Services: the measured one and many background Services.
 
-use super::member::Member;
+use super::member::BenchCluster;
 use super::wire;
-use crate::listener::{NAMESPACE, PROBE};
+use crate::simulated_proxy::{NAMESPACE, PROBE_SERVICE};
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Service;
@@ -12,13 +12,13 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use serde_json::json;
 
 /// The number of objects created concurrently.
-const AT_ONCE: usize = 32;
+const CREATE_CONCURRENCY: usize = 32;
 /// The initial number of endpoints of the measured Service.
-pub(super) const FIRST: u32 = 8;
+pub(super) const INITIAL_ENDPOINTS: u32 = 8;
 
 /// A Service with a number of endpoints in its own address block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Endpoints {
+pub(super) struct ServiceEndpoints {
     pub(super) service: String,
     pub(super) block: u32,
     pub(super) count: u32,
@@ -26,15 +26,15 @@ pub(super) struct Endpoints {
     pub(super) pods: bool,
 }
 
-impl Endpoints {
+impl ServiceEndpoints {
     /// Endpoints without Pods.
     pub(super) fn new(service: &str, block: u32, count: u32) -> Self {
-        Endpoints { service: service.to_owned(), block, count, pods: false }
+        ServiceEndpoints { service: service.to_owned(), block, count, pods: false }
     }
 
     /// The measured Service after change `number`. Each change gives a different endpoint count.
     pub(super) fn of_probe(number: u32) -> Self {
-        Self::new(PROBE, 1, [7, FIRST, 6, 5][number as usize % 4])
+        Self::new(PROBE_SERVICE, 1, [7, INITIAL_ENDPOINTS, 6, 5][number as usize % 4])
     }
 
     /// The name of the EndpointSlice.
@@ -60,7 +60,7 @@ impl Endpoints {
 
 /// The background Services that change during a run: their number, and the endpoints of each.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Others {
+pub(super) struct BackgroundServices {
     pub(super) services: u32,
     pub(super) endpoints: u32,
     pub(super) pods: bool,
@@ -68,21 +68,24 @@ pub(super) struct Others {
     pub(super) exported: bool,
 }
 
-impl Others {
+impl BackgroundServices {
     /// One Service with all its endpoints.
-    pub(super) fn whole(self, number: u32) -> Endpoints {
+    pub(super) fn all_endpoints(self, number: u32) -> ServiceEndpoints {
         let (name, block) = match self.exported {
             true => ("other", 10 + number),
             false => ("domestic", 10 + self.services + number),
         };
-        Endpoints { pods: self.pods, ..Endpoints::new(&format!("{name}-{number}"), block, self.endpoints) }
+        ServiceEndpoints {
+            pods: self.pods,
+            ..ServiceEndpoints::new(&format!("{name}-{number}"), block, self.endpoints)
+        }
     }
 
     /// Change `number`: each Service in turn loses or regains an endpoint.
-    pub(super) fn change(self, number: u32) -> Endpoints {
+    pub(super) fn change(self, number: u32) -> ServiceEndpoints {
         let (which, round) = (number % self.services, number / self.services);
-        let whole = self.whole(which);
-        Endpoints { count: whole.count - u32::from(round.is_multiple_of(2)), ..whole }
+        let whole = self.all_endpoints(which);
+        ServiceEndpoints { count: whole.count - u32::from(round.is_multiple_of(2)), ..whole }
     }
 }
 
@@ -98,7 +101,7 @@ pub(super) fn mcs(client: &Client, kind: &str, plural: &str) -> Api<DynamicObjec
 }
 
 /// Creates a Service with its endpoints.
-pub(super) async fn make(client: &Client, endpoints: &Endpoints) -> Result<()> {
+pub(super) async fn create_service(client: &Client, endpoints: &ServiceEndpoints) -> Result<()> {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": endpoints.service},
         "spec": {"ports": [{"name": "http", "port": 80}]}});
     let services: Api<Service> = Api::namespaced(client.clone(), NAMESPACE);
@@ -116,20 +119,24 @@ pub(super) async fn export(client: &Client, name: &str) -> Result<()> {
 }
 
 /// Creates and exports the measured Service.
-pub(super) async fn begin(member: &Member) -> Result<()> {
-    let probe = Endpoints { count: FIRST, ..Endpoints::of_probe(0) };
-    make(&member.client, &probe).await?;
+pub(super) async fn create_probe(member: &BenchCluster) -> Result<()> {
+    let probe = ServiceEndpoints { count: INITIAL_ENDPOINTS, ..ServiceEndpoints::of_probe(0) };
+    create_service(&member.client, &probe).await?;
     export(&member.client, &probe.service).await
 }
 
 /// Creates the background Services, and exports them if configured.
-pub(super) async fn begin_others(member: &Member, others: Others) -> Result<()> {
-    let all = (0..others.services).map(|number| others.whole(number));
+pub(super) async fn create_background(member: &BenchCluster, others: BackgroundServices) -> Result<()> {
+    let all = (0..others.services).map(|number| others.all_endpoints(number));
     let making = stream::iter(all).map(async |endpoints| {
-        make(&member.client, &endpoints).await?;
+        create_service(&member.client, &endpoints).await?;
         if others.exported { export(&member.client, &endpoints.service).await } else { Ok(()) }
     });
-    making.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await.context("can not make the Services")?;
+    making
+        .buffer_unordered(CREATE_CONCURRENCY)
+        .try_collect::<Vec<()>>()
+        .await
+        .context("can not make the Services")?;
     Ok(())
 }
 
@@ -138,10 +145,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_change_is_like_the_one_before() {
-        let counts: Vec<u32> = (0..20).map(|n| Endpoints::of_probe(n).count).collect();
-        assert!(counts[0] != FIRST && counts.windows(2).all(|two| two[0] != two[1]), "{counts:?}");
-        let others = Others { services: 3, endpoints: 13, pods: false, exported: true };
+    fn consecutive_changes_differ() {
+        let counts: Vec<u32> = (0..20).map(|n| ServiceEndpoints::of_probe(n).count).collect();
+        assert!(
+            counts[0] != INITIAL_ENDPOINTS && counts.windows(2).all(|two| two[0] != two[1]),
+            "{counts:?}"
+        );
+        let others = BackgroundServices { services: 3, endpoints: 13, pods: false, exported: true };
         let of_one: Vec<u32> = (0..4).map(|round| others.change(1 + 3 * round).count).collect();
         assert_eq!(of_one, [12, 13, 12, 13]);
         assert_eq!(others.change(1).service, others.change(4).service);

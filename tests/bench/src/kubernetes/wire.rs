@@ -3,15 +3,15 @@
 
 mod pods;
 
-use super::services::Endpoints;
-use crate::listener::NAMESPACE;
+use super::services::ServiceEndpoints;
+use crate::simulated_proxy::NAMESPACE;
 use anyhow::{Context, Result};
 use kube::Client;
 use prost::Message;
 use std::collections::BTreeMap;
 use tonic::codegen::http::{Method, Request};
 
-pub(super) use pods::Pods;
+pub(super) use pods::EtcdPodWriter;
 
 /// The prefix of every protobuf-encoded Kubernetes object.
 const MAGIC: &[u8] = b"k8s\0";
@@ -114,7 +114,7 @@ struct EndpointPort {
 ///
 /// # Errors
 /// Fails if the API server rejects it.
-pub(super) async fn create_slice(client: &Client, endpoints: &Endpoints) -> Result<()> {
+pub(super) async fn create_slice(client: &Client, endpoints: &ServiceEndpoints) -> Result<()> {
     write(client, Method::POST, slices(), SLICE, &slice(endpoints)).await
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn create_slice(client: &Client, endpoints: &Endpoints) -> Resu
 ///
 /// # Errors
 /// Fails if the API server rejects it.
-pub(super) async fn replace_slice(client: &Client, endpoints: &Endpoints) -> Result<()> {
+pub(super) async fn replace_slice(client: &Client, endpoints: &ServiceEndpoints) -> Result<()> {
     let path = format!("{}/{}", slices(), endpoints.slice());
     write(client, Method::PUT, path, SLICE, &slice(endpoints)).await
 }
@@ -158,7 +158,7 @@ fn metadata(name: String, label: &str, value: &str) -> Metadata {
     Metadata { name, namespace: NAMESPACE.to_owned(), labels, ..Metadata::default() }
 }
 
-fn slice(endpoints: &Endpoints) -> EndpointSlice {
+fn slice(endpoints: &ServiceEndpoints) -> EndpointSlice {
     let conditions = Conditions { ready: Some(true), serving: Some(true), terminating: Some(false) };
     let endpoint = |at: u32| Endpoint {
         addresses: vec![endpoints.address(at)],

@@ -1,8 +1,8 @@
 //! Simulated browsers that keep the clusters page open and reload it on changes.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane_demo::harness::Federation;
-use sealane_runtime::https::{Client, Coming};
+use sealane_demo::harness::LocalFederation;
+use sealane_runtime::https::{HttpsClient, StreamingBody};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinSet;
@@ -13,25 +13,29 @@ const PAGE: &str = "/ui/";
 const EVENTS: &str = "/api/v1/events";
 
 /// A set of simulated browsers. Dropping it closes them.
-pub(super) struct Browsers {
+pub(super) struct SimulatedBrowsers {
     all: JoinSet<Result<()>>,
     pages: Arc<AtomicU64>,
 }
 
-impl Browsers {
+impl SimulatedBrowsers {
     /// Opens the browsers, spread evenly over the servers.
     ///
     /// # Errors
     /// Fails if a server refuses the event stream.
-    pub(super) async fn open(client: &Client, federation: &Federation, count: usize) -> Result<Self> {
+    pub(super) async fn open(
+        client: &HttpsClient,
+        federation: &LocalFederation,
+        count: usize,
+    ) -> Result<Self> {
         let (mut all, pages) = (JoinSet::new(), Arc::<AtomicU64>::default());
         for server in federation.servers.iter().cycle().take(count) {
             let server = format!("https://{}", server.status);
             let (status, events) = client.open(&format!("{server}{EVENTS}")).await?;
             ensure!(status.is_success(), "{server}{EVENTS} answers {status}");
-            all.spawn(show(client.clone(), server, events, Arc::clone(&pages)));
+            all.spawn(reload_on_events(client.clone(), server, events, Arc::clone(&pages)));
         }
-        Ok(Browsers { all, pages })
+        Ok(SimulatedBrowsers { all, pages })
     }
 
     /// The number of open browsers.
@@ -41,7 +45,7 @@ impl Browsers {
 
     /// # Errors
     /// Fails if a browser has stopped, which would understate the load.
-    pub(super) fn are_open(&mut self) -> Result<()> {
+    pub(super) fn check_open(&mut self) -> Result<()> {
         match self.all.try_join_next() {
             None => Ok(()),
             Some(ended) => ended?.and_then(|()| bail!("a browser was closed")),
@@ -55,9 +59,14 @@ impl Browsers {
 }
 
 /// Reloads the page on each event.
-async fn show(client: Client, server: String, mut events: Coming, pages: Arc<AtomicU64>) -> Result<()> {
+async fn reload_on_events(
+    client: HttpsClient,
+    server: String,
+    mut events: StreamingBody,
+    pages: Arc<AtomicU64>,
+) -> Result<()> {
     loop {
-        let piece = events.piece().await?.context("the server ended the events")?;
+        let piece = events.next_chunk().await?.context("the server ended the events")?;
         // An SSE line that begins with a colon is only a keepalive.
         if piece.starts_with(b":") {
             continue;

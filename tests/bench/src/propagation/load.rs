@@ -1,14 +1,14 @@
 //! Evenly spaced background changes.
 
-use super::manifests::Manifests;
+use super::manifests::BenchManifests;
 use crate::agents::member::Registrar;
-use crate::agents::session::Session;
+use crate::agents::session::SimulatedSession;
 use crate::agents::{catalog, key};
-use crate::listener::NAMESPACE;
+use crate::simulated_proxy::NAMESPACE;
 use anyhow::{Context, Result};
 use sealane_core::name::ServiceKey;
-use sealane_demo::harness::Site;
-use sealane_demo::topology::World;
+use sealane_demo::harness::LabCluster;
+use sealane_demo::topology::DemoEnvironment;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,103 +24,107 @@ const SERVICES: usize = 4;
 
 /// The background load during a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Load {
+pub(super) enum BackgroundChanges {
     /// No background changes.
-    Rest,
+    Idle,
     /// Background services of `west` change through their manifests.
     West(u32),
     /// Services of simulated clusters change, with one write per change.
     Elsewhere(u32),
 }
 
-impl fmt::Display for Load {
+impl fmt::Display for BackgroundChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Load::Rest => f.write_str("at rest"),
-            Load::West(rate) => write!(f, "{rate}/s in west"),
-            Load::Elsewhere(rate) => write!(f, "{rate}/s in {CLUSTERS} other clusters"),
+            BackgroundChanges::Idle => f.write_str("at rest"),
+            BackgroundChanges::West(rate) => write!(f, "{rate}/s in west"),
+            BackgroundChanges::Elsewhere(rate) => write!(f, "{rate}/s in {CLUSTERS} other clusters"),
         }
     }
 }
 
-impl Load {
+impl BackgroundChanges {
     /// No load, each rate in `west`, and the highest rate from the simulated clusters.
-    pub(super) fn all(rates: &[u32]) -> Vec<Load> {
+    pub(super) fn all(rates: &[u32]) -> Vec<BackgroundChanges> {
         let rates: Vec<u32> = rates.iter().copied().filter(|rate| *rate > 0).collect();
-        let west = rates.iter().copied().map(Load::West);
-        let elsewhere = rates.iter().copied().max().map(Load::Elsewhere);
-        std::iter::once(Load::Rest).chain(west).chain(elsewhere).collect()
+        let west = rates.iter().copied().map(BackgroundChanges::West);
+        let elsewhere = rates.iter().copied().max().map(BackgroundChanges::Elsewhere);
+        std::iter::once(BackgroundChanges::Idle).chain(west).chain(elsewhere).collect()
     }
 }
 
 /// Generates the background loads.
-pub(super) struct Work {
+pub(super) struct LoadGenerator {
     /// The manifests of the services of `west`.
-    pub(super) manifests: Arc<Manifests>,
+    pub(super) manifests: Arc<BenchManifests>,
     /// The simulated clusters: enrolled, in one network with `east`, exporting into the same namespace.
-    others: Vec<Other>,
+    others: Vec<SimulatedExporter>,
     made: Arc<AtomicU64>,
 }
 
-impl Work {
+impl LoadGenerator {
     /// Enrols the simulated clusters, spread over the servers.
-    pub(super) async fn new(manifests: Manifests, world: &World) -> Result<Self> {
+    pub(super) async fn new(manifests: BenchManifests, world: &DemoEnvironment) -> Result<Self> {
         let registrar = Registrar::of(&world.federation)?;
         let mut others = Vec::new();
         for number in 0..CLUSTERS {
-            others.push(Other::enrol(&registrar, number).await?);
+            others.push(SimulatedExporter::enrol(&registrar, number).await?);
         }
-        Ok(Work { manifests: Arc::new(manifests), others, made: Arc::default() })
+        Ok(LoadGenerator { manifests: Arc::new(manifests), others, made: Arc::default() })
     }
 
     /// Starts a load.
-    pub(super) fn begin(&self, load: Load, west: &Site) -> Result<Going> {
+    pub(super) fn begin(&self, load: BackgroundChanges, west: &LabCluster) -> Result<RunningLoad> {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
         match load {
-            Load::Rest => {}
-            Load::West(rate) => {
+            BackgroundChanges::Idle => {}
+            BackgroundChanges::West(rate) => {
                 let (place, manifests) = (west.root().to_owned(), self.manifests.clone());
-                let pace = Pace { first: Instant::now(), between: Duration::from_secs(1) / rate };
-                let act = async move || manifests.another().write_at(&place);
-                tasks.spawn(every(pace, self.made.clone(), stopped, act));
+                let pace = ChangeSchedule { first: Instant::now(), interval: Duration::from_secs(1) / rate };
+                let act = async move || manifests.next_background_change().write_at(&place);
+                tasks.spawn(run_on_schedule(pace, self.made.clone(), stopped, act));
             }
-            Load::Elsewhere(rate) => {
+            BackgroundChanges::Elsewhere(rate) => {
                 let between = Duration::from_secs(1) / rate;
                 for (number, other) in (0..).zip(&self.others) {
                     // Stagger the clusters, so that their changes are evenly spaced overall.
-                    let pace = Pace { first: Instant::now() + between * number, between: between * CLUSTERS };
+                    let pace = ChangeSchedule {
+                        first: Instant::now() + between * number,
+                        interval: between * CLUSTERS,
+                    };
                     tasks.spawn(flapping(other.clone(), pace, self.made.clone(), stopped.clone()));
                 }
             }
         }
-        Ok(Going { made: self.made.clone(), stop, tasks })
+        Ok(RunningLoad { made: self.made.clone(), stop, tasks })
     }
 }
 
 /// A simulated cluster that exports background services.
 #[derive(Debug, Clone)]
-struct Other {
-    session: Arc<Mutex<Session>>,
+struct SimulatedExporter {
+    session: Arc<Mutex<SimulatedSession>>,
     services: Arc<Vec<ServiceKey>>,
 }
 
-impl Other {
+impl SimulatedExporter {
     async fn enrol(registrar: &Registrar, number: u32) -> Result<Self> {
         let member = registrar.enrol(&format!("other-{number}")).await?;
         let server = usize::try_from(number)? % registrar.servers.len();
-        let mut session = Session::open(&member, member.channel(&registrar.servers[server])?).await?;
+        let mut session =
+            SimulatedSession::open(&member, member.channel(&registrar.servers[server])?).await?;
         let names = (0..SERVICES).map(|n| key(NAMESPACE, &format!("elsewhere-{number}-{n}")));
         let services = names.collect::<Result<Vec<_>>>()?;
-        session.write(&catalog::whole(&member, "lan", &[], &services)?).await?;
-        Ok(Other { session: Arc::new(Mutex::new(session)), services: Arc::new(services) })
+        session.write(&catalog::full_catalog(&member, "lan", &[], &services)?).await?;
+        Ok(SimulatedExporter { session: Arc::new(Mutex::new(session)), services: Arc::new(services) })
     }
 }
 
 /// Changes the endpoint address of each of a cluster's services in turn.
 async fn flapping(
-    other: Other,
-    pace: Pace,
+    other: SimulatedExporter,
+    pace: ChangeSchedule,
     made: Arc<AtomicU64>,
     stopped: watch::Receiver<()>,
 ) -> Result<()> {
@@ -132,24 +136,24 @@ async fn flapping(
         count += 1;
         session.write(&[change]).await
     };
-    every(pace, made, stopped, act).await
+    run_on_schedule(pace, made, stopped, act).await
 }
 
 /// The first time and the interval of an action.
 #[derive(Debug, Clone, Copy)]
-struct Pace {
+struct ChangeSchedule {
     first: Instant,
-    between: Duration,
+    interval: Duration,
 }
 
 /// Repeats an action on a schedule, catching up at once on missed ticks.
-async fn every(
-    pace: Pace,
+async fn run_on_schedule(
+    pace: ChangeSchedule,
     made: Arc<AtomicU64>,
     mut stopped: watch::Receiver<()>,
     mut act: impl AsyncFnMut() -> Result<()>,
 ) -> Result<()> {
-    let mut ticks = interval_at(pace.first, pace.between);
+    let mut ticks = interval_at(pace.first, pace.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     loop {
         tokio::select! {
@@ -163,13 +167,13 @@ async fn every(
 }
 
 /// A running background load.
-pub(super) struct Going {
+pub(super) struct RunningLoad {
     made: Arc<AtomicU64>,
     stop: watch::Sender<()>,
     tasks: JoinSet<Result<()>>,
 }
 
-impl Going {
+impl RunningLoad {
     /// The number of changes that all loads have made so far.
     pub(super) fn made(&self) -> u64 {
         self.made.load(Ordering::Relaxed)

@@ -1,8 +1,8 @@
 //! Writes the manifests of `west`: the measured service and many background services.
 
-use crate::listener::{NAMESPACE, PROBE};
+use crate::simulated_proxy::{NAMESPACE, PROBE_SERVICE};
 use anyhow::{Context, Result};
-use sealane_demo::harness::Site;
+use sealane_demo::harness::LabCluster;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ const PORT: u16 = 80;
 
 /// Generates the manifests and their changes.
 #[derive(Debug)]
-pub(super) struct Manifests {
+pub(super) struct BenchManifests {
     services: u32,
     endpoints: u32,
     next: AtomicU64,
@@ -22,37 +22,37 @@ pub(super) struct Manifests {
 
 /// A manifest that is ready to be written.
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct ManifestWrite {
     name: String,
     text: String,
 }
 
-impl Change {
+impl ManifestWrite {
     /// Writes the manifest atomically.
-    pub(super) fn write(&self, site: &Site) -> Result<()> {
+    pub(super) fn write(&self, site: &LabCluster) -> Result<()> {
         self.write_at(site.root())
     }
 
     /// Writes a draft under `root` and renames it into the manifest directory.
     pub(super) fn write_at(&self, root: &Path) -> Result<()> {
-        let (draft, place) = (root.join(format!("{}.draft", self.name)), place(root, &self.name));
+        let (draft, place) = (root.join(format!("{}.draft", self.name)), manifest_path(root, &self.name));
         std::fs::write(&draft, &self.text).with_context(|| format!("can not write {}", draft.display()))?;
         std::fs::rename(&draft, &place).with_context(|| format!("can not write {}", place.display()))
     }
 
     /// The manifest's path.
-    pub(super) fn place(&self, site: &Site) -> PathBuf {
-        place(site.root(), &self.name)
+    pub(super) fn path(&self, site: &LabCluster) -> PathBuf {
+        manifest_path(site.root(), &self.name)
     }
 }
 
-impl Manifests {
+impl BenchManifests {
     pub(super) fn new(services: u32, endpoints: u32) -> Self {
-        Manifests { services, endpoints, next: AtomicU64::new(0), probes: AtomicUsize::new(0) }
+        BenchManifests { services, endpoints, next: AtomicU64::new(0), probes: AtomicUsize::new(0) }
     }
 
     /// Writes all services, exports and endpoints.
-    pub(super) fn begin(&self, site: &Site) -> Result<()> {
+    pub(super) fn begin(&self, site: &LabCluster) -> Result<()> {
         for number in 0..self.services {
             let name = other(number);
             site.serve(NAMESPACE, &name, PORT)?;
@@ -60,10 +60,10 @@ impl Manifests {
             slice(&name, 10 + number, self.endpoints, self.endpoints).write(site)?;
             site.export(NAMESPACE, &name)?;
         }
-        site.serve(NAMESPACE, PROBE, PORT)?;
-        pod(PROBE, 1, PROBE_ENDPOINTS).write(site)?;
+        site.serve(NAMESPACE, PROBE_SERVICE, PORT)?;
+        pod(PROBE_SERVICE, 1, PROBE_ENDPOINTS).write(site)?;
         self.probe(PROBE_ENDPOINTS).write(site)?;
-        site.export(NAMESPACE, PROBE)
+        site.export(NAMESPACE, PROBE_SERVICE)
     }
 
     /// The number of ready endpoints after the next change. It always differs from the previous number, under any load.
@@ -73,12 +73,12 @@ impl Manifests {
     }
 
     /// The measured service with this many ready endpoints.
-    pub(super) fn probe(&self, ready: u32) -> Change {
-        slice(PROBE, 1, PROBE_ENDPOINTS, ready)
+    pub(super) fn probe(&self, ready: u32) -> ManifestWrite {
+        slice(PROBE_SERVICE, 1, PROBE_ENDPOINTS, ready)
     }
 
     /// The next change of a background service, which adds or removes one endpoint.
-    pub(super) fn another(&self) -> Change {
+    pub(super) fn next_background_change(&self) -> ManifestWrite {
         let count = self.next.fetch_add(1, Ordering::Relaxed);
         let services = u64::from(self.services);
         let (number, round) = (count % services, count / services);
@@ -89,7 +89,7 @@ impl Manifests {
 }
 
 /// The path of a manifest in a site's directory.
-fn place(root: &Path, name: &str) -> PathBuf {
+fn manifest_path(root: &Path, name: &str) -> PathBuf {
     root.join("manifests").join(format!("{name}.yaml"))
 }
 
@@ -103,7 +103,7 @@ fn address(block: u32, endpoint: u32) -> String {
 }
 
 /// A Pod with all the endpoints' addresses, so that gateways forward to them.
-fn pod(service: &str, block: u32, endpoints: u32) -> Change {
+fn pod(service: &str, block: u32, endpoints: u32) -> ManifestWrite {
     let mut text = format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: {service}-1\n  namespace: {NAMESPACE}\nspec:\n  serviceAccountName: \
          {service}\nstatus:\n  phase: Running\n  podIPs:\n"
@@ -112,11 +112,11 @@ fn pod(service: &str, block: u32, endpoints: u32) -> Change {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "  - ip: {}", address(block, endpoint));
     }
-    Change { name: format!("{service}.pod"), text }
+    ManifestWrite { name: format!("{service}.pod"), text }
 }
 
 /// An EndpointSlice in which the first `ready` endpoints are ready.
-fn slice(service: &str, block: u32, endpoints: u32, ready: u32) -> Change {
+fn slice(service: &str, block: u32, endpoints: u32, ready: u32) -> ManifestWrite {
     let mut text = format!(
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata:\n  name: {service}-1\n  namespace: \
          {NAMESPACE}\n  labels:\n    kubernetes.io/service-name: {service}\naddressType: IPv4\nports:\n- name: http\n  \
@@ -131,7 +131,7 @@ fn slice(service: &str, block: u32, endpoints: u32, ready: u32) -> Change {
             endpoint < ready
         );
     }
-    Change { name: format!("{service}.slice"), text }
+    ManifestWrite { name: format!("{service}.slice"), text }
 }
 
 #[cfg(test)]
@@ -139,13 +139,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_change_is_one() {
-        let all = Manifests::new(3, 5);
+    fn consecutive_changes_differ() {
+        let all = BenchManifests::new(3, 5);
         let ready: Vec<u32> = (0..201).map(|_| all.ready()).collect();
         assert!(ready.windows(2).all(|two| two[0] != two[1]));
         assert_ne!(ready[0], PROBE_ENDPOINTS);
-        let first: Vec<String> = (0..3).map(|_| all.another().text).collect();
-        let second: Vec<String> = (0..3).map(|_| all.another().text).collect();
+        let first: Vec<String> = (0..3).map(|_| all.next_background_change().text).collect();
+        let second: Vec<String> = (0..3).map(|_| all.next_background_change().text).collect();
         assert!(first.iter().zip(&second).all(|(one, two)| one != two));
     }
 

@@ -1,6 +1,6 @@
 //! Checks that the stores write to a real disk, and measures its fsync latency.
 
-use crate::quantile::Samples;
+use crate::quantile::LatencySamples;
 use anyhow::{Context, Result, bail};
 use std::fs::File;
 use std::io::Write;
@@ -10,7 +10,7 @@ use std::time::Instant;
 /// In-memory file systems, on which fsync is free and results are meaningless.
 const IN_MEMORY: [(i64, &str); 2] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs")];
 /// The magic numbers and names of disk file systems.
-const KNOWN: [(i64, &str); 5] = [
+const KNOWN_FILE_SYSTEMS: [(i64, &str); 5] = [
     (0xef53, "ext4"),
     (0x5846_5342, "XFS"),
     (0x9123_683e, "Btrfs"),
@@ -18,7 +18,7 @@ const KNOWN: [(i64, &str); 5] = [
     (0x794c_7630, "overlayfs"),
 ];
 /// The number of writes of the fsync probe.
-const WRITES: usize = 200;
+const PROBE_WRITES: usize = 200;
 /// The size of each write.
 const BYTES: usize = 4096;
 
@@ -39,7 +39,7 @@ pub(crate) fn describe(directory: &Path) -> Result<String> {
             directory.display()
         );
     }
-    let name = named(&KNOWN).map_or_else(|| format!("file system {kind:#x}"), str::to_owned);
+    let name = named(&KNOWN_FILE_SYSTEMS).map_or_else(|| format!("file system {kind:#x}"), str::to_owned);
     let samples = probe(directory)?;
     Ok(format!(
         "{name}, on which an append of 4 KiB with fdatasync takes {} ms (p99 {})",
@@ -48,11 +48,11 @@ pub(crate) fn describe(directory: &Path) -> Result<String> {
     ))
 }
 
-fn probe(directory: &Path) -> Result<Samples> {
+fn probe(directory: &Path) -> Result<LatencySamples> {
     let path = directory.join("probe");
     let mut file = File::create(&path).with_context(|| format!("can not write {}", path.display()))?;
-    let mut samples = Samples::default();
-    for _ in 0..WRITES {
+    let mut samples = LatencySamples::default();
+    for _ in 0..PROBE_WRITES {
         let started = Instant::now();
         file.write_all(&[7; BYTES])?;
         file.sync_data()?;

@@ -4,9 +4,9 @@ mod certificates;
 mod wire;
 
 use anyhow::{Context, Result};
-use certificates::Certificates;
+use certificates::EtcdCertificates;
 use hyper_util::rt::TokioIo;
-use sealane_demo::harness::{Lab, Launcher, Process, wait};
+use sealane_demo::harness::{ChildProcess, LocalLab, ProcessLauncher, wait};
 use sealane_tests::tools;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -15,19 +15,19 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
-pub(crate) use wire::Putter;
+pub(crate) use wire::EtcdPutClient;
 
 /// The timeout for etcd to elect a leader, or for a member to come back.
-const PATIENCE: Duration = Duration::from_secs(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of a status request.
-const STATUS: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MEMBERS: u8 = 3;
 /// The number of log lines to show when a member does not start.
-const LINES: usize = 5;
+const LOG_TAIL_LINES: usize = 5;
 
 /// The configuration of an etcd cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Setup {
+pub(crate) struct EtcdSetup {
     /// A one-word name for files and processes.
     pub(crate) name: &'static str,
     /// The setup's name in result tables.
@@ -41,42 +41,43 @@ pub(crate) struct Setup {
 }
 
 #[derive(Debug)]
-struct Member {
+struct EtcdMember {
     address: Ipv4Addr,
-    process: Option<Process>,
+    process: Option<ChildProcess>,
     status: Channel,
 }
 
 /// A three-member etcd cluster.
 #[derive(Debug)]
-pub(crate) struct Etcd {
-    setup: Setup,
-    launcher: Launcher,
+pub(crate) struct EtcdCluster {
+    setup: EtcdSetup,
+    launcher: ProcessLauncher,
     directory: PathBuf,
-    certificates: Option<Certificates>,
-    members: Vec<Member>,
+    certificates: Option<EtcdCertificates>,
+    members: Vec<EtcdMember>,
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Starts an etcd cluster. Builds etcd first if it is missing.
     ///
     /// # Errors
     /// Fails if the cluster does not start.
-    pub(crate) async fn start(lab: &Lab, setup: Setup) -> Result<Self> {
+    pub(crate) async fn start(lab: &LocalLab, setup: EtcdSetup) -> Result<Self> {
         let binary = tools::ETCD.ready().await?;
         let directory = lab.directory(setup.name)?;
-        let launcher = Launcher::new(binary, lab.launcher().logs().to_owned(), "warn");
+        let launcher = ProcessLauncher::new(binary, lab.launcher().logs().to_owned(), "warn");
         let addresses: Vec<Ipv4Addr> = (1..=MEMBERS).map(|host| lab.address(setup.network, host)).collect();
-        let certificates = if setup.tls { Some(Certificates::make(&directory, &addresses)?) } else { None };
-        let mut etcd = Etcd { setup, launcher, directory, certificates, members: Vec::new() };
+        let certificates =
+            if setup.tls { Some(EtcdCertificates::make(&directory, &addresses)?) } else { None };
+        let mut etcd = EtcdCluster { setup, launcher, directory, certificates, members: Vec::new() };
         for address in addresses {
             let status = etcd.dial(address)?;
-            etcd.members.push(Member { address, process: None, status });
+            etcd.members.push(EtcdMember { address, process: None, status });
         }
         for at in 0..etcd.members.len() {
             etcd.run(at)?;
         }
-        etcd.settled().await?;
+        etcd.wait_for_leader().await?;
         Ok(etcd)
     }
 
@@ -110,7 +111,7 @@ impl Etcd {
             arguments.push(format!("--heartbeat-interval={heartbeat}"));
             arguments.push(format!("--election-timeout={election}"));
         }
-        arguments.extend(self.certificates.iter().flat_map(Certificates::options));
+        arguments.extend(self.certificates.iter().flat_map(EtcdCertificates::options));
         arguments
     }
 
@@ -164,7 +165,7 @@ impl Etcd {
 
     /// The process ids of the running members.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        self.members.iter().filter_map(|m| m.process.as_ref().map(Process::id)).collect()
+        self.members.iter().filter_map(|m| m.process.as_ref().map(ChildProcess::id)).collect()
     }
 
     /// The indexes of the running members.
@@ -174,18 +175,18 @@ impl Etcd {
 
     async fn statuses(&self) -> Vec<Option<wire::StatusResponse>> {
         let asked = self.members.iter().map(|m| async {
-            let answer = tokio::time::timeout(STATUS, wire::status(&m.status)).await;
+            let answer = tokio::time::timeout(STATUS_TIMEOUT, wire::status(&m.status)).await;
             answer.ok().and_then(Result::ok)
         });
         futures::future::join_all(asked).await
     }
 
     /// The last lines of each member's log.
-    fn complaints(&self) -> String {
+    fn log_tails(&self) -> String {
         let ends = self.members.iter().filter_map(|m| {
-            let said = m.process.as_ref()?.said();
-            let lines: Vec<&str> = said.lines().collect();
-            Some(lines[lines.len().saturating_sub(LINES)..].join("\n"))
+            let output = m.process.as_ref()?.log_text();
+            let lines: Vec<&str> = output.lines().collect();
+            Some(lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n"))
         });
         ends.collect::<Vec<_>>().join("\n")
     }
@@ -194,8 +195,8 @@ impl Etcd {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(crate) async fn settled(&self) -> Result<usize> {
-        let (leader, _) = wait::until("every member of etcd follows", PATIENCE, async || {
+    pub(crate) async fn wait_for_leader(&self) -> Result<usize> {
+        let (leader, _) = wait::until("every member of etcd follows", LEADER_TIMEOUT, async || {
             let statuses: Vec<_> = self.statuses().await.into_iter().flatten().collect();
             let near = |i: u64| statuses.iter().all(|s| s.raft_index + 1 >= i);
             let Some(at) = statuses.iter().position(wire::StatusResponse::leads) else { return Ok(None) };
@@ -204,7 +205,7 @@ impl Etcd {
             Ok((all && near(statuses[at].raft_index)).then_some(at))
         })
         .await
-        .with_context(|| format!("{} said:\n{}", self.setup.title, self.complaints()))?;
+        .with_context(|| format!("{} said:\n{}", self.setup.title, self.log_tails()))?;
         Ok(leader)
     }
 }

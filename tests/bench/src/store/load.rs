@@ -1,20 +1,20 @@
 //! A closed-loop load: each client has one command in flight, and sends the next after the response.
 
-use crate::quantile::Samples;
+use crate::quantile::LatencySamples;
 use crate::usage;
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// A client that sends commands to a store.
-pub(crate) trait Client: Send + 'static {
+pub(crate) trait StoreClient: Send + 'static {
     /// Sends one command and waits for its response.
     fn command(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// The timing of one measured time slice.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Timing {
+pub(crate) struct SliceTiming {
     /// The warm-up, which is not measured.
     pub(crate) warmup: Duration,
     /// The measured period.
@@ -23,18 +23,18 @@ pub(crate) struct Timing {
 
 /// The measurements of one time slice.
 #[derive(Debug, Clone)]
-pub(crate) struct Slice {
+pub(crate) struct SliceResult {
     /// The latency of each command that completed in the measured period.
-    pub(crate) latencies: Samples,
+    pub(crate) latencies: LatencySamples,
     /// The length of the measured period.
     pub(crate) elapsed: Duration,
     /// The servers' CPU time.
-    pub(crate) servers: Duration,
+    pub(crate) server_cpu: Duration,
     /// The clients' CPU time, which is this process's.
-    pub(crate) clients: Duration,
+    pub(crate) client_cpu: Duration,
 }
 
-impl Slice {
+impl SliceResult {
     /// The number of acknowledged commands per second.
     pub(crate) fn rate(&self) -> f64 {
         self.latencies.len() as f64 / self.elapsed.as_secs_f64()
@@ -50,7 +50,11 @@ impl Slice {
 ///
 /// # Errors
 /// Fails if any command fails, because the comparison would be invalid.
-pub(crate) async fn drive<C: Client>(clients: Vec<C>, servers: &[u32], timing: Timing) -> Result<Slice> {
+pub(crate) async fn drive<C: StoreClient>(
+    clients: Vec<C>,
+    servers: &[u32],
+    timing: SliceTiming,
+) -> Result<SliceResult> {
     let begin = Instant::now() + timing.warmup;
     let end = begin + timing.measured;
     let mut tasks = JoinSet::new();
@@ -58,31 +62,31 @@ pub(crate) async fn drive<C: Client>(clients: Vec<C>, servers: &[u32], timing: T
         tasks.spawn(repeat(client, begin, end));
     }
     tokio::time::sleep_until(begin.into()).await;
-    let (started, before) = (Instant::now(), used(servers)?);
+    let (started, before) = (Instant::now(), cpu_times(servers)?);
     tokio::time::sleep_until(end.into()).await;
-    let after = used(servers)?;
+    let after = cpu_times(servers)?;
     // Scale the CPU time, because late timers make its period differ from the measured one.
     let stretch = timing.measured.as_secs_f64() / started.elapsed().as_secs_f64();
-    let mut latencies = Samples::default();
+    let mut latencies = LatencySamples::default();
     while let Some(done) = tasks.join_next().await {
         latencies.extend(done.context("a client panicked")??);
     }
-    Ok(Slice {
+    Ok(SliceResult {
         latencies,
         elapsed: timing.measured,
-        servers: (after.0 - before.0).mul_f64(stretch),
-        clients: (after.1 - before.1).mul_f64(stretch),
+        server_cpu: (after.0 - before.0).mul_f64(stretch),
+        client_cpu: (after.1 - before.1).mul_f64(stretch),
     })
 }
 
 /// The CPU time of all servers, and of this process.
-fn used(servers: &[u32]) -> Result<(Duration, Duration)> {
+fn cpu_times(servers: &[u32]) -> Result<(Duration, Duration)> {
     let servers = servers.iter().map(|id| usage::cpu(*id)).sum::<Result<Duration>>()?;
     Ok((servers, usage::cpu(std::process::id())?))
 }
 
-async fn repeat<C: Client>(mut client: C, begin: Instant, end: Instant) -> Result<Samples> {
-    let mut latencies = Samples::default();
+async fn repeat<C: StoreClient>(mut client: C, begin: Instant, end: Instant) -> Result<LatencySamples> {
+    let mut latencies = LatencySamples::default();
     loop {
         let sent = Instant::now();
         if sent >= end {
@@ -100,34 +104,35 @@ async fn repeat<C: Client>(mut client: C, begin: Instant, end: Instant) -> Resul
 mod tests {
     use super::*;
 
-    struct Slow;
+    struct SlowClient;
 
-    impl Client for Slow {
+    impl StoreClient for SlowClient {
         async fn command(&mut self) -> Result<()> {
             tokio::time::sleep(Duration::from_millis(10)).await;
             Ok(())
         }
     }
 
-    struct Failing;
+    struct FailingClient;
 
-    impl Client for Failing {
+    impl StoreClient for FailingClient {
         async fn command(&mut self) -> Result<()> {
             anyhow::bail!("no")
         }
     }
 
-    const TIMING: Timing = Timing { warmup: Duration::from_millis(50), measured: Duration::from_millis(200) };
+    const TIMING: SliceTiming =
+        SliceTiming { warmup: Duration::from_millis(50), measured: Duration::from_millis(200) };
 
     #[tokio::test]
-    async fn what_is_answered_in_time_is_counted() {
-        let slice = drive(vec![Slow, Slow], &[std::process::id()], TIMING).await.unwrap();
+    async fn counts_commands_completed_in_the_measured_period() {
+        let slice = drive(vec![SlowClient, SlowClient], &[std::process::id()], TIMING).await.unwrap();
         assert!((2..=40).contains(&slice.latencies.len()), "{}", slice.latencies.len());
         assert!(slice.latencies.quantile(0.0).unwrap() >= Duration::from_millis(10));
     }
 
     #[tokio::test]
     async fn one_failure_fails_all() {
-        assert!(drive(vec![Failing], &[std::process::id()], TIMING).await.is_err());
+        assert!(drive(vec![FailingClient], &[std::process::id()], TIMING).await.is_err());
     }
 }

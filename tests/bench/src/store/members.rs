@@ -14,7 +14,7 @@ use sealane_trust::bundle::RootHash;
 use sealane_trust::csr::Csr;
 use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::{ALPN_H2, FederationPeers, Identity, client_config};
+use sealane_trust::tls::{ALPN_H2, TlsIdentity, TrustDomainPolicy, client_config};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,23 +23,23 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The number of clusters that join concurrently.
-const AT_ONCE: usize = 16;
+const ENROLL_CONCURRENCY: usize = 16;
 /// The retry limit and delay for a rate-limited join.
-const TRIES: usize = 200;
-const PAUSE: Duration = Duration::from_millis(200);
+const MAX_JOIN_RETRIES: usize = 200;
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A cluster that has joined the federation.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct EnrolledClient {
     /// The cluster's name.
     pub(crate) name: String,
     /// The ID of the cluster's federation.
     pub(crate) federation: FederationId,
-    identity: Identity,
-    servers: Arc<FederationPeers>,
+    identity: TlsIdentity,
+    servers: Arc<TrustDomainPolicy>,
 }
 
-impl Member {
+impl EnrolledClient {
     /// Opens a separate connection to one server.
     ///
     /// # Errors
@@ -54,12 +54,12 @@ impl Member {
 ///
 /// # Errors
 /// Fails if a cluster cannot join.
-pub(crate) async fn enrol(context: &Path, count: usize) -> Result<Vec<Member>> {
+pub(crate) async fn enrol(context: &Path, count: usize) -> Result<Vec<EnrolledClient>> {
     let context = Arc::new(AdminContext::load(context)?);
     let mut members = Vec::with_capacity(count);
     let mut joining = JoinSet::new();
     for number in 0..count {
-        if joining.len() == AT_ONCE
+        if joining.len() == ENROLL_CONCURRENCY
             && let Some(joined) = joining.join_next().await
         {
             members.push(joined??);
@@ -73,7 +73,7 @@ pub(crate) async fn enrol(context: &Path, count: usize) -> Result<Vec<Member>> {
     Ok(members)
 }
 
-async fn join(context: Arc<AdminContext>, number: usize) -> Result<Member> {
+async fn join(context: Arc<AdminContext>, number: usize) -> Result<EnrolledClient> {
     let name = format!("bench-{number:03}");
     let mut token = token(&context, &name).await.with_context(|| format!("no token for {name}"))?;
     let first = number % token.endpoints.len().max(1);
@@ -87,33 +87,33 @@ async fn join(context: Arc<AdminContext>, number: usize) -> Result<Member> {
         csr: Csr::create(&key)?.der().to_vec(),
         projected: None,
     };
-    let reply = admitted(EnrollClient::new(channel), request).await;
+    let reply = join_with_retry(EnrollClient::new(channel), request).await;
     let reply = reply.with_context(|| format!("{name} can not join"))?;
     let Some(Joined::Cluster(joined)) = reply.joined else { bail!("{name} joined as something else") };
     ensure!(joined.name == name, "{name} joined as {}", joined.name);
     let chain: Vec<_> = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let identity = Identity::new(chain, &key)?;
+    let identity = TlsIdentity::new(chain, &key)?;
     let bundle = pinned.bundle().context("no server was verified")?;
-    Ok(Member {
+    Ok(EnrolledClient {
         name,
         federation: token.federation,
         identity,
-        servers: Arc::new(FederationPeers::servers(bundle)),
+        servers: Arc::new(TrustDomainPolicy::servers(bundle)),
     })
 }
 
 /// Joins, retrying when rate-limited: each server admits 20 joins per second.
-async fn admitted(
+async fn join_with_retry(
     mut client: EnrollClient<Channel>,
     request: pb::JoinRequest,
 ) -> Result<pb::JoinReply, Status> {
     let mut tries = 0;
     loop {
         match client.join(request.clone()).await {
-            Err(status) if status.code() == Code::ResourceExhausted && tries < TRIES => tries += 1,
+            Err(status) if status.code() == Code::ResourceExhausted && tries < MAX_JOIN_RETRIES => tries += 1,
             done => return done.map(tonic::Response::into_inner),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(JOIN_RETRY_DELAY).await;
     }
 }
 
@@ -129,7 +129,7 @@ async fn token(context: &AdminContext, name: &str) -> Result<JoinToken> {
         ..Default::default()
     };
     let request = pb::CreateTokenRequest {
-        key: admin::key()?,
+        key: admin::idempotency_key()?,
         secret_hash: token.secret_hash().to_vec(),
         ttl_s: 600,
         scope: Some(Scope::Cluster(scope)),

@@ -1,8 +1,8 @@
 //! A benchmark client for Sealane's store: an agent's export session that repeatedly changes one endpoint of its own
 //! service.
 
-use super::load::Client;
-use super::members::Member;
+use super::load::StoreClient;
+use super::members::EnrolledClient;
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
 use sealane_core::identity::SessionId;
@@ -18,23 +18,23 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 /// The payload size of a command: a catalog change for Sealane, key and value for etcd.
-pub(crate) const PAYLOAD: usize = 256;
+pub(crate) const PAYLOAD_BYTES: usize = 256;
 
 /// An open export session.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct BenchSession {
     requests: mpsc::Sender<pb::ExportRequest>,
     answers: Streaming<pb::ExportReply>,
     service: types::ServiceKey,
     sequence: u64,
 }
 
-impl Session {
+impl BenchSession {
     /// Opens a cluster's session at one server, on a dedicated connection, and exports the service.
     ///
     /// # Errors
     /// Fails if the server refuses.
-    pub(crate) async fn open(member: &Member, server: &str) -> Result<Self> {
+    pub(crate) async fn open(member: &EnrolledClient, server: &str) -> Result<Self> {
         let (requests, stream) = mpsc::channel(1);
         let open = pb::Open {
             hello: Some(hello::hello(Some(member.federation))),
@@ -48,7 +48,7 @@ impl Session {
         requests.send(pb::ExportRequest { kind: Some(Request::Open(open)) }).await?;
         let answers = client.export(ReceiverStream::new(stream)).await?.into_inner();
         let service = types::ServiceKey { namespace: "bench".to_owned(), name: member.name.clone() };
-        let mut session = Session { requests, answers, service, sequence: 0 };
+        let mut session = BenchSession { requests, answers, service, sequence: 0 };
         match session.answer().await? {
             Answer::Opened(_) => {}
             _ => bail!("the session of {} was answered with something else than its opening", member.name),
@@ -77,7 +77,7 @@ impl Session {
     }
 }
 
-impl Client for Session {
+impl StoreClient for BenchSession {
     async fn command(&mut self) -> Result<()> {
         let change = endpoint(&self.service, self.sequence);
         self.write(change).await
@@ -104,7 +104,7 @@ fn export(service: &types::ServiceKey) -> types::PutExport {
     types::PutExport { service: Some(service.clone()), export: Some(export) }
 }
 
-/// A change of [`PAYLOAD`] bytes that moves the service's only endpoint to a new address.
+/// A change of [`PAYLOAD_BYTES`] bytes that moves the service's only endpoint to a new address.
 fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
     let low = u32::try_from(number % (1 << 24)).unwrap_or_default();
     let port = |name: &str, port| types::PortTarget { name: name.to_owned(), port };
@@ -125,8 +125,8 @@ fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
         types::CatalogChange { kind: Some(Change::PutEndpoints(put)) }
     };
     // Length prefixes take one or two bytes, so the first estimate may be a few bytes off.
-    let mut padding = PAYLOAD.saturating_sub(change(0).encoded_len());
-    while padding > 0 && change(padding).encoded_len() > PAYLOAD {
+    let mut padding = PAYLOAD_BYTES.saturating_sub(change(0).encoded_len());
+    while padding > 0 && change(padding).encoded_len() > PAYLOAD_BYTES {
         padding -= 1;
     }
     change(padding)
@@ -139,12 +139,12 @@ mod tests {
     use sealane_proto::Wire;
 
     #[test]
-    fn a_command_is_valid_and_of_the_size_that_is_told() {
+    fn command_is_valid_and_has_the_stated_size() {
         for number in [0, 1, 1 << 30] {
             let service =
                 types::ServiceKey { namespace: "bench".into(), name: format!("bench-{:03}", number % 256) };
             let change = endpoint(&service, number);
-            assert_eq!(change.encoded_len(), PAYLOAD);
+            assert_eq!(change.encoded_len(), PAYLOAD_BYTES);
             CatalogChange::from_wire(change).unwrap();
         }
     }

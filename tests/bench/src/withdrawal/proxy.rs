@@ -1,9 +1,9 @@
 //! A simulated proxy of `east` that watches a Service exported by both clusters, to detect when one is withdrawn.
 
-use crate::listener::{Listener, NAMESPACE, PROBE, WHOM};
+use crate::simulated_proxy::{IDENTITY_ARGS, NAMESPACE, PROBE_SERVICE, SimulatedProxy};
 use anyhow::{Context, Result, ensure};
-use sealane_runtime::file::{self, Access};
-use sealane_tests::PATIENCE;
+use sealane_runtime::file::{self, FileAccess};
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::charts;
 use sealane_tests::clusters::Environment;
 use serde_json::{Value, json};
@@ -13,20 +13,20 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// The agent's port for proxies.
-const PORT: u16 = 7450;
+const AGENT_PORT: u16 = 7450;
 /// The total number of endpoints: one in each cluster.
-const BOTH: u32 = 2;
+const TOTAL_ENDPOINTS: u32 = 2;
 
 /// The endpoint count to wait for, and a channel for the time at which it was reached.
-type Question = (u32, oneshot::Sender<Result<Instant>>);
+type EndpointWaitRequest = (u32, oneshot::Sender<Result<Instant>>);
 
 /// The simulated proxy, stopped on drop.
-pub(super) struct Proxy(mpsc::Sender<Question>);
+pub(super) struct WithdrawalObserver(mpsc::Sender<EndpointWaitRequest>);
 
 /// A pending wait for an endpoint count.
-pub(super) struct Expected(oneshot::Receiver<Result<Instant>>);
+pub(super) struct PendingEndpointCount(oneshot::Receiver<Result<Instant>>);
 
-impl Proxy {
+impl WithdrawalObserver {
     /// Exports a Service from both clusters, and waits until the proxy has both endpoints.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl Proxy {
             environment.apply(cluster, &exported().to_string()).await?;
         }
         let token = token(environment).await?;
-        let (questions, asked) = mpsc::channel(1);
+        let (questions, requests) = mpsc::channel(1);
         let inside = environment.clone();
         // Use a separate thread, because the network namespace is per thread.
         std::thread::spawn(move || {
@@ -45,53 +45,53 @@ impl Proxy {
                 .enter()
                 .and_then(|()| Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?));
             match opened {
-                Ok(runtime) => runtime.block_on(listen(&token, asked)),
+                Ok(runtime) => runtime.block_on(listen(&token, requests)),
                 Err(error) => eprintln!("no proxy in the clusters' network: {error:#}"),
             }
         });
-        let proxy = Proxy(questions);
-        proxy.expect(BOTH).await?.came().await?;
+        let proxy = WithdrawalObserver(questions);
+        proxy.expect(TOTAL_ENDPOINTS).await?.wait().await?;
         Ok(proxy)
     }
 
     /// Starts waiting until only east's endpoint remains.
-    pub(super) async fn expect_loss(&self) -> Result<Expected> {
-        self.expect(BOTH - 1).await
+    pub(super) async fn expect_loss(&self) -> Result<PendingEndpointCount> {
+        self.expect(TOTAL_ENDPOINTS - 1).await
     }
 
-    async fn expect(&self, endpoints: u32) -> Result<Expected> {
-        let (answer, told) = oneshot::channel();
+    async fn expect(&self, endpoints: u32) -> Result<PendingEndpointCount> {
+        let (answer, reply) = oneshot::channel();
         self.0.send((endpoints, answer)).await.context("the proxy ended")?;
-        Ok(Expected(told))
+        Ok(PendingEndpointCount(reply))
     }
 }
 
-impl Expected {
+impl PendingEndpointCount {
     /// Returns the time at which the count was reached.
-    pub(super) async fn came(self) -> Result<Instant> {
-        let told = timeout(PATIENCE, self.0).await.context("the proxy was told nothing")?;
-        told.context("the proxy ended")?
+    pub(super) async fn wait(self) -> Result<Instant> {
+        let reply = timeout(WAIT_TIMEOUT, self.0).await.context("the proxy was told nothing")?;
+        reply.context("the proxy ended")?
     }
 }
 
 /// Serves wait requests until the channel closes.
-async fn listen(token: &Path, mut asked: mpsc::Receiver<Question>) {
-    let mut listener = Listener::open(token).await;
-    while let Some((endpoints, answer)) = asked.recv().await {
-        let came = match &mut listener {
+async fn listen(token: &Path, mut requests: mpsc::Receiver<EndpointWaitRequest>) {
+    let mut listener = SimulatedProxy::open(token).await;
+    while let Some((endpoints, answer)) = requests.recv().await {
+        let arrived = match &mut listener {
             Ok(listener) => {
                 listener.expect(endpoints);
-                listener.came().await
+                listener.wait_for_arrival().await
             }
             Err(error) => Err(anyhow::anyhow!("the agent does not serve the proxy: {error:#}")),
         };
         // The receiver may have timed out.
-        let _ = answer.send(came);
+        let _ = answer.send(arrived);
     }
 }
 
 fn exported() -> Value {
-    let metadata = json!({"name": PROBE, "namespace": NAMESPACE});
+    let metadata = json!({"name": PROBE_SERVICE, "namespace": NAMESPACE});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata,
         "spec": {"selector": {"app": "echo"}, "ports": [{"port": 42}]}});
     let export = json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport",
@@ -108,10 +108,10 @@ async fn token(environment: &Environment) -> Result<tempfile::TempPath> {
     ensure!(!address.trim().is_empty(), "the agent of east has no address");
     let mut words = vec!["exec", "sealane-agent-0", &namespace, "--", "/sealane", "agent", "workload-token"];
     words.extend(["--dir", "/var/lib/sealane", "--out", "-"]);
-    words.extend(WHOM);
+    words.extend(IDENTITY_ARGS);
     let mut token: Value = serde_json::from_str(&environment.kubectl("east", &words).await?)?;
-    token["agent"] = json!([format!("{}:{PORT}", address.trim())]);
+    token["agent"] = json!([format!("{}:{AGENT_PORT}", address.trim())]);
     let path = tempfile::NamedTempFile::new()?.into_temp_path();
-    file::write(&path, token.to_string().as_bytes(), Access::Private)?;
+    file::write(&path, token.to_string().as_bytes(), FileAccess::Private)?;
     Ok(path)
 }

@@ -1,7 +1,7 @@
 //! A daemon that outlives its parent: it runs in its own session and logs to a file.
 
 use super::super::command::without_proxy;
-use crate::kubernetes::GARBAGE;
+use crate::kubernetes::GOGC_ENV;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
@@ -10,12 +10,12 @@ use std::process::{Child, Command, Stdio};
 
 /// Joins the cgroups before `exec`, so that no child process escapes them. Output goes to a file, because a reader of a pipe
 /// shared with a daemon would wait forever.
-const ENTER: &str =
+const ENTER_CGROUPS_SCRIPT: &str =
     r#"for group in $GROUPS_TO_ENTER; do echo 0 >"$group"; done; unset GROUPS_TO_ENTER; exec "$@""#;
 
 /// A running daemon. Dropping this value does not stop it.
 #[derive(Debug)]
-pub(in super::super) struct Daemon {
+pub(in super::super) struct NodeDaemon {
     name: String,
     child: Child,
     log: PathBuf,
@@ -23,12 +23,12 @@ pub(in super::super) struct Daemon {
 
 /// A daemon's command line and cgroups.
 #[derive(Debug, Serialize, Deserialize)]
-struct Words {
+struct DaemonCommand {
     groups: String,
     command: Vec<String>,
 }
 
-impl Daemon {
+impl NodeDaemon {
     /// Starts a daemon. Its log and its saved command line are in the node's folder.
     pub(in super::super) fn start(
         state: &Path,
@@ -37,7 +37,7 @@ impl Daemon {
         command: &[String],
     ) -> Result<Self> {
         let groups: Vec<String> = groups.iter().map(|group| group.display().to_string()).collect();
-        let words = Words { groups: groups.join(" "), command: command.to_vec() };
+        let words = DaemonCommand { groups: groups.join(" "), command: command.to_vec() };
         std::fs::write(file(state, name), serde_json::to_vec(&words)?)
             .with_context(|| format!("can not keep the words of {name}"))?;
         Self::spawn(state, name, &words)
@@ -49,28 +49,28 @@ impl Daemon {
     }
 
     /// Restarts a daemon with its saved command line.
-    pub(in super::super) fn again(state: &Path, name: &str) -> Result<Self> {
+    pub(in super::super) fn restart(state: &Path, name: &str) -> Result<Self> {
         let words =
             std::fs::read(file(state, name)).with_context(|| format!("no {name} was started here"))?;
         Self::spawn(state, name, &serde_json::from_slice(&words)?)
     }
 
-    fn spawn(state: &Path, name: &str, words: &Words) -> Result<Self> {
+    fn spawn(state: &Path, name: &str, words: &DaemonCommand) -> Result<Self> {
         let log = state.join("logs").join(name).with_extension("log");
         let file = OpenOptions::new().create(true).append(true).open(&log);
         let file: File = file.with_context(|| format!("can not open {}", log.display()))?;
         let child = without_proxy(&mut Command::new("setsid"))
-            .args(["sh", "-ec", ENTER, "sh"])
+            .args(["sh", "-ec", ENTER_CGROUPS_SCRIPT, "sh"])
             .args(&words.command)
             .env("GROUPS_TO_ENTER", &words.groups)
-            .env(GARBAGE.0, GARBAGE.1)
+            .env(GOGC_ENV.0, GOGC_ENV.1)
             .env_remove("KUBECONFIG")
             .stdin(Stdio::null())
             .stdout(file.try_clone().context("can not share the log")?)
             .stderr(file)
             .spawn()
             .with_context(|| format!("can not start {name}"))?;
-        Ok(Daemon { name: name.to_owned(), child, log })
+        Ok(NodeDaemon { name: name.to_owned(), child, log })
     }
 
     pub(in super::super) fn pid(&self) -> u32 {
@@ -78,10 +78,10 @@ impl Daemon {
     }
 
     /// The exit status and log tail, if the daemon has exited.
-    pub(in super::super) fn end(&mut self) -> Option<String> {
+    pub(in super::super) fn exit_report(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
-        let said = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = said.lines().collect();
+        let log_text = std::fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<&str> = log_text.lines().collect();
         let last = lines[lines.len().saturating_sub(15)..].join("\n");
         Some(format!("{} ended ({status}); the end of {}:\n{last}", self.name, self.log.display()))
     }

@@ -1,8 +1,8 @@
 //! Waits for a workload's rollout, and diagnoses why it is not ready.
 
 use super::super::Environment;
-use super::super::command::{QUICK, run};
-use super::pods::{self, Pod};
+use super::super::command::{COMMAND_TIMEOUT, run};
+use super::pod_status::{self, PodDiagnosis};
 use crate::charts::NAMESPACE;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -10,14 +10,14 @@ use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 /// The timeout for a workload's rollout on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(240);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(240);
 /// The wait fails once a container has restarted this often.
-const RESTARTS: u64 = 3;
+const MAX_RESTARTS: u64 = 3;
 /// The kubectl flag that limits the log lines shown per container.
-const LINES: &str = "--tail=25";
+const LOG_TAIL_FLAG: &str = "--tail=25";
 
 /// Whether a pod's name belongs to a workload such as `statefulset/NAME`.
-fn is_of(pod: &str, workload: &str) -> bool {
+fn belongs_to(pod: &str, workload: &str) -> bool {
     let name = workload.rsplit('/').next().unwrap_or(workload);
     pod.strip_prefix(name).is_some_and(|rest| rest.starts_with('-'))
 }
@@ -29,21 +29,22 @@ impl Environment {
     /// Fails on timeout or a crash loop, with the pods' events and logs.
     pub async fn rolled_out(&self, cluster: &str, workload: &str) -> Result<()> {
         let begun = Instant::now();
-        let mut said = String::new();
+        let mut last_reported = String::new();
         loop {
             let words = ["--namespace", NAMESPACE, "rollout", "status", workload, "--timeout=5s"];
             let Err(refused) = self.kubectl(cluster, &words).await else { return Ok(()) };
-            let pods = pods::of(&self.json(cluster, &["get", "pods"]).await?);
-            let waiting: Vec<&Pod> = pods.iter().filter(|pod| !pod.ready).collect();
+            let pods = pod_status::of(&self.json(cluster, &["get", "pods"]).await?);
+            let waiting: Vec<&PodDiagnosis> = pods.iter().filter(|pod| !pod.ready).collect();
             let states: Vec<String> =
                 waiting.iter().map(|pod| format!("{} {}", pod.name, pod.state)).collect();
             let now = states.join(", ");
-            if now != said {
-                self.progress.say(&format!("{cluster}: waiting for {now}"));
-                said = now;
+            if now != last_reported {
+                self.progress.log(&format!("{cluster}: waiting for {now}"));
+                last_reported = now;
             }
-            let crashing = waiting.iter().any(|pod| pod.restarts >= RESTARTS && is_of(&pod.name, workload));
-            if crashing || begun.elapsed() > PATIENCE {
+            let crashing =
+                waiting.iter().any(|pod| pod.restarts >= MAX_RESTARTS && belongs_to(&pod.name, workload));
+            if crashing || begun.elapsed() > ROLLOUT_TIMEOUT {
                 let why = self.diagnosis(cluster, &waiting).await;
                 bail!("{workload} of {cluster} does not become ready: {refused:#}\n{why}");
             }
@@ -51,13 +52,13 @@ impl Environment {
     }
 
     /// The state, events and log tails of Sealane's pods in every cluster, for debugging a failed test.
-    pub async fn last_words(&self) -> String {
+    pub async fn diagnose_all(&self) -> String {
         let mut text = String::new();
         for plan in self.plans() {
             let _ = writeln!(text, "==== {}", plan.name);
             match self.json(&plan.name, &["get", "pods"]).await {
                 Ok(list) => {
-                    let pods = pods::of(&list);
+                    let pods = pod_status::of(&list);
                     text.push_str(&self.diagnosis(&plan.name, &pods.iter().collect::<Vec<_>>()).await);
                 }
                 Err(error) => {
@@ -69,7 +70,7 @@ impl Environment {
     }
 
     /// Describes pods that are not ready: their waiting reasons, events and last log lines.
-    async fn diagnosis(&self, cluster: &str, waiting: &[&Pod]) -> String {
+    async fn diagnosis(&self, cluster: &str, waiting: &[&PodDiagnosis]) -> String {
         let mut text = String::new();
         let events = match self.json(cluster, &["get", "events"]).await {
             Ok(events) => events,
@@ -80,13 +81,21 @@ impl Environment {
         };
         for pod in waiting {
             let _ = writeln!(text, "-- pod {}: {}", pod.name, pod.state);
-            for line in pods::events(&events, "Pod", &pod.name) {
+            for line in pod_status::events(&events, "Pod", &pod.name) {
                 let _ = writeln!(text, "   event: {line}");
             }
             for container in &pod.started {
                 for previous in ["--previous=true", "--previous=false"] {
-                    let words =
-                        ["--namespace", NAMESPACE, "logs", &pod.name, "-c", container, LINES, previous];
+                    let words = [
+                        "--namespace",
+                        NAMESPACE,
+                        "logs",
+                        &pod.name,
+                        "-c",
+                        container,
+                        LOG_TAIL_FLAG,
+                        previous,
+                    ];
                     // This fails for most containers, because they have no previous run.
                     let Ok(lines) = self.kubectl(cluster, &words).await else { continue };
                     for line in lines.lines() {
@@ -95,7 +104,7 @@ impl Environment {
                 }
             }
         }
-        for line in pods::events(&events, "StatefulSet", "") {
+        for line in pod_status::events(&events, "StatefulSet", "") {
             let _ = writeln!(text, "-- event of a StatefulSet: {line}");
         }
         text
@@ -106,7 +115,7 @@ impl Environment {
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster, "--namespace", NAMESPACE, "--output=json"]).args(words);
         command.stdin(std::process::Stdio::null());
-        let text = run(&mut command.into(), QUICK).await?;
+        let text = run(&mut command.into(), COMMAND_TIMEOUT).await?;
         serde_json::from_str(&text).context("kubectl writes no JSON")
     }
 }
@@ -116,8 +125,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_crashes_beside_a_workload_is_not_of_it() {
-        let agent = |pod| is_of(pod, "statefulset/sealane-agent");
+    fn pods_of_other_workloads_are_not_matched() {
+        let agent = |pod| belongs_to(pod, "statefulset/sealane-agent");
         assert_eq!(
             ["sealane-agent-0", "sealane-gateway-0", "sealane-agentx-0"].map(agent),
             [true, false, false]

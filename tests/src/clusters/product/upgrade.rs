@@ -21,11 +21,11 @@ impl Environment {
         let federation = values::federation(first, product.servers);
         self.release("upgrade", first, FEDERATION, &federation, product).await?;
         self.rolled_out(&first.name, "statefulset/sealane-federation").await?;
-        self.say(&first.name, &format!("the servers are of {version}"));
+        self.log_progress(&first.name, &format!("the servers are of {version}"));
         try_join_all(self.plans().map(async |plan| {
             self.release("upgrade", plan, CLUSTER, &product.values_of(plan), product).await?;
             self.rolled_out(&plan.name, "statefulset/sealane-agent").await?;
-            self.say(&plan.name, &format!("the agents are of {version}"));
+            self.log_progress(&plan.name, &format!("the agents are of {version}"));
             anyhow::Ok(())
         }))
         .await?;
@@ -41,13 +41,13 @@ impl Environment {
         try_join_all(self.plans().map(async |plan| {
             self.helm(&plan.name, &["rollback", CLUSTER]).await?;
             self.rolled_out(&plan.name, "statefulset/sealane-agent").await?;
-            self.say(&plan.name, "the agents are what they were before");
+            self.log_progress(&plan.name, "the agents are what they were before");
             anyhow::Ok(())
         }))
         .await?;
         self.helm(&first.name, &["rollback", FEDERATION]).await?;
         self.rolled_out(&first.name, "statefulset/sealane-federation").await?;
-        self.say(&first.name, "the servers are what they were before");
+        self.log_progress(&first.name, "the servers are what they were before");
         for plan in self.plans() {
             self.helm(&plan.name, &["rollback", CRDS]).await?;
         }

@@ -4,19 +4,20 @@ use super::super::layout::{Plan, Topology};
 use serde_json::{Value, json};
 
 /// The first server's gRPC and status NodePorts. Each further server's are ten higher.
-const GRPC: u16 = 30_443;
-const STATUS: u16 = 30_444;
+const GRPC_NODE_PORT: u16 = 30_443;
+const STATUS_NODE_PORT: u16 = 30_444;
 /// The NodePort of a cluster's gateways.
-const GATEWAY: u16 = 31_443;
+const GATEWAY_NODE_PORT: u16 = 31_443;
 
 /// The federation chart's values, with addresses that other clusters can dial.
 pub(super) fn federation(plan: &Plan, servers: u8) -> Value {
     let node = plan.first().address();
     let servers: Vec<u16> = (0..servers.into()).collect();
     let addresses = servers.iter().map(|n| {
-        json!({"grpc": format!("{node}:{}", GRPC + 10 * n), "status": format!("{node}:{}", STATUS + 10 * n)})
+        json!({"grpc": format!("{node}:{}", GRPC_NODE_PORT + 10 * n), "status": format!("{node}:{}", STATUS_NODE_PORT + 10 * n)})
     });
-    let ports = servers.iter().map(|n| json!({"grpc": GRPC + 10 * n, "status": STATUS + 10 * n}));
+    let ports =
+        servers.iter().map(|n| json!({"grpc": GRPC_NODE_PORT + 10 * n, "status": STATUS_NODE_PORT + 10 * n}));
     json!({
         "servers": {
             "replicas": servers.len(),
@@ -35,11 +36,12 @@ pub(super) fn cluster(plan: &Plan, has_gateways: bool) -> Value {
         values["cluster"]["network"] = json!("flat");
     }
     if has_gateways {
-        values["cluster"]["gatewayAddresses"] = json!([format!("{}:{GATEWAY}", plan.first().address())]);
+        values["cluster"]["gatewayAddresses"] =
+            json!([format!("{}:{GATEWAY_NODE_PORT}", plan.first().address())]);
         values["gateway"] = json!({
             "enabled": true,
             "listenAddress": listen,
-            "service": {"type": "NodePort", "nodePort": GATEWAY},
+            "service": {"type": "NodePort", "nodePort": GATEWAY_NODE_PORT},
         });
     }
     values

@@ -1,8 +1,8 @@
 //! Durability: an acknowledged command is in every replica's log and state forever.
 
-use super::{Property, Seen};
-use crate::sim::client::{Catalog, Client, Role};
-use crate::sim::machine::Op;
+use super::{Observation, Property};
+use crate::sim::client::{ClientRole, DesiredCatalog, SimClient};
+use crate::sim::machine::ClientOp;
 use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::EndpointId;
 use sealane_core::state::State;
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 /// Checks that no acknowledged command is lost.
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedNeverLost {
-    acknowledged: BTreeMap<u64, Op>,
-    applied: BTreeMap<u64, Op>,
+    acknowledged: BTreeMap<u64, ClientOp>,
+    applied: BTreeMap<u64, ClientOp>,
 }
 
 impl AcknowledgedNeverLost {
@@ -27,7 +27,7 @@ impl AcknowledgedNeverLost {
     }
 }
 
-fn catalog_of(state: &State, agent: &crate::sim::client::Agent) -> Catalog {
+fn catalog_of(state: &State, agent: &crate::sim::client::SimAgent) -> DesiredCatalog {
     let own = state.shards.iter().filter(|((_, cluster), _)| *cluster == agent.cluster);
     own.map(|((service, _), shard)| {
         let endpoints = shard.endpoints.iter().map(|(id, endpoint)| (id.clone(), (**endpoint).clone()));
@@ -44,12 +44,12 @@ fn brief(export: Option<&(Millis, BTreeMap<EndpointId, Endpoint>)>) -> String {
 }
 
 /// Checks that a replica's final state has everything acknowledged to a client.
-fn holds(server: u64, state: &State, client: &Client) -> Result<(), String> {
+fn holds(server: u64, state: &State, client: &SimClient) -> Result<(), String> {
     if client.pending.is_some() {
         return Ok(());
     }
     match &client.role {
-        Role::Agent(agent) => {
+        ClientRole::SimAgent(agent) => {
             let found = catalog_of(state, agent);
             let mut services = found.keys().chain(agent.wants.keys());
             match services.find(|service| found.get(*service) != agent.wants.get(*service)) {
@@ -62,13 +62,13 @@ fn holds(server: u64, state: &State, client: &Client) -> Result<(), String> {
                 )),
             }
         }
-        Role::Admin(made) => match made.iter().find(|hash| !state.tokens.contains_key(*hash)) {
+        ClientRole::Admin(made) => match made.iter().find(|hash| !state.tokens.contains_key(*hash)) {
             Some(hash) => {
                 Err(format!("token {:02x?} was acknowledged, and server {server} has it not", &hash[..4]))
             }
             None => Ok(()),
         },
-        Role::Reader => Ok(()),
+        ClientRole::Reader => Ok(()),
     }
 }
 
@@ -77,17 +77,17 @@ impl Property for AcknowledgedNeverLost {
         "acknowledged-never-lost"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
-        match seen {
-            Seen::Acknowledged { op, index } => {
+    fn observe(&mut self, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Acknowledged { op, index } => {
                 self.acknowledged.insert(*index, *op);
                 self.at(*index)
             }
-            Seen::Applied { noted, .. } => {
+            Observation::Applied { noted, .. } => {
                 self.applied.insert(noted.index, noted.op);
                 self.at(noted.index)
             }
-            Seen::End { finals, clients, .. } => {
+            Observation::End { finals, clients, .. } => {
                 if let Some(index) = self.acknowledged.keys().find(|index| !self.applied.contains_key(index))
                 {
                     return Err(format!("entry {index} was acknowledged, and no server ever applied it"));

@@ -1,6 +1,6 @@
 //! Property: all replicas apply the same commands in the same order, and reach the same state.
 
-use super::{Property, Seen};
+use super::{Observation, Property};
 use crate::sim::machine::hash_of;
 use sealane_federation_consensus::state_machine::StateMachine;
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ impl Property for ReplicasAgree {
         "replicas-agree"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
-        match seen {
-            Seen::Started { server, index } => {
+    fn observe(&mut self, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Started { server, index } => {
                 self.last.insert(*server, *index);
                 Ok(())
             }
-            Seen::Applied { server, noted } => {
+            Observation::Applied { server, noted } => {
                 let last = self.last.insert(*server, noted.index).unwrap_or(0);
                 if last >= noted.index {
                     return Err(format!("server {server} applied entry {} after entry {last}", noted.index));
@@ -41,7 +41,7 @@ impl Property for ReplicasAgree {
                     noted.index
                 ))
             }
-            Seen::End { finals, .. } => {
+            Observation::End { finals, .. } => {
                 let hashes: Vec<(u64, u64)> =
                     finals.iter().map(|f| (f.server, hash_of(f.state.1.records()))).collect();
                 match hashes.iter().find(|(_, hash)| *hash != hashes[0].1) {

@@ -1,6 +1,6 @@
 //! Liveness: after the faults end, every replica reaches the same index and every client is served.
 
-use super::{Property, Seen};
+use super::{Observation, Property};
 
 /// Checks convergence at the end of a history.
 #[derive(Debug)]
@@ -11,8 +11,8 @@ impl Property for Convergence {
         "convergence"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::End { finals, clients, healed } = seen else { return Ok(()) };
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
+        let Observation::End { finals, clients, healed } = seen else { return Ok(()) };
         if finals.len() != 3 {
             return Err(format!("{} of 3 servers run", finals.len()));
         }

@@ -1,13 +1,13 @@
 //! Idempotency: a command takes effect once, however often or late it is delivered.
 
-use super::{Property, Seen};
-use crate::sim::machine::Op;
+use super::{Observation, Property};
+use crate::sim::machine::ClientOp;
 use std::collections::BTreeMap;
 
 /// Checks that no command takes effect twice.
 #[derive(Debug, Default)]
 pub(super) struct OneEffect {
-    effects: BTreeMap<Op, u64>,
+    effects: BTreeMap<ClientOp, u64>,
 }
 
 impl Property for OneEffect {
@@ -15,9 +15,9 @@ impl Property for OneEffect {
         "one-effect"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::Applied { noted, .. } = seen else { return Ok(()) };
-        if noted.op == Op::Other || !noted.effect {
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied { noted, .. } = seen else { return Ok(()) };
+        if noted.op == ClientOp::Other || !noted.effect {
             return Ok(());
         }
         let first = *self.effects.entry(noted.op).or_insert(noted.index);

@@ -1,6 +1,6 @@
 //! Property: each raft term has at most one leader.
 
-use super::{Property, Seen};
+use super::{Observation, Property};
 use sealane_proto::peer::v1::MessageType;
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ impl Property for OneLeaderATerm {
         "one-leader-a-term"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::Sent { from, message } = seen else { return Ok(()) };
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
+        let Observation::Sent { from, message } = seen else { return Ok(()) };
         if !matches!(message.r#type(), MessageType::Append | MessageType::Heartbeat | MessageType::Snapshot) {
             return Ok(());
         }

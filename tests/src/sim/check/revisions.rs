@@ -1,6 +1,6 @@
 //! Revisions never decrease: on a replica while its process lives, and for a read after an acknowledgement.
 
-use super::{Property, Seen};
+use super::{Observation, Property};
 use std::collections::BTreeMap;
 
 /// Checks that revisions are monotonic.
@@ -14,19 +14,19 @@ impl Property for RevisionsNeverGoBack {
         "revisions-never-go-back"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
         match seen {
-            Seen::Started { server, index } => {
+            Observation::Started { server, index } => {
                 self.states.insert(*server, *index);
                 Ok(())
             }
-            Seen::State { server, index } => match self.states.insert(*server, *index) {
+            Observation::State { server, index } => match self.states.insert(*server, *index) {
                 Some(before) if before > *index => {
                     Err(format!("server {server} went back from revision {before} to {index}"))
                 }
                 _ => Ok(()),
             },
-            Seen::Read { server_state, floor } if server_state < floor => {
+            Observation::Read { server_state, floor } if server_state < floor => {
                 Err(format!("a read gave revision {server_state} after {floor} was acknowledged"))
             }
             _ => Ok(()),

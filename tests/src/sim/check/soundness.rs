@@ -1,6 +1,6 @@
 //! Property: the state and all its views satisfy the domain's invariants.
 
-use super::{Property, Seen};
+use super::{Observation, Property};
 use sealane_core::compute::compute;
 use sealane_core::diagnostics::invariants::{check, check_view};
 use sealane_core::state::State;
@@ -22,10 +22,10 @@ impl Property for StateIsSound {
         "state-is-sound"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
         let flaw = match seen {
-            Seen::Applied { noted, .. } => noted.notes.first().cloned(),
-            Seen::End { finals, .. } => finals.iter().find_map(|f| flaw(f.state.1.state())),
+            Observation::Applied { noted, .. } => noted.violations.first().cloned(),
+            Observation::End { finals, .. } => finals.iter().find_map(|f| flaw(f.state.1.state())),
             _ => None,
         };
         flaw.map_or(Ok(()), Err)

@@ -1,6 +1,6 @@
 //! A server votes once per term and never returns to an earlier term, even across crashes.
 
-use super::{Property, Seen};
+use super::{Observation, Property};
 use sealane_proto::peer::v1::MessageType;
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ impl Property for OneVoteATerm {
         "one-vote-a-term"
     }
 
-    fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
-        let Seen::Sent { from, message } = seen else { return Ok(()) };
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
+        let Observation::Sent { from, message } = seen else { return Ok(()) };
         let kind = message.r#type();
         // Pre-votes commit to nothing, and a forwarded read has no term.
         if matches!(

@@ -1,37 +1,37 @@
 //! The simulated raft log: its visible and its durable content.
 
-use super::{Disk, Full, Inner};
-use crate::sim::random::Random;
+use super::{DiskFullMode, DiskState, SimDisk};
+use crate::sim::random::SimRng;
 use raft::eraftpb::{Entry, HardState};
-use sealane_federation_consensus::sim::{Batch, LogError, Position, RaftLog};
+use sealane_federation_consensus::sim::{LogBatch, LogPosition, RaftLog, RaftLogError};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default)]
-struct Content {
+struct LogContent {
     hard_state: HardState,
-    truncated: Position,
+    truncated: LogPosition,
     entries: VecDeque<Entry>,
 }
 
 #[derive(Debug)]
-enum Write {
-    Batch(Batch),
-    Truncate(Position),
+enum LogWrite {
+    Batch(LogBatch),
+    Truncate(LogPosition),
 }
 
 /// The visible and durable content, and the unsynced writes between them.
 #[derive(Debug)]
-pub(super) struct Log {
-    visible: Content,
-    durable: Content,
-    unsynced: VecDeque<Write>,
+pub(super) struct LogState {
+    visible: LogContent,
+    durable: LogContent,
+    unsynced: VecDeque<LogWrite>,
 }
 
-impl Content {
-    fn last(&self) -> Position {
-        self.entries.back().map_or(self.truncated, |e| Position { index: e.index, term: e.term })
+impl LogContent {
+    fn last(&self) -> LogPosition {
+        self.entries.back().map_or(self.truncated, |e| LogPosition { index: e.index, term: e.term })
     }
 
     fn get(&self, index: u64) -> Option<&Entry> {
@@ -46,10 +46,10 @@ impl Content {
         self.get(index).map(|e| e.term)
     }
 
-    fn take(&mut self, write: &Write) -> Result<(), LogError> {
+    fn apply(&mut self, write: &LogWrite) -> Result<(), RaftLogError> {
         match write {
-            Write::Batch(batch) => self.batch(batch),
-            Write::Truncate(to) => {
+            LogWrite::Batch(batch) => self.batch(batch),
+            LogWrite::Truncate(to) => {
                 while self.entries.front().is_some_and(|e| e.index <= to.index) {
                     self.entries.pop_front();
                 }
@@ -59,7 +59,7 @@ impl Content {
         }
     }
 
-    fn batch(&mut self, batch: &Batch) -> Result<(), LogError> {
+    fn batch(&mut self, batch: &LogBatch) -> Result<(), RaftLogError> {
         if let Some(position) = batch.reset {
             self.entries.clear();
             self.truncated = position;
@@ -67,7 +67,7 @@ impl Content {
         for entry in &batch.entries {
             if entry.index <= self.truncated.index || entry.index > self.last().index + 1 {
                 let (index, last) = (entry.index, self.last().index);
-                return Err(LogError::Misuse(format!("write entry {index} after entry {last}")));
+                return Err(RaftLogError::Misuse(format!("write entry {index} after entry {last}")));
             }
             while self.last().index >= entry.index {
                 self.entries.pop_back();
@@ -81,14 +81,14 @@ impl Content {
     }
 }
 
-impl Log {
-    pub(super) fn new(truncated: Position, hard_state: &HardState) -> Self {
-        let visible = Content { hard_state: hard_state.clone(), truncated, entries: VecDeque::new() };
-        Log { durable: visible.clone(), visible, unsynced: VecDeque::new() }
+impl LogState {
+    pub(super) fn new(truncated: LogPosition, hard_state: &HardState) -> Self {
+        let visible = LogContent { hard_state: hard_state.clone(), truncated, entries: VecDeque::new() };
+        LogState { durable: visible.clone(), visible, unsynced: VecDeque::new() }
     }
 
-    fn write(&mut self, write: Write) -> Result<(), LogError> {
-        self.visible.take(&write)?;
+    fn write(&mut self, write: LogWrite) -> Result<(), RaftLogError> {
+        self.visible.apply(&write)?;
         self.unsynced.push_back(write);
         Ok(())
     }
@@ -96,12 +96,12 @@ impl Log {
     fn sync(&mut self, writes: usize) {
         for write in self.unsynced.drain(..writes) {
             // The visible content already accepted the same write.
-            let taken = self.durable.take(&write);
+            let taken = self.durable.apply(&write);
             debug_assert!(taken.is_ok());
         }
     }
 
-    pub(super) fn crash(&mut self, random: &mut Random) {
+    pub(super) fn crash(&mut self, random: &mut SimRng) {
         // Usually all unsynced writes are lost. Sometimes the OS had written back a prefix.
         let kept = if random.permille(300) { random.below(self.unsynced.len() as u64 + 1) } else { 0 };
         self.sync(kept as usize);
@@ -112,24 +112,24 @@ impl Log {
 
 /// The log, as the replica's `RaftLog`.
 #[derive(Debug)]
-pub(in crate::sim) struct SimLog(pub(in crate::sim) Disk);
+pub(in crate::sim) struct SimLog(pub(in crate::sim) SimDisk);
 
 impl SimLog {
-    fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> T {
+    fn read<T>(&self, read: impl FnOnce(&LogContent) -> T) -> T {
         read(&self.0.lock().log.visible)
     }
 }
 
-fn alive(inner: &mut Inner) -> Result<(), LogError> {
-    inner.burn().map_err(|_| LogError::Stopped)
+fn check_alive(inner: &mut DiskState) -> Result<(), RaftLogError> {
+    inner.count_operation().map_err(|_| RaftLogError::Stopped)
 }
 
-fn room(inner: &Inner, lacks: &[Full]) -> Result<(), LogError> {
+fn check_space(inner: &DiskState, lacks: &[DiskFullMode]) -> Result<(), RaftLogError> {
     if inner.full.is_none_or(|full| !lacks.contains(&full)) {
         return Ok(());
     }
     let path = PathBuf::from("simulated");
-    Err(LogError::Io { doing: "write", path, source: ErrorKind::StorageFull.into() })
+    Err(RaftLogError::Io { doing: "write", path, source: ErrorKind::StorageFull.into() })
 }
 
 impl RaftLog for SimLog {
@@ -137,23 +137,23 @@ impl RaftLog for SimLog {
         self.read(|log| log.hard_state.clone())
     }
 
-    fn truncated(&self) -> Position {
+    fn truncated(&self) -> LogPosition {
         self.read(|log| log.truncated)
     }
 
-    fn last(&self) -> Position {
-        self.read(Content::last)
+    fn last(&self) -> LogPosition {
+        self.read(LogContent::last)
     }
 
     fn term(&self, index: u64) -> Option<u64> {
         self.read(|log| log.term(index))
     }
 
-    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError> {
         self.read(|log| {
             let (mut found, mut bytes) = (Vec::new(), 0);
             for index in low..high {
-                let missing = || LogError::Misuse(format!("read entry {index}, which it has not"));
+                let missing = || RaftLogError::Misuse(format!("read entry {index}, which it has not"));
                 let entry = log.get(index).ok_or_else(missing)?;
                 bytes += entry.data.len() as u64 + 16;
                 if bytes > max_bytes && !found.is_empty() {
@@ -165,31 +165,31 @@ impl RaftLog for SimLog {
         })
     }
 
-    fn write(&mut self, batch: &Batch) -> Result<(), LogError> {
+    fn write(&mut self, batch: &LogBatch) -> Result<(), RaftLogError> {
         let mut inner = self.0.lock();
-        alive(&mut inner)?;
-        room(&inner, &[Full::Writes])?;
-        if batch.is_empty() { Ok(()) } else { inner.log.write(Write::Batch(batch.clone())) }
+        check_alive(&mut inner)?;
+        check_space(&inner, &[DiskFullMode::Writes])?;
+        if batch.is_empty() { Ok(()) } else { inner.log.write(LogWrite::Batch(batch.clone())) }
     }
 
-    fn sync(&mut self) -> Result<(), LogError> {
+    fn sync(&mut self) -> Result<(), RaftLogError> {
         let mut inner = self.0.lock();
-        alive(&mut inner)?;
-        room(&inner, &[Full::Syncs])?;
+        check_alive(&mut inner)?;
+        check_space(&inner, &[DiskFullMode::Syncs])?;
         let all = inner.log.unsynced.len();
         inner.log.sync(all);
         inner.syncs += 1;
         Ok(())
     }
 
-    fn compact(&mut self, index: u64) -> Result<(), LogError> {
+    fn compact(&mut self, index: u64) -> Result<(), RaftLogError> {
         let mut inner = self.0.lock();
-        alive(&mut inner)?;
-        room(&inner, &[Full::Writes, Full::Syncs])?;
-        let missing = || LogError::Misuse(format!("forget entries up to {index}, which it has not"));
+        check_alive(&mut inner)?;
+        check_space(&inner, &[DiskFullMode::Writes, DiskFullMode::Syncs])?;
+        let missing = || RaftLogError::Misuse(format!("forget entries up to {index}, which it has not"));
         let term = inner.log.visible.term(index).ok_or_else(missing)?;
-        inner.log.write(Write::Truncate(Position { index, term }))?;
-        alive(&mut inner)?;
+        inner.log.write(LogWrite::Truncate(LogPosition { index, term }))?;
+        check_alive(&mut inner)?;
         let all = inner.log.unsynced.len();
         inner.log.sync(all);
         inner.syncs += 1;

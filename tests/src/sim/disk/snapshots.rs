@@ -1,14 +1,14 @@
 //! Simulated snapshots, of which two are kept, and the background jobs that write them.
 
-use super::Disk;
+use super::SimDisk;
 use crate::sim::network::Outbox;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
 use sealane_federation_consensus::sim::{
-    Header, Position, RaftLog, Records, SnapshotError, Snapshots, retention,
+    LogPosition, RaftLog, SnapshotError, SnapshotFileHeader, SnapshotRecords, SnapshotStore, retention,
 };
-use sealane_federation_consensus::state_machine::Record;
-use sealane_federation_consensus::transport::Transport;
+use sealane_federation_consensus::state_machine::KeyValueRecord;
+use sealane_federation_consensus::transport::RaftTransport;
 use sealane_proto::peer::v1::RaftMessage;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -17,9 +17,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Work that runs outside the driver loop.
-pub(in crate::sim) struct Job(pub(in crate::sim) Box<dyn FnOnce() + Send>);
+pub(in crate::sim) struct BackgroundJob(pub(in crate::sim) Box<dyn FnOnce() + Send>);
 
-impl fmt::Debug for Job {
+impl fmt::Debug for BackgroundJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Job")
     }
@@ -27,27 +27,27 @@ impl fmt::Debug for Job {
 
 /// A simulated snapshot file.
 #[derive(Debug, Clone)]
-pub(in crate::sim) struct Snapshot {
-    pub(in crate::sim) header: Header,
-    pub(in crate::sim) records: Arc<Vec<Record>>,
+pub(in crate::sim) struct SimSnapshot {
+    pub(in crate::sim) header: SnapshotFileHeader,
+    pub(in crate::sim) records: Arc<Vec<KeyValueRecord>>,
 }
 
 /// A server's snapshots and pending jobs.
 #[derive(Debug)]
-pub(super) struct Shelf {
-    found: BTreeMap<Position, Snapshot>,
-    jobs: VecDeque<Job>,
+pub(super) struct SnapshotFiles {
+    found: BTreeMap<LogPosition, SimSnapshot>,
+    jobs: VecDeque<BackgroundJob>,
 }
 
-impl Shelf {
-    pub(super) fn new(metadata: &SnapshotMetadata, records: Vec<Record>) -> Self {
-        let header = Header {
+impl SnapshotFiles {
+    pub(super) fn new(metadata: &SnapshotMetadata, records: Vec<KeyValueRecord>) -> Self {
+        let header = SnapshotFileHeader {
             metadata: metadata.clone(),
             min_version: 1,
             federation: crate::sim::genesis::FEDERATION,
         };
-        let first = Snapshot { header, records: Arc::new(records) };
-        Shelf { found: BTreeMap::from([(first.header.position(), first)]), jobs: VecDeque::new() }
+        let first = SimSnapshot { header, records: Arc::new(records) };
+        SnapshotFiles { found: BTreeMap::from([(first.header.position(), first)]), jobs: VecDeque::new() }
     }
 
     pub(super) fn crash(&mut self) {
@@ -58,7 +58,7 @@ impl Shelf {
 /// The snapshots, as the replica's storage interface.
 #[derive(Debug)]
 pub(in crate::sim) struct SimSnapshots {
-    disk: Disk,
+    disk: SimDisk,
     outbox: Outbox,
 }
 
@@ -67,33 +67,33 @@ fn error(doing: &'static str, kind: io::ErrorKind) -> SnapshotError {
 }
 
 impl SimSnapshots {
-    pub(in crate::sim) fn new(disk: Disk, outbox: Outbox) -> Self {
+    pub(in crate::sim) fn new(disk: SimDisk, outbox: Outbox) -> Self {
         SimSnapshots { disk, outbox }
     }
 
-    fn find(&self, at: Position) -> Result<Snapshot, SnapshotError> {
-        let found = self.disk.lock().shelf.found.get(&at).cloned();
+    fn find(&self, at: LogPosition) -> Result<SimSnapshot, SnapshotError> {
+        let found = self.disk.lock().snapshots.found.get(&at).cloned();
         found.ok_or_else(|| error("open", io::ErrorKind::NotFound))
     }
 }
 
-impl Disk {
+impl SimDisk {
     /// Takes the jobs that were started.
-    pub(in crate::sim) fn take_jobs(&self) -> VecDeque<Job> {
-        std::mem::take(&mut self.lock().shelf.jobs)
+    pub(in crate::sim) fn take_jobs(&self) -> VecDeque<BackgroundJob> {
+        std::mem::take(&mut self.lock().snapshots.jobs)
     }
 
     /// Stores a verified snapshot from a peer.
-    pub(in crate::sim) fn keep(&self, snapshot: Snapshot) {
-        self.lock().shelf.found.insert(snapshot.header.position(), snapshot);
+    pub(in crate::sim) fn store_snapshot(&self, snapshot: SimSnapshot) {
+        self.lock().snapshots.found.insert(snapshot.header.position(), snapshot);
     }
 
     /// The latest snapshot that the log continues from. Removes snapshots beyond the log, which were never installed.
-    pub(in crate::sim) fn latest_usable(&self, log: &impl RaftLog) -> Option<Snapshot> {
+    pub(in crate::sim) fn latest_usable(&self, log: &impl RaftLog) -> Option<SimSnapshot> {
         let (first, last) = (log.truncated().index, log.last().index);
         let mut inner = self.lock();
-        inner.shelf.found.retain(|at, _| at.index <= last);
-        let found: Vec<Snapshot> = inner.shelf.found.values().rev().cloned().collect();
+        inner.snapshots.found.retain(|at, _| at.index <= last);
+        let found: Vec<SimSnapshot> = inner.snapshots.found.values().rev().cloned().collect();
         drop(inner);
         found.into_iter().find(|s| {
             let at = s.header.position();
@@ -102,48 +102,48 @@ impl Disk {
     }
 }
 
-impl Snapshots for SimSnapshots {
+impl SnapshotStore for SimSnapshots {
     fn write(
         &self,
-        header: &Header,
-        records: &mut dyn Iterator<Item = Record>,
-        truncated: Position,
-    ) -> Result<Position, SnapshotError> {
+        header: &SnapshotFileHeader,
+        records: &mut dyn Iterator<Item = KeyValueRecord>,
+        truncated: LogPosition,
+    ) -> Result<LogPosition, SnapshotError> {
         let gone = |_| error("write", io::ErrorKind::BrokenPipe);
-        let snapshot = Snapshot { header: header.clone(), records: Arc::new(records.collect()) };
+        let snapshot = SimSnapshot { header: header.clone(), records: Arc::new(records.collect()) };
         let mut inner = self.disk.lock();
         if inner.full.is_some() {
             return Err(error("write", io::ErrorKind::StorageFull));
         }
-        inner.burn().map_err(gone)?;
-        inner.shelf.found.insert(header.position(), snapshot);
-        inner.burn().map_err(gone)?;
-        let positions: Vec<Position> = inner.shelf.found.keys().copied().collect();
+        inner.count_operation().map_err(gone)?;
+        inner.snapshots.found.insert(header.position(), snapshot);
+        inner.count_operation().map_err(gone)?;
+        let positions: Vec<LogPosition> = inner.snapshots.found.keys().copied().collect();
         let (drop, covered) = retention(&positions, truncated);
         for position in &positions[..drop] {
-            inner.shelf.found.remove(position);
+            inner.snapshots.found.remove(position);
         }
         Ok(covered)
     }
 
-    fn read(&self, at: Position) -> Result<(Header, Records), SnapshotError> {
-        let Snapshot { header, records } = self.find(at)?;
+    fn read(&self, at: LogPosition) -> Result<(SnapshotFileHeader, SnapshotRecords), SnapshotError> {
+        let SimSnapshot { header, records } = self.find(at)?;
         Ok((header, Box::new((0..records.len()).map(move |n| Ok(records[n].clone())))))
     }
 
     fn send(
         &self,
-        at: Position,
+        at: LogPosition,
         to: ServerId,
         message: RaftMessage,
-        _: &dyn Transport,
+        _: &dyn RaftTransport,
     ) -> Result<(), SnapshotError> {
         self.outbox.push(to, message, Some(self.find(at)?));
         Ok(())
     }
 
-    fn aside(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError> {
-        self.disk.lock().shelf.jobs.push_back(Job(job));
+    fn spawn_background(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError> {
+        self.disk.lock().snapshots.jobs.push_back(BackgroundJob(job));
         Ok(())
     }
 }

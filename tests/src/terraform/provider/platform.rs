@@ -3,7 +3,7 @@
 //!
 //! The fake providers apply the controllers' changes when Terraform refreshes a resource, so the second plan sees them.
 
-use crate::terraform::value::Step::{self, Index, Key};
+use crate::terraform::value::PathStep::{self, Index, Key};
 use crate::terraform::value::{self, NULL};
 use anyhow::Result;
 
@@ -11,10 +11,10 @@ use anyhow::Result;
 pub(super) const COREDNS_VERSION: &str = "v1.12.4-eksbuild.1";
 
 const SERVICE: &str = "kubernetes_service_v1";
-const NAME: &[Step] = &[Key("metadata"), Index(0), Key("name")];
-const NAMESPACE: &[Step] = &[Key("metadata"), Index(0), Key("namespace")];
-const SERVICE_TYPE: &[Step] = &[Key("spec"), Index(0), Key("type")];
-const LOAD_BALANCER_CLASS: &[Step] = &[Key("spec"), Index(0), Key("load_balancer_class")];
+const NAME: &[PathStep] = &[Key("metadata"), Index(0), Key("name")];
+const NAMESPACE: &[PathStep] = &[Key("metadata"), Index(0), Key("namespace")];
+const SERVICE_TYPE: &[PathStep] = &[Key("spec"), Index(0), Key("type")];
+const LOAD_BALANCER_CLASS: &[PathStep] = &[Key("spec"), Index(0), Key("load_balancer_class")];
 
 /// The kind of cluster behind a Kubernetes provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -70,7 +70,7 @@ impl Platform {
 }
 
 /// The `ForceNew` arguments of load balancers, and of what they depend on. Terraform replaces a resource if one has changed.
-pub(super) fn force_new(type_name: &str) -> &'static [&'static [Step]] {
+pub(super) fn force_new(type_name: &str) -> &'static [&'static [PathStep]] {
     match type_name {
         SERVICE => &[NAME, NAMESPACE, LOAD_BALANCER_CLASS, &[Key("spec"), Index(0), Key("cluster_ip")]],
         "kubernetes_labels" => &[NAME, NAMESPACE, &[Key("api_version")], &[Key("kind")]],

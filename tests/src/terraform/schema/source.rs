@@ -1,34 +1,34 @@
 //! Parses the schema information out of a type's JavaScript.
 
-use super::Mode;
+use super::NestingMode;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The classes of one file, and the functions that serialize configured values.
 #[derive(Debug, Default)]
-pub(super) struct Source {
+pub(super) struct SchemaSource {
     main: String,
     provider: bool,
-    classes: BTreeMap<String, Vec<Field>>,
+    classes: BTreeMap<String, Vec<SourceField>>,
     /// Keyed by structure name. The type itself has the empty name.
-    inputs: BTreeMap<String, Vec<(String, Input)>>,
+    inputs: BTreeMap<String, Vec<(String, FieldInput)>>,
     write_only: BTreeSet<String>,
 }
 
 /// An attribute, parsed from its comment and the lines below.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Field {
+pub(super) struct SourceField {
     pub(super) name: String,
     pub(super) computed: bool,
     pub(super) optional: bool,
     pub(super) required: bool,
-    kind: Option<Kind>,
+    kind: Option<FieldKind>,
 }
 
 /// An attribute's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FieldKind {
     /// A field of a plain type, without a class.
     Plain(Value),
     /// A field of this class, and whether it is a set.
@@ -37,31 +37,31 @@ pub(super) enum Kind {
 
 /// How a configured value is serialized.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Input {
+pub(super) struct FieldInput {
     pub(super) block: bool,
     form: String,
     class: String,
 }
 
 /// The section that the parser is in.
-enum Place {
+enum ParserSection {
     Elsewhere,
     Class(String),
     Inputs(String),
 }
 
-impl Source {
+impl SchemaSource {
     /// Parses the classes from JavaScript source.
     ///
     /// # Errors
     /// Fails if no class is a Terraform type.
     pub(super) fn read(text: &str) -> Result<Self> {
-        let mut source = Source::default();
-        let mut place = Place::Elsewhere;
+        let mut source = SchemaSource::default();
+        let mut section = ParserSection::Elsewhere;
         for line in text.lines() {
             match source.enter(line) {
-                Some(entered) => place = entered,
-                None => source.line(&place, line),
+                Some(entered) => section = entered,
+                None => source.line(&section, line),
             }
         }
         ensure!(!source.main.is_empty(), "the text has no class of a resource, a data source or a provider");
@@ -69,7 +69,7 @@ impl Source {
     }
 
     /// The section that this line starts, if any.
-    fn enter(&mut self, line: &str) -> Option<Place> {
+    fn enter(&mut self, line: &str) -> Option<ParserSection> {
         if let Some((class, base)) = line.strip_prefix("class ").and_then(|l| l.split_once(" extends cdktn."))
         {
             if base.starts_with("Terraform") {
@@ -77,34 +77,36 @@ impl Source {
                 self.provider = base.starts_with("TerraformProvider");
             }
             self.classes.entry(class.to_owned()).or_default();
-            return Some(Place::Class(class.to_owned()));
+            return Some(ParserSection::Class(class.to_owned()));
         }
         if let Some(function) = line.strip_prefix("function ") {
             let structure = function.split_once("ToHclTerraform(").map(|(structure, _)| structure);
-            return Some(structure.map_or(Place::Elsewhere, |name| Place::Inputs(name.to_owned())));
+            return Some(
+                structure.map_or(ParserSection::Elsewhere, |name| ParserSection::Inputs(name.to_owned())),
+            );
         }
-        line.starts_with("    synthesizeHclAttributes()").then(|| Place::Inputs(String::new()))
+        line.starts_with("    synthesizeHclAttributes()").then(|| ParserSection::Inputs(String::new()))
     }
 
-    fn line(&mut self, place: &Place, line: &str) {
+    fn line(&mut self, section: &ParserSection, line: &str) {
         let bare = line.trim_start();
-        match place {
-            Place::Elsewhere => {}
-            Place::Class(class) => {
+        match section {
+            ParserSection::Elsewhere => {}
+            ParserSection::Class(class) => {
                 if let Some((name, _)) = bare.split_once(": this.markWriteOnlyAttribute(") {
                     self.write_only.insert(name.to_owned());
                 }
                 let Some(fields) = self.classes.get_mut(class) else { return };
-                if let Some(field) = Field::read(bare) {
+                if let Some(field) = SourceField::read(bare) {
                     fields.push(field);
                 } else if let Some(field) = fields.last_mut().filter(|field| field.kind.is_none()) {
-                    field.kind = Kind::read(bare);
+                    field.kind = FieldKind::read(bare);
                 }
             }
-            Place::Inputs(structure) => {
+            ParserSection::Inputs(structure) => {
                 let inputs = self.inputs.entry(structure.clone()).or_default();
                 if let Some(name) = bare.strip_suffix(": {") {
-                    inputs.push((name.to_owned(), Input::default()));
+                    inputs.push((name.to_owned(), FieldInput::default()));
                 } else if let Some((_, input)) = inputs.last_mut() {
                     input.line(bare);
                 }
@@ -113,7 +115,7 @@ impl Source {
     }
 
     /// The fields of the type's main class.
-    pub(super) fn main(&self) -> &[Field] {
+    pub(super) fn main(&self) -> &[SourceField] {
         self.classes.get(&self.main).map_or(&[], Vec::as_slice)
     }
 
@@ -128,26 +130,30 @@ impl Source {
     }
 
     /// The configurable inputs of a structure.
-    pub(super) fn inputs(&self, structure: &str) -> &[(String, Input)] {
+    pub(super) fn inputs(&self, structure: &str) -> &[(String, FieldInput)] {
         self.inputs.get(&function(structure)).map_or(&[], Vec::as_slice)
     }
 
     /// The structure behind a class name, and its nesting mode.
-    pub(super) fn structure<'a>(&self, class: &'a str) -> (&'a str, Mode) {
-        let ends = [("OutputReference", Mode::Single), ("List", Mode::List), ("Map", Mode::Map)];
+    pub(super) fn structure<'a>(&self, class: &'a str) -> (&'a str, NestingMode) {
+        let ends = [
+            ("OutputReference", NestingMode::Single),
+            ("List", NestingMode::List),
+            ("Map", NestingMode::Map),
+        ];
         let known = |structure: &str| {
             self.classes.contains_key(&reference(structure)) || self.inputs.contains_key(&function(structure))
         };
         let mut cut = ends.iter().filter_map(|(end, mode)| Some((class.strip_suffix(*end)?, *mode)));
-        cut.find(|(structure, _)| known(structure)).unwrap_or((class, Mode::Single))
+        cut.find(|(structure, _)| known(structure)).unwrap_or((class, NestingMode::Single))
     }
 
     /// The fields of a structure. Those of a provider's configuration have no class and are derived from its inputs.
-    pub(super) fn fields(&self, structure: &str) -> Vec<Field> {
+    pub(super) fn fields(&self, structure: &str) -> Vec<SourceField> {
         if let Some(fields) = self.classes.get(&reference(structure)).filter(|fields| !fields.is_empty()) {
             return fields.clone();
         }
-        let stated = |name: &String| Field {
+        let stated = |name: &String| SourceField {
             name: name.clone(),
             computed: false,
             optional: true,
@@ -169,48 +175,48 @@ fn function(structure: &str) -> String {
     letters.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(letters).collect()
 }
 
-impl Field {
+impl SourceField {
     /// Parses a field from a line such as `// name - computed: true, optional: false, required: false`.
     fn read(line: &str) -> Option<Self> {
         let (name, flags) = line.strip_prefix("// ")?.split_once(" - computed: ")?;
         let (computed, flags) = flags.split_once(", optional: ")?;
         let (optional, required) = flags.split_once(", required: ")?;
         let [computed, optional, required] = [computed, optional, required].map(|flag| flag == "true");
-        Some(Field { name: name.to_owned(), computed, optional, required, kind: None })
+        Some(SourceField { name: name.to_owned(), computed, optional, required, kind: None })
     }
 
     /// The field's type, from its own lines or else from its input.
-    pub(super) fn kind(&self, inputs: &[(String, Input)]) -> Kind {
+    pub(super) fn kind(&self, inputs: &[(String, FieldInput)]) -> FieldKind {
         let stated = || inputs.iter().find(|(name, _)| *name == self.name).map(|(_, input)| input.kind());
-        self.kind.clone().or_else(stated).unwrap_or_else(|| Kind::Plain(json!("string")))
+        self.kind.clone().or_else(stated).unwrap_or_else(|| FieldKind::Plain(json!("string")))
     }
 }
 
-impl Kind {
+impl FieldKind {
     /// Parses the type from a line below the comment, if it has one.
     fn read(line: &str) -> Option<Self> {
         if let Some((_, made)) = line.split_once(" = new ") {
             let (class, arguments) = made.split_once("(this, ")?;
             return Some(match class.split_once('.') {
-                Some(("cdktn", word)) => Kind::Plain(type_of(&function(word))?),
+                Some(("cdktn", word)) => FieldKind::Plain(type_of(&function(word))?),
                 // A large type has its structures in other files: `index_structs_1.Name`.
                 part => {
                     let class = part.map_or(class, |(_, class)| class);
-                    Kind::Class(class.to_owned(), arguments.ends_with(", true);"))
+                    FieldKind::Class(class.to_owned(), arguments.ends_with(", true);"))
                 }
             });
         }
         if line.contains("interpolationForAttribute(") {
-            return Some(Kind::Plain(json!("dynamic")));
+            return Some(FieldKind::Plain(json!("dynamic")));
         }
         let (_, read) = line.split_once("this.get")?;
         let (word, _) = read.split_once("Attribute(")?;
         let kind = type_of(&function(word))?;
-        Some(Kind::Plain(if line.contains("Fn.tolist(") { as_set(kind) } else { kind }))
+        Some(FieldKind::Plain(if line.contains("Fn.tolist(") { as_set(kind) } else { kind }))
     }
 }
 
-impl Input {
+impl FieldInput {
     fn line(&mut self, line: &str) {
         let Some((key, value)) = line.trim_end_matches(',').split_once(": ") else { return };
         let value = value.trim_matches('"');
@@ -222,21 +228,21 @@ impl Input {
         }
     }
 
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> FieldKind {
         match type_of(&self.class) {
-            Some(kind) if self.form == "set" => Kind::Plain(as_set(kind)),
-            Some(kind) => Kind::Plain(kind),
-            None => Kind::Class(self.class.clone(), self.form == "set"),
+            Some(kind) if self.form == "set" => FieldKind::Plain(as_set(kind)),
+            Some(kind) => FieldKind::Plain(kind),
+            None => FieldKind::Class(self.class.clone(), self.form == "set"),
         }
     }
 
     /// The nesting mode, if given.
-    pub(super) fn mode(&self) -> Option<Mode> {
+    pub(super) fn mode(&self) -> Option<NestingMode> {
         match self.form.as_str() {
-            "struct" => Some(Mode::Single),
-            "list" => Some(Mode::List),
-            "set" => Some(Mode::Set),
-            "map" => Some(Mode::Map),
+            "struct" => Some(NestingMode::Single),
+            "list" => Some(NestingMode::List),
+            "set" => Some(NestingMode::Set),
+            "map" => Some(NestingMode::Map),
             _ => None,
         }
     }

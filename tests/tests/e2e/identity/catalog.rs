@@ -6,18 +6,18 @@ use sealane_core::command::CatalogChange;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::{EndpointId, PortName, ServiceKey, TrustDomain};
-use sealane_demo::harness::{Federation, http, wait};
+use sealane_demo::harness::{LocalFederation, http, wait};
 use sealane_proto::federation::v1::RenewRequest;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
-use sealane_tests::uplink::{Uplink, dial};
-use sealane_tests::{PATIENCE, Pair, forge, in_lab};
+use sealane_tests::uplink::{RawCatalogSession, dial};
+use sealane_tests::{WAIT_TIMEOUT, ClusterPair, forge, in_lab};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::tls::Identity;
+use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The federation's record of `west`, and its export of `shop/echo`.
-async fn of_west(federation: &Federation) -> Result<(Cluster, Option<Export>)> {
+async fn of_west(federation: &LocalFederation) -> Result<(Cluster, Option<Export>)> {
     let client = federation.client()?;
     let Service { exports, .. } = client.service("shop/echo").await?.service;
     let cluster = client.cluster("west").await?.cluster;
@@ -25,7 +25,7 @@ async fn of_west(federation: &Federation) -> Result<(Cluster, Option<Export>)> {
 }
 
 /// The data that west publishes, without observed fields, which change constantly.
-async fn said_by_west(federation: &Federation) -> Result<impl PartialEq + std::fmt::Debug + use<>> {
+async fn said_by_west(federation: &LocalFederation) -> Result<impl PartialEq + std::fmt::Debug + use<>> {
     let (c, export) = of_west(federation).await?;
     let export = export.context("west does not export shop/echo")?;
     let gateways = c.gateways.into_iter();
@@ -78,7 +78,7 @@ async fn session_of(agent: std::net::SocketAddr) -> Result<[u8; 16]> {
 #[test]
 fn a_cluster_can_not_write_anothers_catalog() {
     in_lab(async |lab| {
-        let mut pair = Pair::new(lab, 1).await?;
+        let mut pair = ClusterPair::new(lab, 1).await?;
         let before = said_by_west(&pair.federation).await?;
         // East's operator has its certificate. Stop its agent, which holds the session.
         pair.east.kill_agent();
@@ -88,9 +88,9 @@ fn a_cluster_can_not_write_anothers_catalog() {
         let session = session_of(pair.west.agent_admin()).await?;
         // Even with west's session id: a session belongs to its cluster.
         let opened =
-            async || Ok(Some(Uplink::open(dial(server, &identity, &roots)?, session, [1; 16]).await?));
+            async || Ok(Some(RawCatalogSession::open(dial(server, &identity, &roots)?, session, [1; 16]).await?));
         // Wait until the killed agent's session is found dead.
-        let (mut uplink, _) = wait::until("a session opens", PATIENCE, opened).await?;
+        let (mut uplink, _) = wait::until("a session opens", WAIT_TIMEOUT, opened).await?;
         let west = forge::authority(&pair.west)?;
         let bundle = sealane_core::model::trust_bundle::Bundle {
             trust_domain: TrustDomain::parse("west.sealane.local")?,
@@ -129,13 +129,13 @@ fn a_cluster_can_not_write_anothers_catalog() {
             "west was shut out of its own session"
         );
         only_ever_itself(&pair, &roots).await?;
-        pair.answered("west/echo-1").await?;
+        pair.wait_for_answer("west/echo-1").await?;
         Ok(())
     });
 }
 
 /// Checks that east's agent cannot obtain another identity.
-async fn only_ever_itself(pair: &Pair, roots: &Bundle) -> Result<()> {
+async fn only_ever_itself(pair: &ClusterPair, roots: &Bundle) -> Result<()> {
     let server = pair.federation.servers[0].grpc;
     let west = "spiffe://sealane.local/agent/west";
     // A CSR for another name yields a certificate for the requester's own.
@@ -144,20 +144,20 @@ async fn only_ever_itself(pair: &Pair, roots: &Bundle) -> Result<()> {
     let channel = dial(server, &forge::agent(&pair.east)?, roots)?;
     let reply = EnrollClient::new(channel).renew(RenewRequest { csr }).await?.into_inner();
     let chain = reply.chain.into_iter().map(sealane_trust::CertificateDer::from).collect();
-    let renewed = Identity::new(chain, &key)?.current().spiffe_id;
+    let renewed = TlsIdentity::new(chain, &key)?.current().spiffe_id;
     ensure!(renewed.to_string() == "spiffe://sealane.local/agent/east", "{renewed}");
     // The servers reject federation identities signed by east's own CA.
     let own = forge::authority(&pair.east)?;
     for root in [&[][..], roots.roots()] {
         let forged = forge::identity(&own, west, root)?;
-        let refused = Uplink::open(dial(server, &forged, roots)?, [5; 16], [5; 16]).await;
+        let refused = RawCatalogSession::open(dial(server, &forged, roots)?, [5; 16], [5; 16]).await;
         ensure!(refused.is_err(), "a forged agent is admitted");
     }
     // They also reject a workload's certificate, and one signed by an agent's leaf.
     let domain = TrustDomain::parse("sealane.local")?;
     let signing = forge::signing_leaf(&forge::agent(&pair.east)?, &forge::agent_key(&pair.east)?, &domain)?;
     let forged = forge::identity(&signing, west, &[])?;
-    let refused = Uplink::open(dial(server, &forged, roots)?, [6; 16], [6; 16]).await;
+    let refused = RawCatalogSession::open(dial(server, &forged, roots)?, [6; 16], [6; 16]).await;
     ensure!(refused.is_err(), "who was signed by an agent is admitted");
     Ok(())
 }

@@ -2,30 +2,30 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::echo_app::Greeting;
-use sealane_demo::harness::{Federation, Lab, Process, SiteSpec, Traffic, http, wait};
-use sealane_tests::{Pair, call, in_lab};
+use sealane_demo::harness::{LocalFederation, LocalLab, ChildProcess, LabClusterSpec, TrafficGenerator, http, wait};
+use sealane_tests::{ClusterPair, call, in_lab};
 use std::time::Duration;
 
 /// The lifetime of all certificates: those of servers, agents and proxies.
-const LIFE: &str = "5s";
+const CERTIFICATE_TTL: &str = "5s";
 /// The number of renewals per component, which takes many certificate lifetimes.
 const RENEWALS: usize = 10;
 /// The timeout for all renewals.
-const LONG: Duration = Duration::from_secs(60);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn pair(lab: &Lab) -> Result<Pair> {
+async fn pair(lab: &LocalLab) -> Result<ClusterPair> {
     let short = |name: &str, block| {
-        let mut spec = SiteSpec::new(name, block);
-        spec.agent = ["--svid-ttl", LIFE].map(str::to_owned).to_vec();
+        let mut spec = LabClusterSpec::new(name, block);
+        spec.agent = ["--svid-ttl", CERTIFICATE_TTL].map(str::to_owned).to_vec();
         spec
     };
-    let federation = Federation::with_options(lab, 3, &["--certificate-ttl", LIFE]).await?;
-    Pair::of(lab, federation, short("east", 1), short("west", 3)).await
+    let federation = LocalFederation::with_options(lab, 3, &["--certificate-ttl", CERTIFICATE_TTL]).await?;
+    ClusterPair::of(lab, federation, short("east", 1), short("west", 3)).await
 }
 
 /// Every process that has a certificate.
-fn holders(pair: &Pair) -> Result<Vec<&Process>> {
-    let mut all: Vec<Option<&Process>> = pair.federation.servers.iter().map(|s| s.process.as_ref()).collect();
+fn holders(pair: &ClusterPair) -> Result<Vec<&ChildProcess>> {
+    let mut all: Vec<Option<&ChildProcess>> = pair.federation.servers.iter().map(|s| s.process.as_ref()).collect();
     for site in [&pair.east, &pair.west] {
         all.extend([site.agent.as_ref(), site.gateway.as_ref()]);
         all.extend(site.pods.values().map(|pod| pod.sidecar.as_ref()));
@@ -33,10 +33,10 @@ fn holders(pair: &Pair) -> Result<Vec<&Process>> {
     all.into_iter().collect::<Option<Vec<_>>>().context("somebody does not run")
 }
 
-fn renewals(holder: &Process) -> usize {
+fn renewals(holder: &ChildProcess) -> usize {
     // Matches the renewal log lines of servers, agents and proxies.
     let renewed = |l: &&str| l.contains(" renewed th") && l.contains("'s certificate");
-    holder.said().lines().filter(renewed).count()
+    holder.log_text().lines().filter(renewed).count()
 }
 
 #[test]
@@ -44,12 +44,12 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
     in_lab(async |lab| {
         let mut pair = pair(lab).await?;
         let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
-        let traffic = Traffic::start(entry);
-        let mut open = http::Lasting::open(entry).await?;
+        let traffic = TrafficGenerator::start(entry);
+        let mut open = http::KeepAliveConnection::open(entry).await?;
         let (mut asked, mut broke) = (0u32, None);
-        wait::until_true("everybody has renewed ten times", LONG, async || {
+        wait::until_true("everybody has renewed ten times", RENEWAL_TIMEOUT, async || {
             asked += 1;
-            broke = open.ask(&format!("{asked}")).await.and_then(|a| a.json::<Greeting>()).err();
+            broke = open.get_with_marker(&format!("{asked}")).await.and_then(|a| a.json::<Greeting>()).err();
             if broke.is_some() {
                 return Ok(true);
             }
@@ -63,7 +63,7 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         ensure!(asked > 50, "the open connection was asked {asked} times only");
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
-        ensure!(pair.west.ended().is_empty() && pair.east.ended().is_empty());
+        ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
         // There is no renewal storm: about two renewals per lifetime.
         for holder in holders(&pair)? {
             let count = renewals(holder);
@@ -71,10 +71,10 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         }
         // The control plane still works: a change propagates.
         pair.west.unexport("shop", "echo")?;
-        wait::until_true("the un-export arrives", LONG, async || Ok(call(&pair.east, "echo").await.is_err()))
+        wait::until_true("the un-export arrives", RENEWAL_TIMEOUT, async || Ok(call(&pair.east, "echo").await.is_err()))
             .await?;
         // With no exports left, the open connection still works.
-        open.ask("after").await.context("the open connection ended with the last export")?;
+        open.get_with_marker("after").await.context("the open connection ended with the last export")?;
         Ok(())
     });
 }

@@ -2,28 +2,28 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_core::name::TrustDomain;
-use sealane_demo::harness::{Federation, Lab, Process, Site, SiteSpec, wait};
-use sealane_runtime::file::{self, Access};
-use sealane_tests::impostor::{Heard, Impostor};
-use sealane_tests::{PATIENCE, binary, forge, in_lab};
+use sealane_demo::harness::{LocalFederation, LocalLab, ChildProcess, LabCluster, LabClusterSpec, wait};
+use sealane_runtime::file::{self, FileAccess};
+use sealane_tests::impostor::{CapturedTraffic, ImpostorServer};
+use sealane_tests::{WAIT_TIMEOUT, binary, forge, in_lab};
 use sealane_trust::CertificateDer;
-use sealane_trust::issue::Authority;
+use sealane_trust::issue::CertificateAuthority;
 use sealane_trust::join_token::{JoinToken, TokenKind};
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Creates a join token in a file.
-async fn token(federation: &Federation, path: &Path, options: &[&str]) -> Result<JoinToken> {
+async fn token(federation: &LocalFederation, path: &Path, options: &[&str]) -> Result<JoinToken> {
     let out = path.to_string_lossy();
     let create = [&["token", "create"][..], options, &["--out", &out]].concat();
     federation.sealane(&create).await?;
     Ok(JoinToken::parse(&std::fs::read_to_string(path)?)?)
 }
 
-fn write(lab: &Lab, name: &str, token: &JoinToken) -> Result<PathBuf> {
+fn write(lab: &LocalLab, name: &str, token: &JoinToken) -> Result<PathBuf> {
     let path = lab.path().join(name);
-    file::write(&path, token.to_text().as_bytes(), Access::Private)?;
+    file::write(&path, token.to_text().as_bytes(), FileAccess::Private)?;
     Ok(path)
 }
 
@@ -31,12 +31,12 @@ fn name_of(token: &Path) -> Result<&str> {
     token.file_name().and_then(|n| n.to_str()).context("no name")
 }
 
-fn home(lab: &Lab, token: &Path) -> Result<PathBuf> {
+fn home(lab: &LocalLab, token: &Path) -> Result<PathBuf> {
     lab.directory(&format!("homes/{}", name_of(token)?))
 }
 
 /// Starts an agent that has only a join token.
-fn agent(lab: &Lab, token: &Path) -> Result<Process> {
+fn agent(lab: &LocalLab, token: &Path) -> Result<ChildProcess> {
     let (name, home) = (name_of(token)?, home(lab, token)?);
     let manifests = lab.directory(&format!("homes/{name}/manifests"))?;
     let [listen, admin] = [15_000, 15_100].map(|port| lab.socket(14, 1, port).to_string());
@@ -50,11 +50,11 @@ fn agent(lab: &Lab, token: &Path) -> Result<Process> {
 }
 
 /// Starts an agent with only a token, and waits until it logs this reason without having joined.
-async fn agent_is_refused(lab: &Lab, token: &Path, reason: &str) -> Result<()> {
+async fn agent_is_refused(lab: &LocalLab, token: &Path, reason: &str) -> Result<()> {
     let (name, agent) = (name_of(token)?, agent(lab, token)?);
     let what = format!("the agent with {name} is told: {reason}");
-    wait::until_true(&what, PATIENCE, async || {
-        let said = agent.said();
+    wait::until_true(&what, WAIT_TIMEOUT, async || {
+        let said = agent.log_text();
         ensure!(said.contains(reason), "it said:\n{said}");
         Ok(true)
     })
@@ -66,10 +66,10 @@ async fn agent_is_refused(lab: &Lab, token: &Path, reason: &str) -> Result<()> {
 #[test]
 fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason() {
     in_lab(async |lab| {
-        let ours = Federation::found(lab, &[]).await?;
+        let ours = LocalFederation::create(lab, &[]).await?;
         let late = token(&ours, &lab.path().join("late"), &["--cluster", "late", "--ttl", "1s"]).await?;
-        let elsewhere = Lab::new(binary::path()?, &std::env::temp_dir(), "info")?;
-        let theirs = Federation::found(&elsewhere, &[]).await?;
+        let elsewhere = LocalLab::new(binary::path()?, &std::env::temp_dir(), "info")?;
+        let theirs = LocalFederation::create(&elsewhere, &[]).await?;
         let path = elsewhere.path().join("east");
         let whole = token(&theirs, &path, &["--cluster", "east"]).await?;
         // A token of the other federation, pointed at our servers.
@@ -91,14 +91,14 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         let clusters = ours.client()?.clusters().await?.clusters;
         ensure!(clusters.is_empty(), "somebody joined: {clusters:?}");
         // Control: a valid token joins, so the token was the cause.
-        Site::enrol(&ours, lab, SiteSpec::new("east", 1)).await?;
+        LabCluster::enrol(&ours, lab, LabClusterSpec::new("east", 1)).await?;
         Ok(())
     });
 }
 
 /// The chains that an impostor can build from the real root certificate, which is public, without its key. The last one uses
 /// a member agent's key.
-fn chains(real: &[CertificateDer<'static>], member: &Site) -> Result<Vec<sealane_trust::tls::Identity>> {
+fn chains(real: &[CertificateDer<'static>], member: &LabCluster) -> Result<Vec<sealane_trust::tls::TlsIdentity>> {
     let domain = TrustDomain::parse("sealane.local")?;
     let server = "spiffe://sealane.local/server/1";
     let fake = forge::intermediate(&domain)?;
@@ -117,10 +117,10 @@ fn chains(real: &[CertificateDer<'static>], member: &Site) -> Result<Vec<sealane
 }
 
 #[test]
-fn a_server_that_appends_the_true_root_to_its_chain_learns_nothing() {
+fn impostor_server_with_the_real_root_appended_gets_no_secret() {
     in_lab(async |lab| {
-        let mut federation = Federation::found(lab, &[]).await?;
-        let member = Site::enrol(&federation, lab, SiteSpec::new("member", 1)).await?;
+        let mut federation = LocalFederation::create(lab, &[]).await?;
+        let member = LabCluster::enrol(&federation, lab, LabClusterSpec::new("member", 1)).await?;
         let place = lab.socket(13, 1, 7443);
         let mut of_cluster = token(&federation, &lab.path().join("a"), &["--cluster", "east"]).await?;
         let mut of_server = token(&federation, &lab.path().join("b"), &["--server"]).await?;
@@ -132,9 +132,9 @@ fn a_server_that_appends_the_true_root_to_its_chain_learns_nothing() {
         redirect(&federation.context, place)?;
         let issuer = issuer(&federation.servers[0].directory)?;
         let chains = chains(issuer.chain(), &member)?;
-        let impostor = Impostor::at(place, &chains[0], &[ALPN_H2, ALPN_HTTP1]).await?;
+        let impostor = ImpostorServer::bind(place, &chains[0], &[ALPN_H2, ALPN_HTTP1]).await?;
         for (number, chain) in chains.iter().enumerate() {
-            let before = impostor.heard().refused;
+            let before = impostor.captured().refused;
             impostor.present(chain);
             let cluster = write(lab, &format!("token-{number}"), &of_cluster)?;
             agent_is_refused(lab, &cluster, REFUSALS[number]).await.with_context(|| number.to_string())?;
@@ -145,16 +145,16 @@ fn a_server_that_appends_the_true_root_to_its_chain_learns_nothing() {
                     format!("{:#}", federation.sealane(command).await.err().context("it is believed")?);
                 ensure!(error.contains(REFUSALS[number]), "{number}: {error}");
             }
-            let heard = impostor.heard();
+            let heard = impostor.captured();
             ensure!(heard.refused >= before + 4, "{number}: it was not even asked by all four: {heard:?}");
-            ensure!(heard == Heard { refused: heard.refused, ..Heard::default() }, "{number}: {heard:?}");
+            ensure!(heard == CapturedTraffic { refused: heard.refused, ..CapturedTraffic::default() }, "{number}: {heard:?}");
         }
         // Control: with the real issuer's key, the same server does receive the secret.
         let true_one = forge::identity(&issuer, "spiffe://sealane.local/server/1", &[])?;
         impostor.present(&true_one);
         let _agent = agent(lab, &write(lab, "told", &of_cluster)?)?;
-        wait::until_true("whoever has a server's key is told the secret", PATIENCE, async || {
-            Ok(impostor.heard().has(of_cluster.secret()))
+        wait::until_true("whoever has a server's key is told the secret", WAIT_TIMEOUT, async || {
+            Ok(impostor.captured().contains(of_cluster.secret()))
         })
         .await?;
         Ok(())
@@ -170,7 +170,7 @@ const REFUSALS: [&str; 5] = [
     "the peer is spiffe://sealane.local/agent/member, which is not accepted here",
 ];
 
-async fn join_server(lab: &Lab, token: &Path, number: usize) -> Result<String> {
+async fn join_server(lab: &LocalLab, token: &Path, number: usize) -> Result<String> {
     let directory = lab.path().join(format!("joining-{number}"));
     let (directory, token) = (directory.to_string_lossy(), token.to_string_lossy());
     let address = lab.socket(13, 2, 7443).to_string();
@@ -190,7 +190,7 @@ fn redirect(context: &Path, place: std::net::SocketAddr) -> Result<()> {
     Ok(std::fs::write(path, serde_json::to_vec(&file)?)?)
 }
 
-fn issuer(server: &Path) -> Result<Authority> {
+fn issuer(server: &Path) -> Result<CertificateAuthority> {
     let read = |name: &str| std::fs::read(server.join("pki").join(name)).with_context(|| name.to_owned());
-    Ok(Authority::load(&read("issuer.pem")?, &read("issuer.key")?)?)
+    Ok(CertificateAuthority::load(&read("issuer.pem")?, &read("issuer.key")?)?)
 }

@@ -5,8 +5,8 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use sealane_api::Standing;
 use sealane_client::rest::is_live;
-use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, inspect, wait};
-use sealane_tests::{PATIENCE, TTL, in_lab};
+use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, inspect, wait};
+use sealane_tests::{WAIT_TIMEOUT, LEASE_TTL, in_lab};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,23 +17,23 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// The maximum number of probe connections until the cluster is back.
-const AT_MOST: usize = 5;
+const MAX_PROBE_CONNECTIONS: usize = 5;
 
 /// Greets each client as MySQL does, and counts connections. While it hangs, only the kernel accepts them.
-struct Database {
+struct FakeMysql {
     address: SocketAddr,
     connections: Arc<AtomicUsize>,
     runs: watch::Sender<bool>,
     task: JoinHandle<Result<()>>,
 }
 
-impl Database {
+impl FakeMysql {
     async fn start(address: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let (runs, running) = watch::channel(true);
         let connections = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn(greet(listener, running, Arc::clone(&connections)));
-        Ok(Database { address, connections, runs, task })
+        Ok(FakeMysql { address, connections, runs, task })
     }
 
     fn connections(&self) -> usize {
@@ -41,7 +41,7 @@ impl Database {
     }
 }
 
-impl Drop for Database {
+impl Drop for FakeMysql {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -68,7 +68,7 @@ async fn greet(
 }
 
 /// Exports the database from `west` as `shop/mysql`, with a manually written EndpointSlice.
-fn export(west: &Site, database: &Database) -> Result<()> {
+fn export(west: &LabCluster, database: &FakeMysql) -> Result<()> {
     let (ip, port) = (database.address.ip(), database.address.port());
     west.apply(
         "shop.mysql.service",
@@ -88,21 +88,21 @@ fn export(west: &Site, database: &Database) -> Result<()> {
     west.export("shop", "mysql")
 }
 
-async fn flat(lab: &Lab) -> Result<(Federation, Site, Site, Database)> {
-    let federation = Federation::found(lab, &[]).await?;
-    let spec = |name: &str, block| SiteSpec::new(name, block).in_network("lan").without_gateway();
+async fn flat(lab: &LocalLab) -> Result<(LocalFederation, LabCluster, LabCluster, FakeMysql)> {
+    let federation = LocalFederation::create(lab, &[]).await?;
+    let spec = |name: &str, block| LabClusterSpec::new(name, block).in_network("lan").without_gateway();
     let (east, west) = tokio::try_join!(
-        Site::enrol(&federation, lab, spec("east", 1)),
-        Site::enrol(&federation, lab, spec("west", 3)),
+        LabCluster::enrol(&federation, lab, spec("east", 1)),
+        LabCluster::enrol(&federation, lab, spec("west", 3)),
     )?;
-    let database = Database::start(lab.socket(9, 10, 3306)).await?;
+    let database = FakeMysql::start(lab.socket(9, 10, 3306)).await?;
     export(&west, &database)?;
     Ok((federation, east, west, database))
 }
 
 /// Waits until west has a live lease and east reaches it.
-async fn is_up(federation: &Federation, east: &Site) -> Result<()> {
-    wait::until_true("west is live, and its lane is up", PATIENCE, async || {
+async fn is_up(federation: &LocalFederation, east: &LabCluster) -> Result<()> {
+    wait::until_true("west is live, and its lane is up", WAIT_TIMEOUT, async || {
         let status = inspect::agent(east.agent_admin()).await?;
         let lane = &status["lanes"]["west"];
         ensure!(lane["verdict"] == "up", "{lane}");
@@ -113,18 +113,18 @@ async fn is_up(federation: &Federation, east: &Site) -> Result<()> {
 }
 
 /// Checks for three lease TTLs that exactly these clusters serve the database to east.
-async fn stays(federation: &Federation, clusters: &[&str]) -> Result<()> {
+async fn stays(federation: &LocalFederation, clusters: &[&str]) -> Result<()> {
     let (client, since) = (federation.client()?, Instant::now());
-    while since.elapsed() < 3 * TTL {
+    while since.elapsed() < 3 * LEASE_TTL {
         let chosen = client.chosen_clusters("shop/mysql", "east").await?;
         ensure!(chosen.iter().eq(clusters), "after {:?}: {chosen:?}", since.elapsed());
-        tokio::time::sleep(wait::INTERVAL).await;
+        tokio::time::sleep(wait::POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 #[test]
-fn a_database_is_not_asked_whether_its_cluster_lives_but_a_few_times_when_its_lease_has_lapsed() {
+fn database_is_probed_only_a_few_times_and_only_after_a_lease_lapses() {
     in_lab(async |lab| {
         let (federation, east, mut west, database) = flat(lab).await?;
         is_up(&federation, &east).await?;
@@ -134,13 +134,13 @@ fn a_database_is_not_asked_whether_its_cluster_lives_but_a_few_times_when_its_le
         // Kill the agent of `west`, but keep its applications running.
         west.kill_agent();
         let client = federation.client()?;
-        wait::until_true("west is suspect", PATIENCE, async || {
+        wait::until_true("west is suspect", WAIT_TIMEOUT, async || {
             Ok(client.cluster("west").await?.cluster.standing == Standing::Suspect)
         })
         .await?;
         stays(&federation, &["west"]).await?;
         let asked = database.connections();
-        ensure!((1..=AT_MOST).contains(&asked), "{asked} connections after the lease lapsed");
+        ensure!((1..=MAX_PROBE_CONNECTIONS).contains(&asked), "{asked} connections after the lease lapsed");
         west.start_agent().await?;
         is_up(&federation, &east).await?;
 
@@ -160,7 +160,7 @@ fn a_database_is_not_asked_whether_its_cluster_lives_but_a_few_times_when_its_le
         is_up(&federation, &east).await?;
         stays(&federation, &["west"]).await?;
         let asked = database.connections() - before;
-        ensure!((1..=AT_MOST).contains(&asked), "{asked} connections while it hung");
+        ensure!((1..=MAX_PROBE_CONNECTIONS).contains(&asked), "{asked} connections while it hung");
         Ok(())
     });
 }

@@ -1,10 +1,10 @@
 //! A load in which no request may fail. The first failure ends the test, with the client sidecar's record of it.
 
-use super::world::Route;
+use super::fixture::CallRoute;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use sealane_demo::echo_app::Greeting;
-use sealane_demo::harness::http::{self, Answer, Lasting};
+use sealane_demo::harness::http::{self, PlainHttpResponse, KeepAliveConnection};
 use sealane_demo::harness::inspect;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -13,30 +13,30 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
 
 /// How often each route sends one request on a new connection and one on its persistent connection.
-const PACE: Duration = Duration::from_millis(250);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a persistent connection is used. A stopping gateway drains for 15 s, and the difference is slack for a busy
 /// machine.
-const KEPT: Duration = Duration::from_secs(3);
+const CONNECTION_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// Counts of successful requests.
 #[derive(Debug, Default)]
-pub(super) struct Answered {
+pub(super) struct LoadCounts {
     /// Requests on new connections.
     pub(super) single: u64,
     /// Requests on persistent connections.
-    pub(super) kept: u64,
+    pub(super) persistent: u64,
 }
 
 /// Sends one request on a new connection. Returns the responding pod.
-pub(super) async fn ask(route: &Route) -> Result<String> {
+pub(super) async fn ask(route: &CallRoute) -> Result<String> {
     let marker = marker();
-    judge(route, &marker, http::ask(route.entry, &marker, http::TIMEOUT).await).await
+    check_response(route, &marker, http::get_with_marker(route.entry, &marker, http::REQUEST_TIMEOUT).await).await
 }
 
 /// Sends one request on a persistent connection. Returns the responding pod.
-pub(super) async fn ask_on(route: &Route, connection: &mut Lasting) -> Result<String> {
+pub(super) async fn ask_on(route: &CallRoute, connection: &mut KeepAliveConnection) -> Result<String> {
     let marker = marker();
-    judge(route, &marker, connection.ask(&marker).await).await.context("on a kept connection")
+    check_response(route, &marker, connection.get_with_marker(&marker).await).await.context("on a kept connection")
 }
 
 fn marker() -> String {
@@ -44,7 +44,7 @@ fn marker() -> String {
     NEXT.fetch_add(1, Ordering::Relaxed).to_string()
 }
 
-async fn judge(route: &Route, marker: &str, answer: Result<Answer>) -> Result<String> {
+async fn check_response(route: &CallRoute, marker: &str, answer: Result<PlainHttpResponse>) -> Result<String> {
     let greeting = match answer.and_then(|answer| answer.json::<Greeting>()) {
         Ok(greeting) => greeting,
         Err(error) => {
@@ -59,15 +59,15 @@ async fn judge(route: &Route, marker: &str, answer: Result<Answer>) -> Result<St
 }
 
 /// Sends load on all routes until stopped. By then every pod must have responded on each of its routes.
-pub(super) async fn steadily(routes: &[Route], is_over: &Cell<bool>) -> Result<Answered> {
+pub(super) async fn run_load(routes: &[CallRoute], is_over: &Cell<bool>) -> Result<LoadCounts> {
     let both =
-        routes.iter().map(async |route| tokio::try_join!(singly(route, is_over), keeping(route, is_over)));
+        routes.iter().map(async |route| tokio::try_join!(run_on_new_connections(route, is_over), run_on_persistent_connections(route, is_over)));
     let counts = try_join_all(both).await?;
-    Ok(Answered { single: counts.iter().map(|c| c.0).sum(), kept: counts.iter().map(|c| c.1).sum() })
+    Ok(LoadCounts { single: counts.iter().map(|c| c.0).sum(), persistent: counts.iter().map(|c| c.1).sum() })
 }
 
-async fn singly(route: &Route, is_over: &Cell<bool>) -> Result<u64> {
-    let (mut pace, mut count, mut pods) = (interval(PACE), 0, BTreeSet::new());
+async fn run_on_new_connections(route: &CallRoute, is_over: &Cell<bool>) -> Result<u64> {
+    let (mut pace, mut count, mut pods) = (interval(REQUEST_INTERVAL), 0, BTreeSet::new());
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !is_over.get() {
         pace.tick().await;
@@ -78,12 +78,12 @@ async fn singly(route: &Route, is_over: &Cell<bool>) -> Result<u64> {
     Ok(count)
 }
 
-async fn keeping(route: &Route, is_over: &Cell<bool>) -> Result<u64> {
-    let (mut pace, mut count) = (interval(PACE), 0);
+async fn run_on_persistent_connections(route: &CallRoute, is_over: &Cell<bool>) -> Result<u64> {
+    let (mut pace, mut count) = (interval(REQUEST_INTERVAL), 0);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !is_over.get() {
-        let (opened, mut connection) = (Instant::now(), Lasting::open(route.entry).await?);
-        while opened.elapsed() < KEPT && !is_over.get() {
+        let (opened, mut connection) = (Instant::now(), KeepAliveConnection::open(route.entry).await?);
+        while opened.elapsed() < CONNECTION_MAX_AGE && !is_over.get() {
             ask_on(route, &mut connection).await?;
             count += 1;
             pace.tick().await;

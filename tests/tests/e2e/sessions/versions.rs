@@ -1,9 +1,9 @@
 //! Tests all eight version combinations of calling sidecar, gateway and called sidecar, with two endpoints each.
 
 use super::load::ask;
-use super::world::{Gateway, Gateways, Route, Version, World, eventually, without_failure};
+use super::fixture::{TestGateway, TestGateways, CallRoute, ProxyVersion, SessionFixture, eventually, without_failure};
 use anyhow::{Result, ensure};
-use sealane_demo::harness::{Site, inspect};
+use sealane_demo::harness::{LabCluster, inspect};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,19 +11,19 @@ use std::net::SocketAddr;
 /// The SNI slot prefixes of a service with two endpoints.
 const SLOTS: [&str; 2] = ["s0-2", "s1-2"];
 
-pub(super) async fn work_together(world: &World, gateways: &Gateways) -> Result<()> {
+pub(super) async fn work_together(world: &SessionFixture, gateways: &TestGateways) -> Result<()> {
     for (site, gateways) in [(&world.north, &gateways.north), (&world.west, &gateways.west)] {
-        for called in Version::BOTH {
-            for caller in Version::BOTH {
-                let route = Route::of(&world.east, caller, site, called.name())?;
+        for called in ProxyVersion::BOTH {
+            for caller in ProxyVersion::BOTH {
+                let route = CallRoute::of(&world.east, caller, site, called.name())?;
                 reaches_all_pods(&route).await?;
                 match (caller, gateways[0].version, called) {
-                    (Version::Released, ..) => {}
-                    (Version::New, Version::New, Version::New) => keeps_slots(&route, gateways).await?,
-                    (Version::New, Version::New, Version::Released) => {
+                    (ProxyVersion::Released, ..) => {}
+                    (ProxyVersion::New, ProxyVersion::New, ProxyVersion::New) => keeps_slots(&route, gateways).await?,
+                    (ProxyVersion::New, ProxyVersion::New, ProxyVersion::Released) => {
                         asked_again(&route, &sidecars(site, &route)?).await?;
                     }
-                    (Version::New, Version::Released, _) => {
+                    (ProxyVersion::New, ProxyVersion::Released, _) => {
                         asked_again(&route, &gateways.each_ref().map(|gateway| gateway.admin)).await?;
                     }
                 }
@@ -38,12 +38,12 @@ pub(super) async fn work_together(world: &World, gateways: &Gateways) -> Result<
     Ok(())
 }
 
-fn sidecars(site: &Site, route: &Route) -> Result<Vec<SocketAddr>> {
+fn sidecars(site: &LabCluster, route: &CallRoute) -> Result<Vec<SocketAddr>> {
     let names = route.pods.iter().filter_map(|pod| pod.split_once('/'));
     names.map(|(_, name)| Ok(site.pod(name)?.admin)).collect()
 }
 
-async fn reaches_all_pods(route: &Route) -> Result<()> {
+async fn reaches_all_pods(route: &CallRoute) -> Result<()> {
     let mut pods = BTreeSet::new();
     without_failure(&format!("every pod has answered {route}"), async || {
         pods.insert(ask(route).await?);
@@ -53,7 +53,7 @@ async fn reaches_all_pods(route: &Route) -> Result<()> {
     Ok(())
 }
 
-async fn keeps_slots(route: &Route, gateways: &[Gateway; 2]) -> Result<()> {
+async fn keeps_slots(route: &CallRoute, gateways: &[TestGateway; 2]) -> Result<()> {
     for gateway in gateways {
         without_failure(&format!("{route} keeps a session for each slot"), async || {
             ask(route).await?;
@@ -66,7 +66,7 @@ async fn keeps_slots(route: &Route, gateways: &[Gateway; 2]) -> Result<()> {
 }
 
 /// Checks that one of these proxies rejected a slot SNI, and that the calls still succeeded with the plain SNI.
-async fn asked_again(route: &Route, released: &[SocketAddr]) -> Result<()> {
+async fn asked_again(route: &CallRoute, released: &[SocketAddr]) -> Result<()> {
     let plain = format!("p80.{}.shop.svc.clusterset.local", route.service.trim_start_matches("shop/"));
     let numbered = SLOTS.map(|slot| Some(format!("{slot}.{plain}")));
     eventually(&format!("a released proxy has refused a slot of {route}"), async || {
@@ -85,7 +85,7 @@ async fn asked_again(route: &Route, released: &[SocketAddr]) -> Result<()> {
     Ok(())
 }
 
-async fn blames_nobody(route: &Route) -> Result<()> {
+async fn blames_nobody(route: &CallRoute) -> Result<()> {
     let candidates = route.candidates().await?;
     let standings: Vec<_> = candidates.iter().map(|c| json!([c["state"], c["failures"]])).collect();
     ensure!(standings == [json!(["healthy", 0]), json!(["healthy", 0])], "{route}: {standings:?}");

@@ -2,51 +2,52 @@
 
 use super::NAME;
 use super::sidecars::{GUARDED, LABEL};
-use crate::clusters::POD;
+use crate::clusters::POD_START_TIMEOUT;
 use crate::upgrade::client;
 use anyhow::{Context, Result, anyhow, ensure};
 use k8s_openapi::jiff::Timestamp;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::Environment;
-use sealane_tests::traffic::{Count, failures};
+use sealane_tests::traffic::{RequestCounts, failures};
 use serde_json::json;
 use std::time::Duration;
 
 /// This many responses take longer than the request timeout, so a hanging request is counted too.
-const ANSWERS: u64 = 40;
+const RESPONSES_PER_CHECK: u64 = 40;
 /// The client pod without a sidecar, which calls pods without a sidecar.
-const BARE: &str = "caller";
+const BARE_CLIENT: &str = "caller";
 /// The client pod with a sidecar, which calls a pod with a sidecar.
-const SIDED: &str = "sided";
+const SIDECAR_CLIENT: &str = "sided";
 
 /// The client pods of `east`, which each call four times a second, and how many of their logged failures were already seen.
-pub(super) struct Load<'a> {
+pub(super) struct BackgroundTraffic<'a> {
     environment: &'a Environment,
     callers: [(&'static str, usize); 2],
 }
 
-impl<'a> Load<'a> {
+impl<'a> BackgroundTraffic<'a> {
     pub(super) async fn begin(environment: &'a Environment) -> Result<Self> {
         let call = |name: &str, target: &str, expected: &str| {
             let (target, expected) = (format!("--target={target}"), format!("--expected=here is {expected}"));
             client(name, &["call", &target, &expected, "--every-ms=250"])
         };
-        let bare = call(BARE, &format!("{NAME}:80"), "echo-");
-        let mut sided = call(SIDED, &format!("{GUARDED}:81"), "guarded");
+        let bare = call(BARE_CLIENT, &format!("{NAME}:80"), "echo-");
+        let mut sided = call(SIDECAR_CLIENT, &format!("{GUARDED}:81"), "guarded");
         sided["metadata"]["labels"] = json!({LABEL: "enabled"});
         for caller in [bare, sided] {
             environment.apply("east", &caller.to_string()).await?;
         }
-        let mut load = Load { environment, callers: [(BARE, 0), (SIDED, 0)] };
-        until_true("there is load", POD, async || Ok(!load.answered().await?.contains(&0))).await?;
-        load.lost_nothing("nothing happened").await?;
+        let mut load = BackgroundTraffic { environment, callers: [(BARE_CLIENT, 0), (SIDECAR_CLIENT, 0)] };
+        until_true("there is load", POD_START_TIMEOUT, async || Ok(!load.answered().await?.contains(&0)))
+            .await?;
+        load.assert_no_failures("nothing happened").await?;
         Ok(load)
     }
 
     /// Waits for more responses, and returns the failures since the last check.
-    pub(super) async fn lost(&mut self) -> Result<Vec<String>> {
-        let enough = self.answered().await?.map(|count| count + ANSWERS);
-        until_true("more is answered", POD, async || {
+    pub(super) async fn new_failures(&mut self) -> Result<Vec<String>> {
+        let enough = self.answered().await?.map(|count| count + RESPONSES_PER_CHECK);
+        until_true("more is answered", POD_START_TIMEOUT, async || {
             let answered = self.answered().await?;
             Ok(answered.iter().zip(&enough).all(|(answered, enough)| answered >= enough))
         })
@@ -64,8 +65,8 @@ impl<'a> Load<'a> {
     }
 
     /// Waits for more responses, and fails if any request failed.
-    pub(super) async fn lost_nothing(&mut self, meanwhile: &str) -> Result<()> {
-        let lost = self.lost().await?;
+    pub(super) async fn assert_no_failures(&mut self, meanwhile: &str) -> Result<()> {
+        let lost = self.new_failures().await?;
         ensure!(lost.is_empty(), "requests failed while {meanwhile}: {lost:#?}");
         Ok(())
     }
@@ -73,9 +74,9 @@ impl<'a> Load<'a> {
     /// The number of successful requests of each client pod.
     async fn answered(&self) -> Result<[u64; 2]> {
         let count = async |caller: &str| -> Result<u64> {
-            Ok(Count::last_of(&self.log(caller, "--tail=300").await?)?.answered)
+            Ok(RequestCounts::last_of(&self.log(caller, "--tail=300").await?)?.answered)
         };
-        Ok([count(BARE).await?, count(SIDED).await?])
+        Ok([count(BARE_CLIENT).await?, count(SIDECAR_CLIENT).await?])
     }
 
     async fn log(&self, caller: &str, how: &str) -> Result<String> {
@@ -85,14 +86,14 @@ impl<'a> Load<'a> {
 }
 
 /// The time between the starts of the first and the last failed request.
-pub(super) fn spell(lost: &[String]) -> Result<Duration> {
-    let begun: Vec<i64> = lost.iter().map(|line| begun(line)).collect::<Result<_>>()?;
+pub(super) fn failure_window(lost: &[String]) -> Result<Duration> {
+    let begun: Vec<i64> = lost.iter().map(|line| request_start_ms(line)).collect::<Result<_>>()?;
     let lasted = begun.iter().max().zip(begun.iter().min()).map_or(0, |(last, first)| last - first);
     Ok(Duration::from_millis(lasted.unsigned_abs()))
 }
 
 /// A request's start time in milliseconds, from its log line's end time and duration.
-fn begun(line: &str) -> Result<i64> {
+fn request_start_ms(line: &str) -> Result<i64> {
     let mut words = line.split(' ');
     let ended = words.next().context("an empty line")?.parse::<Timestamp>();
     let ended = ended.map_err(|error| anyhow!("{line}: {error}"))?;
@@ -107,6 +108,6 @@ fn failures_last_from_the_first_request_to_the_last() {
         "2026-01-02T03:04:14.500000000Z FAILED after 8000 ms: nothing within 8s".to_owned(),
         "2026-01-02T03:04:06.000000000Z FAILED after 10 ms: refused".to_owned(),
     ];
-    assert_eq!(spell(&lost).unwrap(), Duration::from_millis(1500));
-    assert_eq!(spell(&[]).unwrap(), Duration::ZERO);
+    assert_eq!(failure_window(&lost).unwrap(), Duration::from_millis(1500));
+    assert_eq!(failure_window(&[]).unwrap(), Duration::ZERO);
 }

@@ -1,21 +1,24 @@
 //! Clusters with overlapping pod addresses must not be put in one network.
 
-use super::load::Load;
-use crate::clusters::POD;
-use crate::first_call::{User, add};
+use super::load::BackgroundTraffic;
+use crate::clusters::POD_START_TIMEOUT;
+use crate::first_call::{CliUser, add};
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
 
 /// A user puts both clusters in one network. The command for the second is refused, and no call fails.
 pub(super) async fn one_network_is_refused_before_calls_fail(
-    user: &User<'_>,
-    load: &mut Load<'_>,
+    user: &CliUser<'_>,
+    load: &mut BackgroundTraffic<'_>,
 ) -> Result<()> {
     user.json(&add("east", &["--network", "flat"])).await?;
-    until_true("calls go through the gateways", POD, async || Ok(load.lost().await?.is_empty())).await?;
+    until_true("calls go through the gateways", POD_START_TIMEOUT, async || {
+        Ok(load.new_failures().await?.is_empty())
+    })
+    .await?;
     let said = user.refused(&add("west", &["--network", "flat"])).await?;
     for part in ["pods of west have the same addresses as pods of east (", "Nothing was changed."] {
         ensure!(said.contains(part), "no {part:?} in: {said}");
     }
-    load.lost_nothing("a cluster was kept out of a network").await
+    load.assert_no_failures("a cluster was kept out of a network").await
 }

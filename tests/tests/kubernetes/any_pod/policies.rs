@@ -1,8 +1,8 @@
 //! An AccessPolicy, from audit mode to enforcement on open connections.
 
-use super::sidecars::{GUEST, hear};
-use crate::clusters::POD;
-use crate::forward::from_within;
+use super::sidecars::{GUEST, call_service};
+use crate::clusters::POD_START_TIMEOUT;
+use crate::port_forward::get_via_port_forward;
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
@@ -11,39 +11,45 @@ use serde_json::json;
 use std::time::Duration;
 
 /// The time for a policy to take effect. It includes up to two seconds for the guest's retry.
-const SECONDS: Duration = Duration::from_secs(10);
+const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The greeting of `guarded`.
 const GREETING: &str = "here is guarded\n";
 
 /// The policy allows the ServiceAccount of `client`, but not that of `guest`.
 pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) -> Result<()> {
-    until_true("the guest keeps a connection", POD, async || Ok(log(environment).await?.ends_with(GREETING)))
-        .await?;
+    until_true("the guest keeps a connection", POD_START_TIMEOUT, async || {
+        Ok(log(environment).await?.ends_with(GREETING))
+    })
+    .await?;
     let before = log(environment).await?;
     write(environment, "Audit").await?;
-    until_true("the guest is named, and let through", POD, async || {
-        let said = hear(environment, "guest", "guarded").await?;
+    until_true("the guest is named, and let through", POD_START_TIMEOUT, async || {
+        let said = call_service(environment, "guest", "guarded").await?;
         ensure!(said == GREETING, "the guest hears {said:?}");
         is_reported(environment).await
     })
     .await?;
-    until_true("the policy names the guest, whichever replica the sidecar reports to", POD, async || {
-        let object = ["get", "accesspolicy/guarded", "--namespace=shop"];
-        let path = "--output=jsonpath={.status.conditions[?(@.type=='CallersRefused')].message}";
-        Ok(environment.kubectl("west", &[&object[..], &[path]].concat()).await?.contains(GUEST))
-    })
+    until_true(
+        "the policy names the guest, whichever replica the sidecar reports to",
+        POD_START_TIMEOUT,
+        async || {
+            let object = ["get", "accesspolicy/guarded", "--namespace=shop"];
+            let path = "--output=jsonpath={.status.conditions[?(@.type=='CallersRefused')].message}";
+            Ok(environment.kubectl("west", &[&object[..], &[path]].concat()).await?.contains(GUEST))
+        },
+    )
     .await?;
     let after = log(environment).await?;
     ensure!(after == before, "a policy that is only tried ended a connection: {after}");
 
     write(environment, "Enforce").await?;
     let refused = "over\nover\n";
-    until_true("the guest's connection ends, and no other begins", SECONDS, async || {
+    until_true("the guest's connection ends, and no other begins", POLICY_TIMEOUT, async || {
         Ok(log(environment).await?.ends_with(refused))
     })
     .await?;
     for (pod, expected) in [("guest", ""), ("client", GREETING)] {
-        let said = hear(environment, pod, "guarded").await?;
+        let said = call_service(environment, pod, "guarded").await?;
         ensure!(said == expected, "{pod} hears {said:?}");
     }
     Ok(())
@@ -65,7 +71,7 @@ async fn write(environment: &Environment, mode: &str) -> Result<()> {
 /// Whether an agent reports that the policy would deny the guest. Only the agent of the called sidecar does.
 async fn is_reported(environment: &Environment) -> Result<bool> {
     for agent in ["sealane-agent-0", "sealane-agent-1"] {
-        let status = from_within(environment, ("west", NAMESPACE, agent, 7451), "/status").await?;
+        let status = get_via_port_forward(environment, ("west", NAMESPACE, agent, 7451), "/status").await?;
         if status["proxies"].to_string().contains(GUEST) {
             return Ok(true);
         }

@@ -2,7 +2,7 @@
 //! the kubelet sends plaintext.
 
 use super::sidecars::LABEL;
-use crate::clusters::POD;
+use crate::clusters::POD_START_TIMEOUT;
 use crate::upgrade::IMAGE;
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
@@ -23,8 +23,10 @@ pub(super) async fn probes_tell_the_living_from_the_dead(environment: &Environme
     environment.apply("west", &policy.to_string()).await?;
     let wait =
         ["wait", "--namespace=shop", "--for=condition=Accepted", "accesspolicy/strict", "--timeout=50s"];
-    until_true("the policy is known", POD, async || environment.kubectl("west", &wait).await.map(|_| true))
-        .await?;
+    until_true("the policy is known", POD_START_TIMEOUT, async || {
+        environment.kubectl("west", &wait).await.map(|_| true)
+    })
+    .await?;
     tokio::try_join!(probed(environment, "open", 8091, "200"), probed(environment, "strict", 8092, "000"))?;
     Ok(())
 }
@@ -47,7 +49,7 @@ async fn probed(environment: &Environment, name: &str, port: u16, answer: &str) 
 async fn ready(environment: &Environment, pod: &str, expected: &[&str]) -> Result<()> {
     let (object, expected) = (format!("pod/{pod}"), expected.iter().copied().collect::<BTreeSet<_>>());
     let path = "--output=jsonpath={range .status.containerStatuses[?(@.ready==true)]}{.name} {end}";
-    until_true(&format!("{expected:?} of {pod} are ready"), POD, async || {
+    until_true(&format!("{expected:?} of {pod} are ready"), POD_START_TIMEOUT, async || {
         let said = environment.kubectl("west", &["get", "--namespace=shop", &object, path]).await?;
         let found: BTreeSet<&str> = said.split_whitespace().collect();
         ensure!(found == expected, "{found:?} are");

@@ -1,7 +1,7 @@
 //! Pods with and without sidecars on both sides: every combination works, and the called side knows the caller's identity.
 
-use crate::clusters::POD;
-use crate::forward::from_within;
+use crate::clusters::POD_START_TIMEOUT;
+use crate::port_forward::get_via_port_forward;
 use crate::upgrade::IMAGE;
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
@@ -22,8 +22,12 @@ const CLIENT: &str = "spiffe://east.sealane.local/sealane/gateway/ns/shop/sa/def
 const ADMIN: [u16; 2] = [15_020, 15_100];
 
 /// Waits until a new pod would get this injection status. Empty means that no webhook ran.
-pub(super) async fn come(environment: &Environment, cluster: &str, status: &str) -> Result<()> {
-    until_true(&format!("a new pod of {cluster} has the status {status:?}"), POD, async || {
+pub(super) async fn wait_for_injection_status(
+    environment: &Environment,
+    cluster: &str,
+    status: &str,
+) -> Result<()> {
+    until_true(&format!("a new pod of {cluster} has the status {status:?}"), POD_START_TIMEOUT, async || {
         let said = environment.injection(cluster, "shop").await?;
         ensure!(said == status, "it has {said:?}");
         Ok(true)
@@ -75,7 +79,7 @@ pub(super) fn guest() -> Value {
 }
 
 /// The response that a pod of `east` gets from a service of `west`. Empty if it is denied.
-pub(super) async fn hear(environment: &Environment, pod: &str, service: &str) -> Result<String> {
+pub(super) async fn call_service(environment: &Environment, pod: &str, service: &str) -> Result<String> {
     let container = format!("--container={pod}");
     let ask = format!("nc -N -w 3 {service}.shop.svc.clusterset.local. 80 </dev/null || true");
     let words = ["exec", "--namespace=shop", pod, &container, "--", "sh", "-c", &ask];
@@ -85,8 +89,8 @@ pub(super) async fn hear(environment: &Environment, pod: &str, service: &str) ->
 pub(super) async fn the_called_side_knows_who_calls(environment: &Environment) -> Result<()> {
     for (pod, identity) in [("client", CLIENT), ("guest", GUEST)] {
         for service in ["echo", "guarded"] {
-            until_true(&format!("{service} knows {pod}"), POD, async || {
-                let said = hear(environment, pod, service).await?;
+            until_true(&format!("{service} knows {pod}"), POD_START_TIMEOUT, async || {
+                let said = call_service(environment, pod, service).await?;
                 ensure!(said.starts_with(&format!("here is {service}")), "{pod} hears {said:?}");
                 let callers = callers(environment, service).await?;
                 ensure!(callers.contains(identity), "the callers are {callers:?}");
@@ -106,10 +110,10 @@ pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environme
     pod["metadata"]["annotations"] =
         json!({"sealane.dev/capture": "explicit", "sealane.dev/outbound": "shop/guarded:80=18080"});
     environment.apply("east", &pod.to_string()).await?;
-    super::run(environment, "east", "explicit").await?;
+    super::wait_for_pod(environment, "east", "explicit").await?;
     let ask = "nc -N -w 3 127.0.0.1 18080 </dev/null || true";
     let ask = ["exec", "--namespace=shop", "explicit", "--container=client", "--", "sh", "-c", ask];
-    until_true("guarded answers at the pod's own port", POD, async || {
+    until_true("guarded answers at the pod's own port", POD_START_TIMEOUT, async || {
         let said = environment.kubectl("east", &ask).await?;
         ensure!(said == "here is guarded\n", "it says {said:?}");
         Ok(true)
@@ -134,7 +138,8 @@ async fn callers(environment: &Environment, service: &str) -> Result<BTreeSet<St
     let service = format!("shop/{service}");
     let mut callers = BTreeSet::new();
     for (namespace, pod, port) in proxies {
-        let record = from_within(environment, ("west", namespace, pod, port), "/connections").await?;
+        let record =
+            get_via_port_forward(environment, ("west", namespace, pod, port), "/connections").await?;
         let record = record.as_array().context("no record of connections")?;
         let of_service = record.iter().filter(|connection| connection["service"] == service.as_str());
         callers.extend(of_service.filter_map(|of| of["peer_identity"].as_str().map(str::to_owned)));

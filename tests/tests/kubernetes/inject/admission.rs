@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_demo::harness::{Federation, Lab};
-use sealane_tests::PATIENCE;
+use sealane_demo::harness::{LocalFederation, LocalLab};
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::control_plane::ControlPlane;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ const FIRST: &str = "/spec/initContainers/0/name";
 const SECOND: &str = "/spec/initContainers/1/name";
 
 /// A pod and its expected admission result.
-struct Case {
+struct AdmissionCase {
     namespace: &'static str,
     pod: Value,
     /// The expected values in the admitted pod, by JSON pointer, or a substring of the expected rejection.
@@ -30,8 +30,8 @@ fn pod(spec: Value, resources: Value) -> Value {
     pod
 }
 
-fn cases() -> Vec<Case> {
-    let case = |namespace, pod, expected| Case { namespace, pod, expected: Ok(expected) };
+fn cases() -> Vec<AdmissionCase> {
+    let case = |namespace, pod, expected| AdmissionCase { namespace, pod, expected: Ok(expected) };
     let captured = |qos: &str| json!({FIRST: "sealane-capture", SECOND: "sealane-proxy", QOS: qos});
     let amounts = json!({"cpu": "100m", "memory": "128Mi"});
     let (limits, requests) = (json!({"limits": amounts}), json!({"requests": amounts}));
@@ -50,7 +50,7 @@ fn cases() -> Vec<Case> {
         case("pod-maximum", pod(json!({}), burstable.clone()), captured("Burstable")),
         case("quota", pod(json!({}), burstable), captured("Burstable")),
         case("policy", plain(), captured("Burstable")),
-        Case { namespace: "policy", pod: unlabelled, expected: Err("label team") },
+        AdmissionCase { namespace: "policy", pod: unlabelled, expected: Err("label team") },
         case(
             "same-uid",
             as_user(5678),
@@ -145,7 +145,7 @@ pub(super) async fn connect(plane: &ControlPlane, webhook: SocketAddr) -> Result
         .map(drop)
 }
 
-async fn admit(lab: &Lab, plane: &ControlPlane, namespace: &str, pod: &Value) -> Result<Value> {
+async fn admit(lab: &LocalLab, plane: &ControlPlane, namespace: &str, pod: &Value) -> Result<Value> {
     let file = lab.path().join(format!("pod-{namespace}.json"));
     std::fs::write(&file, pod.to_string())?;
     let (file, namespace) = (format!("--filename={}", file.display()), format!("--namespace={namespace}"));
@@ -153,8 +153,8 @@ async fn admit(lab: &Lab, plane: &ControlPlane, namespace: &str, pod: &Value) ->
     Ok(serde_json::from_str(&plane.kubectl(&words).await?)?)
 }
 
-impl Case {
-    async fn check(&self, lab: &Lab, plane: &ControlPlane) -> Result<()> {
+impl AdmissionCase {
+    async fn check(&self, lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
         let admitted = admit(lab, plane, self.namespace, &self.pod).await;
         match &self.expected {
             Ok(expected) => {
@@ -175,9 +175,9 @@ impl Case {
 }
 
 /// A pod saved from another cluster must get the same sidecar as a new pod here.
-async fn saved_pod(lab: &Lab, plane: &ControlPlane) -> Result<Case> {
+async fn saved_pod(lab: &LocalLab, plane: &ControlPlane) -> Result<AdmissionCase> {
     let mut admitted = Value::Null;
-    until_true("a plain pod gets a sidecar", PATIENCE, async || {
+    until_true("a plain pod gets a sidecar", WAIT_TIMEOUT, async || {
         admitted = admit(lab, plane, "shop", &pod(json!({}), json!({}))).await?;
         let status = &admitted["metadata"]["annotations"][STATUS];
         ensure!(status == "injected", "its status is {status}");
@@ -188,14 +188,14 @@ async fn saved_pod(lab: &Lab, plane: &ControlPlane) -> Result<Case> {
     let mut pod: Value = serde_json::from_str(&text.replace("sealane.dev/east", "sealane.dev/west"))?;
     ensure!(pod["spec"] != admitted["spec"], "the token's audience does not name the cluster: {text}");
     pod["metadata"]["annotations"]["sealane.dev/injected-by"] = json!("west");
-    Ok(Case { namespace: "shop", pod, expected: Ok(json!({"/spec": admitted["spec"]})) })
+    Ok(AdmissionCase { namespace: "shop", pod, expected: Ok(json!({"/spec": admitted["spec"]})) })
 }
 
 /// Retries the cases that fail: the API server loads policies and limits in the background.
-pub(super) async fn valid_pods_stay_valid(lab: &Lab, plane: &ControlPlane) -> Result<()> {
+pub(super) async fn valid_pods_stay_valid(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let mut pending = cases();
     pending.push(saved_pod(lab, plane).await?);
-    until_true("every pod gets a sidecar that fits", PATIENCE, async || {
+    until_true("every pod gets a sidecar that fits", WAIT_TIMEOUT, async || {
         let (mut failures, mut at) = (Vec::new(), 0);
         while let Some(case) = pending.get(at) {
             match case.check(lab, plane).await {
@@ -213,8 +213,8 @@ pub(super) async fn valid_pods_stay_valid(lab: &Lab, plane: &ControlPlane) -> Re
     .map(drop)
 }
 
-pub(super) async fn status_names_unprotected_pods(federation: &Federation) -> Result<()> {
-    until_true("`sealane status` names the pods", PATIENCE, async || {
+pub(super) async fn status_names_unprotected_pods(federation: &LocalFederation) -> Result<()> {
+    until_true("`sealane status` names the pods", WAIT_TIMEOUT, async || {
         let status = federation.sealane(&["status"]).await?;
         let expected =
             ["pod shop/early in east: sidecar-missing", "pod shop/uncaptured in east: sidecar-bypassed"];

@@ -3,8 +3,8 @@
 //! Invariant: a token must name the audience that the operator configured. A token issued for another application is
 //! rejected.
 
-use super::{Audience, MAX_LIFE_MS, Token, TokenRefusal, json, millis, shown};
-use crate::clock::spoken;
+use super::{JwtAudience, JwtError, MAX_TOKEN_TTL_MS, UnverifiedJwt, json, millis, truncate_claim};
+use crate::clock::humanize_seconds;
 use sealane_core::state::IssuerKey;
 use sealane_core::time::Millis;
 use serde_json::{Map, Value};
@@ -14,11 +14,11 @@ use serde_json::{Map, Value};
 pub const MAX_ID_TOKEN: usize = 32 * 1024;
 
 /// The claims for a user's name, in order of preference. Only `sub` is always present.
-const NAMES: [&str; 3] = ["preferred_username", "email", "sub"];
+const USER_NAME_CLAIMS: [&str; 3] = ["preferred_username", "email", "sub"];
 
 /// Why an ID token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PersonRefusal {
+pub enum IdTokenError {
     /// The token is malformed or unsupported.
     #[error("the token cannot be read: {0}")]
     Malformed(String),
@@ -32,13 +32,13 @@ pub enum PersonRefusal {
     #[error("the token's audience is {0:?}, which does not include the configured audience")]
     Audience(Vec<String>),
     /// The token has expired.
-    #[error("the token expired {} ago: sign in again", spoken(*.0))]
+    #[error("the token expired {} ago: sign in again", humanize_seconds(*.0))]
     Expired(u64),
     /// The token is not valid yet.
-    #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", spoken(*.0))]
-    Early(u64),
+    #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", humanize_seconds(*.0))]
+    NotYetValid(u64),
     /// The token's lifetime is too long.
-    #[error("the token is valid for {0} s; at most {max} s are allowed", max = MAX_LIFE_MS / 1000)]
+    #[error("the token is valid for {0} s; at most {max} s are allowed", max = MAX_TOKEN_TTL_MS / 1000)]
     LongLived(u64),
     /// The issuer left out the groups claim, and says so (Entra ID's groups overage claim).
     #[error(
@@ -49,31 +49,31 @@ pub enum PersonRefusal {
     GroupsOverage(String),
 }
 
-impl PersonRefusal {
+impl IdTokenError {
     /// Converts a parse error.
-    fn unread(refusal: &TokenRefusal) -> Self {
-        PersonRefusal::Malformed(match refusal {
-            TokenRefusal::TooLarge(bytes) => {
+    fn from_parse_error(refusal: &JwtError) -> Self {
+        IdTokenError::Malformed(match refusal {
+            JwtError::TooLarge(bytes) => {
                 format!("it has {bytes} bytes; at most {MAX_ID_TOKEN} are allowed")
             }
-            TokenRefusal::Malformed(why) => (*why).to_owned(),
+            JwtError::Malformed(why) => (*why).to_owned(),
             other => other.to_string(),
         })
     }
 
-    fn time(refusal: &TokenRefusal) -> Self {
+    fn from_time_error(refusal: &JwtError) -> Self {
         match refusal {
-            TokenRefusal::Expired(seconds) => PersonRefusal::Expired(*seconds),
-            TokenRefusal::Early(seconds) => PersonRefusal::Early(*seconds),
-            TokenRefusal::LongLived(seconds) => PersonRefusal::LongLived(*seconds),
-            other => PersonRefusal::unread(other),
+            JwtError::Expired(seconds) => IdTokenError::Expired(*seconds),
+            JwtError::NotYetValid(seconds) => IdTokenError::NotYetValid(*seconds),
+            JwtError::LongLived(seconds) => IdTokenError::LongLived(*seconds),
+            other => IdTokenError::from_parse_error(other),
         }
     }
 }
 
 /// The claims that an ID token must have.
 #[derive(Debug, Clone, Copy)]
-pub struct ExpectedPerson<'a> {
+pub struct ExpectedIdClaims<'a> {
     /// The issuer.
     pub issuer: &'a str,
     /// An audience that the token must include.
@@ -86,7 +86,7 @@ pub struct ExpectedPerson<'a> {
 
 /// A signed-in user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Person {
+pub struct OidcUser {
     /// The user's name.
     pub name: String,
     /// The user's groups.
@@ -95,44 +95,53 @@ pub struct Person {
     pub expires: Millis,
 }
 
-impl Person {
-    /// Parses an ID token, for [`Token::person`].
+impl OidcUser {
+    /// Parses an ID token, for [`UnverifiedJwt::verify_id_token`].
     ///
     /// # Errors
     /// Fails if the text is not a JWT or uses an unsupported algorithm.
-    pub fn read(text: &str) -> Result<Token<'_>, PersonRefusal> {
-        Token::parse_up_to(text, MAX_ID_TOKEN).map_err(|refusal| PersonRefusal::unread(&refusal))
+    pub fn read(text: &str) -> Result<UnverifiedJwt<'_>, IdTokenError> {
+        UnverifiedJwt::parse_up_to(text, MAX_ID_TOKEN)
+            .map_err(|refusal| IdTokenError::from_parse_error(&refusal))
     }
 }
 
-impl Token<'_> {
+impl UnverifiedJwt<'_> {
     /// Verifies the signature and the claims, and returns the user.
     ///
     /// # Errors
     /// Returns the first failed check.
-    pub fn person(&self, keys: &[IssuerKey], expected: &ExpectedPerson<'_>) -> Result<Person, PersonRefusal> {
+    pub fn verify_id_token(
+        &self,
+        keys: &[IssuerKey],
+        expected: &ExpectedIdClaims<'_>,
+    ) -> Result<OidcUser, IdTokenError> {
         if !self.candidates(keys).any(|key| self.is_signed_by(key)) {
-            return Err(PersonRefusal::Signature);
+            return Err(IdTokenError::Signature);
         }
         let payload = &self.payload;
         if payload.iss != expected.issuer {
-            return Err(PersonRefusal::Issuer(shown(&payload.iss)));
+            return Err(IdTokenError::Issuer(truncate_claim(&payload.iss)));
         }
         let audience = match &payload.aud {
-            Audience::One(one) => std::slice::from_ref(one),
-            Audience::Several(several) => several,
+            JwtAudience::One(one) => std::slice::from_ref(one),
+            JwtAudience::Several(several) => several,
         };
         if !audience.iter().any(|one| one == expected.audience) {
-            return Err(PersonRefusal::Audience(audience.iter().take(8).map(|one| shown(one)).collect()));
+            return Err(IdTokenError::Audience(
+                audience.iter().take(8).map(|one| truncate_claim(one)).collect(),
+            ));
         }
-        payload.check_times(expected.now).map_err(|refusal| PersonRefusal::time(&refusal))?;
-        let claims = self.claims().map_err(|refusal| PersonRefusal::unread(&refusal))?;
-        let name = NAMES.iter().find_map(|name| claims.get(*name)?.as_str().filter(|text| !text.is_empty()));
-        let name = shown(name.unwrap_or("somebody"));
+        payload.check_times(expected.now).map_err(|refusal| IdTokenError::from_time_error(&refusal))?;
+        let claims = self.claims().map_err(|refusal| IdTokenError::from_parse_error(&refusal))?;
+        let name = USER_NAME_CLAIMS
+            .iter()
+            .find_map(|name| claims.get(*name)?.as_str().filter(|text| !text.is_empty()));
+        let name = truncate_claim(name.unwrap_or("somebody"));
         if has_overage(&claims, expected.groups) {
-            return Err(PersonRefusal::GroupsOverage(name));
+            return Err(IdTokenError::GroupsOverage(name));
         }
-        Ok(Person {
+        Ok(OidcUser {
             name,
             groups: claims.get(expected.groups).map(groups).unwrap_or_default(),
             expires: millis(payload.exp),
@@ -140,7 +149,7 @@ impl Token<'_> {
     }
 
     /// All claims of the token. Call this only after verifying the signature.
-    fn claims(&self) -> Result<Map<String, Value>, TokenRefusal> {
+    fn claims(&self) -> Result<Map<String, Value>, JwtError> {
         let payload = self.signed.split_once('.').map_or("", |(_, payload)| payload);
         json(payload, "its claims cannot be read")
     }

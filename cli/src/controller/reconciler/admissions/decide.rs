@@ -1,16 +1,16 @@
 //! Decides the action for one Admission, from its spec and the servers' state.
 
-use crate::install::cluster_add::AGENT;
+use crate::install::cluster_add::DEFAULT_SUBJECT;
 use sealane_agent_model::desired::Condition;
 use sealane_api::Added;
-use sealane_core::command::DECLARED;
+use sealane_core::command::DECLARED_ADMISSION_VERSION;
 use serde::Deserialize;
 use serde_json::Value;
 
 /// The spec of an Admission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Spec {
+pub(super) struct AdmissionSpec {
     pub(super) issuer: Option<String>,
     pub(super) jwks: Option<String>,
     pub(super) subject: Option<String>,
@@ -24,22 +24,22 @@ pub(super) struct Spec {
 
 /// An Admission, which is named after its cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
+pub(super) struct AdmissionObject {
     pub(super) name: String,
     pub(super) generation: Option<i64>,
-    pub(super) spec: Spec,
+    pub(super) spec: AdmissionSpec,
     pub(super) conditions: Vec<Condition>,
     pub(super) status: Value,
 }
 
 /// The condition reason for a cluster that was removed.
-pub(super) const REMOVED: &str = "Removed";
+pub(super) const REASON_REMOVED: &str = "Removed";
 /// The condition reason for a removed cluster that returned because the servers were restored.
-pub(super) const RETURNED: &str = "Returned";
+pub(super) const REASON_RETURNED: &str = "Returned";
 
 /// The action for an Admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum AdmissionAction {
     /// Nothing to do.
     Keep,
     /// Admit the cluster, or update its admission.
@@ -48,28 +48,32 @@ pub(super) enum Step {
     Remove,
 }
 
-impl Spec {
+impl AdmissionSpec {
     /// Parses a spec. A `null` or an unknown field is an error, because `exports` and `imports` default to almost
     /// everything.
     pub(super) fn parse(written: &Value) -> Self {
         let mut fields = written.as_object().into_iter().flatten();
         let parsed = match fields.find(|(_, value)| value.is_null()) {
             Some((name, _)) => Err(format!("spec.{name} has no value: give it one, or remove the field")),
-            None => Spec::deserialize(written).map_err(|error| format!("spec is invalid: {error}")),
+            None => AdmissionSpec::deserialize(written).map_err(|error| format!("spec is invalid: {error}")),
         };
         // An invalid spec must not delay a removal.
         let removed = written["removed"] == true;
-        parsed.unwrap_or_else(|mistake| Spec { removed, mistake: Some(mistake), ..Spec::default() })
+        parsed.unwrap_or_else(|mistake| AdmissionSpec {
+            removed,
+            mistake: Some(mistake),
+            ..AdmissionSpec::default()
+        })
     }
 
     /// The subject that the tokens must have.
     pub(super) fn subject(&self) -> &str {
-        self.subject.as_deref().unwrap_or(AGENT)
+        self.subject.as_deref().unwrap_or(DEFAULT_SUBJECT)
     }
 
     /// Whether the spec matches the servers' state. They do not report the keys, so those are not compared.
-    fn is(&self, known: &Added) -> bool {
-        let same = |wanted: &[String], has: &[String]| wanted.is_empty() || wanted == has;
+    fn matches(&self, known: &Added) -> bool {
+        let same = |admission: &[String], has: &[String]| admission.is_empty() || admission == has;
         self.mistake.is_none()
             && known.declared
             && known.fetched == self.jwks.is_none()
@@ -80,9 +84,9 @@ impl Spec {
     }
 }
 
-impl Wanted {
+impl AdmissionObject {
     /// Drops a status that another federation's servers wrote.
-    pub(super) fn told_by(mut self, federation: &str) -> Self {
+    pub(super) fn without_foreign_status(mut self, federation: &str) -> Self {
         if self.status["federation"] != federation {
             self.conditions.clear();
             self.status = Value::Null;
@@ -92,48 +96,58 @@ impl Wanted {
 
     /// Whether the servers applied this generation of the object, in this epoch.
     fn is_done(&self, epoch: &str) -> bool {
-        self.status["epoch"] == epoch && self.says(|c| c.status == "True" || c.reason == REMOVED)
+        self.status["epoch"] == epoch
+            && self.has_condition(|c| c.status == "True" || c.reason == REASON_REMOVED)
     }
 
     /// Whether the cluster was removed since this generation was written, in any epoch.
     fn was_removed(&self) -> bool {
-        self.says(|c| c.reason == REMOVED || c.reason == RETURNED)
+        self.has_condition(|c| c.reason == REASON_REMOVED || c.reason == REASON_RETURNED)
     }
 
     /// Whether the cluster was removed in an earlier epoch, so that the servers know it only from their backup.
-    pub(super) fn came_back(&self, epoch: &str) -> bool {
-        let is_former = self.status["epoch"] != epoch;
-        self.says(|c| c.reason == RETURNED || (is_former && c.reason == REMOVED))
+    pub(super) fn returned_from_backup(&self, epoch: &str) -> bool {
+        let is_previous_epoch = self.status["epoch"] != epoch;
+        self.has_condition(|c| {
+            c.reason == REASON_RETURNED || (is_previous_epoch && c.reason == REASON_REMOVED)
+        })
     }
 
     /// Whether the Accepted condition of this generation satisfies the predicate.
-    fn says(&self, what: impl Fn(&Condition) -> bool) -> bool {
+    fn has_condition(&self, what: impl Fn(&Condition) -> bool) -> bool {
         let about = |c: &Condition| c.kind == "Accepted" && c.observed_generation == self.generation;
         self.conditions.iter().any(|c| about(c) && what(c))
     }
 }
 
 /// Decides the action. An epoch ends when the servers are restored from a backup, which may lack that epoch's changes.
-pub(super) fn decide(wanted: &Wanted, known: Option<&Added>, is_member: bool, epoch: &str) -> Step {
-    match (wanted.spec.removed, known) {
-        (true, None) if !is_member => Step::Keep,
-        (true, _) => Step::Remove,
+pub(super) fn decide(
+    admission: &AdmissionObject,
+    known: Option<&Added>,
+    is_member: bool,
+    epoch: &str,
+) -> AdmissionAction {
+    match (admission.spec.removed, known) {
+        (true, None) if !is_member => AdmissionAction::Keep,
+        (true, _) => AdmissionAction::Remove,
         // The cluster was removed with the CLI, and must not return automatically.
-        (false, None) if wanted.is_done(epoch) || wanted.was_removed() => Step::Keep,
+        (false, None) if admission.is_done(epoch) || admission.was_removed() => AdmissionAction::Keep,
         // The backup predates the removal. It may also predate a rejoin by token, so a person must decide whether to remove
         // the cluster.
-        (false, Some(_)) if wanted.came_back(epoch) => Step::Keep,
-        (false, Some(known)) if wanted.is_done(epoch) && wanted.spec.is(known) => Step::Keep,
-        (false, _) => Step::Add,
+        (false, Some(_)) if admission.returned_from_backup(epoch) => AdmissionAction::Keep,
+        (false, Some(known)) if admission.is_done(epoch) && admission.spec.matches(known) => {
+            AdmissionAction::Keep
+        }
+        (false, _) => AdmissionAction::Add,
     }
 }
 
 /// Why the servers cannot apply Admissions yet. An older server would treat one as a manual command, and keep it after the
 /// object is deleted.
-pub(super) fn too_early(version: u32) -> Option<String> {
-    (version < DECLARED).then(|| {
+pub(super) fn version_too_old(version: u32) -> Option<String> {
+    (version < DECLARED_ADMISSION_VERSION).then(|| {
         format!(
-            "this needs command version {DECLARED}, but the federation is at version {version}: upgrade every server, then run \
+            "this needs command version {DECLARED_ADMISSION_VERSION}, but the federation is at version {version}: upgrade every server, then run \
              `sealane server raise-version`"
         )
     })
@@ -141,13 +155,13 @@ pub(super) fn too_early(version: u32) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::draft;
+    use super::super::accepted_condition;
     use super::*;
     use serde_json::json;
 
     const URL: &str = "https://oidc.example.org/id/east";
 
-    fn object(generation: i64, accepted: i64) -> Wanted {
+    fn object(generation: i64, accepted: i64) -> AdmissionObject {
         let condition = Condition {
             kind: "Accepted".to_owned(),
             status: "True".to_owned(),
@@ -156,10 +170,10 @@ mod tests {
             reason: "Accepted".to_owned(),
             message: String::new(),
         };
-        Wanted {
+        AdmissionObject {
             name: "east".to_owned(),
             generation: Some(generation),
-            spec: Spec { issuer: Some(URL.to_owned()), ..Spec::default() },
+            spec: AdmissionSpec { issuer: Some(URL.to_owned()), ..AdmissionSpec::default() },
             conditions: vec![condition],
             status: json!({"epoch": "1"}),
         }
@@ -175,29 +189,33 @@ mod tests {
             issuer: Some(URL.to_owned()),
             fetched: true,
             keys: Vec::new(),
-            subject: AGENT.to_owned(),
+            subject: DEFAULT_SUBJECT.to_owned(),
             last_joined: None,
             declared: true,
         }
     }
 
     #[test]
-    fn only_what_differs_is_done() {
+    fn only_differences_are_applied() {
         let object = |generation| object(generation, 1);
         let of = |generation, known: &Added| decide(&object(generation), Some(known), true, "1");
-        assert_eq!(of(1, &known()), Step::Keep);
-        assert_eq!(of(2, &known()), Step::Add, "its keys may be others");
+        assert_eq!(of(1, &known()), AdmissionAction::Keep);
+        assert_eq!(of(2, &known()), AdmissionAction::Add, "its keys may be others");
         let other = |change: fn(&mut Added)| {
             let mut known = known();
             change(&mut known);
             of(1, &known)
         };
-        assert_eq!(other(|known| known.issuer = None), Step::Add);
-        assert_eq!(other(|known| known.subject.clear()), Step::Add);
-        assert_eq!(other(|known| known.declared = false), Step::Add, "it is to end with the object");
+        assert_eq!(other(|known| known.issuer = None), AdmissionAction::Add);
+        assert_eq!(other(|known| known.subject.clear()), AdmissionAction::Add);
+        assert_eq!(
+            other(|known| known.declared = false),
+            AdmissionAction::Add,
+            "it is to end with the object"
+        );
         assert_eq!(
             other(|known| known.exports.clear()),
-            Step::Keep,
+            AdmissionAction::Keep,
             "the object does not say what it exports"
         );
     }
@@ -209,11 +227,11 @@ mod tests {
             (json!({"issuer": URL, "removed": null}), "spec.removed"),
             (json!({"issuer": URL, "export": ["shop"]}), "`export`"),
         ] {
-            let mistake = Spec::parse(&written).mistake.unwrap();
+            let mistake = AdmissionSpec::parse(&written).mistake.unwrap();
             assert!(mistake.contains(field), "{mistake}");
         }
-        assert_eq!(Spec::parse(&json!({"issuer": URL, "exports": []})), object(1, 1).spec);
-        assert!(Spec::parse(&json!({"removed": true, "exports": null})).removed);
+        assert_eq!(AdmissionSpec::parse(&json!({"issuer": URL, "exports": []})), object(1, 1).spec);
+        assert!(AdmissionSpec::parse(&json!({"removed": true, "exports": null})).removed);
     }
 
     #[test]
@@ -221,73 +239,77 @@ mod tests {
         let mut object = object(1, 1);
         object.spec.removed = true;
         let of = |known: Option<&Added>, is_member| decide(&object, known, is_member, "1");
-        assert_eq!(of(Some(&known()), true), Step::Remove);
-        assert_eq!(of(None, true), Step::Remove);
-        assert_eq!(of(Some(&known()), false), Step::Remove, "it could join");
-        assert_eq!(of(None, false), Step::Keep);
+        assert_eq!(of(Some(&known()), true), AdmissionAction::Remove);
+        assert_eq!(of(None, true), AdmissionAction::Remove);
+        assert_eq!(of(Some(&known()), false), AdmissionAction::Remove, "it could join");
+        assert_eq!(of(None, false), AdmissionAction::Keep);
     }
 
     #[test]
-    fn servers_of_an_older_command_version_follow_no_object() {
-        let why = too_early(4).unwrap();
+    fn older_command_version_applies_no_admission() {
+        let why = version_too_old(4).unwrap();
         assert!(
             why.starts_with("this needs command version 5, but the federation is at version 4: "),
             "{why}"
         );
-        assert_eq!(too_early(5), None);
+        assert_eq!(version_too_old(5), None);
     }
 
     #[test]
-    fn what_another_federation_said_of_an_object_counts_for_nothing() {
+    fn status_from_another_federation_is_ignored() {
         let step = |federation: &str| {
             let mut object = object(1, 1);
             object.status["federation"] = json!("07");
-            decide(&object.told_by(federation), None, false, "1")
+            decide(&object.without_foreign_status(federation), None, false, "1")
         };
-        assert_eq!((step("07"), step("08")), (Step::Keep, Step::Add));
+        assert_eq!((step("07"), step("08")), (AdmissionAction::Keep, AdmissionAction::Add));
     }
 
     #[test]
-    fn who_was_removed_by_the_command_does_not_come_back_by_itself() {
-        assert_eq!(decide(&object(1, 1), None, false, "1"), Step::Keep);
-        assert_eq!(decide(&object(2, 1), None, false, "1"), Step::Add, "somebody changed the object since");
+    fn cluster_removed_by_cli_is_not_readmitted() {
+        assert_eq!(decide(&object(1, 1), None, false, "1"), AdmissionAction::Keep);
+        assert_eq!(
+            decide(&object(2, 1), None, false, "1"),
+            AdmissionAction::Add,
+            "somebody changed the object since"
+        );
         assert_eq!(
             decide(&object(1, 1), None, true, "7"),
-            Step::Add,
+            AdmissionAction::Add,
             "the servers were restored from a backup"
         );
         let mut removed = object(1, 1);
-        removed.conditions[0].reason = REMOVED.to_owned();
+        removed.conditions[0].reason = REASON_REMOVED.to_owned();
         assert_eq!(
             decide(&removed, None, false, "7"),
-            Step::Keep,
+            AdmissionAction::Keep,
             "they know nothing of it, and the object does"
         );
     }
 
     #[test]
-    fn who_was_removed_and_is_in_the_backup_waits_for_a_person() {
+    fn removed_cluster_restored_from_backup_needs_manual_decision() {
         let mut removed = object(1, 1);
-        removed.conditions[0].reason = REMOVED.to_owned();
-        assert_eq!(decide(&removed, Some(&known()), true, "1"), Step::Keep);
-        assert_eq!(decide(&removed, Some(&known()), true, "7"), Step::Keep);
-        let told = draft(&removed, None, true, "7");
+        removed.conditions[0].reason = REASON_REMOVED.to_owned();
+        assert_eq!(decide(&removed, Some(&known()), true, "1"), AdmissionAction::Keep);
+        assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);
+        let told = accepted_condition(&removed, None, true, "7");
         assert!(
-            told.reason == RETURNED && told.message.contains("`sealane cluster remove east`"),
+            told.reason == REASON_RETURNED && told.message.contains("`sealane cluster remove east`"),
             "{told:?}"
         );
 
         // The status from then on.
         removed.status = json!({"epoch": "7"});
         removed.conditions[0].reason = told.reason.clone();
-        assert_eq!(decide(&removed, Some(&known()), true, "7"), Step::Keep);
-        assert_eq!(draft(&removed, None, true, "7"), told);
-        assert_eq!(decide(&removed, None, false, "7"), Step::Keep, "somebody removed it again");
-        assert_eq!(draft(&removed, None, false, "7").reason, REMOVED);
+        assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);
+        assert_eq!(accepted_condition(&removed, None, true, "7"), told);
+        assert_eq!(decide(&removed, None, false, "7"), AdmissionAction::Keep, "somebody removed it again");
+        assert_eq!(accepted_condition(&removed, None, false, "7").reason, REASON_REMOVED);
         removed.generation = Some(2);
         assert_eq!(
             decide(&removed, Some(&known()), true, "7"),
-            Step::Add,
+            AdmissionAction::Add,
             "somebody changed the object since"
         );
     }

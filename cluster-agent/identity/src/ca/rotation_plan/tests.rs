@@ -2,143 +2,185 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-const LIFE: u64 = 10;
+const SVID_TTL_MS: u64 = 10;
 
-fn holders(sequence: u64, missing: &[&str]) -> Holders {
-    Holders { sequence, missing: missing.iter().map(ToString::to_string).collect() }
+fn holders(sequence: u64, missing: &[&str]) -> BundleHolders {
+    BundleHolders { sequence, missing: missing.iter().map(ToString::to_string).collect() }
 }
 
-fn facts(holders: Option<&Holders>) -> Facts<'_> {
-    Facts {
+fn facts(holders: Option<&BundleHolders>) -> RotationInputs<'_> {
+    RotationInputs {
         now: Millis(100),
         sequence: 2,
-        rest: None,
-        end: Millis(1_000_000),
-        life: Duration::from_millis(LIFE),
-        wish: None,
-        is_offered: false,
+        previous_state: None,
+        not_after: Millis(1_000_000),
+        svid_ttl: Duration::from_millis(SVID_TTL_MS),
+        requested: None,
+        has_new_external_ca: false,
         holders,
     }
 }
 
 #[test]
-fn a_former_root_stays_until_its_certificates_have_expired_and_all_who_live_have_the_next() {
+fn previous_root_stays_until_certs_expire_and_live_clusters_have_new_root() {
     let (all, one, older) = (holders(2, &[]), holders(2, &["west"]), holders(1, &[]));
-    let trusted =
-        |until, holders| next(&Facts { rest: Some(Rest::Trusted(Millis(until))), ..facts(holders) });
-    assert_eq!(trusted(101, Some(&all)), Step::Wait(Awaited::Expiry(Millis(101))));
-    assert_eq!(trusted(100, Some(&one)), Step::Wait(Awaited::Clusters(vec!["west".to_owned()])));
+    let trusted = |until, holders| {
+        next_rotation_step(&RotationInputs {
+            previous_state: Some(PreviousRootState::Trusted(Millis(until))),
+            ..facts(holders)
+        })
+    };
+    assert_eq!(trusted(101, Some(&all)), RotationStep::Wait(RotationBlocker::Expiry(Millis(101))));
+    assert_eq!(
+        trusted(100, Some(&one)),
+        RotationStep::Wait(RotationBlocker::Clusters(vec!["west".to_owned()]))
+    );
     for nothing in [None, Some(&older)] {
-        assert_eq!(trusted(100, nothing), Step::Wait(Awaited::Servers));
+        assert_eq!(trusted(100, nothing), RotationStep::Wait(RotationBlocker::Servers));
     }
-    assert_eq!(trusted(100, Some(&all)), Step::Withdraw);
-    let grace = clock::millis(RENEW_GRACE);
-    let withdrawn =
-        |now| next(&Facts { now: Millis(now), rest: Some(Rest::Withdrawn(Millis(5))), ..facts(None) });
-    assert_eq!((withdrawn(4 + grace), withdrawn(5 + grace)), (Step::Rest, Step::Forget));
+    assert_eq!(trusted(100, Some(&all)), RotationStep::Withdraw);
+    let grace = clock::millis(RENEWAL_GRACE_PERIOD);
+    let withdrawn = |now| {
+        next_rotation_step(&RotationInputs {
+            now: Millis(now),
+            previous_state: Some(PreviousRootState::Withdrawn(Millis(5))),
+            ..facts(None)
+        })
+    };
+    assert_eq!((withdrawn(4 + grace), withdrawn(5 + grace)), (RotationStep::Idle, RotationStep::Forget));
 }
 
 #[test]
-fn a_wish_waits_for_nobody_where_a_root_was_stolen_or_ends() {
+fn rotation_does_not_wait_if_root_is_stolen_or_expiring() {
     let (all, one) = (holders(2, &[]), holders(2, &["west"]));
-    let wishes = |wish, holders| Facts { wish: Some(wish), ..facts(holders) };
-    assert_eq!(next(&wishes(Wish::Another, Some(&all))), Step::Replace);
-    assert!(matches!(next(&wishes(Wish::Another, Some(&one))), Step::Wait(Awaited::Clusters(_))));
-    assert_eq!(next(&Facts { end: Millis(110), ..wishes(Wish::Another, None) }), Step::Replace);
-    let under_way = Some(Rest::Trusted(Millis(200)));
-    assert_eq!(next(&Facts { rest: under_way, ..wishes(Wish::Another, Some(&all)) }), Step::GoOn);
-    assert_eq!(next(&Facts { rest: under_way, ..wishes(Wish::Now, None) }), Step::Drop);
+    let wishes = |options, holders| RotationInputs { requested: Some(options), ..facts(holders) };
+    assert_eq!(next_rotation_step(&wishes(RotationMode::Graceful, Some(&all))), RotationStep::Replace);
+    assert!(matches!(
+        next_rotation_step(&wishes(RotationMode::Graceful, Some(&one))),
+        RotationStep::Wait(RotationBlocker::Clusters(_))
+    ));
+    assert_eq!(
+        next_rotation_step(&RotationInputs {
+            not_after: Millis(110),
+            ..wishes(RotationMode::Graceful, None)
+        }),
+        RotationStep::Replace
+    );
+    let under_way = Some(PreviousRootState::Trusted(Millis(200)));
+    assert_eq!(
+        next_rotation_step(&RotationInputs {
+            previous_state: under_way,
+            ..wishes(RotationMode::Graceful, Some(&all))
+        }),
+        RotationStep::InProgress
+    );
+    assert_eq!(
+        next_rotation_step(&RotationInputs {
+            previous_state: under_way,
+            ..wishes(RotationMode::Immediate, None)
+        }),
+        RotationStep::Drop
+    );
 }
 
 #[test]
-fn a_root_that_is_given_waits_for_the_exchange_before_it_unless_the_present_one_ends() {
+fn external_ca_waits_for_running_rotation_unless_root_is_expiring() {
     let all = holders(2, &[]);
-    let offered = Facts { is_offered: true, ..facts(Some(&all)) };
-    assert_eq!(next(&offered), Step::Replace);
-    assert_eq!(next(&Facts { holders: None, ..offered }), Step::Wait(Awaited::Servers));
-    let trusted = Facts { rest: Some(Rest::Trusted(Millis(200))), ..offered };
-    assert_eq!(next(&trusted), Step::Wait(Awaited::Expiry(Millis(200))));
-    assert_eq!(next(&Facts { end: Millis(105), ..trusted }), Step::Replace);
+    let offered = RotationInputs { has_new_external_ca: true, ..facts(Some(&all)) };
+    assert_eq!(next_rotation_step(&offered), RotationStep::Replace);
+    assert_eq!(
+        next_rotation_step(&RotationInputs { holders: None, ..offered }),
+        RotationStep::Wait(RotationBlocker::Servers)
+    );
+    let trusted = RotationInputs { previous_state: Some(PreviousRootState::Trusted(Millis(200))), ..offered };
+    assert_eq!(next_rotation_step(&trusted), RotationStep::Wait(RotationBlocker::Expiry(Millis(200))));
+    assert_eq!(
+        next_rotation_step(&RotationInputs { not_after: Millis(105), ..trusted }),
+        RotationStep::Replace
+    );
 }
 
 /// Events of the model, applied in any order.
 #[derive(Debug, Clone)]
-enum Event {
+enum RotationEvent {
     /// The simulated clock advances.
     Pass(u64),
     /// An operator requests a rotation.
-    Wish,
+    Request,
     /// The external CA is replaced.
     Offer,
     /// A proxy gets a certificate.
     Issue,
     /// An importer receives the published roots, if it is connected.
-    Hear(usize),
+    Receive(usize),
     /// An importer loses its connection and its lease.
     Leave(usize),
     /// An importer reconnects with its old roots.
     Return(usize),
 }
 
-struct Importer {
+struct ModelImporter {
     live: bool,
     /// Whether it has received the published roots since it last reconnected.
-    heard: bool,
+    received: bool,
     roots: BTreeSet<u64>,
     sequence: u64,
 }
 
 /// A model in which roots are numbers and each cross-signs the next.
-struct World {
+struct RotationModel {
     now: u64,
     root: u64,
-    rest: Option<Rest>,
+    previous_state: Option<PreviousRootState>,
     sequence: u64,
-    wish: bool,
+    requested: bool,
     is_offered: bool,
     /// For each certificate: its root, the cross-signing root, and its expiry.
     certificates: Vec<(u64, Option<u64>, u64)>,
-    importers: Vec<Importer>,
+    importers: Vec<ModelImporter>,
 }
 
-impl World {
+impl RotationModel {
     fn new() -> Self {
-        let importer = || Importer { live: true, heard: true, roots: [0].into(), sequence: 0 };
-        World {
+        let importer = || ModelImporter { live: true, received: true, roots: [0].into(), sequence: 0 };
+        RotationModel {
             now: 0,
             root: 0,
-            rest: None,
+            previous_state: None,
             sequence: 0,
-            wish: false,
+            requested: false,
             is_offered: false,
-            certificates: vec![(0, None, LIFE)],
+            certificates: vec![(0, None, SVID_TTL_MS)],
             importers: (0..3).map(|_| importer()).collect(),
         }
     }
 
     fn published(&self) -> BTreeSet<u64> {
-        let former = matches!(self.rest, Some(Rest::Trusted(_))).then(|| self.root - 1);
+        let former =
+            matches!(self.previous_state, Some(PreviousRootState::Trusted(_))).then(|| self.root - 1);
         former.into_iter().chain([self.root]).collect()
     }
 
-    fn happen(&mut self, event: &Event) {
+    fn apply(&mut self, event: &RotationEvent) {
         let (published, sequence) = (self.published(), self.sequence);
         match event {
-            Event::Pass(time) => self.now += time,
-            Event::Wish => self.wish = true,
-            Event::Offer => self.is_offered = true,
-            Event::Issue => {
-                let word = self.rest.map(|_| self.root - 1);
-                self.certificates.push((self.root, word, self.now + LIFE));
+            RotationEvent::Pass(time) => self.now += time,
+            RotationEvent::Request => self.requested = true,
+            RotationEvent::Offer => self.is_offered = true,
+            RotationEvent::Issue => {
+                let word = self.previous_state.map(|_| self.root - 1);
+                self.certificates.push((self.root, word, self.now + SVID_TTL_MS));
             }
-            Event::Hear(at) => {
+            RotationEvent::Receive(at) => {
                 let importer = &mut self.importers[*at];
                 if importer.live {
-                    (importer.roots, importer.sequence, importer.heard) = (published, sequence, true);
+                    (importer.roots, importer.sequence, importer.received) = (published, sequence, true);
                 }
             }
-            Event::Leave(at) => (self.importers[*at].live, self.importers[*at].heard) = (false, false),
-            Event::Return(at) => self.importers[*at].live = true,
+            RotationEvent::Leave(at) => {
+                (self.importers[*at].live, self.importers[*at].received) = (false, false)
+            }
+            RotationEvent::Return(at) => self.importers[*at].live = true,
         }
         self.step();
     }
@@ -147,39 +189,39 @@ impl World {
     fn step(&mut self) {
         let missing = self.importers.iter().filter(|i| i.live && i.sequence < self.sequence);
         let missing = missing.map(|_| "one of them".to_owned()).collect();
-        let holders = Holders { sequence: self.sequence, missing };
-        let facts = Facts {
+        let holders = BundleHolders { sequence: self.sequence, missing };
+        let facts = RotationInputs {
             now: Millis(self.now),
             sequence: self.sequence,
-            rest: self.rest,
-            end: Millis(u64::MAX),
-            life: Duration::from_millis(LIFE),
-            wish: self.wish.then_some(Wish::Another),
-            is_offered: self.is_offered,
+            previous_state: self.previous_state,
+            not_after: Millis(u64::MAX),
+            svid_ttl: Duration::from_millis(SVID_TTL_MS),
+            requested: self.requested.then_some(RotationMode::Graceful),
+            has_new_external_ca: self.is_offered,
             holders: Some(&holders),
         };
-        match next(&facts) {
-            Step::Replace => {
+        match next_rotation_step(&facts) {
+            RotationStep::Replace => {
                 (self.root, self.sequence) = (self.root + 1, self.sequence + 1);
-                (self.wish, self.is_offered) = (false, false);
-                self.rest = Some(Rest::Trusted(Millis(self.now + LIFE)));
+                (self.requested, self.is_offered) = (false, false);
+                self.previous_state = Some(PreviousRootState::Trusted(Millis(self.now + SVID_TTL_MS)));
             }
-            Step::GoOn => self.wish = false,
-            Step::Withdraw => {
+            RotationStep::InProgress => self.requested = false,
+            RotationStep::Withdraw => {
                 self.sequence += 1;
-                self.rest = Some(Rest::Withdrawn(Millis(self.now)));
+                self.previous_state = Some(PreviousRootState::Withdrawn(Millis(self.now)));
             }
-            Step::Forget => self.rest = None,
-            Step::Drop => panic!("nobody wished that"),
-            Step::Rest | Step::Wait(_) => {}
+            RotationStep::Forget => self.previous_state = None,
+            RotationStep::Drop => panic!("nobody wished that"),
+            RotationStep::Idle | RotationStep::Wait(_) => {}
         }
     }
 
     /// Checks that each importer that is connected or knows the previous root can verify every valid certificate.
     fn check(&self) {
-        for Importer { live, heard, roots, .. } in &self.importers {
+        for ModelImporter { live, received, roots, .. } in &self.importers {
             let knows_enough = roots.last().is_some_and(|newest| newest + 1 >= self.root);
-            assert!(knows_enough || !(*live && *heard), "one that is connected has only {roots:?}");
+            assert!(knows_enough || !(*live && *received), "one that is connected has only {roots:?}");
             for (signer, word, end) in self.certificates.iter().filter(|(.., end)| self.now < *end) {
                 let verifies = roots.contains(signer) || word.is_some_and(|word| roots.contains(&word));
                 assert!(verifies || !knows_enough, "signed by {signer}, ends at {end}: {roots:?}");
@@ -188,25 +230,25 @@ impl World {
     }
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = RotationEvent> {
     prop_oneof![
-        (1u64..2 * LIFE).prop_map(Event::Pass),
-        Just(Event::Wish),
-        Just(Event::Offer),
-        Just(Event::Issue),
-        (0usize..3).prop_map(Event::Hear),
-        (0usize..3).prop_map(Event::Leave),
-        (0usize..3).prop_map(Event::Return),
+        (1u64..2 * SVID_TTL_MS).prop_map(RotationEvent::Pass),
+        Just(RotationEvent::Request),
+        Just(RotationEvent::Offer),
+        Just(RotationEvent::Issue),
+        (0usize..3).prop_map(RotationEvent::Receive),
+        (0usize..3).prop_map(RotationEvent::Leave),
+        (0usize..3).prop_map(RotationEvent::Return),
     ]
 }
 
 proptest! {
     #[test]
     fn no_valid_certificate_is_refused_whenever_roots_change(events in prop::collection::vec(event(), 0..60)) {
-        let mut world = World::new();
+        let mut model = RotationModel::new();
         for event in &events {
-            world.happen(event);
-            world.check();
+            model.apply(event);
+            model.check();
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Validates the parts of an AccessPolicy outside its spec. Any error there may be a misspelled or misplaced line that was
 //! meant to restrict access.
 
-use super::raw::NO_VALUE;
-use crate::index::{FieldError, Flaws};
+use super::raw::NO_VALUE_ERROR;
+use crate::index::{FieldError, FieldErrors};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value};
 
@@ -28,34 +28,39 @@ const METADATA_FIELDS: [&str; 16] = [
     "uid",
 ];
 
-const UNKNOWN_FIELD: &str = "is not a field of an AccessPolicy; check its spelling and indentation";
+const UNKNOWN_FIELD_ERROR: &str = "is not a field of an AccessPolicy; check its spelling and indentation";
 
 /// The errors in a policy's top-level fields and metadata.
 #[must_use]
-pub fn header_flaws(object: &Map<String, Value>) -> Flaws {
+pub fn header_errors(object: &Map<String, Value>) -> FieldErrors {
     let unknown = object.keys().filter(|name| !TOP_LEVEL_FIELDS.contains(&name.as_str()));
-    let mut flaws: Flaws = unknown.map(|name| FieldError::new(name, UNKNOWN_FIELD)).collect();
+    let mut field_errors: FieldErrors =
+        unknown.map(|name| FieldError::new(name, UNKNOWN_FIELD_ERROR)).collect();
     for (name, value) in object.get("metadata").and_then(Value::as_object).into_iter().flatten() {
         let field = format!("metadata.{name}");
         match name.as_str() {
-            name if !METADATA_FIELDS.contains(&name) => flaws.push(FieldError::new(field, UNKNOWN_FIELD)),
-            "namespace" if value.is_null() || value == "" => flaws.push(FieldError::new(field, NO_VALUE)),
+            name if !METADATA_FIELDS.contains(&name) => {
+                field_errors.push(FieldError::new(field, UNKNOWN_FIELD_ERROR))
+            }
+            "namespace" if value.is_null() || value == "" => {
+                field_errors.push(FieldError::new(field, NO_VALUE_ERROR))
+            }
             "labels" | "annotations" => {
                 let entries = value.as_object().into_iter().flatten();
                 let nested = entries.filter(|(_, value)| value.is_object() || value.is_array());
-                flaws.extend(nested.map(|(key, _)| {
+                field_errors.extend(nested.map(|(key, _)| {
                     FieldError::new(format!("{field}[{key}]"), "must be text; check its indentation")
                 }));
             }
             _ => {}
         }
     }
-    flaws
+    field_errors
 }
 
 /// Finds labels and annotations that look like a misplaced field that the policy lacks.
-pub(super) fn misplaced_labels(meta: &ObjectMeta, has_mtls: bool) -> Flaws {
-    let mut flaws = Flaws::new();
+pub(super) fn misplaced_labels(meta: &ObjectMeta, has_mtls: bool) -> FieldErrors {
+    let mut field_errors = FieldErrors::new();
     for (map, entries) in [("labels", &meta.labels), ("annotations", &meta.annotations)] {
         for (key, value) in entries.iter().flatten() {
             let field = match (key.as_str(), value.as_str()) {
@@ -64,8 +69,8 @@ pub(super) fn misplaced_labels(meta: &ObjectMeta, has_mtls: bool) -> Flaws {
                 _ => continue,
             };
             let reason = format!("looks like a misplaced {field}; set that field");
-            flaws.push(FieldError::new(format!("metadata.{map}[{key}]"), reason));
+            field_errors.push(FieldError::new(format!("metadata.{map}[{key}]"), reason));
         }
     }
-    flaws
+    field_errors
 }

@@ -1,9 +1,9 @@
 //! Parses user-written AccessPolicies. An API server rejects most of these errors, but manifest files may contain anything.
 
 use super::header::misplaced_labels;
-use super::{Access, Mode, Mtls, PodSelector, Policy, PolicyKey, Rule};
+use super::{AccessPolicyMode, AllowRule, IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey, PolicyRules};
 use crate::index::last_applied::spec_with_nulls;
-use crate::index::{FieldError, Flaws, mistake, name_of, namespace_of};
+use crate::index::{FieldError, FieldErrors, describe_parse_error, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{ClusterName, Namespace};
 use serde::Deserialize;
@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 /// Limit on a policy's rules and on the items of each list, because every proxy stores them and scans them per connection.
 /// The CRD has the same limit.
-const MOST: usize = 64;
+const MAX_LIST_ITEMS: usize = 64;
 
 /// An identity that matches no caller, since real paths begin with `ns/` or `sealane/gateway/`.
-const NOBODY: &str = "spiffe://nobody/nobody";
+const DENY_ALL_IDENTITY: &str = "spiffe://nobody/nobody";
 
 /// The error for a `null` field. A template that loops over an empty list writes `null`, which must not mean "any".
-pub(super) const NO_VALUE: &str = "has no value; set one, or remove the field";
+pub(super) const NO_VALUE_ERROR: &str = "has no value; set one, or remove the field";
 
 /// An AccessPolicy. The agent owns its status and does not read it here.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -32,72 +32,85 @@ pub struct AccessPolicyObject {
     pub spec: Option<Value>,
     /// The errors outside the spec, which only the source sees: see [`header_errors`](super::header_errors).
     #[serde(skip)]
-    pub header_flaws: Flaws,
+    pub header_flaws: FieldErrors,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenRule {
+struct RawAllowRule {
     identities: Option<Vec<String>>,
     clusters: Option<Vec<String>>,
     namespaces: Option<Vec<String>>,
     ports: Option<Vec<u16>>,
 }
 
-impl Policy {
+impl IndexedPolicy {
     /// The suffix of every error that makes a policy invalid.
-    pub const INVALID: &str = "; until this is corrected the policy admits nobody";
+    pub const INVALID_POLICY_SUFFIX: &str = "; until this is corrected the policy admits nobody";
 
     /// Reduces a policy. Any invalid field is reported and makes the policy deny all callers.
     ///
     /// # Errors
     /// Fails if the name is missing or the namespace is invalid.
-    pub fn reduce(object: AccessPolicyObject, flaws: &mut Flaws) -> Result<(PolicyKey, Self), FieldError> {
+    pub fn reduce(
+        object: AccessPolicyObject,
+        field_errors: &mut FieldErrors,
+    ) -> Result<(PolicyKey, Self), FieldError> {
         let meta = object.metadata;
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
-        let mut spec = Spec::of(object.spec.map(|stored| spec_with_nulls(&meta, stored)));
+        let mut spec = PolicySpecParser::of(object.spec.map(|stored| spec_with_nulls(&meta, stored)));
         // The default mode is the strictest one, so an empty value is safe here.
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
         let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
-        let mode = spec.choice("mode", [("Enforce", Mode::Enforce), ("Audit", Mode::Audit)], Mode::Enforce);
-        let ways = [("Permissive", Mtls::Permissive), ("Audit", Mtls::Audit), ("Strict", Mtls::Strict)];
-        let mut mtls = spec.choice("mtls", ways, Mtls::Strict);
+        let mode = spec.choice(
+            "mode",
+            [("Enforce", AccessPolicyMode::Enforce), ("Audit", AccessPolicyMode::Audit)],
+            AccessPolicyMode::Enforce,
+        );
+        let mtls_modes = [
+            ("Permissive", PodMtlsMode::Permissive),
+            ("Audit", PodMtlsMode::Audit),
+            ("Strict", PodMtlsMode::Strict),
+        ];
+        let mut mtls = spec.choice("mtls", mtls_modes, PodMtlsMode::Strict);
         let mut rules = spec.rules();
-        let found = [object.header_flaws, misplaced, spec.end()].concat();
+        let found = [object.header_flaws, misplaced, spec.finish()].concat();
         if !found.is_empty() {
-            rules = vec![Rule { identities: vec![NOBODY.to_owned()], ..Rule::default() }];
-            mtls = Some(Mtls::Strict);
+            rules =
+                vec![AllowRule { identities: vec![DENY_ALL_IDENTITY.to_owned()], ..AllowRule::default() }];
+            mtls = Some(PodMtlsMode::Strict);
         }
-        let access = Access { name: key.to_string(), mode: mode.unwrap_or(Mode::Enforce), rules };
-        let policy = Policy {
+        let access =
+            PolicyRules { name: key.to_string(), mode: mode.unwrap_or(AccessPolicyMode::Enforce), rules };
+        let policy = IndexedPolicy {
             selector,
             access: Arc::new(access),
             mtls,
-            flaws: found.iter().map(ToString::to_string).collect(),
+            errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
         };
-        flaws.extend(found.into_iter().map(|FieldError { field, reason }| {
-            FieldError::new(field, format!("{reason}{}", Policy::INVALID))
+        field_errors.extend(found.into_iter().map(|FieldError { field, reason }| {
+            FieldError::new(field, format!("{reason}{}", IndexedPolicy::INVALID_POLICY_SUFFIX))
         }));
         Ok((key, policy))
     }
 }
 
 /// The spec fields not parsed yet, and the errors so far.
-struct Spec {
+struct PolicySpecParser {
     fields: Map<String, Value>,
-    flaws: Flaws,
+    errors: FieldErrors,
 }
 
-impl Spec {
+impl PolicySpecParser {
     fn of(spec: Option<Value>) -> Self {
         match spec {
-            None | Some(Value::Null) => Spec { fields: Map::new(), flaws: Flaws::new() },
-            Some(Value::Object(fields)) => Spec { fields, flaws: Flaws::new() },
+            None | Some(Value::Null) => PolicySpecParser { fields: Map::new(), errors: FieldErrors::new() },
+            Some(Value::Object(fields)) => PolicySpecParser { fields, errors: FieldErrors::new() },
             Some(_) => {
                 let flaw = FieldError::new("spec", "must be an object with fields");
-                Spec { fields: Map::new(), flaws: vec![flaw] }
+                PolicySpecParser { fields: Map::new(), errors: vec![flaw] }
             }
         }
     }
@@ -120,7 +133,9 @@ impl Spec {
         let misplaced = ["mode", "mtls", "namespace"].into_iter().find(is_misplaced);
         let misplaced = misplaced
             .map(|key| format!("the label {key} looks like a misplaced field; move it out of matchLabels"));
-        self.checked("podSelector", selector, |selector| misplaced.clone().or_else(|| selector.flaw()))
+        self.checked("podSelector", selector, |selector| {
+            misplaced.clone().or_else(|| selector.validation_error())
+        })
     }
 
     /// Takes a field. Returns the default if it is missing or has the wrong type.
@@ -128,11 +143,11 @@ impl Spec {
         match self.fields.remove(name) {
             None => T::default(),
             Some(Value::Null) => {
-                self.flaws.push(FieldError::new(format!("spec.{name}"), NO_VALUE));
+                self.errors.push(FieldError::new(format!("spec.{name}"), NO_VALUE_ERROR));
                 T::default()
             }
             Some(value) => serde_json::from_value(value).unwrap_or_else(|error| {
-                self.flaws.push(FieldError::new(format!("spec.{name}"), mistake(&error)));
+                self.errors.push(FieldError::new(format!("spec.{name}"), describe_parse_error(&error)));
                 T::default()
             }),
         }
@@ -142,7 +157,7 @@ impl Spec {
     fn take_object<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         if self.fields.get(name).is_some_and(Value::is_array) {
             self.fields.remove(name);
-            self.flaws.push(FieldError::new(
+            self.errors.push(FieldError::new(
                 format!("spec.{name}"),
                 "must be an object with fields, and is a list",
             ));
@@ -155,7 +170,7 @@ impl Spec {
         match flaw(&value) {
             None => value,
             Some(reason) => {
-                self.flaws.push(FieldError::new(format!("spec.{name}"), reason));
+                self.errors.push(FieldError::new(format!("spec.{name}"), reason));
                 T::default()
             }
         }
@@ -165,68 +180,68 @@ impl Spec {
     fn choice<T: Copy, const N: usize>(
         &mut self,
         name: &str,
-        words: [(&str, T); N],
+        choices: [(&str, T); N],
         strictest: T,
     ) -> Option<T> {
         let said = self.take::<Option<Value>>(name)?;
-        let known = words.iter().find(|(word, _)| said.as_str() == Some(*word));
+        let known = choices.iter().find(|(choice, _)| said.as_str() == Some(*choice));
         if known.is_none() {
             let shown: String = said.to_string().chars().take(80).collect();
-            let reason = format!("{shown} is not one of {}", words.map(|(word, _)| word).join(", "));
-            self.flaws.push(FieldError::new(format!("spec.{name}"), reason));
+            let reason = format!("{shown} is not one of {}", choices.map(|(choice, _)| choice).join(", "));
+            self.errors.push(FieldError::new(format!("spec.{name}"), reason));
         }
         Some(known.map_or(strictest, |(_, value)| *value))
     }
 
-    fn rules(&mut self) -> Vec<Rule> {
+    fn rules(&mut self) -> Vec<AllowRule> {
         let Some(written) = self.take::<Option<Vec<Value>>>("rules") else { return Vec::new() };
-        if written.is_empty() || written.len() > MOST {
-            let reason = format!("has {} rules; it must have 1 to {MOST}", written.len());
-            self.flaws.push(FieldError::new("spec.rules", reason));
+        if written.is_empty() || written.len() > MAX_LIST_ITEMS {
+            let reason = format!("has {} rules; it must have 1 to {MAX_LIST_ITEMS}", written.len());
+            self.errors.push(FieldError::new("spec.rules", reason));
             return Vec::new();
         }
         let mut rules = Vec::new();
         for (at, value) in written.into_iter().enumerate() {
             match rule(&format!("spec.rules[{at}]"), value) {
                 Ok(rule) => rules.push(rule),
-                Err(flaw) => self.flaws.push(flaw),
+                Err(flaw) => self.errors.push(flaw),
             }
         }
         rules
     }
 
     /// Returns all errors. Unknown fields are errors too, since they may have been meant to restrict access.
-    fn end(mut self) -> Flaws {
+    fn finish(mut self) -> FieldErrors {
         let unknown = self.fields.keys().map(|name| {
             FieldError::new(format!("spec.{name}"), "is not a field that this version of Sealane knows")
         });
-        self.flaws.extend(unknown);
-        self.flaws
+        self.errors.extend(unknown);
+        self.errors
     }
 }
 
-fn rule(place: &str, value: Value) -> Result<Rule, FieldError> {
+fn rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
     let mut fields = value.as_object().into_iter().flatten();
     if let Some((name, _)) = fields.find(|(_, value)| value.is_null()) {
-        return Err(FieldError::new(format!("{place}.{name}"), NO_VALUE));
+        return Err(FieldError::new(format!("{path}.{name}"), NO_VALUE_ERROR));
     }
     // Reject non-objects: serde would read a list as the struct's fields in order.
     if !value.is_object() {
-        return Err(FieldError::new(place, "must be an object with fields"));
+        return Err(FieldError::new(path, "must be an object with fields"));
     }
-    let written = serde_json::from_value::<WrittenRule>(value);
-    let WrittenRule { identities, clusters, namespaces, ports } =
-        written.map_err(|error| FieldError::new(place, mistake(&error)))?;
+    let written = serde_json::from_value::<RawAllowRule>(value);
+    let RawAllowRule { identities, clusters, namespaces, ports } =
+        written.map_err(|error| FieldError::new(path, describe_parse_error(&error)))?;
     if identities.is_none() && clusters.is_none() && namespaces.is_none() && ports.is_none() {
         let reason = "is empty; a rule for every caller is `identities: [\"*\"]`";
-        return Err(FieldError::new(place, reason));
+        return Err(FieldError::new(path, reason));
     }
-    let field = |name: &str| format!("{place}.{name}");
+    let field = |name: &str| format!("{path}.{name}");
     let cluster = |name: &String| ClusterName::parse(name).err().map(|error| error.to_string());
     let namespace = |name: &String| Namespace::parse(name).err().map(|error| error.to_string());
     let port = |port: &u16| (*port == 0).then(|| "0 is not a port (1 to 65535)".to_owned());
-    Ok(Rule {
-        identities: items(identities, &field("identities"), |text| flaw_of_identity(text))?,
+    Ok(AllowRule {
+        identities: items(identities, &field("identities"), |text| identity_pattern_error(text))?,
         clusters: items(clusters, &field("clusters"), cluster)?,
         namespaces: items(namespaces, &field("namespaces"), namespace)?,
         ports: items(ports, &field("ports"), port)?,
@@ -240,8 +255,8 @@ fn items<T>(
     flaw: impl Fn(&T) -> Option<String>,
 ) -> Result<Vec<T>, FieldError> {
     let Some(items) = given else { return Ok(Vec::new()) };
-    if items.is_empty() || items.len() > MOST {
-        let reason = format!("has {} items; it must have 1 to {MOST}, or be omitted", items.len());
+    if items.is_empty() || items.len() > MAX_LIST_ITEMS {
+        let reason = format!("has {} items; it must have 1 to {MAX_LIST_ITEMS}, or be omitted", items.len());
         return Err(FieldError::new(field, reason));
     }
     match items.iter().enumerate().find_map(|(at, item)| Some((at, flaw(item)?))) {
@@ -251,7 +266,7 @@ fn items<T>(
 }
 
 /// Why `text` is not a SPIFFE ID or a pattern; `None` if it is valid.
-fn flaw_of_identity(text: &str) -> Option<String> {
+fn identity_pattern_error(text: &str) -> Option<String> {
     let rest = text.strip_prefix("spiffe://").or_else(|| text.starts_with('*').then_some(text));
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | '*');
     let is_one = rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(fits)) && text.len() <= 2048;

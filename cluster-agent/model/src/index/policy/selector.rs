@@ -4,7 +4,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A pod with more labels has none stored, so that pod authors cannot exhaust the agent's memory.
-const LABELS: usize = 128;
+const MAX_POD_LABELS: usize = 128;
 
 /// The labels of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -16,7 +16,7 @@ pub struct PodLabels {
 
 impl From<BTreeMap<String, String>> for PodLabels {
     fn from(labels: BTreeMap<String, String>) -> Self {
-        match labels.len() > LABELS {
+        match labels.len() > MAX_POD_LABELS {
             true => PodLabels { known: BTreeMap::new(), too_many: true },
             false => PodLabels { known: labels, too_many: false },
         }
@@ -36,7 +36,7 @@ impl PodLabels {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct PodSelector {
     match_labels: BTreeMap<String, String>,
-    match_expressions: Vec<Requirement>,
+    match_expressions: Vec<LabelRequirement>,
     /// Whether the selector, or one of its two fields, was written as `{}` or `[]`.
     #[serde(skip)]
     pub(super) has_empty_field: bool,
@@ -45,15 +45,15 @@ pub struct PodSelector {
 /// One entry of `matchExpressions`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Requirement {
+struct LabelRequirement {
     key: String,
-    operator: Operator,
+    operator: SelectorOperator,
     #[serde(default)]
     values: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-enum Operator {
+enum SelectorOperator {
     In,
     NotIn,
     Exists,
@@ -73,7 +73,7 @@ impl PodSelector {
         let known = &labels.known;
         labels.too_many
             || (self.match_labels.iter().all(|(key, value)| known.get(key) == Some(value))
-                && self.match_expressions.iter().all(|wanted| wanted.fits(known.get(&wanted.key))))
+                && self.match_expressions.iter().all(|wanted| wanted.matches(known.get(&wanted.key))))
     }
 
     /// The value that `matchLabels` requires for a label key.
@@ -107,31 +107,34 @@ impl PodSelector {
     }
 
     /// Finds an error that makes the selector match nothing, or not what its author meant.
-    pub(super) fn flaw(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         if let Some(invalid) = self.invalid_label() {
             return Some(invalid);
         }
-        let is_bad = |wanted: &&Requirement| {
-            wanted.values.is_empty() == matches!(wanted.operator, Operator::In | Operator::NotIn)
+        let is_bad = |wanted: &&LabelRequirement| {
+            wanted.values.is_empty()
+                == matches!(wanted.operator, SelectorOperator::In | SelectorOperator::NotIn)
         };
-        let Requirement { key, operator, .. } = self.match_expressions.iter().find(is_bad)?;
+        let LabelRequirement { key, operator, .. } = self.match_expressions.iter().find(is_bad)?;
         Some(match operator {
-            Operator::In | Operator::NotIn => format!("{operator:?} of the label {key:?} needs values"),
-            Operator::Exists | Operator::DoesNotExist => {
+            SelectorOperator::In | SelectorOperator::NotIn => {
+                format!("{operator:?} of the label {key:?} needs values")
+            }
+            SelectorOperator::Exists | SelectorOperator::DoesNotExist => {
                 format!("{operator:?} of the label {key:?} takes no values")
             }
         })
     }
 }
 
-impl Requirement {
-    fn fits(&self, value: Option<&String>) -> bool {
+impl LabelRequirement {
+    fn matches(&self, value: Option<&String>) -> bool {
         let is_named = || value.is_some_and(|value| self.values.contains(value));
         match self.operator {
-            Operator::In => is_named(),
-            Operator::NotIn => !is_named(),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
+            SelectorOperator::In => is_named(),
+            SelectorOperator::NotIn => !is_named(),
+            SelectorOperator::Exists => value.is_some(),
+            SelectorOperator::DoesNotExist => value.is_none(),
         }
     }
 }
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_selector_says_has_to_fit() {
+    fn all_selector_terms_must_match() {
         let selector = json!({ "matchLabels": { "app": "cart" }, "matchExpressions": [
             { "key": "tier", "operator": "In", "values": ["a", "b"] },
             { "key": "old", "operator": "DoesNotExist" },
@@ -155,7 +158,7 @@ mod tests {
             { "key": "team", "operator": "Exists" },
         ] });
         let selector: PodSelector = serde_json::from_value(selector).unwrap();
-        assert_eq!((selector.flaw(), selector.is_empty()), (None, false));
+        assert_eq!((selector.validation_error(), selector.is_empty()), (None, false));
         let good = [("app", "cart"), ("tier", "b"), ("team", "")];
         assert!(selector.selects(&labels(&good)));
         for other in [("app", "web"), ("tier", "c"), ("old", ""), ("zone", "x")] {
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_pod_escapes_no_policy_by_having_many_labels() {
-        let many: BTreeMap<String, String> = (0..=LABELS).map(|n| (n.to_string(), String::new())).collect();
+        let many: BTreeMap<String, String> =
+            (0..=MAX_POD_LABELS).map(|n| (n.to_string(), String::new())).collect();
         let selector = json!({ "matchLabels": { "app": "cart" } });
         let selector: PodSelector = serde_json::from_value(selector).unwrap();
         assert!(selector.selects(&PodLabels::from(many)));
@@ -174,10 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_without_its_values_is_a_flaw() {
+    fn operator_without_values_is_invalid() {
         let flaw = |operator: &str, values: &[&str]| {
             let wanted = json!({ "key": "app", "operator": operator, "values": values });
-            serde_json::from_value::<PodSelector>(json!({ "matchExpressions": [wanted] })).unwrap().flaw()
+            serde_json::from_value::<PodSelector>(json!({ "matchExpressions": [wanted] }))
+                .unwrap()
+                .validation_error()
         };
         assert_eq!(flaw("In", &[]).as_deref(), Some("In of the label \"app\" needs values"));
         assert_eq!(flaw("Exists", &["a"]).as_deref(), Some("Exists of the label \"app\" takes no values"));

@@ -1,30 +1,30 @@
 use super::super::tests::{pod, services, slice};
 use super::*;
-use crate::index::{Change, FieldError, Flaws, Part, PartKey, PodRef, SliceKey};
+use crate::index::{FieldError, FieldErrors, IndexChange, IndexedObject, IndexedObjectKey, PodRef, SliceKey};
 use sealane_core::name::PodKey;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-fn reduce(place: &str, spec: Value) -> (PolicyKey, Policy, Vec<FieldError>) {
+fn reduce(place: &str, spec: Value) -> (PolicyKey, IndexedPolicy, Vec<FieldError>) {
     let (namespace, name) = place.split_once('/').unwrap();
     let metadata = json!({ "namespace": namespace, "name": name, "generation": 3 });
     let object = serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
-    let mut flaws = Flaws::new();
-    let (key, policy) = Policy::reduce(object, &mut flaws).unwrap();
-    (key, policy, flaws)
+    let mut field_errors = FieldErrors::new();
+    let (key, policy) = IndexedPolicy::reduce(object, &mut field_errors).unwrap();
+    (key, policy, field_errors)
 }
 
-fn put(place: &str, spec: Value) -> Change {
-    let (key, policy, flaws) = reduce(place, spec);
-    assert_eq!(flaws, []);
-    Change::Put(Part::Policy(key, policy))
+fn put(name: &str, spec: Value) -> IndexChange {
+    let (key, policy, field_errors) = reduce(name, spec);
+    assert_eq!(field_errors, []);
+    IndexChange::Put(IndexedObject::Policy(key, policy))
 }
 
 /// A pod of the namespace `shop` with the label `app`.
-fn labelled(name: &str, ip: &str) -> Part {
-    let Part::Pod(key, mut made) = pod(name, ip, "n1") else { unreachable!() };
+fn labelled(name: &str, ip: &str) -> IndexedObject {
+    let IndexedObject::Pod(key, mut made) = pod(name, ip, "n1") else { unreachable!() };
     made.labels = BTreeMap::from([("app".to_owned(), name.to_owned())]).into();
-    Part::Pod(key, made)
+    IndexedObject::Pod(key, made)
 }
 
 fn selecting(app: &str) -> Value {
@@ -32,17 +32,17 @@ fn selecting(app: &str) -> Value {
 }
 
 /// An index with the pods `cart` and `web`, each behind a service of its name.
-fn index() -> Index {
-    let mut index = Index::default();
+fn index() -> ClusterIndex {
+    let mut index = ClusterIndex::default();
     for (name, ip) in [("cart", "10.0.0.1"), ("web", "10.0.0.2")] {
-        index.apply(Change::Put(labelled(name, ip)));
-        index.apply(Change::Put(slice(name, ip, Some(name))));
+        index.apply(IndexChange::Put(labelled(name, ip)));
+        index.apply(IndexChange::Put(slice(name, ip, Some(name))));
     }
     index
 }
 
 /// The policies that restrict the callers of a pod in `shop`, or of an endpoint without a pod.
-fn applying(index: &Index, name: Option<&str>) -> Vec<String> {
+fn applying(index: &ClusterIndex, name: Option<&str>) -> Vec<String> {
     let namespace = Namespace::parse("shop").unwrap();
     let pod = name.map(|name| &index.pods[&PodKey { namespace: namespace.clone(), name: name.to_owned() }]);
     index.access_to(&namespace, pod).iter().map(|access| access.name.clone()).collect()
@@ -54,28 +54,28 @@ fn a_policy_says_who_may_call() {
         json!({ "identities": ["spiffe://east.fed/ns/shop/sa/*"], "clusters": ["east"], "ports": [8080] });
     let spec = json!({ "podSelector": selecting("cart"), "mode": "Audit", "mtls": "Strict",
         "rules": [rule, { "namespaces": ["web"] }] });
-    let (key, policy, flaws) = reduce("shop/cart", spec);
+    let (key, policy, field_errors) = reduce("shop/cart", spec);
     let rules = vec![
-        Rule {
+        AllowRule {
             identities: vec!["spiffe://east.fed/ns/shop/sa/*".to_owned()],
             clusters: vec!["east".to_owned()],
             namespaces: vec![],
             ports: vec![8080],
         },
-        Rule { namespaces: vec!["web".to_owned()], ..Rule::default() },
+        AllowRule { namespaces: vec!["web".to_owned()], ..AllowRule::default() },
     ];
-    let expected = Policy {
+    let expected = IndexedPolicy {
         selector: serde_json::from_value(selecting("cart")).unwrap(),
-        access: Arc::new(Access { name: "shop/cart".to_owned(), mode: Mode::Audit, rules }),
-        mtls: Some(Mtls::Strict),
-        flaws: vec![],
+        access: Arc::new(PolicyRules { name: "shop/cart".to_owned(), mode: AccessPolicyMode::Audit, rules }),
+        mtls: Some(PodMtlsMode::Strict),
+        errors: vec![],
         generation: Some(3),
     };
-    assert_eq!((key.to_string().as_str(), policy, flaws), ("shop/cart", expected, vec![]));
+    assert_eq!((key.to_string().as_str(), policy, field_errors), ("shop/cart", expected, vec![]));
 }
 
 #[test]
-fn a_policy_that_is_not_understood_admits_nobody_and_says_why() {
+fn invalid_policy_denies_all_and_reports_why() {
     let table = [
         (json!(7), "spec"),
         (json!({ "rule": [] }), "spec.rule"),
@@ -102,14 +102,18 @@ fn a_policy_that_is_not_understood_admits_nobody_and_says_why() {
         (json!({ "rules": [{ "ports": [0] }] }), "spec.rules[0].ports[0]"),
     ];
     for (spec, field) in table {
-        let (_, policy, flaws) = reduce("shop/cart", spec);
-        let fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+        let (_, policy, field_errors) = reduce("shop/cart", spec);
+        let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         assert_eq!(fields, [field]);
-        assert!(flaws[0].reason.ends_with("; until this is corrected the policy admits nobody"), "{flaws:?}");
-        let nobody = Rule { identities: vec!["spiffe://nobody/nobody".to_owned()], ..Rule::default() };
-        assert_eq!((&policy.access.rules, policy.flaws.len()), (&vec![nobody], 1), "{field}");
+        assert!(
+            field_errors[0].reason.ends_with("; until this is corrected the policy admits nobody"),
+            "{field_errors:?}"
+        );
+        let nobody =
+            AllowRule { identities: vec!["spiffe://nobody/nobody".to_owned()], ..AllowRule::default() };
+        assert_eq!((&policy.access.rules, policy.errors.len()), (&vec![nobody], 1), "{field}");
         assert!(policy.selector.is_empty(), "{field}");
-        assert_eq!(policy.mtls, Some(Mtls::Strict), "{field}");
+        assert_eq!(policy.mtls, Some(PodMtlsMode::Strict), "{field}");
     }
 }
 
@@ -118,7 +122,7 @@ fn a_policy_applies_to_the_pods_that_it_selects_to_its_namespace_or_to_the_clust
     let mut index = index();
     let rules = || json!([{ "namespaces": ["web"] }]);
     let one = put("shop/one", json!({ "podSelector": selecting("cart"), "rules": rules() }));
-    assert_eq!(index.apply(one), Touched { policies: true, ..services(&["cart", "web"]) });
+    assert_eq!(index.apply(one), AffectedKeys { policies: true, ..services(&["cart", "web"]) });
     index.apply(put("other/all", json!({ "rules": rules() })));
     assert_eq!(applying(&index, Some("cart")), ["shop/one"]);
     assert_eq!(applying(&index, Some("web")), Vec::<String>::new());
@@ -136,70 +140,81 @@ fn a_policy_applies_to_the_pods_that_it_selects_to_its_namespace_or_to_the_clust
 
 #[test]
 fn the_namespace_of_the_agent_is_the_one_whose_policies_apply_to_the_cluster() {
-    let mut index = Index { system: System(Namespace::parse("mesh").unwrap()), ..index() };
+    let mut index = ClusterIndex { system: SystemNamespace(Namespace::parse("mesh").unwrap()), ..index() };
     let policy = || json!({ "rules": [{ "namespaces": ["web"] }], "mtls": "Strict" });
-    assert_eq!(index.apply(put("sealane-system/all", policy())), Touched { policies: true, ..services(&[]) });
+    assert_eq!(
+        index.apply(put("sealane-system/all", policy())),
+        AffectedKeys { policies: true, ..services(&[]) }
+    );
     assert_eq!(applying(&index, Some("cart")), Vec::<String>::new());
-    let touched = Touched { policies: true, ..services(&["cart", "web"]) };
+    let touched = AffectedKeys { policies: true, ..services(&["cart", "web"]) };
     assert_eq!(index.apply(put("mesh/all", policy())), touched);
     assert_eq!(applying(&index, Some("cart")), ["mesh/all"]);
 }
 
 #[test]
-fn a_policy_touches_the_services_that_it_can_apply_to_and_the_same_again_nothing() {
+fn policy_change_affects_matching_services_and_repeat_is_noop() {
     let mut index = index();
     // The pod also backs a service in another namespace.
-    let Part::Slice(_, mut abroad) = slice("front", "10.0.0.2", None) else { unreachable!() };
+    let IndexedObject::Slice(_, mut abroad) = slice("front", "10.0.0.2", None) else { unreachable!() };
     let web = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "web".to_owned() };
     abroad.endpoints[0].pod = Some(PodRef { key: web, uid: None });
     let key = SliceKey { namespace: Namespace::parse("edge").unwrap(), name: "front-1".to_owned() };
-    index.apply(Change::Put(Part::Slice(key, abroad)));
-    let mut touched = Touched { policies: true, ..services(&["cart", "web"]) };
+    index.apply(IndexChange::Put(IndexedObject::Slice(key, abroad)));
+    let mut touched = AffectedKeys { policies: true, ..services(&["cart", "web"]) };
     touched.services.insert(ServiceKey::parse("edge/front").unwrap());
 
     let policy = || put("shop/all", json!({ "rules": [{ "namespaces": ["web"] }] }));
     assert_eq!(index.apply(policy()), touched);
-    assert_eq!(index.apply(policy()), Touched::default());
-    let Change::Put(part) = policy() else { unreachable!() };
-    let gone = || Change::Remove(part.key());
-    assert!(matches!(part.key(), PartKey::Policy(_)));
+    assert_eq!(index.apply(policy()), AffectedKeys::default());
+    let IndexChange::Put(part) = policy() else { unreachable!() };
+    let gone = || IndexChange::Remove(part.key());
+    assert!(matches!(part.key(), IndexedObjectKey::Policy(_)));
     assert_eq!(index.apply(gone()), touched);
-    assert_eq!(index.apply(gone()), Touched::default());
+    assert_eq!(index.apply(gone()), AffectedKeys::default());
 }
 
 #[test]
 fn a_pod_with_other_labels_may_have_other_policies() {
     let mut index = index();
-    let relabel = |index: &mut Index, app: &str| {
-        let Part::Pod(key, mut pod) = labelled("cart", "10.0.0.1") else { unreachable!() };
+    let relabel = |index: &mut ClusterIndex, app: &str| {
+        let IndexedObject::Pod(key, mut pod) = labelled("cart", "10.0.0.1") else { unreachable!() };
         pod.labels = BTreeMap::from([("app".to_owned(), app.to_owned())]).into();
-        index.apply(Change::Put(Part::Pod(key, pod)))
+        index.apply(IndexChange::Put(IndexedObject::Pod(key, pod)))
     };
     assert_eq!(relabel(&mut index, "one"), services(&["cart"]), "there are no policies");
     index.apply(put("shop/one", json!({ "podSelector": selecting("one"), "mtls": "Strict" })));
-    assert_eq!(relabel(&mut index, "two"), Touched { policies: true, ..services(&["cart"]) });
-    assert_eq!(relabel(&mut index, "two"), Touched::default());
+    assert_eq!(relabel(&mut index, "two"), AffectedKeys { policies: true, ..services(&["cart"]) });
+    assert_eq!(relabel(&mut index, "two"), AffectedKeys::default());
 }
 
 #[test]
-fn whether_callers_encrypt_is_said_by_the_policy_that_is_nearest_to_the_pod() {
+fn most_specific_policy_sets_mtls_mode() {
     let mut index = index();
-    let said = |index: &Index| {
+    let said = |index: &ClusterIndex| {
         let namespace = Namespace::parse("shop").unwrap();
         let pod = &index.pods[&PodKey { namespace: namespace.clone(), name: "cart".to_owned() }];
         index.mtls_of(&namespace, pod).map(|(key, mtls)| (key.to_string(), mtls))
     };
     assert_eq!(said(&index), None);
     let steps = [
-        ("sealane-system/all", json!({ "podSelector": selecting("cart"), "mtls": "Strict" }), Mtls::Strict),
-        ("shop/all", json!({ "mtls": "Permissive" }), Mtls::Permissive),
-        ("shop/stricter", json!({ "mtls": "Audit" }), Mtls::Audit),
-        ("shop/cart", json!({ "podSelector": selecting("cart"), "mtls": "Permissive" }), Mtls::Permissive),
+        (
+            "sealane-system/all",
+            json!({ "podSelector": selecting("cart"), "mtls": "Strict" }),
+            PodMtlsMode::Strict,
+        ),
+        ("shop/all", json!({ "mtls": "Permissive" }), PodMtlsMode::Permissive),
+        ("shop/stricter", json!({ "mtls": "Audit" }), PodMtlsMode::Audit),
+        (
+            "shop/cart",
+            json!({ "podSelector": selecting("cart"), "mtls": "Permissive" }),
+            PodMtlsMode::Permissive,
+        ),
     ];
     for (name, spec, mtls) in steps {
         index.apply(put(name, spec));
         assert_eq!(said(&index), Some((name.to_owned(), mtls)));
     }
     index.apply(put("shop/silent", json!({ "podSelector": selecting("cart") })));
-    assert_eq!(said(&index), Some(("shop/cart".to_owned(), Mtls::Permissive)));
+    assert_eq!(said(&index), Some(("shop/cart".to_owned(), PodMtlsMode::Permissive)));
 }

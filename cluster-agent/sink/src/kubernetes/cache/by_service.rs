@@ -1,66 +1,66 @@
 //! The cache of the sink's observed Kubernetes objects, by service.
 
-use super::condition_counts::{self, Standings};
-use super::object::{Kind, ObjectKey, Seen};
-use sealane_agent_model::gateway_ports::{DoorKey, Doors};
+use super::condition_counts::{self, ConditionCounts};
+use super::object::{ObjectKey, ObservedObject, SinkKind};
+use sealane_agent_model::gateway_ports::{GatewayPortKey, GatewayPortMap};
 use sealane_core::name::{EndpointId, Namespace, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// All observed objects, by service.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Observed {
-    scenes: BTreeMap<ServiceKey, Scene>,
+pub struct ObservedObjects {
+    by_service: BTreeMap<ServiceKey, ServiceObjects>,
     service_of: BTreeMap<ObjectKey, ServiceKey>,
     exports: usize,
-    standings: Standings,
+    condition_counts: ConditionCounts,
 }
 
 /// The observed objects of one service.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Scene {
+pub struct ServiceObjects {
     /// The service's observed objects, by key.
-    pub objects: BTreeMap<ObjectKey, Seen>,
+    pub objects: BTreeMap<ObjectKey, ObservedObject>,
 }
 
-impl Scene {
+impl ServiceObjects {
     /// The service's observed ServiceImport.
     #[must_use]
-    pub fn import(&self) -> Option<&Seen> {
-        self.first(Kind::Import)
+    pub fn import(&self) -> Option<&ObservedObject> {
+        self.first(SinkKind::Import)
     }
 
     /// The service's observed ServiceExport.
     #[must_use]
-    pub fn export(&self) -> Option<&Seen> {
-        self.first(Kind::Export)
+    pub fn export(&self) -> Option<&ObservedObject> {
+        self.first(SinkKind::Export)
     }
 
     /// The service's observed objects of one kind.
-    pub fn of(&self, kind: Kind) -> impl Iterator<Item = (&ObjectKey, &Seen)> {
+    pub fn of(&self, kind: SinkKind) -> impl Iterator<Item = (&ObjectKey, &ObservedObject)> {
         self.objects.iter().filter(move |(key, _)| key.kind == kind)
     }
 
-    fn first(&self, kind: Kind) -> Option<&Seen> {
+    fn first(&self, kind: SinkKind) -> Option<&ObservedObject> {
         self.of(kind).next().map(|(_, seen)| seen)
     }
 }
 
-impl Observed {
+impl ObservedObjects {
     /// The objects of a service.
     #[must_use]
-    pub fn scene(&self, service: &ServiceKey) -> Scene {
-        self.scenes.get(service).cloned().unwrap_or_default()
+    pub fn service_objects(&self, service: &ServiceKey) -> ServiceObjects {
+        self.by_service.get(service).cloned().unwrap_or_default()
     }
 
     /// The services that have observed objects.
     pub fn services(&self) -> impl Iterator<Item = &ServiceKey> {
-        self.scenes.keys()
+        self.by_service.keys()
     }
 
     /// All observed objects of all services.
-    pub fn objects(&self) -> impl Iterator<Item = (&ObjectKey, &Seen)> {
-        self.scenes.values().flat_map(|scene| &scene.objects)
+    pub fn objects(&self) -> impl Iterator<Item = (&ObjectKey, &ObservedObject)> {
+        self.by_service.values().flat_map(|observed| &observed.objects)
     }
 
     /// The number of objects, excluding ServiceExports.
@@ -70,8 +70,8 @@ impl Observed {
     }
 
     /// The number of conditions in each state.
-    pub(crate) fn standings(&self) -> &Standings {
-        &self.standings
+    pub(crate) fn condition_counts(&self) -> &ConditionCounts {
+        &self.condition_counts
     }
 
     /// Whether no object was observed.
@@ -82,66 +82,74 @@ impl Observed {
 
     /// Stores an object and returns the affected services. Ignores an unchanged object, and an older one: a write response
     /// is often ahead of the watch.
-    pub fn put(&mut self, key: ObjectKey, service: ServiceKey, seen: Seen) -> BTreeSet<ServiceKey> {
+    pub fn put(&mut self, key: ObjectKey, service: ServiceKey, seen: ObservedObject) -> BTreeSet<ServiceKey> {
         match self.get(&key).is_some_and(|before| before.newer_than(&seen)) {
             true => BTreeSet::new(),
-            false => self.believe(key, service, seen),
+            false => self.force_put(key, service, seen),
         }
     }
 
     /// Stores an object even if it is older than the cached one, as happens after etcd is restored from a backup.
-    pub fn believe(&mut self, key: ObjectKey, service: ServiceKey, mut seen: Seen) -> BTreeSet<ServiceKey> {
+    pub fn force_put(
+        &mut self,
+        key: ObjectKey,
+        service: ServiceKey,
+        mut seen: ObservedObject,
+    ) -> BTreeSet<ServiceKey> {
         let mut touched = BTreeSet::new();
         if let Some(before) = self.get(&key) {
-            seen.remember(before);
+            seen.inherit_applied(before);
             if *before == seen && self.service_of.get(&key) == Some(&service) {
                 return touched;
             }
         }
-        touched.extend(self.remove(&key).filter(|former| *former != service));
-        self.exports += usize::from(key.kind == Kind::Export);
-        condition_counts::count(&mut self.standings, &key, &seen, true);
+        touched.extend(self.remove(&key).filter(|previous| *previous != service));
+        self.exports += usize::from(key.kind == SinkKind::Export);
+        condition_counts::count(&mut self.condition_counts, &key, &seen, true);
         self.service_of.insert(key.clone(), service.clone());
-        self.scenes.entry(service.clone()).or_default().objects.insert(key, seen);
+        self.by_service.entry(service.clone()).or_default().objects.insert(key, seen);
         touched.insert(service);
         touched
     }
 
     /// The ServiceImport of a service.
     #[must_use]
-    pub fn import(&self, service: &ServiceKey) -> Option<&Seen> {
-        self.scenes.get(service)?.import()
+    pub fn import(&self, service: &ServiceKey) -> Option<&ObservedObject> {
+        self.by_service.get(service)?.import()
     }
 
     /// The ServiceExport of a service.
     #[must_use]
-    pub fn export(&self, service: &ServiceKey) -> Option<&Seen> {
-        self.scenes.get(service)?.export()
+    pub fn export(&self, service: &ServiceKey) -> Option<&ObservedObject> {
+        self.by_service.get(service)?.export()
     }
 
     /// The gateway ports that the slices of a service record.
     #[must_use]
-    pub fn doors(&self, service: &ServiceKey) -> Doors {
-        let slices = self.scenes.get(service).into_iter().flat_map(|scene| scene.of(Kind::Slice));
-        let mut doors = Doors::new();
+    pub fn gateway_ports(&self, service: &ServiceKey) -> GatewayPortMap {
+        let slices =
+            self.by_service.get(service).into_iter().flat_map(|observed| observed.of(SinkKind::Slice));
+        let mut gateway_ports = GatewayPortMap::new();
         for (_, seen) in slices {
-            for (port, door) in &seen.doors {
+            for (port, gateway_port) in &seen.gateway_ports {
                 let (service, endpoint) = (service.clone(), seen.endpoint.clone());
-                doors.entry(DoorKey { service, endpoint, port: *port }).or_insert(*door);
+                gateway_ports
+                    .entry(GatewayPortKey { service, endpoint, port: *port })
+                    .or_insert(*gateway_port);
             }
         }
-        doors
+        gateway_ports
     }
 
     /// The local addresses of a headless import's endpoints in other networks, while a gateway routes to them.
     #[must_use]
     pub fn instances(&self, service: &ServiceKey) -> BTreeMap<EndpointId, IpAddr> {
-        let Some(scene) = self.scenes.get(service) else { return BTreeMap::new() };
-        let led = scene.of(Kind::Slice).filter(|(_, slice)| !slice.addresses.is_empty());
-        let led: BTreeSet<&EndpointId> = led.filter_map(|(_, slice)| slice.endpoint.as_ref()).collect();
-        let services = scene.of(Kind::Service);
+        let Some(observed) = self.by_service.get(service) else { return BTreeMap::new() };
+        let routed = observed.of(SinkKind::Slice).filter(|(_, slice)| !slice.addresses.is_empty());
+        let routed: BTreeSet<&EndpointId> = routed.filter_map(|(_, slice)| slice.endpoint.as_ref()).collect();
+        let services = observed.of(SinkKind::Service);
         let known = services.filter_map(|(_, seen)| {
-            let endpoint = seen.endpoint.as_ref().filter(|endpoint| led.contains(*endpoint))?;
+            let endpoint = seen.endpoint.as_ref().filter(|endpoint| routed.contains(*endpoint))?;
             Some((endpoint.clone(), *seen.addresses.first()?))
         });
         known.collect()
@@ -149,27 +157,27 @@ impl Observed {
 
     /// Looks up an observed object by key.
     #[must_use]
-    pub fn get(&self, key: &ObjectKey) -> Option<&Seen> {
-        self.scenes.get(self.service_of.get(key)?)?.objects.get(key)
+    pub fn get(&self, key: &ObjectKey) -> Option<&ObservedObject> {
+        self.by_service.get(self.service_of.get(key)?)?.objects.get(key)
     }
 
     /// Removes an object. Returns its service.
     pub fn remove(&mut self, key: &ObjectKey) -> Option<ServiceKey> {
         let service = self.service_of.remove(key)?;
-        self.exports -= usize::from(key.kind == Kind::Export);
-        if let Some(scene) = self.scenes.get_mut(&service) {
-            if let Some(seen) = scene.objects.remove(key) {
-                condition_counts::count(&mut self.standings, key, &seen, false);
+        self.exports -= usize::from(key.kind == SinkKind::Export);
+        if let Some(observed) = self.by_service.get_mut(&service) {
+            if let Some(seen) = observed.objects.remove(key) {
+                condition_counts::count(&mut self.condition_counts, key, &seen, false);
             }
-            if scene.objects.is_empty() {
-                self.scenes.remove(&service);
+            if observed.objects.is_empty() {
+                self.by_service.remove(&service);
             }
         }
         Some(service)
     }
 
     /// Removes the objects of a kind that a full list did not contain. Returns the affected services.
-    pub fn retain(&mut self, kind: Kind, listed: &BTreeSet<(Namespace, String)>) -> BTreeSet<ServiceKey> {
+    pub fn retain(&mut self, kind: SinkKind, listed: &BTreeSet<(Namespace, String)>) -> BTreeSet<ServiceKey> {
         let gone = self
             .service_of
             .keys()

@@ -1,16 +1,16 @@
 //! Counts conditions by kind, type, status and reason for metrics. Label values come from fixed lists, so object writers
 //! cannot inflate the cardinality.
 
-use super::object::{Kind, ObjectKey, Owner, Seen};
+use super::object::{ObjectKey, ObjectOwnership, ObservedObject, SinkKind};
 use prometheus_client::encoding::EncodeLabelSet;
 use sealane_agent_model::desired::Condition;
 use std::collections::BTreeMap;
 
 /// The label value for anything not in its list.
-const OTHER: &str = "Other";
-const TYPES: [&str; 3] = ["Valid", "Ready", "Conflict"];
-const STATUSES: [&str; 3] = ["True", "False", "Unknown"];
-const REASONS: [&str; 30] = [
+const OTHER_LABEL_VALUE: &str = "Other";
+const CONDITION_TYPES: [&str; 3] = ["Valid", "Ready", "Conflict"];
+const CONDITION_STATUSES: [&str; 3] = ["True", "False", "Unknown"];
+const CONDITION_REASONS: [&str; 30] = [
     "Valid",
     "NoService",
     "InvalidServiceType",
@@ -45,44 +45,47 @@ const REASONS: [&str; 30] = [
 
 /// The metric labels of a condition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
-pub(crate) struct Standing {
+pub(crate) struct ConditionLabels {
     kind: &'static str,
     r#type: &'static str,
     status: &'static str,
     reason: &'static str,
 }
 
-fn listed(text: &str, list: &[&'static str]) -> &'static str {
-    list.iter().find(|known| **known == text).copied().unwrap_or(OTHER)
+fn known_or_other(text: &str, list: &[&'static str]) -> &'static str {
+    list.iter().find(|known| **known == text).copied().unwrap_or(OTHER_LABEL_VALUE)
 }
 
-impl Standing {
+impl ConditionLabels {
     /// The labels of a condition, once per reason.
-    pub(crate) fn of(kind: Kind, condition: &Condition) -> impl Iterator<Item = Standing> {
-        let (r#type, status) = (listed(&condition.kind, &TYPES), listed(&condition.status, &STATUSES));
+    pub(crate) fn of(kind: SinkKind, condition: &Condition) -> impl Iterator<Item = ConditionLabels> {
+        let (r#type, status) = (
+            known_or_other(&condition.kind, &CONDITION_TYPES),
+            known_or_other(&condition.status, &CONDITION_STATUSES),
+        );
         // Bound the number of reasons by the length of the list.
-        let reasons = condition.reason.split(',').take(REASONS.len());
+        let reasons = condition.reason.split(',').take(CONDITION_REASONS.len());
         reasons.map(move |reason| {
-            let reason = listed(reason, &REASONS);
-            Standing { kind: kind.as_str(), r#type, status, reason }
+            let reason = known_or_other(reason, &CONDITION_REASONS);
+            ConditionLabels { kind: kind.as_str(), r#type, status, reason }
         })
     }
 }
 
 /// The number of conditions per label set.
-pub(crate) type Standings = BTreeMap<Standing, usize>;
+pub(crate) type ConditionCounts = BTreeMap<ConditionLabels, usize>;
 
 /// Adds (`true`) or subtracts the conditions of a managed object or an export.
-pub(crate) fn count(standings: &mut Standings, key: &ObjectKey, seen: &Seen, comes: bool) {
-    let theirs = key.kind != Kind::Export && matches!(seen.owner, Owner::Foreign(_));
-    if theirs {
+pub(crate) fn count(counts: &mut ConditionCounts, key: &ObjectKey, seen: &ObservedObject, added: bool) {
+    let is_foreign = key.kind != SinkKind::Export && matches!(seen.owner, ObjectOwnership::Foreign(_));
+    if is_foreign {
         return;
     }
-    for standing in seen.conditions.iter().flat_map(|condition| Standing::of(key.kind, condition)) {
-        let count = standings.entry(standing.clone()).or_default();
-        *count = if comes { *count + 1 } else { count.saturating_sub(1) };
+    for labels in seen.conditions.iter().flat_map(|condition| ConditionLabels::of(key.kind, condition)) {
+        let count = counts.entry(labels.clone()).or_default();
+        *count = if added { *count + 1 } else { count.saturating_sub(1) };
         if *count == 0 {
-            standings.remove(&standing);
+            counts.remove(&labels);
         }
     }
 }
@@ -91,10 +94,10 @@ pub(crate) fn count(standings: &mut Standings, key: &ObjectKey, seen: &Seen, com
 mod tests {
     use super::*;
     use sealane_core::compute::reachability::NO_READY_ENDPOINT;
-    use sealane_core::view::Unreached;
+    use sealane_core::view::UnreachableReason;
 
     #[test]
-    fn labels_are_from_lists_and_several_reasons_count_each() {
+    fn labels_come_from_fixed_lists_and_each_reason_counts() {
         let condition = |kind: &str, status: &str, reason: &str| Condition {
             kind: kind.to_owned(),
             status: status.to_owned(),
@@ -104,7 +107,9 @@ mod tests {
             message: String::new(),
         };
         let labels = |condition: &Condition| -> Vec<[&'static str; 4]> {
-            Standing::of(Kind::Export, condition).map(|s| [s.kind, s.r#type, s.status, s.reason]).collect()
+            ConditionLabels::of(SinkKind::Export, condition)
+                .map(|s| [s.kind, s.r#type, s.status, s.reason])
+                .collect()
         };
         assert_eq!(
             labels(&condition("Conflict", "True", "PortConflict,TypeConflict")),
@@ -113,8 +118,10 @@ mod tests {
                 ["ServiceExport", "Conflict", "True", "TypeConflict"],
             ]
         );
-        for reason in Unreached::ALL.map(Unreached::reason).into_iter().chain([NO_READY_ENDPOINT]) {
-            assert_eq!(listed(reason, &REASONS), reason);
+        for reason in
+            UnreachableReason::ALL.map(UnreachableReason::reason).into_iter().chain([NO_READY_ENDPOINT])
+        {
+            assert_eq!(known_or_other(reason, &CONDITION_REASONS), reason);
         }
         assert_eq!(labels(&condition("Mine", "Maybe", "x")), [["ServiceExport", "Other", "Other", "Other"]]);
     }

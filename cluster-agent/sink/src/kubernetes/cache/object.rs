@@ -4,15 +4,15 @@
 //! [ours as a whole](super::owned_fields). So what others add to the rest of our objects is no difference, and what they take from us
 //! is one. Of these fields only a digest is kept.
 
-use super::owned_fields::whole;
+use super::owned_fields::exclusive_fields;
 use crate::kubernetes::objects::derived;
-use crate::kubernetes::objects::remote_networks::{self, ENDPOINT, RECORD};
-use crate::kubernetes::objects::slices::KUBE_PROXY;
+use crate::kubernetes::objects::remote_networks::{self, ENDPOINT_ANNOTATION, GATEWAY_PORTS_ANNOTATION};
+use crate::kubernetes::objects::slices::KUBE_PROXY_SERVICE_LABEL;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
 use sealane_agent_k8s::ownership;
 use sealane_agent_model::desired::Condition;
 use sealane_core::identity::FederationId;
-use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER, SLICE_SERVICE};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_MANAGER, SLICE_SERVICE};
 use sealane_core::name::{EndpointId, Namespace, ServiceKey, ServiceName};
 use sealane_core::time::Revision;
 use serde_json::{Map, Value};
@@ -21,21 +21,21 @@ use std::fmt;
 use std::net::IpAddr;
 
 /// The annotation that holds the revision at which an object was last changed.
-pub const REVISION: &str = "sealane.dev/revision";
+pub const REVISION_ANNOTATION: &str = "sealane.dev/revision";
 
 /// The annotation with the federation to which the revision belongs. Revisions of different federations are not comparable.
 /// An object from an older agent lacks it, and counts as this federation's.
-pub const FEDERATION: &str = "sealane.dev/federation";
+pub const FEDERATION_ANNOTATION: &str = "sealane.dev/federation";
 
 /// The name for a status writer that the API server did not record.
-pub(crate) const UNNAMED: &str = "somebody unnamed";
+pub(crate) const UNNAMED_MANAGER: &str = "somebody unnamed";
 
 /// The API server's manager name for fields written before the first apply.
-const BEFORE: &str = "before-first-apply";
+const BEFORE_FIRST_APPLY_MANAGER: &str = "before-first-apply";
 
 /// The kinds that the sink writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum SinkKind {
     /// A ServiceImport object.
     Import,
     /// A Service object.
@@ -46,15 +46,15 @@ pub enum Kind {
     Export,
 }
 
-impl Kind {
+impl SinkKind {
     /// The kind's name in the API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Kind::Import => "ServiceImport",
-            Kind::Service => "Service",
-            Kind::Slice => "EndpointSlice",
-            Kind::Export => "ServiceExport",
+            SinkKind::Import => "ServiceImport",
+            SinkKind::Service => "Service",
+            SinkKind::Slice => "EndpointSlice",
+            SinkKind::Export => "ServiceExport",
         }
     }
 }
@@ -63,7 +63,7 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectKey {
     /// The object's kind.
-    pub kind: Kind,
+    pub kind: SinkKind,
     /// The object's namespace.
     pub namespace: Namespace,
     /// The object's name.
@@ -73,7 +73,7 @@ pub struct ObjectKey {
 impl ObjectKey {
     /// The key of the object of this kind that is named after the service.
     #[must_use]
-    pub fn of_service(kind: Kind, service: &ServiceKey) -> Self {
+    pub fn of_service(kind: SinkKind, service: &ServiceKey) -> Self {
         ObjectKey { kind, namespace: service.namespace.clone(), name: service.name.to_string() }
     }
 }
@@ -86,15 +86,15 @@ impl fmt::Display for ObjectKey {
 
 /// A digest of the fields that the agent owns, or should own, in one part of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Digest([u8; 32]);
+pub struct OwnedFieldsDigest([u8; 32]);
 
-impl fmt::Debug for Digest {
+impl fmt::Debug for OwnedFieldsDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Digest({:02x}{:02x}..)", self.0[0], self.0[1])
     }
 }
 
-impl fmt::LowerHex for Digest {
+impl fmt::LowerHex for OwnedFieldsDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -102,7 +102,7 @@ impl fmt::LowerHex for Digest {
 
 /// The part of an object that one request writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum ObjectPart {
     /// The whole object except its status.
     Main,
     /// The object's status subresource.
@@ -111,9 +111,9 @@ pub enum Part {
 
 /// Who owns an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Owner {
+pub enum ObjectOwnership {
     /// The agent applied it, and it has the agent's label.
-    Ours,
+    Managed,
     /// The agent applied it, but its label was removed. It is still reconciled, but never deleted.
     Unlabelled,
     /// These other field managers wrote it.
@@ -122,7 +122,7 @@ pub enum Owner {
 
 /// The observed state of an object in the API server.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Seen {
+pub struct ObservedObject {
     /// The object's UID.
     pub uid: String,
     /// Its resource version, for conditional updates.
@@ -130,7 +130,7 @@ pub struct Seen {
     /// The generation of the object's spec.
     pub generation: Option<i64>,
     /// Who owns it.
-    pub owner: Owner,
+    pub owner: ObjectOwnership,
     /// The view revision at which the agent last changed it.
     pub revision: Revision,
     /// The federation of that revision, if recorded.
@@ -139,7 +139,7 @@ pub struct Seen {
     /// addresses.
     pub addresses: Vec<IpAddr>,
     /// The gateway ports that a slice records, by import port.
-    pub doors: BTreeMap<u16, u16>,
+    pub gateway_ports: BTreeMap<u16, u16>,
     /// The single endpoint of a headless import that the slice or Service routes to.
     pub endpoint: Option<EndpointId>,
     /// The object's status conditions.
@@ -149,40 +149,43 @@ pub struct Seen {
     /// The other field managers of its main part.
     pub writers: Vec<String>,
     /// The digest of the agent's fields in the main part.
-    pub main: Digest,
+    pub main: OwnedFieldsDigest,
     /// The digest of the agent's fields in the status.
-    pub status: Digest,
+    pub status: OwnedFieldsDigest,
     /// Per part, the digest that was applied to produce this state, in case the API server normalized it.
-    pub applied: [Option<Digest>; 2],
+    pub applied: [Option<OwnedFieldsDigest>; 2],
     /// Per part (main, status), whether other managers share an exclusively owned field.
     pub shared: [bool; 2],
 }
 
-impl Seen {
+impl ObservedObject {
     /// Reduces an object, given its metadata and its full JSON.
     #[must_use]
-    pub fn of(kind: Kind, meta: &ObjectMeta, object: &Value) -> Self {
+    pub fn of(kind: SinkKind, meta: &ObjectMeta, object: &Value) -> Self {
         let entries = meta.managed_fields.as_deref().unwrap_or_default();
         let texts = |path: &str| object.pointer(path).and_then(Value::as_array).cloned().unwrap_or_default();
         let addresses = match kind {
-            Kind::Import => texts("/spec/ips"),
-            Kind::Service => texts("/spec/clusterIPs"),
-            Kind::Slice => endpoints(object),
-            Kind::Export => Vec::new(),
+            SinkKind::Import => texts("/spec/ips"),
+            SinkKind::Service => texts("/spec/clusterIPs"),
+            SinkKind::Slice => endpoints(object),
+            SinkKind::Export => Vec::new(),
         };
-        let main = project_all(kind, object, entries, Part::Main);
-        let shared = |part| whole(kind, part).is_some_and(|whole| whole.is_shared(object, entries, part));
+        let main = project_all(kind, object, entries, ObjectPart::Main);
+        let shared =
+            |part| exclusive_fields(kind, part).is_some_and(|whole| whole.is_shared(object, entries, part));
         // Read annotations only from the agent's own fields, so that copied or edited ones are ignored.
         let annotation = |name| main["metadata"]["annotations"][name].as_str();
-        let revision = annotation(REVISION).and_then(|r| r.parse().ok());
-        let federation = annotation(FEDERATION).and_then(|id| id.parse().ok());
-        let endpoint = annotation(ENDPOINT).map(EndpointId::parse);
-        let doors = match (kind, &endpoint) {
+        let revision = annotation(REVISION_ANNOTATION).and_then(|r| r.parse().ok());
+        let federation = annotation(FEDERATION_ANNOTATION).and_then(|id| id.parse().ok());
+        let endpoint = annotation(ENDPOINT_ANNOTATION).map(EndpointId::parse);
+        let gateway_ports = match (kind, &endpoint) {
             // Ignore the ports if the endpoint annotation is invalid, so that no calls are misrouted.
-            (Kind::Slice, None | Some(Ok(_))) => annotation(RECORD).map(remote_networks::read),
+            (SinkKind::Slice, None | Some(Ok(_))) => {
+                annotation(GATEWAY_PORTS_ANNOTATION).map(remote_networks::parse_ports_annotation)
+            }
             _ => None,
         };
-        Seen {
+        ObservedObject {
             uid: meta.uid.clone().unwrap_or_default(),
             resource_version: meta.resource_version.clone().unwrap_or_default(),
             generation: meta.generation,
@@ -190,27 +193,31 @@ impl Seen {
             revision: revision.unwrap_or_default(),
             federation,
             addresses: addresses.iter().filter_map(|a| a.as_str()?.parse().ok()).collect(),
-            doors: doors.unwrap_or_default(),
+            gateway_ports: gateway_ports.unwrap_or_default(),
             endpoint: endpoint.and_then(Result::ok),
             conditions: texts("/status/conditions")
                 .into_iter()
                 .filter_map(|c| serde_json::from_value(c).ok())
                 .collect(),
             status_writers: status_writers(entries, !texts("/status/conditions").is_empty()),
-            writers: writers(entries).filter(|writer| writer != MANAGER).collect(),
-            main: Digest::of(kind, Part::Main, &main),
-            status: Digest::of(kind, Part::Status, &project_all(kind, object, entries, Part::Status)),
+            writers: writers(entries).filter(|writer| writer != MANAGER_NAME).collect(),
+            main: OwnedFieldsDigest::of(kind, ObjectPart::Main, &main),
+            status: OwnedFieldsDigest::of(
+                kind,
+                ObjectPart::Status,
+                &project_all(kind, object, entries, ObjectPart::Status),
+            ),
             applied: [None, None],
-            shared: [shared(Part::Main), shared(Part::Status)],
+            shared: [shared(ObjectPart::Main), shared(ObjectPart::Status)],
         }
     }
 
     /// The other field managers of a part.
     #[must_use]
-    pub fn others(&self, part: Part) -> &[String] {
+    pub fn other_writers(&self, part: ObjectPart) -> &[String] {
         match part {
-            Part::Main => &self.writers,
-            Part::Status => &self.status_writers,
+            ObjectPart::Main => &self.writers,
+            ObjectPart::Status => &self.status_writers,
         }
     }
 
@@ -228,16 +235,16 @@ impl Seen {
 
     /// Whether a part matches the wanted digest.
     #[must_use]
-    pub fn is(&self, part: Part, wanted: Digest) -> bool {
+    pub fn matches(&self, part: ObjectPart, wanted: OwnedFieldsDigest) -> bool {
         let (seen, applied) = match part {
-            Part::Main => (self.main, self.applied[0]),
-            Part::Status => (self.status, self.applied[1]),
+            ObjectPart::Main => (self.main, self.applied[0]),
+            ObjectPart::Status => (self.status, self.applied[1]),
         };
         seen == wanted || applied == Some(wanted)
     }
 
     /// Copies the applied digests from the previous observation, for the parts that are unchanged.
-    pub fn remember(&mut self, before: &Seen) {
+    pub fn inherit_applied(&mut self, before: &ObservedObject) {
         if self.uid == before.uid {
             let same = [self.main == before.main, self.status == before.status];
             for (at, same) in same.into_iter().enumerate() {
@@ -249,14 +256,14 @@ impl Seen {
     }
 
     /// Records that this state resulted from applying `requested`.
-    pub fn answered(&mut self, part: Part, asked: Digest) {
-        self.applied[part as usize] = Some(asked);
+    pub fn record_applied(&mut self, part: ObjectPart, requested: OwnedFieldsDigest) {
+        self.applied[part as usize] = Some(requested);
     }
 
     /// Whether this is a newer resource version of the same object than `other`.
     #[must_use]
-    pub fn newer_than(&self, other: &Seen) -> bool {
-        let number = |seen: &Seen| seen.resource_version.parse::<u64>().ok();
+    pub fn newer_than(&self, other: &ObservedObject) -> bool {
+        let number = |seen: &ObservedObject| seen.resource_version.parse::<u64>().ok();
         self.uid == other.uid
             && matches!((number(self), number(other)), (Some(mine), Some(theirs)) if mine > theirs)
     }
@@ -271,59 +278,59 @@ fn endpoints(slice: &Value) -> Vec<Value> {
 /// The service to which a managed object belongs: by its name, its owner reference, or its label, which any editor may
 /// remove or change.
 #[must_use]
-pub fn service_of(kind: Kind, meta: &ObjectMeta) -> Option<ServiceKey> {
+pub fn service_of(kind: SinkKind, meta: &ObjectMeta) -> Option<ServiceKey> {
     let namespace = Namespace::parse(meta.namespace.as_deref()?).ok()?;
     let service =
         |name: &str| Some(ServiceKey { namespace: namespace.clone(), name: ServiceName::parse(name).ok()? });
-    if matches!(kind, Kind::Import | Kind::Export) {
+    if matches!(kind, SinkKind::Import | SinkKind::Export) {
         return service(meta.name.as_deref()?);
     }
-    let owner = |kind: Kind| {
+    let owner = |kind: SinkKind| {
         let owners = meta.owner_references.as_deref().unwrap_or_default();
         owners.iter().find(|owner| owner.kind == kind.as_str()).map(|owner| owner.name.as_str())
     };
     let label = meta.labels.as_ref().and_then(|labels| labels.get(SLICE_SERVICE)).and_then(|l| service(l));
-    if let Some(import) = owner(Kind::Import) {
+    if let Some(import) = owner(SinkKind::Import) {
         return service(import);
     }
     // The owner's name is a hash of the service's name, and the slice's name starts with the service's.
     let name = meta.name.as_deref().unwrap_or_default();
-    let mut beginnings = name.match_indices('-').filter_map(|(at, _)| service(&name[..at]));
-    let Some(derived) = owner(Kind::Service) else {
-        return label.or_else(|| beginnings.find(|service| serves_endpoint(meta, service)));
+    let mut prefixes = name.match_indices('-').filter_map(|(at, _)| service(&name[..at]));
+    let Some(derived) = owner(SinkKind::Service) else {
+        return label.or_else(|| prefixes.find(|service| serves_endpoint(meta, service)));
     };
-    let mut known = label.iter().cloned().chain(beginnings);
+    let mut known = label.iter().cloned().chain(prefixes);
     known.find(|service| derived::name(service) == derived).or(label)
 }
 
 /// Whether a slice routes to a single endpoint of this service. Such a slice lacks the label by which DNS servers would find
 /// it.
 fn serves_endpoint(meta: &ObjectMeta, service: &ServiceKey) -> bool {
-    let annotation = meta.annotations.as_ref().and_then(|all| all.get(ENDPOINT));
+    let annotation = meta.annotations.as_ref().and_then(|all| all.get(ENDPOINT_ANNOTATION));
     let endpoint = annotation.and_then(|id| EndpointId::parse(id).ok());
-    let derived = meta.labels.as_ref().and_then(|labels| labels.get(KUBE_PROXY));
+    let derived = meta.labels.as_ref().and_then(|labels| labels.get(KUBE_PROXY_SERVICE_LABEL));
     endpoint.is_some_and(|id| derived == Some(&derived::name_of_endpoint(service, &id)))
 }
 
-pub(crate) fn part_of(entry: &ManagedFieldsEntry) -> Part {
-    if ownership::is_of_status(entry) { Part::Status } else { Part::Main }
+pub(crate) fn part_of(entry: &ManagedFieldsEntry) -> ObjectPart {
+    if ownership::is_status_entry(entry) { ObjectPart::Status } else { ObjectPart::Main }
 }
 
 /// The field managers of the main part.
 fn writers(entries: &[ManagedFieldsEntry]) -> impl Iterator<Item = String> {
-    let main = entries.iter().filter(|e| part_of(e) == Part::Main).filter_map(|e| e.manager.clone());
+    let main = entries.iter().filter(|e| part_of(e) == ObjectPart::Main).filter_map(|e| e.manager.clone());
     main.collect::<BTreeSet<String>>().into_iter()
 }
 
-fn owner(kind: Kind, meta: &ObjectMeta, entries: &[ManagedFieldsEntry]) -> Owner {
-    let label = if kind == Kind::Slice { SLICE_MANAGER } else { MANAGED_BY };
-    if ownership::is_ours(meta, label) {
-        Owner::Ours
-    } else if ownership::is_made(meta) {
-        Owner::Unlabelled
+fn owner(kind: SinkKind, meta: &ObjectMeta, entries: &[ManagedFieldsEntry]) -> ObjectOwnership {
+    let label = if kind == SinkKind::Slice { SLICE_MANAGER } else { MANAGED_BY };
+    if ownership::is_managed(meta, label) {
+        ObjectOwnership::Managed
+    } else if ownership::is_applied_by_agent(meta) {
+        ObjectOwnership::Unlabelled
     } else {
         let writers: BTreeSet<String> = entries.iter().filter_map(|e| e.manager.clone()).collect();
-        Owner::Foreign(writers.into_iter().collect())
+        ObjectOwnership::Foreign(writers.into_iter().collect())
     }
 }
 
@@ -333,25 +340,27 @@ fn status_writers(entries: &[ManagedFieldsEntry], conditions: bool) -> Vec<Strin
     let owns_status =
         |e: &ManagedFieldsEntry| e.fields_v1.as_ref().is_some_and(|f| f.0.get("f:status").is_some());
     let mut writers: Vec<&ManagedFieldsEntry> = entries.iter().collect();
-    writers.retain(|e| part_of(e) == Part::Status || owns_status(e));
+    writers.retain(|e| part_of(e) == ObjectPart::Status || owns_status(e));
     if writers.is_empty() && conditions {
-        return vec![UNNAMED.to_owned()];
+        return vec![UNNAMED_MANAGER.to_owned()];
     }
-    let others = writers.iter().filter_map(|e| e.manager.as_deref()).filter(|m| *m != MANAGER);
-    let named = others.map(|manager| if manager == BEFORE { UNNAMED } else { manager }.to_owned());
+    let others = writers.iter().filter_map(|e| e.manager.as_deref()).filter(|m| *m != MANAGER_NAME);
+    let named = others.map(|manager| {
+        if manager == BEFORE_FIRST_APPLY_MANAGER { UNNAMED_MANAGER } else { manager }.to_owned()
+    });
     named.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
 /// The fields of an object that the agent's entries own, plus the exclusively owned ones.
-fn project_all(kind: Kind, object: &Value, entries: &[ManagedFieldsEntry], part: Part) -> Value {
+fn project_all(kind: SinkKind, object: &Value, entries: &[ManagedFieldsEntry], part: ObjectPart) -> Value {
     let mut owned = Value::Object(Map::new());
     for entry in entries.iter().filter(|e| ownership::is_applied(e) && part_of(e) == part) {
         if let Some(Value::Object(fields)) = entry.fields_v1.as_ref().map(|f| &f.0) {
             merge(&mut owned, project(object, fields));
         }
     }
-    if let Some(whole) = whole(kind, part) {
-        whole.take(object, &mut owned);
+    if let Some(whole) = exclusive_fields(kind, part) {
+        whole.copy_into(object, &mut owned);
     }
     owned
 }
@@ -386,7 +395,7 @@ fn project(value: &Value, fields: &Map<String, Value>) -> Value {
         }
         Value::Array(items) => {
             let found = fields.iter().filter_map(|(key, field)| {
-                let item = items.iter().find(|item| names(key, item))?;
+                let item = items.iter().find(|item| key_matches_item(key, item))?;
                 Some(project(item, &below(field)))
             });
             Value::Array(found.collect())
@@ -395,7 +404,7 @@ fn project(value: &Value, fields: &Map<String, Value>) -> Value {
     }
 }
 
-fn names(key: &str, item: &Value) -> bool {
+fn key_matches_item(key: &str, item: &Value) -> bool {
     if let Some(keys) = key.strip_prefix("k:") {
         let keys: Map<String, Value> = serde_json::from_str(keys).unwrap_or_default();
         return !keys.is_empty() && keys.iter().all(|(k, v)| item.get(k) == Some(v));
@@ -404,29 +413,29 @@ fn names(key: &str, item: &Value) -> bool {
     value.as_ref() == Some(item)
 }
 
-impl Digest {
+impl OwnedFieldsDigest {
     /// The digest of owned fields, or of a whole object that is to be applied.
     ///
     /// It ignores the object's identity, the revision, a Service's addresses (which the API server assigns and never
     /// changes), the order of lists of objects, and empty fields.
     #[must_use]
-    pub fn of(kind: Kind, part: Part, owned: &Value) -> Self {
+    pub fn of(kind: SinkKind, part: ObjectPart, owned: &Value) -> Self {
         let mut owned = owned.clone();
         if let Value::Object(object) = &mut owned {
             match part {
-                Part::Main => object.remove("status"),
-                Part::Status => object.remove("metadata"),
+                ObjectPart::Main => object.remove("status"),
+                ObjectPart::Status => object.remove("metadata"),
             };
             object.remove("apiVersion");
             object.remove("kind");
         }
         strip(&mut owned, "/metadata", &["name", "namespace", "resourceVersion", "uid"]);
-        strip(&mut owned, "/metadata/annotations", &[REVISION]);
-        if kind == Kind::Service {
+        strip(&mut owned, "/metadata/annotations", &[REVISION_ANNOTATION]);
+        if kind == SinkKind::Service {
             strip(&mut owned, "/spec", &["clusterIP", "clusterIPs"]);
         }
-        let normal = normal(owned).unwrap_or(Value::Null);
-        Digest(sealane_trust::sha256(normal.to_string().as_bytes()))
+        let normal = normalize(owned).unwrap_or(Value::Null);
+        OwnedFieldsDigest(sealane_trust::sha256(normal.to_string().as_bytes()))
     }
 }
 
@@ -439,16 +448,16 @@ fn strip(object: &mut Value, parent: &str, names: &[&str]) {
 }
 
 /// Removes empty values and sorts lists of objects.
-fn normal(value: Value) -> Option<Value> {
+fn normalize(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
         Value::Object(object) => {
             let kept: Map<String, Value> =
-                object.into_iter().filter_map(|(k, v)| Some((k, normal(v)?))).collect();
+                object.into_iter().filter_map(|(k, v)| Some((k, normalize(v)?))).collect();
             (!kept.is_empty()).then_some(Value::Object(kept))
         }
         Value::Array(items) => {
-            let mut kept: Vec<Value> = items.into_iter().filter_map(normal).collect();
+            let mut kept: Vec<Value> = items.into_iter().filter_map(normalize).collect();
             if kept.iter().all(Value::is_object) {
                 kept.sort_by_cached_key(Value::to_string);
             }

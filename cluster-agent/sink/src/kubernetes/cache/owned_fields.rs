@@ -4,13 +4,13 @@
 //! apply would yield two ports with one name, which the API server rejects. So these fields are compared in full. Before
 //! overwriting them, the agent claims them in its `managedFields` entry; the apply then removes what it does not name.
 
-use super::object::{Kind, Part, part_of};
+use super::object::{ObjectPart, SinkKind, part_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry};
 use sealane_agent_k8s::ownership::is_applied;
 use serde_json::{Map, Value, json};
 
 /// The Service fields that determine routing. The others follow from these, or have no effect here.
-const OF_SERVICE: [&str; 12] = [
+const SERVICE_ROUTING_FIELDS: [&str; 12] = [
     "type",
     "ports",
     "selector",
@@ -27,7 +27,7 @@ const OF_SERVICE: [&str; 12] = [
 
 /// The exclusively owned fields under one parent field.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Whole {
+pub(crate) struct ExclusiveFields {
     /// The parent field.
     pub(crate) parent: &'static str,
     /// The field names.
@@ -35,16 +35,20 @@ pub(crate) struct Whole {
 }
 
 /// The exclusively owned fields of one part of an object.
-pub(crate) fn whole(kind: Kind, part: Part) -> Option<Whole> {
+pub(crate) fn exclusive_fields(kind: SinkKind, part: ObjectPart) -> Option<ExclusiveFields> {
     match (kind, part) {
-        (Kind::Service, Part::Main) => Some(Whole { parent: "spec", fields: &OF_SERVICE }),
-        (Kind::Import, Part::Status) => Some(Whole { parent: "status", fields: &["clusters"] }),
+        (SinkKind::Service, ObjectPart::Main) => {
+            Some(ExclusiveFields { parent: "spec", fields: &SERVICE_ROUTING_FIELDS })
+        }
+        (SinkKind::Import, ObjectPart::Status) => {
+            Some(ExclusiveFields { parent: "status", fields: &["clusters"] })
+        }
         _ => None,
     }
 }
 
 /// For a list field: the keys that identify its items, and the item fields that the agent sets.
-fn items(field: &str) -> Option<(&'static [&'static str], &'static [&'static str])> {
+fn list_item_schema(field: &str) -> Option<(&'static [&'static str], &'static [&'static str])> {
     match field {
         "ports" => Some((&["port", "protocol"], &["name", "port", "protocol", "appProtocol"])),
         "clusters" => Some((&["cluster"], &["cluster"])),
@@ -57,55 +61,62 @@ fn pick(item: &Value, names: &[&str]) -> Value {
     Value::Object(picked.collect())
 }
 
-impl Whole {
+impl ExclusiveFields {
     /// The exclusive fields that an object has, whoever wrote them.
-    pub(crate) fn of<'a>(&self, object: &'a Value) -> impl Iterator<Item = (&'static str, &'a Value)> {
+    pub(crate) fn present_in<'a>(
+        &self,
+        object: &'a Value,
+    ) -> impl Iterator<Item = (&'static str, &'a Value)> {
         let parent = object.get(self.parent);
         self.fields.iter().filter_map(move |field| Some((*field, parent?.get(field)?)))
     }
 
     /// Replaces the exclusive fields in `owned` with the object's actual values.
-    pub(crate) fn take(&self, object: &Value, owned: &mut Value) {
+    pub(crate) fn copy_into(&self, object: &Value, owned: &mut Value) {
         for field in self.fields {
             if let Some(Value::Object(parent)) = owned.get_mut(self.parent) {
                 parent.remove(*field);
             }
         }
-        for (field, value) in self.of(object) {
-            owned[self.parent][field] = match (items(field), value) {
-                (Some((_, said)), Value::Array(all)) => all.iter().map(|item| pick(item, said)).collect(),
+        for (field, value) in self.present_in(object) {
+            owned[self.parent][field] = match (list_item_schema(field), value) {
+                (Some((_, owned_names)), Value::Array(all)) => {
+                    all.iter().map(|item| pick(item, owned_names)).collect()
+                }
                 _ => value.clone(),
             };
         }
     }
 
     /// Whether an apply could leave part of the fields unchanged, because other managers own them too or the agent does not.
-    pub(crate) fn is_shared(&self, object: &Value, entries: &[ManagedFieldsEntry], part: Part) -> bool {
-        let ours = |entry: &&ManagedFieldsEntry| is_applied(entry) && part_of(entry) == part;
-        let theirs = entries.iter().filter(|entry| !ours(entry));
-        if theirs
-            .filter_map(|entry| self.below(entry))
-            .any(|f| self.fields.iter().any(|n| f.contains_key(&named(n))))
+    pub(crate) fn is_shared(&self, object: &Value, entries: &[ManagedFieldsEntry], part: ObjectPart) -> bool {
+        let is_agent_entry = |entry: &&ManagedFieldsEntry| is_applied(entry) && part_of(entry) == part;
+        let other_entries = entries.iter().filter(|entry| !is_agent_entry(entry));
+        if other_entries
+            .filter_map(|entry| self.parent_field_set(entry))
+            .any(|f| self.fields.iter().any(|n| f.contains_key(&fields_v1_key(n))))
         {
             return true;
         }
-        let Some(entry) = entries.iter().find(ours) else { return false };
-        let own = self.below(entry);
-        self.of(object).any(|(field, value)| match own.and_then(|own| own.get(&named(field))) {
-            None => true,
-            Some(Value::Object(known)) if !known.is_empty() => {
-                let lacks = |(key, fields): (&String, &Value)| {
-                    let mut fields = fields.as_object().into_iter().flat_map(Map::keys);
-                    fields.any(|field| known.get(key).is_none_or(|item| item[field].is_null()))
-                };
-                item_fields(field, value).iter().any(lacks)
+        let Some(entry) = entries.iter().find(is_agent_entry) else { return false };
+        let own = self.parent_field_set(entry);
+        self.present_in(object).any(|(field, value)| {
+            match own.and_then(|own| own.get(&fields_v1_key(field))) {
+                None => true,
+                Some(Value::Object(known)) if !known.is_empty() => {
+                    let lacks = |(key, fields): (&String, &Value)| {
+                        let mut fields = fields.as_object().into_iter().flat_map(Map::keys);
+                        fields.any(|field| known.get(key).is_none_or(|item| item[field].is_null()))
+                    };
+                    item_fields(field, value).iter().any(lacks)
+                }
+                Some(_) => false,
             }
-            Some(_) => false,
         })
     }
 
-    fn below<'a>(&self, entry: &'a ManagedFieldsEntry) -> Option<&'a Map<String, Value>> {
-        entry.fields_v1.as_ref()?.0.get(named(self.parent))?.as_object()
+    fn parent_field_set<'a>(&self, entry: &'a ManagedFieldsEntry) -> Option<&'a Map<String, Value>> {
+        entry.fields_v1.as_ref()?.0.get(fields_v1_key(self.parent))?.as_object()
     }
 
     /// The `managedFields` that make the agent the sole owner; `None` if it never applied that part.
@@ -113,14 +124,16 @@ impl Whole {
         &self,
         object: &Value,
         entries: &[ManagedFieldsEntry],
-        part: Part,
+        part: ObjectPart,
     ) -> Option<Vec<ManagedFieldsEntry>> {
         let at = entries.iter().position(|entry| is_applied(entry) && part_of(entry) == part)?;
         let mut claimed = entries.to_vec();
         for (number, entry) in claimed.iter_mut().enumerate() {
             let Some(FieldsV1(fields)) = &mut entry.fields_v1 else { continue };
             if number == at {
-                self.of(object).for_each(|(field, value)| own(&mut fields[named(self.parent)], field, value));
+                self.present_in(object).for_each(|(field, value)| {
+                    add_to_field_set(&mut fields[fields_v1_key(self.parent)], field, value)
+                });
             } else {
                 self.disown(fields);
             }
@@ -133,10 +146,10 @@ impl Whole {
     }
 
     fn disown(&self, fields: &mut Value) {
-        let parent = named(self.parent);
+        let parent = fields_v1_key(self.parent);
         let Some(Value::Object(below)) = fields.get_mut(&parent) else { return };
         let before = below.len();
-        below.retain(|name, _| !self.fields.iter().any(|field| named(field) == *name));
+        below.retain(|name, _| !self.fields.iter().any(|field| fields_v1_key(field) == *name));
         // Remove an emptied parent, which would otherwise mean owning all of it.
         let emptied = below.len() < before && below.keys().all(|name| name == ".");
         if let Some(fields) = fields.as_object_mut().filter(|_| emptied) {
@@ -146,15 +159,17 @@ impl Whole {
 }
 
 /// A field's key in `fieldsV1`.
-fn named(field: &str) -> String {
+fn fields_v1_key(field: &str) -> String {
     format!("f:{field}")
 }
 
 /// The `fieldsV1` set of a list's items and their agent-set fields; empty for other fields.
 fn item_fields(field: &str, value: &Value) -> Map<String, Value> {
-    let (Some((keys, said)), Value::Array(all)) = (items(field), value) else { return Map::new() };
+    let (Some((keys, owned_names)), Value::Array(all)) = (list_item_schema(field), value) else {
+        return Map::new();
+    };
     let fields = |item: &Value| {
-        let there = said.iter().filter(|name| !item[**name].is_null()).map(|name| named(name));
+        let there = owned_names.iter().filter(|name| !item[**name].is_null()).map(|name| fields_v1_key(name));
         let fields: Map<String, Value> =
             there.chain([".".to_owned()]).map(|name| (name, json!({}))).collect();
         (format!("k:{}", pick(item, keys)), Value::Object(fields))
@@ -163,8 +178,8 @@ fn item_fields(field: &str, value: &Value) -> Map<String, Value> {
 }
 
 /// Adds a field and all its current items to a `fieldsV1` set.
-fn own(owned: &mut Value, field: &str, value: &Value) {
-    let (name, items) = (named(field), item_fields(field, value));
+fn add_to_field_set(owned: &mut Value, field: &str, value: &Value) {
+    let (name, items) = (fields_v1_key(field), item_fields(field, value));
     match owned.get_mut(&name) {
         // An atomically owned list has no per-item entries.
         Some(Value::Object(known)) if known.is_empty() => {}
@@ -182,7 +197,7 @@ fn own(owned: &mut Value, field: &str, value: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::labels::MANAGER;
+    use sealane_core::labels::MANAGER_NAME;
 
     fn entry(manager: &str, operation: &str, fields: Value) -> ManagedFieldsEntry {
         ManagedFieldsEntry {
@@ -201,57 +216,58 @@ mod tests {
         format!(r#"k:{{"port":{number},"protocol":"TCP"}}"#)
     }
 
-    fn service() -> Whole {
-        whole(Kind::Service, Part::Main).unwrap()
+    fn service() -> ExclusiveFields {
+        exclusive_fields(SinkKind::Service, ObjectPart::Main).unwrap()
     }
 
     #[test]
-    fn a_port_that_somebody_changed_becomes_ours_and_nothing_else_is_taken() {
+    fn changed_port_is_claimed_and_nothing_else() {
         let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
-        let ours = entry(MANAGER, "Apply", json!({ "f:spec": { "f:type": {} } }));
+        let is_agent_entry = entry(MANAGER_NAME, "Apply", json!({ "f:spec": { "f:type": {} } }));
         let labels = json!({ "f:labels": { "f:mine": {} } });
-        let theirs = entry(
+        let other_entries = entry(
             "kubectl",
             "Update",
             json!({ "f:metadata": labels, "f:spec": { "f:ports": { key(81): item } } }),
         );
         let object = json!({ "spec": { "type": "ClusterIP", "ports": [port(81)] } });
-        let entries = [theirs, ours];
-        assert!(service().is_shared(&object, &entries, Part::Main));
-        let claimed = service().claim(&object, &entries, Part::Main).unwrap();
+        let entries = [other_entries, is_agent_entry];
+        assert!(service().is_shared(&object, &entries, ObjectPart::Main));
+        let claimed = service().claim(&object, &entries, ObjectPart::Main).unwrap();
         let expected = [
             entry("kubectl", "Update", json!({ "f:metadata": labels })),
-            entry(MANAGER, "Apply", json!({ "f:spec": { "f:type": {}, "f:ports": { key(81): item } } })),
+            entry(MANAGER_NAME, "Apply", json!({ "f:spec": { "f:type": {}, "f:ports": { key(81): item } } })),
         ];
         assert_eq!(claimed, expected);
-        assert!(!service().is_shared(&object, &claimed, Part::Main));
+        assert!(!service().is_shared(&object, &claimed, ObjectPart::Main));
     }
 
     #[test]
-    fn an_entry_that_owned_nothing_else_goes_and_what_nobody_owns_is_claimed() {
+    fn emptied_entry_is_removed_and_unowned_fields_are_claimed() {
         let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
-        let ours = entry(MANAGER, "Apply", json!({ "f:spec": { "f:ports": { key(80): item } } }));
-        let theirs = entry("kubectl", "Update", json!({ "f:spec": { "f:externalIPs": {} } }));
+        let is_agent_entry =
+            entry(MANAGER_NAME, "Apply", json!({ "f:spec": { "f:ports": { key(80): item } } }));
+        let other_entries = entry("kubectl", "Update", json!({ "f:spec": { "f:externalIPs": {} } }));
         // A webhook added the selector, so no entry owns it.
         let object = json!({ "spec": { "ports": [port(80), port(90)], "selector": { "app": "x" }, "externalIPs": ["192.0.2.1"] } });
-        let claimed = service().claim(&object, &[ours, theirs], Part::Main).unwrap();
+        let claimed = service().claim(&object, &[is_agent_entry, other_entries], ObjectPart::Main).unwrap();
         let ports = json!({ key(80): item, key(90): item });
         let fields = json!({ "f:spec": { "f:ports": ports, "f:selector": {}, "f:externalIPs": {} } });
-        assert_eq!(claimed, [entry(MANAGER, "Apply", fields)]);
+        assert_eq!(claimed, [entry(MANAGER_NAME, "Apply", fields)]);
     }
 
     #[test]
-    fn what_is_ours_alone_is_not_claimed_and_defaults_of_ports_are_nobody_s() {
+    fn sole_ownership_and_port_defaults_need_no_claim() {
         let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
         let fields = json!({ "f:spec": { "f:type": {}, "f:ports": { key(80): item } } });
-        let ours = entry(MANAGER, "Apply", fields);
+        let is_agent_entry = entry(MANAGER_NAME, "Apply", fields);
         let object =
             json!({ "spec": { "type": "ClusterIP", "ports": [port(80)], "clusterIP": "10.96.0.1" } });
-        assert!(!service().is_shared(&object, &[ours], Part::Main));
+        assert!(!service().is_shared(&object, &[is_agent_entry], ObjectPart::Main));
         let mut owned = json!({ "spec": { "externalName": "gone" } });
-        service().take(&object, &mut owned);
-        let said = json!({ "name": "http", "port": 80, "protocol": "TCP" });
-        assert_eq!(owned, json!({ "spec": { "type": "ClusterIP", "ports": [said] } }));
-        assert_eq!(service().claim(&object, &[], Part::Main), None);
+        service().copy_into(&object, &mut owned);
+        let owned_names = json!({ "name": "http", "port": 80, "protocol": "TCP" });
+        assert_eq!(owned, json!({ "spec": { "type": "ClusterIP", "ports": [owned_names] } }));
+        assert_eq!(service().claim(&object, &[], ObjectPart::Main), None);
     }
 }

@@ -1,14 +1,14 @@
 //! The reflectors that list and watch the sink's kinds, and reduce each object on arrival.
 
-use super::object::{Kind, ObjectKey, Seen, service_of};
-use crate::kubernetes::api::{Resources, ask};
-use crate::kubernetes::invalid_names::Misnamed;
+use super::object::{ObjectKey, ObservedObject, SinkKind, service_of};
+use crate::kubernetes::api::{SinkApiResources, with_write_timeout};
+use crate::kubernetes::invalid_names::MisnamedExport;
 use futures::StreamExt;
 use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
-use sealane_agent_k8s::object::Object;
-use sealane_agent_k8s::why_unwatched;
-use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
+use sealane_agent_k8s::describe_watch_error;
+use sealane_agent_k8s::object::LenientObject;
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_MANAGER};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_runtime::backoff::Backoff;
 use sealane_runtime::watch_ext;
@@ -18,90 +18,92 @@ use tokio::sync::{mpsc, watch as channel};
 use tokio::time::sleep;
 
 /// A watch that is further ahead of the sink blocks.
-pub(crate) const EVENTS: usize = 256;
+pub(crate) const EVENT_QUEUE_CAPACITY: usize = 256;
 /// How long one watch lasts. An unresponsive API server is detected soon after.
-const WATCH_S: u32 = 50;
+const WATCH_TIMEOUT_S: u32 = 50;
 
 /// The initial and maximum backoff. The maximum bounds how late a change is seen after an API server outage.
-const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
+const WATCH_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
 /// How long a failed watch must stay silent before readability is tested. It exceeds the maximum backoff, within which a
 /// broken watch would fail again.
-pub(crate) const QUIET: Duration = Duration::from_secs(5);
+pub(crate) const RECOVERY_CHECK_DELAY: Duration = Duration::from_secs(5);
 
 /// Adapts the agent's backoff to kube's trait.
-struct Waits(Backoff);
+struct KubeBackoffAdapter(Backoff);
 
-impl Iterator for Waits {
+impl Iterator for KubeBackoffAdapter {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        Some(self.0.pause())
+        Some(self.0.next_delay())
     }
 }
 
-impl kube::runtime::utils::Backoff for Waits {
+impl kube::runtime::utils::Backoff for KubeBackoffAdapter {
     fn reset(&mut self) {
         self.0.reset();
     }
 }
 
 /// An observed object with its key and its service.
-pub(crate) type Found = (ObjectKey, ServiceKey, Seen);
+pub(crate) type ObservedEntry = (ObjectKey, ServiceKey, ObservedObject);
 
 /// An event from one of the sink's watches.
 #[derive(Debug)]
-pub(crate) enum WatchEvent {
+pub(crate) enum SinkWatchEvent {
     /// A list of the kind has started.
-    Listing(Kind),
+    Listing(SinkKind),
     /// The complete list of the kind.
-    Listed(Kind, Vec<Found>),
+    Listed(SinkKind, Vec<ObservedEntry>),
     /// An object was created or updated.
-    Put(Box<Found>),
+    Put(Box<ObservedEntry>),
     /// An object was deleted.
-    Gone(ObjectKey),
+    Deleted(ObjectKey),
     /// The complete list of exports with an invalid Service name.
-    ListedMisnamed(Vec<Misnamed>),
+    ListedMisnamed(Vec<MisnamedExport>),
     /// An export with an invalid Service name was created or updated.
-    PutMisnamed(Box<Misnamed>),
+    PutMisnamed(Box<MisnamedExport>),
     /// The kind cannot be read now.
-    Unavailable(Kind, String),
+    Unavailable(SinkKind, String),
     /// The kind is readable again, and nothing changed.
-    Alive(Kind),
+    Recovered(SinkKind),
 }
 
 /// Watches one kind until the receiver is dropped, and relists whenever `restored` changes. After a failure it waits
 /// `recovery_delay` before testing whether the kind is readable again.
 pub(crate) async fn watch(
-    resources: Resources,
-    kind: Kind,
+    resources: SinkApiResources,
+    kind: SinkKind,
     mut restored: channel::Receiver<u64>,
-    events: mpsc::Sender<WatchEvent>,
-    quiet: Duration,
+    events: mpsc::Sender<SinkWatchEvent>,
+    recovery_delay: Duration,
 ) {
-    let config = watcher::Config::default().timeout(WATCH_S);
+    let config = watcher::Config::default().timeout(WATCH_TIMEOUT_S);
     let config = match kind {
-        Kind::Import | Kind::Export => config,
-        Kind::Service => config.labels(&format!("{MANAGED_BY}={MANAGER}")),
-        Kind::Slice => config.labels(&format!("{SLICE_MANAGER}={MANAGER}")),
+        SinkKind::Import | SinkKind::Export => config,
+        SinkKind::Service => config.labels(&format!("{MANAGED_BY}={MANAGER_NAME}")),
+        SinkKind::Slice => config.labels(&format!("{SLICE_MANAGER}={MANAGER_NAME}")),
     };
     let begin = || {
         let watcher = watcher(resources.all(kind), config.clone());
-        watcher.backoff(Waits(Backoff::new(WAITS.0, WAITS.1))).boxed()
+        watcher
+            .backoff(KubeBackoffAdapter(Backoff::new(WATCH_RETRY_BACKOFF.0, WATCH_RETRY_BACKOFF.1)))
+            .boxed()
     };
     let mut stream = begin();
     let (mut listed, mut misnamed, mut failed) = (Vec::new(), Vec::new(), false);
     loop {
         let event = tokio::select! {
-            () = watch_ext::next(&mut restored) => {
+            () = watch_ext::next_change(&mut restored) => {
                 stream = begin();
                 continue;
             }
             Some(event) = stream.next() => event,
             // A resumed watch emits no event, so poll for recovery.
-            () = readable(&resources, kind, quiet), if failed => {
+            () = wait_until_readable(&resources, kind, recovery_delay), if failed => {
                 failed = false;
-                if events.send(WatchEvent::Alive(kind)).await.is_err() {
+                if events.send(SinkWatchEvent::Recovered(kind)).await.is_err() {
                     return;
                 }
                 continue;
@@ -113,7 +115,7 @@ pub(crate) async fn watch(
             Ok(watcher::Event::Init) => {
                 listed.clear();
                 misnamed.clear();
-                Some(WatchEvent::Listing(kind))
+                Some(SinkWatchEvent::Listing(kind))
             }
             Ok(watcher::Event::InitApply(object)) => {
                 match is_misnamed(kind, &object) {
@@ -123,20 +125,20 @@ pub(crate) async fn watch(
                 None
             }
             Ok(watcher::Event::InitDone) => {
-                let misnamed = WatchEvent::ListedMisnamed(std::mem::take(&mut misnamed));
-                if kind == Kind::Export && events.send(misnamed).await.is_err() {
+                let misnamed = SinkWatchEvent::ListedMisnamed(std::mem::take(&mut misnamed));
+                if kind == SinkKind::Export && events.send(misnamed).await.is_err() {
                     return;
                 }
-                Some(WatchEvent::Listed(kind, std::mem::take(&mut listed)))
+                Some(SinkWatchEvent::Listed(kind, std::mem::take(&mut listed)))
             }
             Ok(watcher::Event::Apply(object)) if is_misnamed(kind, &object) => {
-                reduce_misnamed(object).map(|one| WatchEvent::PutMisnamed(Box::new(one)))
+                reduce_misnamed(object).map(|one| SinkWatchEvent::PutMisnamed(Box::new(one)))
             }
             Ok(watcher::Event::Apply(object)) => {
-                reduce(kind, object).map(|found| WatchEvent::Put(Box::new(found)))
+                reduce(kind, object).map(|found| SinkWatchEvent::Put(Box::new(found)))
             }
-            Ok(watcher::Event::Delete(object)) => key_of(kind, &object).map(WatchEvent::Gone),
-            Err(error) => Some(WatchEvent::Unavailable(kind, why_unwatched(&error))),
+            Ok(watcher::Event::Delete(object)) => key_of(kind, &object).map(SinkWatchEvent::Deleted),
+            Err(error) => Some(SinkWatchEvent::Unavailable(kind, describe_watch_error(&error))),
         };
         if let Some(event) = event
             && events.send(event).await.is_err()
@@ -147,45 +149,45 @@ pub(crate) async fn watch(
 }
 
 /// Polls at intervals of `recovery_delay` until a list of the kind succeeds.
-async fn readable(resources: &Resources, kind: Kind, quiet: Duration) {
+async fn wait_until_readable(resources: &SinkApiResources, kind: SinkKind, recovery_delay: Duration) {
     loop {
-        sleep(quiet).await;
-        if ask(resources.all(kind).list(&ListParams::default().limit(1))).await.is_ok() {
+        sleep(recovery_delay).await;
+        if with_write_timeout(resources.all(kind).list(&ListParams::default().limit(1))).await.is_ok() {
             return;
         }
     }
 }
 
 /// Reduces an object; `None` if it belongs to no service.
-pub(crate) fn reduce(kind: Kind, object: Object) -> Option<Found> {
+pub(crate) fn reduce(kind: SinkKind, object: LenientObject) -> Option<ObservedEntry> {
     let key = key_of(kind, &object)?;
     let service = service_of(kind, &object.metadata)?;
-    Some((key, service, seen(kind, object)))
+    Some((key, service, to_observed(kind, object)))
 }
 
-fn seen(kind: Kind, object: Object) -> Seen {
+fn to_observed(kind: SinkKind, object: LenientObject) -> ObservedObject {
     let metadata = object.metadata.clone();
-    Seen::of(kind, &metadata, &whole(object))
+    ObservedObject::of(kind, &metadata, &to_json(object))
 }
 
 /// An object as one JSON value, without `managedFields`.
-pub(crate) fn whole(object: Object) -> Value {
-    let Object { mut metadata, mut data } = object;
+pub(crate) fn to_json(object: LenientObject) -> Value {
+    let LenientObject { mut metadata, mut data } = object;
     metadata.managed_fields = None;
     data["metadata"] = serde_json::to_value(metadata).unwrap_or(Value::Null);
     data
 }
 
 /// Whether the object is an export with an invalid Service name.
-fn is_misnamed(kind: Kind, object: &Object) -> bool {
-    kind == Kind::Export && service_of(kind, &object.metadata).is_none()
+fn is_misnamed(kind: SinkKind, object: &LenientObject) -> bool {
+    kind == SinkKind::Export && service_of(kind, &object.metadata).is_none()
 }
 
-fn reduce_misnamed(object: Object) -> Option<Misnamed> {
-    Some((key_of(Kind::Export, &object)?, seen(Kind::Export, object)))
+fn reduce_misnamed(object: LenientObject) -> Option<MisnamedExport> {
+    Some((key_of(SinkKind::Export, &object)?, to_observed(SinkKind::Export, object)))
 }
 
-fn key_of(kind: Kind, object: &Object) -> Option<ObjectKey> {
+fn key_of(kind: SinkKind, object: &LenientObject) -> Option<ObjectKey> {
     let namespace = Namespace::parse(object.metadata.namespace.as_deref()?).ok()?;
     Some(ObjectKey { kind, namespace, name: object.metadata.name.clone()? })
 }
@@ -193,7 +195,7 @@ fn key_of(kind: Kind, object: &Object) -> Option<ObjectKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::api::Versions;
+    use crate::kubernetes::api::McsApiVersions;
     use http::{Request, Response};
     use kube::Client;
     use kube::client::Body;
@@ -202,7 +204,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// An empty API server that rejects the first watch and keeps the next one open.
-    fn silent() -> Client {
+    fn quiet_api_server() -> Client {
         let watches = AtomicUsize::new(0);
         let service = tower::service_fn(move |request: Request<Body>| {
             let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
@@ -222,22 +224,25 @@ mod tests {
 
     #[tokio::test]
     async fn a_kind_is_readable_again_though_nothing_changes() {
-        let (sender, mut events) = mpsc::channel(EVENTS);
-        let quiet = WAITS.0 + Duration::from_millis(50);
+        let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let recovery_delay = WATCH_RETRY_BACKOFF.0 + Duration::from_millis(50);
         let watching = tokio::spawn(watch(
-            Resources::new(silent(), Versions { imports: "v1beta1", exports: "v1beta1" }),
-            Kind::Import,
+            SinkApiResources::new(
+                quiet_api_server(),
+                McsApiVersions { imports: "v1beta1", exports: "v1beta1" },
+            ),
+            SinkKind::Import,
             channel::channel(0).1,
             sender,
-            quiet,
+            recovery_delay,
         ));
         let mut told = Vec::new();
         while told.len() < 3 {
             told.push(match events.recv().await.unwrap() {
-                WatchEvent::Listing(_) => continue,
-                WatchEvent::Listed(_, found) => format!("{} listed", found.len()),
-                WatchEvent::Unavailable(..) => "unavailable".to_owned(),
-                WatchEvent::Alive(_) => "alive".to_owned(),
+                SinkWatchEvent::Listing(_) => continue,
+                SinkWatchEvent::Listed(_, found) => format!("{} listed", found.len()),
+                SinkWatchEvent::Unavailable(..) => "unavailable".to_owned(),
+                SinkWatchEvent::Recovered(_) => "alive".to_owned(),
                 other => format!("{other:?}"),
             });
         }
@@ -246,13 +251,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_kind_is_listed_anew_when_the_api_server_was_restored() {
-        let (sender, mut events) = mpsc::channel(EVENTS);
+    async fn kind_is_relisted_after_api_server_restore() {
+        let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let (restored, told) = channel::channel(0);
-        let resources = Resources::new(silent(), Versions { imports: "v1beta1", exports: "v1beta1" });
-        let watching = tokio::spawn(watch(resources, Kind::Import, told, sender, QUIET));
+        let resources = SinkApiResources::new(
+            quiet_api_server(),
+            McsApiVersions { imports: "v1beta1", exports: "v1beta1" },
+        );
+        let watching = tokio::spawn(watch(resources, SinkKind::Import, told, sender, RECOVERY_CHECK_DELAY));
         for _ in 0..3 {
-            while !matches!(events.recv().await.unwrap(), WatchEvent::Listed(..)) {}
+            while !matches!(events.recv().await.unwrap(), SinkWatchEvent::Listed(..)) {}
             restored.send_modify(|times| *times += 1);
         }
         watching.abort();

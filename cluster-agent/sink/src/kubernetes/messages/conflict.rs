@@ -1,32 +1,32 @@
 //! The Event for a managed object that another writer keeps changing.
 
-use crate::kubernetes::cache::by_service::Scene;
-use crate::kubernetes::cache::object::{Kind, Part};
-use crate::kubernetes::effect::{Note, Target, shown};
+use crate::kubernetes::cache::by_service::ServiceObjects;
+use crate::kubernetes::cache::object::{ObjectPart, SinkKind};
+use crate::kubernetes::effect::{PlannedEvent, WriteTarget, describe_target};
 
 /// The Event reason for an object that another writer keeps changing.
-const REASON: &str = "Contended";
+const CONTENDED_REASON: &str = "Contended";
 
 /// An Event on the import or export to which the object belongs; `None` if neither exists.
-pub(crate) fn note(scene: &Scene, target: &Target) -> Option<Note> {
+pub(crate) fn contention_event(observed: &ServiceObjects, target: &WriteTarget) -> Option<PlannedEvent> {
     let (key, part) = target;
-    let kind = if key.kind == Kind::Export { Kind::Export } else { Kind::Import };
-    let (about, seen) = scene.of(kind).next().or_else(|| scene.of(Kind::Export).next())?;
-    let who = scene.objects.get(key).map_or(&[][..], |seen| seen.others(*part));
-    if *part == Part::Status && who.is_empty() {
+    let kind = if key.kind == SinkKind::Export { SinkKind::Export } else { SinkKind::Import };
+    let (about, seen) = observed.of(kind).next().or_else(|| observed.of(SinkKind::Export).next())?;
+    let who = observed.objects.get(key).map_or(&[][..], |seen| seen.other_writers(*part));
+    if *part == ObjectPart::Status && who.is_empty() {
         // No contention: the status only tracks the generations that changes to the spec create.
         return None;
     }
     let who = if who.is_empty() { "somebody".to_owned() } else { who.join(", ") };
     let message = format!(
         "{who} keeps changing or removing {}: Sealane restores it, with a backoff of up to a minute",
-        shown(target)
+        describe_target(target)
     );
-    Some(Note {
-        about: about.clone(),
+    Some(PlannedEvent {
+        regarding: about.clone(),
         uid: seen.uid.clone(),
         warning: true,
-        reason: REASON.to_owned(),
+        reason: CONTENDED_REASON.to_owned(),
         message,
     })
 }

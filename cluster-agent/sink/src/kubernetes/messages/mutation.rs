@@ -1,48 +1,54 @@
 //! Describes drift: a managed object that did not stay as it was written.
 
-use super::diff::Difference;
-use crate::kubernetes::cache::object::Kind;
-use crate::kubernetes::effect::{Target, shown};
-use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
+use super::diff::ObjectDiff;
+use crate::kubernetes::cache::object::SinkKind;
+use crate::kubernetes::effect::{WriteTarget, describe_target};
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_MANAGER};
 
 /// How an object differs from what was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Altered {
+pub struct DriftReport {
     /// A message that says who changed what in which object.
-    pub said: String,
+    pub message: String,
     /// Whether the drift may misroute clients.
-    pub grave: bool,
+    pub severe: bool,
     /// Whether it was observed before the last write, and may be outdated.
-    pub former: bool,
+    pub stale: bool,
 }
 
-impl Altered {
+impl DriftReport {
     /// Admission changed the object when it was stored.
-    pub(crate) fn when_stored(target: &Target, difference: Difference) -> Self {
-        let Difference { said, grave } = difference;
-        let (what, mark) =
-            (shown(target), if target.0.kind == Kind::Slice { SLICE_MANAGER } else { MANAGED_BY });
+    pub(crate) fn by_admission(target: &WriteTarget, difference: ObjectDiff) -> Self {
+        let ObjectDiff { message: detail, severe } = difference;
+        let (what, mark) = (
+            describe_target(target),
+            if target.0.kind == SinkKind::Slice { SLICE_MANAGER } else { MANAGED_BY },
+        );
         // A ServiceExport belongs to its owner and has no label of the agent.
-        let way_out = match target.0.kind {
-            Kind::Export => format!("exempt writes by the field manager {MANAGER} from it"),
-            Kind::Import | Kind::Service | Kind::Slice => {
-                format!("exempt objects with the label {mark}={MANAGER} from it")
+        let advice = match target.0.kind {
+            SinkKind::Export => format!("exempt writes by the field manager {MANAGER_NAME} from it"),
+            SinkKind::Import | SinkKind::Service | SinkKind::Slice => {
+                format!("exempt objects with the label {mark}={MANAGER_NAME} from it")
             }
         };
-        let said =
-            format!("a webhook or an admission policy of this cluster changes {what}: {said}; {way_out}");
-        Altered { said, grave, former: false }
+        let detail =
+            format!("a webhook or an admission policy of this cluster changes {what}: {detail}; {advice}");
+        DriftReport { message: detail, severe, stale: false }
     }
 
     /// Other writers change the object repeatedly.
-    pub(crate) fn afterwards(target: &Target, writers: &[String], difference: Difference) -> Self {
-        let Difference { said, grave } = difference;
+    pub(crate) fn by_other_writers(target: &WriteTarget, writers: &[String], difference: ObjectDiff) -> Self {
+        let ObjectDiff { message: detail, severe } = difference;
         let who = if writers.is_empty() { "somebody".to_owned() } else { writers.join(", ") };
-        Altered { said: format!("{who} keeps changing {}: {said}", shown(target)), grave, former: false }
+        DriftReport {
+            message: format!("{who} keeps changing {}: {detail}", describe_target(target)),
+            severe,
+            stale: false,
+        }
     }
 
     /// Another writer deletes the object repeatedly.
-    pub(crate) fn removed(target: &Target) -> Self {
-        Altered { said: format!("somebody keeps removing {}", target.0), grave: true, former: false }
+    pub(crate) fn removed(target: &WriteTarget) -> Self {
+        DriftReport { message: format!("somebody keeps removing {}", target.0), severe: true, stale: false }
     }
 }

@@ -1,62 +1,68 @@
 //! Derives a service's local error from its objects, for operators of other clusters who cannot see them. Every replica
 //! computes it. Pure.
 
-use crate::kubernetes::cache::by_service::Observed;
-use crate::kubernetes::cache::object::{Kind, ObjectKey, Owner, Part, Seen};
-use crate::kubernetes::plan::{Learnt, UNSUPPORTED, foreign, refused};
-use crate::kubernetes::status_owner::Claim;
+use crate::kubernetes::cache::by_service::ObservedObjects;
+use crate::kubernetes::cache::object::{ObjectKey, ObjectOwnership, ObjectPart, ObservedObject, SinkKind};
+use crate::kubernetes::plan::{
+    IP_FAMILY_NOT_SUPPORTED, WriteFeedback, foreign_object_message, refusal_message,
+};
+use crate::kubernetes::status_owner::StatusOwner;
 use sealane_agent_model::desired::{Condition, refusal, validities};
 use sealane_core::name::ServiceKey;
-use sealane_proto::service_errors::NOT_READY;
+use sealane_proto::service_errors::IMPORT_NOT_READY_PREFIX;
 
 /// A service's error: its import cannot be created or drifts, or the federation or the API server rejects it. `wanted` says
 /// whether it is imported here. `feedback` holds write results that its objects may not show.
-pub(crate) fn of(
-    observed: &Observed,
+pub(crate) fn service_error(
+    observed: &ObservedObjects,
     service: &ServiceKey,
     wanted: bool,
-    learnt: Option<&Learnt>,
+    feedback: Option<&WriteFeedback>,
 ) -> Option<String> {
     let import = || {
         let why = match observed.import(service) {
-            Some(seen) => import(service, seen, learnt),
+            Some(seen) => import(service, seen, feedback),
             // No import exists whose status could give the reason.
-            None => learnt.and_then(|learnt| learnt.unmade(service)),
+            None => feedback.and_then(|feedback| feedback.import_refusal(service)),
         };
-        why.map(|why| format!("{NOT_READY}{why}"))
+        why.map(|why| format!("{IMPORT_NOT_READY_PREFIX}{why}"))
     };
     let import = wanted.then(import).flatten();
     let export = || export(service, observed.export(service)?);
-    import.or_else(export).or_else(|| learnt?.unsaid())
+    import.or_else(export).or_else(|| feedback?.status_error())
 }
 
 /// Why an import is not ready, for causes that the servers cannot know.
-fn import(service: &ServiceKey, seen: &Seen, learnt: Option<&Learnt>) -> Option<String> {
+fn import(service: &ServiceKey, seen: &ObservedObject, feedback: Option<&WriteFeedback>) -> Option<String> {
     match &seen.owner {
-        Owner::Foreign(writers) => Some(foreign(&ObjectKey::of_service(Kind::Import, service), writers)),
-        Owner::Ours | Owner::Unlabelled => {
+        ObjectOwnership::Foreign(writers) => {
+            Some(foreign_object_message(&ObjectKey::of_service(SinkKind::Import, service), writers))
+        }
+        ObjectOwnership::Managed | ObjectOwnership::Unlabelled => {
             // An older CRD has no conditions, so fall back to the write results.
-            failed(seen).map(str::to_owned).or_else(|| learnt?.trouble_of_import())
+            failed(seen).map(str::to_owned).or_else(|| feedback?.import_error())
         }
     }
 }
 
 /// An export's error. It may repeat the error of the local import.
-fn export(service: &ServiceKey, seen: &Seen) -> Option<String> {
-    let import = (ObjectKey::of_service(Kind::Import, service), Part::Main);
-    match Claim::of(&ObjectKey::of_service(Kind::Export, service), seen, &validities(service)) {
-        Claim::Theirs(message) => Some(message),
-        Claim::Ours | Claim::Free => failed(seen).map(|why| match why.starts_with(&refused(&import, "")) {
-            true => format!("{NOT_READY}{why}"),
-            false => refusal(why),
-        }),
+fn export(service: &ServiceKey, seen: &ObservedObject) -> Option<String> {
+    let import = (ObjectKey::of_service(SinkKind::Import, service), ObjectPart::Main);
+    match StatusOwner::of(&ObjectKey::of_service(SinkKind::Export, service), seen, &validities(service)) {
+        StatusOwner::OtherController(message) => Some(message),
+        StatusOwner::Agent | StatusOwner::Unowned => {
+            failed(seen).map(|why| match why.starts_with(&refusal_message(&import, "")) {
+                true => format!("{IMPORT_NOT_READY_PREFIX}{why}"),
+                false => refusal(why),
+            })
+        }
     }
 }
 
 /// The message of a failed `Ready` condition, ignoring pending ones. Includes unsupported IP families, which only this
 /// cluster knows.
-fn failed(seen: &Seen) -> Option<&str> {
-    let is_told = |reason: &str| ["Failed", UNSUPPORTED].contains(&reason);
-    let is_it = |c: &&Condition| c.kind == "Ready" && c.status == "False" && is_told(&c.reason);
+fn failed(seen: &ObservedObject) -> Option<&str> {
+    let is_reported = |reason: &str| ["Failed", IP_FAMILY_NOT_SUPPORTED].contains(&reason);
+    let is_it = |c: &&Condition| c.kind == "Ready" && c.status == "False" && is_reported(&c.reason);
     seen.conditions.iter().find(is_it).map(|c| c.message.as_str())
 }

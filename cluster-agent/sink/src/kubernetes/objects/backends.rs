@@ -6,19 +6,21 @@
 //! What is not chosen is published all the same, for DNS and for people. What is in [another network](super::remote_networks) has the places of
 //! the gateways that lead there.
 
-use super::remote_networks::Far;
-use sealane_agent_model::desired::{Sources, family_of};
-use sealane_agent_model::proxy_config::Outbound;
+use super::remote_networks::RemoteClusterRoute;
+use sealane_agent_model::desired::{DesiredInputs, family_of};
+use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::model::endpoint::Locality;
-use sealane_core::model::service::{InternalTrafficPolicy, IpFamily, ServiceType, Tier, Traffic, Turn};
+use sealane_core::model::service::{
+    FailoverPriority, InternalTrafficPolicy, IpFamily, ServiceType, Tier, TrafficPolicy,
+};
 use sealane_core::name::{ClusterName, EndpointId, Hostname, PortName, TopologyName};
-use sealane_core::view::{Candidate, Path};
+use sealane_core::view::{Candidate, CandidateRoute};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// One backend of an import's EndpointSlices.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SliceBackend {
     /// The backend's tier.
     pub tier: Tier,
     /// Whether its pod is terminating but still serving.
@@ -32,7 +34,7 @@ pub struct Place {
     /// The backend's zone.
     pub zone: Option<TopologyName>,
     /// Whether this cluster has nodes in the backend's zone.
-    pub near: bool,
+    pub in_local_zone: bool,
     /// The backend's hostname.
     pub hostname: Option<Hostname>,
     /// Its node, for local endpoints only.
@@ -43,87 +45,94 @@ pub struct Place {
 
 /// The sorted backends of an import that are reached without a gateway. Local ones get their node from the catalog.
 #[must_use]
-pub fn places(sources: &Sources, outbound: &Outbound, own: &ClusterName) -> Vec<Place> {
+pub fn direct_backends(
+    sources: &DesiredInputs,
+    outbound: &OutboundService,
+    own: &ClusterName,
+) -> Vec<SliceBackend> {
     let import = &outbound.import;
     let shard = sources.common.catalog.shards.get(&import.service);
     let node = |id: &EndpointId| shard.and_then(|shard| shard.backends.get(id)?.node.clone());
     let zones = &sources.common.catalog.zones;
     let made = import.candidates.iter().filter_map(|candidate| {
-        let (id, place) = place(candidate, zones)?;
+        let (id, backend) = direct_backend(candidate, zones)?;
         let node = if candidate.cluster == *own { node(id) } else { None };
-        Some(Place { node, ..place })
+        Some(SliceBackend { node, ..backend })
     });
-    let mut places: Vec<Place> = made.collect();
-    places.sort();
-    places.dedup();
-    places
+    let mut backends: Vec<SliceBackend> = made.collect();
+    backends.sort();
+    backends.dedup();
+    backends
 }
 
-fn place<'a>(candidate: &'a Candidate, zones: &BTreeSet<Locality>) -> Option<(&'a EndpointId, Place)> {
+fn direct_backend<'a>(
+    candidate: &'a Candidate,
+    zones: &BTreeSet<Locality>,
+) -> Option<(&'a EndpointId, SliceBackend)> {
     match &candidate.path {
-        Path::Direct { id, address, ports, locality, hostname, .. } => {
-            let place = Place {
+        CandidateRoute::Direct { id, address, ports, locality, hostname, .. } => {
+            let backend = SliceBackend {
                 tier: candidate.tier,
                 draining: candidate.draining,
                 cluster: candidate.cluster.clone(),
                 address: *address,
                 ports: ports.clone(),
                 zone: locality.zone.clone(),
-                near: zones.contains(locality),
+                in_local_zone: zones.contains(locality),
                 hostname: hostname.clone(),
                 node: None,
                 is_gateway: false,
             };
-            Some((id, place))
+            Some((id, backend))
         }
-        Path::Gateway { .. } => None,
+        CandidateRoute::Gateway { .. } => None,
     }
 }
 
 /// The priority that kube-proxy is shown, by port and IP family.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Chosen {
-    traffic: Traffic,
+pub struct ActivePriorities {
+    traffic: TrafficPolicy,
     /// Whether clients are restricted to their own cluster.
-    bound: bool,
-    turns: BTreeMap<(PortName, IpFamily), Turn>,
+    local_only: bool,
+    best: BTreeMap<(PortName, IpFamily), FailoverPriority>,
 }
 
-impl Chosen {
+impl ActivePriorities {
     /// Selects the best priorities. kube-proxy does not serve headless imports, and with the policy `Local` it gets only
     /// this cluster's endpoints.
     #[must_use]
-    pub fn of(outbound: &Outbound, places: &[Place]) -> Self {
+    pub fn of(outbound: &OutboundService, backends: &[SliceBackend]) -> Self {
         let import = &outbound.import;
-        let bound = import.internal_traffic_policy == InternalTrafficPolicy::Local;
-        let mut chosen = Chosen { traffic: outbound.traffic, bound, turns: BTreeMap::new() };
+        let local_only = import.internal_traffic_policy == InternalTrafficPolicy::Local;
+        let mut chosen = ActivePriorities { traffic: outbound.traffic, local_only, best: BTreeMap::new() };
         if import.service_type == ServiceType::Headless {
             return chosen;
         }
-        for place in places {
-            let Some(turn) = chosen.turn(place.tier, place.draining) else { continue };
-            for port in place.ports.keys() {
-                let best = chosen.turns.entry((port.clone(), family_of(place.address))).or_insert(turn);
-                *best = turn.min(*best);
+        for backend in backends {
+            let Some(priority) = chosen.priority(backend.tier, backend.draining) else { continue };
+            for port in backend.ports.keys() {
+                let best = chosen.best.entry((port.clone(), family_of(backend.address))).or_insert(priority);
+                *best = priority.min(*best);
             }
         }
         chosen
     }
 
     /// The priority of a backend; `None` if it is never used. Zones are ignored here, because hints handle them per node.
-    fn turn(&self, tier: Tier, draining: bool) -> Option<Turn> {
-        let kept_out = self.bound && tier != Tier::Local;
-        let turn = self.traffic.turn(tier, true);
-        (!kept_out).then_some(if draining { turn.of_draining() } else { turn })
+    fn priority(&self, tier: Tier, draining: bool) -> Option<FailoverPriority> {
+        let excluded = self.local_only && tier != Tier::Local;
+        let priority = self.traffic.priority(tier, true);
+        (!excluded).then_some(if draining { priority.of_draining() } else { priority })
     }
 
     /// Splits a backend's ports into the selected ones and the others.
     #[must_use]
-    pub fn split(&self, place: &Place) -> [(bool, BTreeMap<PortName, u16>); 2] {
-        let (family, turn) = (family_of(place.address), self.turn(place.tier, place.draining));
+    pub fn split(&self, backend: &SliceBackend) -> [(bool, BTreeMap<PortName, u16>); 2] {
+        let (family, priority) = (family_of(backend.address), self.priority(backend.tier, backend.draining));
         let (chosen, rest) =
-            place.ports.iter().map(|(name, port)| (name.clone(), *port)).partition(|(name, _)| {
-                turn.is_some() && self.turns.get(&(PortName::clone(name), family)).copied() == turn
+            backend.ports.iter().map(|(name, port)| (name.clone(), *port)).partition(|(name, _)| {
+                priority.is_some() && self.best.get(&(PortName::clone(name), family)).copied() == priority
             });
         [(true, chosen), (false, rest)]
     }
@@ -131,17 +140,17 @@ impl Chosen {
     /// Splits gateway ports on which no gateway listens yet. They are selected unless another priority is, so that gateways
     /// are added to the slice where they will be used.
     #[must_use]
-    pub fn split_bare(
+    pub fn split_without_gateways(
         &self,
-        far: &Far,
-        doors: BTreeMap<PortName, u16>,
+        route: &RemoteClusterRoute,
+        gateway_ports: BTreeMap<PortName, u16>,
     ) -> [(bool, BTreeMap<PortName, u16>); 2] {
-        let turn = self.turn(far.tier, far.draining);
+        let priority = self.priority(route.tier, route.draining);
         let is_next = |name: &PortName| {
-            let best = self.turns.get(&(name.clone(), far.family));
-            turn.is_some_and(|turn| best.is_none_or(|best| *best == turn))
+            let best = self.best.get(&(name.clone(), route.family));
+            priority.is_some_and(|priority| best.is_none_or(|best| *best == priority))
         };
-        let (chosen, rest) = doors.into_iter().partition(|(name, _)| is_next(name));
+        let (chosen, rest) = gateway_ports.into_iter().partition(|(name, _)| is_next(name));
         [(true, chosen), (false, rest)]
     }
 }

@@ -1,11 +1,11 @@
 //! The derived Service of an import: kube-proxy serves its address, which is the import's clusterset address.
 
-use super::remote_networks::ENDPOINT;
-use crate::kubernetes::cache::object::Kind;
+use super::remote_networks::ENDPOINT_ANNOTATION;
+use crate::kubernetes::cache::object::SinkKind;
 use sealane_agent_model::desired::family_of;
-use sealane_agent_model::proxy_config::Outbound;
-use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_SERVICE};
-use sealane_core::model::service::{InternalTrafficPolicy, IpFamily, Port, SessionAffinity, Traffic};
+use sealane_agent_model::proxy_config::OutboundService;
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_SERVICE};
+use sealane_core::model::service::{InternalTrafficPolicy, IpFamily, Port, SessionAffinity, TrafficPolicy};
 use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::view::Import;
 use serde_json::{Value, json};
@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The annotation of a ServiceImport that names its derived Service.
-pub const ANNOTATION: &str = "multicluster.kubernetes.io/derived-service";
+pub const DERIVED_SERVICE_ANNOTATION: &str = "multicluster.kubernetes.io/derived-service";
 /// Kubernetes' default for a Service with client affinity.
-const AFFINITY_S: u32 = 10_800;
+const DEFAULT_AFFINITY_TIMEOUT_S: u32 = 10_800;
 
 /// Extra labels and annotations that the operator configured for derived Services, for example to satisfy cluster policies.
 /// None of the keys is one that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Marks {
+pub struct ExtraServiceMetadata {
     /// Extra labels for derived Services.
     pub labels: BTreeMap<String, String>,
     /// Extra annotations for derived Services.
@@ -30,16 +30,16 @@ pub struct Marks {
 /// The derived Service's name, as the reference controllers compute it.
 #[must_use]
 pub fn name(service: &ServiceKey) -> String {
-    named(&service.to_string())
+    hashed_name(&service.to_string())
 }
 
 /// The name of the Service that gives a local address to one endpoint of a headless import in another network.
 #[must_use]
 pub fn name_of_endpoint(service: &ServiceKey, endpoint: &EndpointId) -> String {
-    named(&format!("{service}/{endpoint}"))
+    hashed_name(&format!("{service}/{endpoint}"))
 }
 
-fn named(what: &str) -> String {
+fn hashed_name(what: &str) -> String {
     let hash = sealane_trust::sha256(what.as_bytes());
     let hash = data_encoding::BASE32HEX_NOPAD.encode(&hash).to_ascii_lowercase();
     format!("derived-{}", &hash[..10])
@@ -47,7 +47,7 @@ fn named(what: &str) -> String {
 
 /// The longest prefix of `addresses` that matches `families`, which a Service can keep.
 #[must_use]
-pub fn fitting(addresses: &[IpAddr], families: &[IpFamily]) -> Vec<IpAddr> {
+pub fn matching_addresses(addresses: &[IpAddr], families: &[IpFamily]) -> Vec<IpAddr> {
     let pairs = addresses.iter().zip(families);
     pairs
         .take_while(|(address, family)| family_of(**address) == **family)
@@ -58,11 +58,11 @@ pub fn fitting(addresses: &[IpAddr], families: &[IpFamily]) -> Vec<IpAddr> {
 /// The body of the derived Service. `addresses` are the ones it had before, if any.
 #[must_use]
 pub fn body(
-    outbound: &Outbound,
+    outbound: &OutboundService,
     families: &[IpFamily],
     addresses: &[IpAddr],
     owner: Value,
-    marks: &Marks,
+    extra_metadata: &ExtraServiceMetadata,
 ) -> Value {
     let import = &outbound.import;
     let policy = if families.len() > 1 { "RequireDualStack" } else { "SingleStack" };
@@ -75,23 +75,25 @@ pub fn body(
         "internalTrafficPolicy": import.internal_traffic_policy.as_str(),
     });
     if import.session_affinity == SessionAffinity::ClientIp {
-        let seconds = import.session_affinity_timeout_s.unwrap_or(AFFINITY_S);
+        let seconds = import.session_affinity_timeout_s.unwrap_or(DEFAULT_AFFINITY_TIMEOUT_S);
         spec["sessionAffinityConfig"] = json!({ "clientIP": { "timeoutSeconds": seconds } });
     }
     // The slices' hints do the routing. `PreferClose` stands in for the newer values, because every API server knows it.
-    let near = match outbound.traffic {
-        Traffic::Local => import.traffic_distribution.as_deref().is_some_and(|d| d.starts_with("Prefer")),
-        Traffic::Spread => false,
-        Traffic::Zone => true,
+    let prefers_close = match outbound.traffic {
+        TrafficPolicy::Local => {
+            import.traffic_distribution.as_deref().is_some_and(|d| d.starts_with("Prefer"))
+        }
+        TrafficPolicy::Spread => false,
+        TrafficPolicy::Zone => true,
     };
-    if near {
+    if prefers_close {
         spec["trafficDistribution"] = json!("PreferClose");
     }
     if let Some(first) = addresses.first() {
         spec["clusterIP"] = json!(first);
         spec["clusterIPs"] = json!(addresses);
     }
-    service(import, &spec, owner, marks)
+    service(import, &spec, owner, extra_metadata)
 }
 
 /// The derived Service of one endpoint, which its annotation names. It has no routing options, because its slice holds only
@@ -102,7 +104,7 @@ pub fn body_of_endpoint(
     endpoint: &EndpointId,
     family: IpFamily,
     owner: Value,
-    marks: &Marks,
+    extra_metadata: &ExtraServiceMetadata,
 ) -> Value {
     let spec = json!({
         "type": "ClusterIP",
@@ -112,21 +114,21 @@ pub fn body_of_endpoint(
         "sessionAffinity": SessionAffinity::None.as_str(),
         "internalTrafficPolicy": InternalTrafficPolicy::Cluster.as_str(),
     });
-    let mut body = service(import, &spec, owner, marks);
-    body["metadata"]["annotations"][ENDPOINT] = json!(endpoint.as_str());
+    let mut body = service(import, &spec, owner, extra_metadata);
+    body["metadata"]["annotations"][ENDPOINT_ANNOTATION] = json!(endpoint.as_str());
     body
 }
 
-fn service(import: &Import, spec: &Value, owner: Value, marks: &Marks) -> Value {
-    let mut labels = marks.labels.clone();
-    labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
+fn service(import: &Import, spec: &Value, owner: Value, extra_metadata: &ExtraServiceMetadata) -> Value {
+    let mut labels = extra_metadata.labels.clone();
+    labels.insert(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned());
     labels.insert(SLICE_SERVICE.to_owned(), import.service.name.to_string());
     json!({
         "apiVersion": "v1",
-        "kind": Kind::Service.as_str(),
+        "kind": SinkKind::Service.as_str(),
         "metadata": {
             "labels": labels,
-            "annotations": marks.annotations,
+            "annotations": extra_metadata.annotations,
             "ownerReferences": [owner],
         },
         "spec": spec,
@@ -158,13 +160,13 @@ mod tests {
     const EXPECTED: &str = "derived-isrlchlhrq";
 
     #[test]
-    fn addresses_fit_from_the_first_on() {
+    fn matching_addresses_form_a_prefix() {
         let ips = |texts: &[&str]| texts.iter().map(|t| t.parse().unwrap()).collect::<Vec<IpAddr>>();
         let (v4, v6) = (IpFamily::V4, IpFamily::V6);
         let both = ips(&["10.0.0.1", "fd00::1"]);
-        assert_eq!(fitting(&both, &[v4, v6]), both);
-        assert_eq!(fitting(&both, &[v4]), ips(&["10.0.0.1"]));
-        assert_eq!(fitting(&both, &[v6, v4]), ips(&[]));
-        assert_eq!(fitting(&ips(&["10.0.0.1"]), &[v4, v6]), ips(&["10.0.0.1"]));
+        assert_eq!(matching_addresses(&both, &[v4, v6]), both);
+        assert_eq!(matching_addresses(&both, &[v4]), ips(&["10.0.0.1"]));
+        assert_eq!(matching_addresses(&both, &[v6, v4]), ips(&[]));
+        assert_eq!(matching_addresses(&ips(&["10.0.0.1"]), &[v4, v6]), ips(&["10.0.0.1"]));
     }
 }

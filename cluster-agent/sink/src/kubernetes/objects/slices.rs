@@ -2,31 +2,31 @@
 
 mod pack;
 
-use super::backends::{Chosen, Place};
-use super::remote_networks::{self, Far};
-use crate::kubernetes::cache::by_service::Scene;
-use crate::kubernetes::cache::object::{Kind, Owner};
-use crate::kubernetes::schema::Missing;
-use pack::{MOST, Packs, pack};
+use super::backends::{ActivePriorities, SliceBackend};
+use super::remote_networks::{self, RemoteClusterRoute};
+use crate::kubernetes::cache::by_service::ServiceObjects;
+use crate::kubernetes::cache::object::{ObjectOwnership, SinkKind};
+use crate::kubernetes::schema::UnsupportedFields;
+use pack::{MAX_ENDPOINTS_PER_SLICE, SliceAssignments, pack};
 use sealane_agent_model::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
-use sealane_agent_model::proxy_config::Outbound;
-use sealane_core::labels::{MANAGER, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
-use sealane_core::model::service::{IpFamily, ServiceType, Traffic};
+use sealane_agent_model::proxy_config::OutboundService;
+use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
+use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::name::{ClusterName, PortName, TopologyName};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The label by which kube-proxy finds the slices of a Service.
-pub const KUBE_PROXY: &str = "kubernetes.io/service-name";
+pub const KUBE_PROXY_SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 /// The zone hint of an endpoint that has no zone, or one without local nodes. kube-proxy honors hints only if every endpoint
 /// has one. Its real zone name is unsafe, because a local zone in another region may have the same name.
-const ELSEWHERE: &str = "elsewhere.sealane.dev";
+const NO_LOCAL_ZONE_HINT: &str = "elsewhere.sealane.dev";
 
 /// A desired slice, without its owner and revision.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Slice {
+pub struct DesiredSlice {
     /// The EndpointSlice's name.
     pub name: String,
     /// Whether kube-proxy may use the slice.
@@ -44,7 +44,7 @@ pub struct Slice {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Group {
+struct SliceGroupKey {
     cluster: ClusterName,
     family: IpFamily,
     chosen: bool,
@@ -57,52 +57,52 @@ struct Group {
 /// imports have none. `far` holds the routes to other networks, whose gateway ports are recorded even if no gateway listens.
 #[must_use]
 pub fn slices(
-    outbound: &Outbound,
-    places: &[Place],
-    far: &[Far],
+    outbound: &OutboundService,
+    backends: &[SliceBackend],
+    far: &[RemoteClusterRoute],
     derived: &str,
-    scene: &Scene,
-    missing: &Missing,
-) -> Vec<Slice> {
+    observed: &ServiceObjects,
+    missing: &UnsupportedFields,
+) -> Vec<DesiredSlice> {
     let import = &outbound.import;
     let headless = import.service_type == ServiceType::Headless;
-    let chosen = Chosen::of(outbound, places);
-    let mut groups: BTreeMap<Group, Vec<&Place>> = BTreeMap::new();
-    for place in places {
-        for (chosen, ports) in chosen.split(place) {
-            if place.draining && !chosen {
+    let chosen = ActivePriorities::of(outbound, backends);
+    let mut groups: BTreeMap<SliceGroupKey, Vec<&SliceBackend>> = BTreeMap::new();
+    for backend in backends {
+        for (chosen, ports) in chosen.split(backend) {
+            if backend.draining && !chosen {
                 continue;
             }
             // A headless service need not have ports.
-            let bare = headless && !chosen && place.ports.is_empty();
+            let bare = headless && !chosen && backend.ports.is_empty();
             if !ports.is_empty() || bare {
-                let family = family_of(place.address);
-                let (cluster, gateways) = (place.cluster.clone(), place.is_gateway);
-                let group = Group { cluster, family, chosen, ports, gateways };
-                groups.entry(group).or_default().push(place);
+                let family = family_of(backend.address);
+                let (cluster, gateways) = (backend.cluster.clone(), backend.is_gateway);
+                let group = SliceGroupKey { cluster, family, chosen, ports, gateways };
+                groups.entry(group).or_default().push(backend);
             }
         }
     }
-    let bare = far.iter().flat_map(|far| bare(far, &chosen, &groups)).collect::<Vec<_>>();
+    let bare = far.iter().flat_map(|far| groups_without_gateways(far, &chosen, &groups)).collect::<Vec<_>>();
     groups.extend(bare.into_iter().map(|group| (group, Vec::new())));
-    let hints = Hints::of(outbound, &groups, missing);
+    let hints = TopologyHints::of(outbound, &groups, missing);
     let mut slices = Vec::new();
-    for (group, places) in &groups {
-        let (base, hints) = (base(outbound, group), hints.filter(|_| group.chosen));
+    for (group, backends) in &groups {
+        let (base, hints) = (base_name(outbound, group), hints.filter(|_| group.chosen));
         // Endpoints are keyed by address; the first of two duplicates wins.
-        let places: BTreeMap<IpAddr, &Place> =
-            places.iter().rev().map(|place| (place.address, *place)).collect();
-        let wanted: BTreeSet<IpAddr> = places.keys().copied().collect();
+        let backends: BTreeMap<IpAddr, &SliceBackend> =
+            backends.iter().rev().map(|backend| (backend.address, *backend)).collect();
+        let wanted: BTreeSet<IpAddr> = backends.keys().copied().collect();
         let packs = match group.gateways {
             // One slice of gateways is enough. Even an empty one is needed, to record the gateway ports.
-            true => Packs::from([(0, wanted.into_iter().take(MOST).collect())]),
-            false => pack(&there(scene, &base), &wanted),
+            true => SliceAssignments::from([(0, wanted.into_iter().take(MAX_ENDPOINTS_PER_SLICE).collect())]),
+            false => pack(&existing_slices(observed, &base), &wanted),
         };
         for (number, addresses) in packs {
-            let held = addresses.iter().filter_map(|address| places.get(address));
-            let endpoints = held.map(|place| endpoint(place, headless, hints)).collect();
+            let held = addresses.iter().filter_map(|address| backends.get(address));
+            let endpoints = held.map(|backend| endpoint(backend, headless, hints)).collect();
             let ports = slice_ports(&import.ports, &group.ports);
-            slices.push(Slice {
+            slices.push(DesiredSlice {
                 name: name(&base, number),
                 chosen: group.chosen,
                 labels: labels(outbound, group, derived),
@@ -119,14 +119,19 @@ pub fn slices(
 }
 
 /// The groups for gateway ports on which no gateway listens.
-fn bare(far: &Far, chosen: &Chosen, groups: &BTreeMap<Group, Vec<&Place>>) -> impl Iterator<Item = Group> {
-    let (mut doors, family) = (far.doors.clone(), far.family);
+fn groups_without_gateways(
+    far: &RemoteClusterRoute,
+    chosen: &ActivePriorities,
+    groups: &BTreeMap<SliceGroupKey, Vec<&SliceBackend>>,
+) -> impl Iterator<Item = SliceGroupKey> {
+    let (mut gateway_ports, family) = (far.gateway_ports.clone(), far.family);
     for group in groups.keys().filter(|group| group.gateways && group.cluster == far.cluster) {
-        doors.retain(|name, door| group.ports.get(name) != Some(door));
+        gateway_ports.retain(|name, gateway_port| group.ports.get(name) != Some(gateway_port));
     }
-    let parts = chosen.split_bare(far, doors).into_iter().filter(|(_, ports)| !ports.is_empty());
+    let parts =
+        chosen.split_without_gateways(far, gateway_ports).into_iter().filter(|(_, ports)| !ports.is_empty());
     let cluster = far.cluster.clone();
-    parts.map(move |(chosen, ports)| Group {
+    parts.map(move |(chosen, ports)| SliceGroupKey {
         cluster: cluster.clone(),
         family,
         chosen,
@@ -137,90 +142,100 @@ fn bare(far: &Far, chosen: &Chosen, groups: &BTreeMap<Group, Vec<&Place>>) -> im
 
 /// The kind of topology hints for kube-proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hints {
+enum TopologyHints {
     Zone,
     Node,
 }
 
-impl Hints {
+impl TopologyHints {
     /// Chooses the hints that implement `trafficDistribution`. kube-proxy honors them only if every endpoint has one.
-    fn of(outbound: &Outbound, groups: &BTreeMap<Group, Vec<&Place>>, missing: &Missing) -> Option<Self> {
-        let zone_first = outbound.traffic == Traffic::Zone;
+    fn of(
+        outbound: &OutboundService,
+        groups: &BTreeMap<SliceGroupKey, Vec<&SliceBackend>>,
+        missing: &UnsupportedFields,
+    ) -> Option<Self> {
+        let zone_first = outbound.traffic == TrafficPolicy::Zone;
         let wanted = match (outbound.traffic, outbound.import.traffic_distribution.as_deref()) {
             // No hints: every endpoint gets the same share.
-            (Traffic::Spread, _) => return None,
-            (Traffic::Zone, _) => Hints::Zone,
-            (Traffic::Local, Some("PreferSameNode")) if !missing.node_hints => Hints::Node,
-            (Traffic::Local, Some("PreferClose" | "PreferSameZone" | "PreferSameNode")) => Hints::Zone,
-            (Traffic::Local, _) => return None,
+            (TrafficPolicy::Spread, _) => return None,
+            (TrafficPolicy::Zone, _) => TopologyHints::Zone,
+            (TrafficPolicy::Local, Some("PreferSameNode")) if !missing.node_hints => TopologyHints::Node,
+            (TrafficPolicy::Local, Some("PreferClose" | "PreferSameZone" | "PreferSameNode")) => {
+                TopologyHints::Zone
+            }
+            (TrafficPolicy::Local, _) => return None,
         };
-        let chosen: Vec<&Place> = groups
+        let chosen: Vec<&SliceBackend> = groups
             .iter()
             .filter(|(group, _)| group.chosen)
-            .flat_map(|(_, places)| places.iter().copied())
+            .flat_map(|(_, backends)| backends.iter().copied())
             .collect();
-        if wanted == Hints::Node && chosen.iter().all(|place| place.node.is_some()) {
-            return Some(Hints::Node);
+        if wanted == TopologyHints::Node && chosen.iter().all(|backend| backend.node.is_some()) {
+            return Some(TopologyHints::Node);
         }
         // Only local endpoints have a node, so fall back to zones. Without an endpoint in a local zone, no hints are set.
         // With zone preference, an endpoint without a zone ranks lower.
-        let zoned = zone_first || chosen.iter().all(|place| place.zone.is_some());
-        (zoned && chosen.iter().any(|place| place.near)).then_some(Hints::Zone)
+        let zoned = zone_first || chosen.iter().all(|backend| backend.zone.is_some());
+        (zoned && chosen.iter().any(|backend| backend.in_local_zone)).then_some(TopologyHints::Zone)
     }
 }
 
-fn endpoint(place: &Place, headless: bool, hints: Option<Hints>) -> Value {
+fn endpoint(backend: &SliceBackend, headless: bool, hints: Option<TopologyHints>) -> Value {
     // A gateway stays ready even if the pods behind it are terminating.
-    let conditions = endpoint_conditions(place.draining && !place.is_gateway);
-    let mut endpoint = json!({ "addresses": [place.address], "conditions": conditions });
-    if let Some(hostname) = place.hostname.as_ref().filter(|_| headless) {
+    let conditions = endpoint_conditions(backend.draining && !backend.is_gateway);
+    let mut endpoint = json!({ "addresses": [backend.address], "conditions": conditions });
+    if let Some(hostname) = backend.hostname.as_ref().filter(|_| headless) {
         endpoint["hostname"] = json!(hostname.as_str());
     }
-    if let Some(zone) = &place.zone {
+    if let Some(zone) = &backend.zone {
         endpoint["zone"] = json!(zone.as_str());
     }
-    if hints == Some(Hints::Zone) || (hints.is_some() && place.zone.is_some()) {
-        let zone = place.zone.as_ref().filter(|_| place.near);
-        let hint = zone.map_or(ELSEWHERE, TopologyName::as_str);
+    if hints == Some(TopologyHints::Zone) || (hints.is_some() && backend.zone.is_some()) {
+        let zone = backend.zone.as_ref().filter(|_| backend.in_local_zone);
+        let hint = zone.map_or(NO_LOCAL_ZONE_HINT, TopologyName::as_str);
         endpoint["hints"] = json!({ "forZones": [{ "name": hint }] });
     }
-    if let Some(node) = &place.node {
+    if let Some(node) = &backend.node {
         endpoint["nodeName"] = json!(node);
-        if hints == Some(Hints::Node) {
+        if hints == Some(TopologyHints::Node) {
             endpoint["hints"]["forNodes"] = json!([{ "name": node }]);
         }
     }
     endpoint
 }
 
-fn labels(outbound: &Outbound, group: &Group, derived: &str) -> BTreeMap<String, String> {
+fn labels(outbound: &OutboundService, group: &SliceGroupKey, derived: &str) -> BTreeMap<String, String> {
     let label = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let mut labels = BTreeMap::from([
         label(SLICE_SERVICE, outbound.import.service.name.as_str()),
         label(SLICE_SOURCE, group.cluster.as_str()),
-        label(SLICE_MANAGER, MANAGER),
+        label(SLICE_MANAGER, MANAGER_NAME),
     ]);
     if group.chosen {
-        labels.extend([label(KUBE_PROXY, derived)]);
+        labels.extend([label(KUBE_PROXY_SERVICE_LABEL, derived)]);
     }
     labels
 }
 
 /// The annotation with a group's gateway ports, from which all replicas and the next leader learn them.
-fn annotations(outbound: &Outbound, group: &Group) -> BTreeMap<String, String> {
-    let record =
-        || (remote_networks::RECORD.to_owned(), remote_networks::write(&outbound.import.ports, &group.ports));
+fn annotations(outbound: &OutboundService, group: &SliceGroupKey) -> BTreeMap<String, String> {
+    let record = || {
+        (
+            remote_networks::GATEWAY_PORTS_ANNOTATION.to_owned(),
+            remote_networks::format_ports_annotation(&outbound.import.ports, &group.ports),
+        )
+    };
     group.gateways.then(record).into_iter().collect()
 }
 
 /// The name of a group's first slice. It depends on whether kube-proxy may use the group: kube-proxy keeps the endpoints of
 /// a slice that loses its label, so a change of selection must use another slice.
-fn base(outbound: &Outbound, group: &Group) -> String {
+fn base_name(outbound: &OutboundService, group: &SliceGroupKey) -> String {
     let ports: Vec<String> = group.ports.iter().map(|(name, port)| format!("{name}={port}")).collect();
     let chosen = if group.chosen { "chosen" } else { "known" };
-    let whose = if group.gateways { "gateways" } else { "0" };
-    let apart = [group.family.as_str(), &ports.join(","), chosen, whose].join("/");
-    slice_name(&outbound.import.service, &group.cluster, &apart)
+    let endpoint_kind = if group.gateways { "gateways" } else { "0" };
+    let discriminator = [group.family.as_str(), &ports.join(","), chosen, endpoint_kind].join("/");
+    slice_name(&outbound.import.service, &group.cluster, &discriminator)
 }
 
 /// The name of a group's slice with this number.
@@ -237,9 +252,10 @@ fn number(base: &str, name: &str) -> Option<usize> {
 }
 
 /// The existing managed slices of a group.
-fn there(scene: &Scene, base: &str) -> Packs {
-    let ours = scene.of(Kind::Slice).filter(|(_, seen)| !matches!(seen.owner, Owner::Foreign(_)));
-    let numbered = ours.filter_map(|(key, seen)| Some((number(base, &key.name)?, seen)));
+fn existing_slices(observed: &ServiceObjects, base: &str) -> SliceAssignments {
+    let managed =
+        observed.of(SinkKind::Slice).filter(|(_, seen)| !matches!(seen.owner, ObjectOwnership::Foreign(_)));
+    let numbered = managed.filter_map(|(key, seen)| Some((number(base, &key.name)?, seen)));
     numbered.map(|(number, seen)| (number, seen.addresses.iter().copied().collect())).collect()
 }
 
@@ -248,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slice_s_name_tells_its_number_in_its_group() {
+    fn slice_name_encodes_its_number() {
         for at in [0, 1, 10] {
             assert_eq!(number("web-west-abc", &name("web-west-abc", at)), Some(at));
         }

@@ -2,15 +2,15 @@
 //! this cluster's gateways, which forward to that endpoint only. The import's name resolves to these addresses, never to the
 //! endpoint's own, which may belong to another pod here.
 
-use super::Planner;
-use crate::kubernetes::cache::object::{Kind, ObjectKey, Seen};
-use crate::kubernetes::objects::backends::Place;
+use super::ServicePlanner;
+use crate::kubernetes::cache::object::{ObjectKey, ObservedObject, SinkKind};
+use crate::kubernetes::objects::backends::SliceBackend;
 use crate::kubernetes::objects::derived;
-use crate::kubernetes::objects::remote_networks::{self, Instance};
-use crate::kubernetes::objects::slices::{KUBE_PROXY, Slice};
+use crate::kubernetes::objects::remote_networks::{self, RemoteInstance};
+use crate::kubernetes::objects::slices::{DesiredSlice, KUBE_PROXY_SERVICE_LABEL};
 use sealane_agent_model::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
-use sealane_agent_model::proxy_config::Outbound;
-use sealane_core::labels::{MANAGER, SLICE_MANAGER, SLICE_SOURCE};
+use sealane_agent_model::proxy_config::OutboundService;
+use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SOURCE};
 use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::{EndpointId, PortName};
 use sealane_core::view::Import;
@@ -19,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The route to one remote endpoint.
-struct Way<'a> {
+struct InstanceRoute<'a> {
     id: &'a EndpointId,
-    instance: Instance<'a>,
+    instance: RemoteInstance<'a>,
     /// Its gateway ports, by the import's port names.
-    doors: BTreeMap<PortName, u16>,
+    gateway_ports: BTreeMap<PortName, u16>,
     /// The gateways that listen on all of those ports.
     gateways: BTreeSet<IpAddr>,
     /// The IP family of its local address and of these gateways.
@@ -32,89 +32,101 @@ struct Way<'a> {
     service: ObjectKey,
 }
 
-impl Planner<'_> {
+impl ServicePlanner<'_> {
     /// Whether this cluster's gateways accept calls for this import from clients of these IP families.
-    pub(super) fn is_opened(&self, import: &Import, families: &[IpFamily]) -> bool {
+    pub(super) fn has_open_gateway_ports(&self, import: &Import, families: &[IpFamily]) -> bool {
         match import.service_type {
             ServiceType::ClusterSetIp => {
-                self.heard.keys().any(|gateway| families.contains(&family_of(*gateway)))
+                self.listening.keys().any(|gateway| families.contains(&family_of(*gateway)))
             }
-            ServiceType::Headless => self.ways(import).iter().any(|way| self.address(way).is_some()),
+            ServiceType::Headless => {
+                self.instance_routes(import).iter().any(|route| self.address(route).is_some())
+            }
         }
     }
 
     /// The routes to the endpoints that have gateway ports.
-    fn ways<'a>(&self, import: &'a Import) -> Vec<Way<'a>> {
-        let Some(first) = self.setting.families.first().copied() else { return Vec::new() };
-        let way = |(id, instance): (&'a EndpointId, Instance<'a>)| {
-            let service = self.key(Kind::Service, &derived::name_of_endpoint(self.service, id));
+    fn instance_routes<'a>(&self, import: &'a Import) -> Vec<InstanceRoute<'a>> {
+        let Some(first) = self.context.families.first().copied() else { return Vec::new() };
+        let route = |(id, instance): (&'a EndpointId, RemoteInstance<'a>)| {
+            let service = self.key(SinkKind::Service, &derived::name_of_endpoint(self.service, id));
             // An existing Service keeps its IP family.
             let address = self.derived(&service).and_then(|seen| seen.addresses.first());
             let family = address.map_or(first, |address| family_of(*address));
-            let doors = instance.doors(import, id, &self.learnt.doors);
-            let all = |open: &BTreeSet<u16>| doors.values().all(|door| open.contains(door));
-            let gateways = self.heard.iter().filter(|(at, open)| family_of(**at) == family && all(open));
+            let gateway_ports = instance.gateway_ports(import, id, &self.feedback.gateway_ports);
+            let all =
+                |open: &BTreeSet<u16>| gateway_ports.values().all(|gateway_port| open.contains(gateway_port));
+            let gateways = self.listening.iter().filter(|(at, open)| family_of(**at) == family && all(open));
             let gateways = gateways.map(|(gateway, _)| *gateway).collect();
-            Way { id, instance, doors, gateways, family, service }
+            InstanceRoute { id, instance, gateway_ports, gateways, family, service }
         };
-        let ways = remote_networks::instances(import).into_iter().map(way);
-        ways.filter(|way| !way.doors.is_empty()).collect()
+        let routes = remote_networks::instances(import).into_iter().map(route);
+        routes.filter(|route| !route.gateway_ports.is_empty()).collect()
     }
 
     /// An endpoint's local address, while a gateway routes to it.
-    fn address(&self, way: &Way<'_>) -> Option<IpAddr> {
-        let service = self.derived(&way.service).filter(|_| !way.gateways.is_empty())?;
+    fn address(&self, route: &InstanceRoute<'_>) -> Option<IpAddr> {
+        let service = self.derived(&route.service).filter(|_| !route.gateways.is_empty())?;
         service.addresses.first().copied()
     }
 
     /// Plans the Service and slice of each remote endpoint. Returns the endpoints as backends at their local addresses.
-    pub(super) fn instances(&mut self, outbound: &Outbound, seen: &Seen) -> Vec<Place> {
+    pub(super) fn instances(
+        &mut self,
+        outbound: &OutboundService,
+        seen: &ObservedObject,
+    ) -> Vec<SliceBackend> {
         let import = &outbound.import;
-        let owner = self.reference(Kind::Import, self.service.name.as_str(), &seen.uid);
-        let (scene, mut places) = (self.scene, Vec::new());
-        for way in self.ways(import) {
-            self.wanted.extend(&way.gateways);
-            self.slice(self.slice_of(import, &way), &owner);
-            places.extend(self.address(&way).map(|address| way.instance.place(address)));
-            let service = scene.objects.get(&way.service);
+        let owner = self.reference(SinkKind::Import, self.service.name.as_str(), &seen.uid);
+        let (observed, mut backends) = (self.observed, Vec::new());
+        for route in self.instance_routes(import) {
+            self.desired_addresses.extend(&route.gateways);
+            self.slice(self.slice_of(import, &route), &owner);
+            backends.extend(self.address(&route).map(|address| route.instance.backend(address)));
+            let service = observed.objects.get(&route.service);
             // Do not spend a Service address before a gateway routes there.
-            if service.is_none() && way.gateways.is_empty() {
+            if service.is_none() && route.gateways.is_empty() {
                 continue;
             }
-            if let Some(message) = self.stranger(&way.service) {
-                self.in_the_way.get_or_insert(message);
+            if let Some(message) = self.foreign_conflict(&route.service) {
+                self.conflict.get_or_insert(message);
                 continue;
             }
-            let body =
-                derived::body_of_endpoint(import, way.id, way.family, owner.clone(), &self.setting.marks);
-            self.main(&way.service, service, body);
+            let body = derived::body_of_endpoint(
+                import,
+                route.id,
+                route.family,
+                owner.clone(),
+                &self.context.extra_metadata,
+            );
+            self.main(&route.service, service, body);
         }
-        places
+        backends
     }
 
     /// The slice of the gateways that lead to an endpoint; it also records the gateway ports. It lacks the import's label,
     /// so that DNS servers do not take the gateways for the import's endpoints.
-    fn slice_of(&self, import: &Import, way: &Way<'_>) -> Slice {
+    fn slice_of(&self, import: &Import, route: &InstanceRoute<'_>) -> DesiredSlice {
         let text = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let doors = remote_networks::write(&import.ports, &way.doors);
+        let gateway_ports = remote_networks::format_ports_annotation(&import.ports, &route.gateway_ports);
         let endpoint =
             |gateway: &IpAddr| json!({ "addresses": [gateway], "conditions": endpoint_conditions(false) });
-        let apart = format!("{}/{}/{doors}", way.family.as_str(), way.id);
-        Slice {
-            name: slice_name(self.service, way.instance.cluster, &apart),
+        let apart = format!("{}/{}/{gateway_ports}", route.family.as_str(), route.id);
+        DesiredSlice {
+            name: slice_name(self.service, route.instance.cluster, &apart),
             chosen: true,
             labels: BTreeMap::from([
-                text(KUBE_PROXY, &way.service.name),
-                text(SLICE_SOURCE, way.instance.cluster.as_str()),
-                text(SLICE_MANAGER, MANAGER),
+                text(KUBE_PROXY_SERVICE_LABEL, &route.service.name),
+                text(SLICE_SOURCE, route.instance.cluster.as_str()),
+                text(SLICE_MANAGER, MANAGER_NAME),
             ]),
             annotations: BTreeMap::from([
-                text(remote_networks::RECORD, &doors),
-                text(remote_networks::ENDPOINT, way.id.as_str()),
+                text(remote_networks::GATEWAY_PORTS_ANNOTATION, &gateway_ports),
+                text(remote_networks::ENDPOINT_ANNOTATION, route.id.as_str()),
             ]),
-            family: way.family,
-            endpoints: way.gateways.iter().map(endpoint).collect(),
-            ports: slice_ports(&import.ports, &way.doors).iter().map(|port| json!(port)).collect(),
+            family: route.family,
+            endpoints: route.gateways.iter().map(endpoint).collect(),
+            ports: slice_ports(&import.ports, &route.gateway_ports).iter().map(|port| json!(port)).collect(),
         }
     }
 }

@@ -1,36 +1,36 @@
 //! Computes the status conditions of each AccessPolicy. Pure.
 
-use sealane_agent_model::desired::{Draft, shorten};
-use sealane_agent_model::index::policy::{Mode, Mtls};
-use sealane_agent_model::index::{Index, OPEN_PORTS, PastSidecar, Policy, PolicyKey};
-use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
-use sealane_agent_model::truncated_list::Few;
+use sealane_agent_model::desired::{ConditionDraft, shorten};
+use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode};
+use sealane_agent_model::index::{ClusterIndex, IndexedPolicy, OPEN_PORTS, PolicyKey, SidecarBypass};
+use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
+use sealane_agent_model::truncated_list::TruncatedList;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The type of the condition that lists denied callers.
-const REFUSED: &str = "CallersRefused";
+const CALLERS_REFUSED_CONDITION: &str = "CallersRefused";
 
 /// The conditions of one policy, without transition times.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct DesiredPolicyStatus {
     /// The observed generation.
     pub(super) generation: Option<i64>,
-    pub(super) drafts: Vec<Draft>,
+    pub(super) drafts: Vec<ConditionDraft>,
 }
 
 /// Callers that a policy denied, or would deny.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Callers {
+pub(super) struct DeniedCallers {
     pub(super) refused: BTreeSet<String>,
-    pub(super) passed: BTreeSet<String>,
+    pub(super) audited: BTreeSet<String>,
 }
 
 /// The callers that proxies report, by the policy's `namespace/name`.
-pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeMap<String, Callers> {
-    let mut all: BTreeMap<String, Callers> = BTreeMap::new();
-    for Judged { policy, caller, passed, .. } in proxies.flat_map(|proxy| &proxy.judged) {
+pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeMap<String, DeniedCallers> {
+    let mut all: BTreeMap<String, DeniedCallers> = BTreeMap::new();
+    for DeniedCalls { policy, caller, passed, .. } in proxies.flat_map(|proxy| &proxy.judged) {
         let callers = all.entry(policy.clone()).or_default();
-        let callers = if *passed { &mut callers.passed } else { &mut callers.refused };
+        let callers = if *passed { &mut callers.audited } else { &mut callers.refused };
         callers.insert(caller.clone());
     }
     all
@@ -38,18 +38,18 @@ pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTr
 
 /// The ways in which callers can bypass a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Gaps {
+struct EnforcementGaps {
     /// Whether the policy selects any pod.
-    selects: bool,
+    selects_pods: bool,
     /// Pods without a sidecar. Any client that reaches their addresses bypasses all proxies and gateways: local pods always
     /// can, and in a flat network so can those of other clusters.
-    bare: Few,
+    without_sidecar: TruncatedList,
     /// Pods whose mTLS mode is not strict, so plaintext callers reach the application's port.
-    open: Few,
+    not_strict: TruncatedList,
     /// Pods that should have inbound capture but do not, according to their sidecar or the webhook's annotation.
-    uncaptured: Few,
+    uncaptured: TruncatedList,
     /// Pods with inbound capture that exclude some ports.
-    excluded: Few,
+    excluded: TruncatedList,
 }
 
 /// The pods, as `namespace/name`, whose sidecars report that callers bypass them.
@@ -58,41 +58,45 @@ pub(super) fn uncaptured<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> 
 }
 
 /// The desired conditions of all policies.
-pub(super) fn all(
-    index: &Index,
-    callers: &BTreeMap<String, Callers>,
+pub(super) fn desired_statuses(
+    index: &ClusterIndex,
+    callers: &BTreeMap<String, DeniedCallers>,
     uncaptured: &BTreeSet<String>,
-) -> BTreeMap<PolicyKey, Wanted> {
+) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
     let gaps = gaps(index, uncaptured);
-    let nobody = Callers::default();
+    let no_callers = DeniedCallers::default();
     let wanted = index.policies.iter().map(|(key, policy)| {
         let gaps = gaps.get(key).cloned().unwrap_or_default();
-        let callers = callers.get(&policy.access.name).unwrap_or(&nobody);
+        let callers = callers.get(&policy.access.name).unwrap_or(&no_callers);
         let drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
-        (key.clone(), Wanted { generation: policy.generation, drafts })
+        (key.clone(), DesiredPolicyStatus { generation: policy.generation, drafts })
     });
     wanted.collect()
 }
 
 /// Finds the gaps of all policies in one scan of the pods.
-fn gaps<'a>(index: &'a Index, uncaptured: &BTreeSet<String>) -> BTreeMap<&'a PolicyKey, Gaps> {
-    let mut all: BTreeMap<&PolicyKey, Gaps> = BTreeMap::new();
+fn gaps<'a>(
+    index: &'a ClusterIndex,
+    uncaptured: &BTreeSet<String>,
+) -> BTreeMap<&'a PolicyKey, EnforcementGaps> {
+    let mut all: BTreeMap<&PolicyKey, EnforcementGaps> = BTreeMap::new();
     if index.policies.is_empty() {
         return all;
     }
     for (key, pod) in &index.pods {
         let is_uncaptured = !uncaptured.is_empty() && uncaptured.contains(&key.to_string());
-        let is_strict = index.mtls_of(&key.namespace, pod).is_some_and(|(_, mtls)| mtls == Mtls::Strict);
+        let is_strict =
+            index.mtls_of(&key.namespace, pod).is_some_and(|(_, mtls)| mtls == PodMtlsMode::Strict);
         for (policy, _) in index.policies_of(&key.namespace, Some(pod)) {
             let gaps = all.entry(policy).or_default();
-            gaps.selects = true;
+            gaps.selects_pods = true;
             if pod.inbound_port.is_none() {
-                gaps.bare.add(key);
+                gaps.without_sidecar.add(key);
             } else if !is_strict {
-                gaps.open.add(key);
-            } else if is_uncaptured || pod.past_sidecar == PastSidecar::Everything {
+                gaps.not_strict.add(key);
+            } else if is_uncaptured || pod.bypass == SidecarBypass::Everything {
                 gaps.uncaptured.add(key);
-            } else if pod.past_sidecar == PastSidecar::SomePorts {
+            } else if pod.bypass == SidecarBypass::SomePorts {
                 gaps.excluded.add(key);
             }
         }
@@ -100,39 +104,39 @@ fn gaps<'a>(index: &'a Index, uncaptured: &BTreeSet<String>) -> BTreeMap<&'a Pol
     all
 }
 
-fn accepted(policy: &Policy) -> Draft {
-    if policy.flaws.is_empty() {
-        return Draft::new("Accepted", "True", "Accepted", "the policy is valid".to_owned());
+fn accepted(policy: &IndexedPolicy) -> ConditionDraft {
+    if policy.errors.is_empty() {
+        return ConditionDraft::new("Accepted", "True", "Accepted", "the policy is valid".to_owned());
     }
-    let flaws = policy.flaws.join("; ");
-    let message = format!("until this is corrected the policy admits nobody: {flaws}");
-    Draft::new("Accepted", "False", "Invalid", shorten(message))
+    let field_errors = policy.errors.join("; ");
+    let message = format!("until this is corrected the policy admits nobody: {field_errors}");
+    ConditionDraft::new("Accepted", "False", "Invalid", shorten(message))
 }
 
 /// The `Enforced` condition: whether the policy applies to every caller of its pods.
-fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
+fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     let mut why = Vec::new();
     if policy.access.rules.is_empty() && policy.mtls.is_none() {
         why.push(("NoRules", "it has neither rules nor mtls, so it denies no caller".to_owned()));
-    } else if !gaps.selects {
+    } else if !gaps.selects_pods {
         why.push(("NoPods", "it selects no pod that is there now".to_owned()));
     }
-    if policy.access.mode == Mode::Audit && !policy.access.rules.is_empty() {
+    if policy.access.mode == AccessPolicyMode::Audit && !policy.access.rules.is_empty() {
         let message = "spec.mode is Audit: callers that match no rule are allowed and reported";
         why.push(("Audit", message.to_owned()));
     }
-    if !gaps.bare.is_empty() {
+    if !gaps.without_sidecar.is_empty() {
         let message = format!(
             "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies \
              and gateways: {}. Add a sidecar, or block callers with a NetworkPolicy",
-            gaps.bare
+            gaps.without_sidecar
         );
         why.push(("PodsWithoutProxy", message));
     }
-    if !gaps.open.is_empty() {
+    if !gaps.not_strict.is_empty() {
         let message = format!(
             "plaintext callers bypass the sidecars of these pods: {}. Set spec.mtls to Strict",
-            gaps.open
+            gaps.not_strict
         );
         why.push(("Unencrypted", message));
     }
@@ -153,7 +157,7 @@ fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
         why.push(("ExcludedPorts", message));
     }
     if why.is_empty() {
-        return Draft::new(
+        return ConditionDraft::new(
             "Enforced",
             "True",
             "Enforced",
@@ -161,33 +165,33 @@ fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
         );
     }
     let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
-    Draft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
+    ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
 }
 
 /// The condition that lists the callers that a policy denies.
-pub(super) fn refused(callers: &Callers) -> Draft {
-    let Callers { refused, passed } = callers;
-    let tried = "allowed, because the policy is in audit mode";
-    let told = [("Refused", "refused", refused), ("WouldRefuse", tried, passed)];
-    let told: Vec<_> = told.into_iter().filter(|(.., callers)| !callers.is_empty()).collect();
-    if told.is_empty() {
+pub(super) fn refused(callers: &DeniedCallers) -> ConditionDraft {
+    let DeniedCallers { refused, audited } = callers;
+    let audited_label = "allowed, because the policy is in audit mode";
+    let groups = [("Refused", "refused", refused), ("WouldRefuse", audited_label, audited)];
+    let groups: Vec<_> = groups.into_iter().filter(|(.., callers)| !callers.is_empty()).collect();
+    if groups.is_empty() {
         let message = "no connected proxy reports a caller that the policy denies";
-        return Draft::new(REFUSED, "False", "NoCallers", message.to_owned());
+        return ConditionDraft::new(CALLERS_REFUSED_CONDITION, "False", "NoCallers", message.to_owned());
     }
-    let reasons: Vec<&str> = told.iter().map(|(reason, ..)| *reason).collect();
-    let mut said: Vec<String> = told
+    let reasons: Vec<&str> = groups.iter().map(|(reason, ..)| *reason).collect();
+    let mut parts: Vec<String> = groups
         .iter()
-        .map(|(_, what, callers)| format!("{what}: {}", callers.iter().collect::<Few>()))
+        .map(|(_, what, callers)| format!("{what}: {}", callers.iter().collect::<TruncatedList>()))
         .collect();
     let is_known = |caller: &String| caller.starts_with("spiffe://");
-    let all = || refused.iter().chain(passed);
+    let all = || refused.iter().chain(audited);
     if all().any(is_known) {
-        said.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
+        parts.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
     }
     if !all().all(is_known) {
-        said.push("an address means a plaintext caller: give its pod a sidecar".to_owned());
+        parts.push("an address means a plaintext caller: give its pod a sidecar".to_owned());
     }
-    Draft::new(REFUSED, "True", &reasons.join(","), shorten(said.join("; ")))
+    ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", &reasons.join(","), shorten(parts.join("; ")))
 }
 
 #[cfg(test)]

@@ -3,16 +3,16 @@
 //! Invariant: each agent replica reports on the proxies connected to it, whether or not it is the leader. So every denial is
 //! reported by one replica.
 
-use super::conditions::{self, Callers};
+use super::conditions::{self, DeniedCallers};
 use super::resource;
-use crate::kubernetes::api::{RequestError, ask};
+use crate::kubernetes::api::{SinkRequestError, with_write_timeout};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::api::{Api, ApiResource};
 use sealane_agent_k8s;
-use sealane_agent_k8s::object::Object;
-use sealane_agent_model::desired::Draft;
-use sealane_agent_model::index::{Index, PolicyKey};
+use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_model::desired::ConditionDraft;
+use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
@@ -23,17 +23,17 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// Throttles the checks, because proxies report constantly.
-const REST: Duration = Duration::from_secs(5);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A check also runs after this time without a change, for Events that were rate limited.
-const LOOK: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum interval between Events about one policy.
-const AGAIN: Duration = Duration::from_secs(300);
+const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The inputs of the policy Events.
 #[derive(Debug)]
-pub struct Reports {
+pub struct PolicyEventRecorder {
     /// The index of the cluster's objects.
-    pub index: Arc<RwLock<Index>>,
+    pub index: Arc<RwLock<ClusterIndex>>,
     /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The name of this replica in Events.
@@ -41,53 +41,57 @@ pub struct Reports {
 }
 
 /// The time and message of each policy's last Event.
-type Told = BTreeMap<PolicyKey, (Instant, String)>;
+type LastPolicyEvents = BTreeMap<PolicyKey, (Instant, String)>;
 
 /// Records Events on AccessPolicies until stopped.
-pub async fn keep_telling(client: Client, mut reports: Reports, stop: CancellationToken) {
-    let (resource, mut told) = (resource(), Told::new());
+pub async fn run_policy_event_recorder(
+    client: Client,
+    mut recorder: PolicyEventRecorder,
+    stop: CancellationToken,
+) {
+    let (resource, mut last_events) = (resource(), LastPolicyEvents::new());
     loop {
         let now = Instant::now();
-        for (key, draft) in reports.due(&mut told, now) {
+        for (key, draft) in recorder.due(&mut last_events, now) {
             if stop.is_cancelled() {
                 return;
             }
             tracing::info!(policy = %key, callers = draft.message, "an AccessPolicy denies callers, or would in enforce mode");
-            told.insert(key.clone(), (now, draft.message.clone()));
+            last_events.insert(key.clone(), (now, draft.message.clone()));
             // A failed Event is dropped; the log has the same message.
-            if let Err(error) = reports.tell(&client, &resource, &key, draft).await {
+            if let Err(error) = recorder.record(&client, &resource, &key, draft).await {
                 tracing::warn!(policy = %key, %error, "cannot write an event about an AccessPolicy");
             }
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(LOOK) => {}
-            () = watch_ext::next(&mut reports.proxies) => {}
+            () = sleep(RESYNC_INTERVAL) => {}
+            () = watch_ext::next_change(&mut recorder.proxies) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(REST) => {}
+            () = sleep(MIN_CHECK_INTERVAL) => {}
         }
     }
 }
 
-impl Reports {
-    fn due(&mut self, told: &mut Told, now: Instant) -> Vec<(PolicyKey, Draft)> {
+impl PolicyEventRecorder {
+    fn due(&mut self, last_events: &mut LastPolicyEvents, now: Instant) -> Vec<(PolicyKey, ConditionDraft)> {
         let callers = conditions::callers(self.proxies.borrow_and_update().values());
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        due(&index, &callers, told, now)
+        due(&index, &callers, last_events, now)
     }
 
-    async fn tell(
+    async fn record(
         &self,
         client: &Client,
         resource: &ApiResource,
         key: &PolicyKey,
-        draft: Draft,
-    ) -> Result<(), RequestError> {
+        draft: ConditionDraft,
+    ) -> Result<(), SinkRequestError> {
         let namespace = key.namespace.as_str();
-        let policies: Api<Object> = Api::namespaced_with(client.clone(), namespace, resource);
-        let Some(object) = ask(policies.get_opt(&key.name)).await? else { return Ok(()) };
+        let policies: Api<LenientObject> = Api::namespaced_with(client.clone(), namespace, resource);
+        let Some(object) = with_write_timeout(policies.get_opt(&key.name)).await? else { return Ok(()) };
         let regarding = ObjectReference {
             api_version: Some(resource.api_version.clone()),
             kind: Some(resource.kind.clone()),
@@ -98,58 +102,66 @@ impl Reports {
             ..ObjectReference::default()
         };
         let (reason, message) = (draft.reason.as_str(), draft.message);
-        let said =
-            sealane_agent_k8s::Said { regarding, is_warning: true, reason, message, replica: &self.replica };
-        ask(sealane_agent_k8s::tell(client, said)).await?;
+        let spec = sealane_agent_k8s::EventSpec {
+            regarding,
+            is_warning: true,
+            reason,
+            message,
+            replica: &self.replica,
+        };
+        with_write_timeout(sealane_agent_k8s::record_event(client, spec)).await?;
         Ok(())
     }
 }
 
 /// The policies whose denied callers changed since their last Event, each with the new message.
 fn due(
-    index: &Index,
-    callers: &BTreeMap<String, Callers>,
-    told: &mut Told,
+    index: &ClusterIndex,
+    callers: &BTreeMap<String, DeniedCallers>,
+    last_events: &mut LastPolicyEvents,
     now: Instant,
-) -> Vec<(PolicyKey, Draft)> {
-    told.retain(|key, _| index.policies.contains_key(key));
-    let is_due = |key: &PolicyKey, draft: &Draft| {
-        told.get(key).is_none_or(|(at, before)| *before != draft.message && now - *at >= AGAIN)
+) -> Vec<(PolicyKey, ConditionDraft)> {
+    last_events.retain(|key, _| index.policies.contains_key(key));
+    let is_due = |key: &PolicyKey, draft: &ConditionDraft| {
+        last_events
+            .get(key)
+            .is_none_or(|(at, before)| *before != draft.message && now - *at >= MIN_EVENT_INTERVAL)
     };
-    let kept_out = index.policies.iter().filter_map(|(key, policy)| {
+    let denying = index.policies.iter().filter_map(|(key, policy)| {
         let draft = conditions::refused(callers.get(&policy.access.name)?);
         is_due(key, &draft).then(|| (key.clone(), draft))
     });
-    kept_out.collect()
+    denying.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_agent_model::index::{Change, Part, Policy};
+    use sealane_agent_model::index::{IndexChange, IndexedObject, IndexedPolicy};
     use serde_json::json;
 
     #[test]
-    fn a_policy_names_its_callers_once_and_others_after_a_while() {
-        let mut index = Index::default();
+    fn policy_event_is_recorded_once_and_updated_after_interval() {
+        let mut index = ClusterIndex::default();
         let object = json!({ "metadata": { "namespace": "shop", "name": "all" }, "spec": {} });
-        let (key, policy) = Policy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
-        index.apply(Change::Put(Part::Policy(key.clone(), policy)));
+        let (key, policy) =
+            IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
+        index.apply(IndexChange::Put(IndexedObject::Policy(key.clone(), policy)));
         let callers = |caller: &str| {
-            let callers = Callers { refused: [caller.to_owned()].into(), ..Callers::default() };
+            let callers = DeniedCallers { refused: [caller.to_owned()].into(), ..DeniedCallers::default() };
             BTreeMap::from([("shop/all".to_owned(), callers.clone()), ("shop/gone".to_owned(), callers)])
         };
-        let (mut told, start) = (Told::new(), Instant::now());
-        let mut said = |caller: &str, after: Duration| -> Vec<PolicyKey> {
+        let (mut last_events, start) = (LastPolicyEvents::new(), Instant::now());
+        let mut spec = |caller: &str, after: Duration| -> Vec<PolicyKey> {
             let now = start + after;
-            let due = due(&index, &callers(caller), &mut told, now);
-            told.extend(due.iter().map(|(key, draft)| (key.clone(), (now, draft.message.clone()))));
+            let due = due(&index, &callers(caller), &mut last_events, now);
+            last_events.extend(due.iter().map(|(key, draft)| (key.clone(), (now, draft.message.clone()))));
             due.into_iter().map(|(key, _)| key).collect()
         };
-        assert_eq!(said("a", Duration::ZERO), std::slice::from_ref(&key));
-        assert!(said("a", AGAIN).is_empty());
-        assert_eq!(said("b", AGAIN), std::slice::from_ref(&key));
-        assert!(said("c", 2 * AGAIN - Duration::from_secs(1)).is_empty());
-        assert_eq!(said("c", 2 * AGAIN), [key]);
+        assert_eq!(spec("a", Duration::ZERO), std::slice::from_ref(&key));
+        assert!(spec("a", MIN_EVENT_INTERVAL).is_empty());
+        assert_eq!(spec("b", MIN_EVENT_INTERVAL), std::slice::from_ref(&key));
+        assert!(spec("c", 2 * MIN_EVENT_INTERVAL - Duration::from_secs(1)).is_empty());
+        assert_eq!(spec("c", 2 * MIN_EVENT_INTERVAL), [key]);
     }
 }

@@ -4,11 +4,11 @@
 mod conflicts;
 mod mutations;
 
-use crate::kubernetes::cache::object::{Digest, ObjectKey, Part};
-use crate::kubernetes::effect::{Apply, Effect, Target};
-use crate::kubernetes::timers::Timers;
-use conflicts::Contests;
-use mutations::Alterations;
+use crate::kubernetes::cache::object::{ObjectKey, ObjectPart, OwnedFieldsDigest};
+use crate::kubernetes::effect::{ApplyRequest, SinkEffect, WriteTarget};
+use crate::kubernetes::timers::KeyedTimers;
+use conflicts::ContentionTracker;
+use mutations::MutationBackoffs;
 use sealane_core::name::ServiceKey;
 use sealane_runtime::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,90 +16,98 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The initial and maximum backoff after a rejection.
-const REFUSED: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const REFUSAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// The backoff state of a rejected write.
 #[derive(Debug)]
-struct Rest {
+struct RefusedWrite {
     backoff: Backoff,
     until: Instant,
-    why: String,
+    reason: String,
 }
 
 /// The backoff state of all rejected, mutated and contested writes.
 #[derive(Debug, Default)]
-pub(crate) struct Paces {
-    refused: BTreeMap<ServiceKey, BTreeMap<Target, Rest>>,
-    altered: Alterations,
-    contests: Contests,
+pub(crate) struct WriteBackoffs {
+    refused: BTreeMap<ServiceKey, BTreeMap<WriteTarget, RefusedWrite>>,
+    altered: MutationBackoffs,
+    contests: ContentionTracker,
     /// The services with a deferred effect, and when it is due.
-    later: Timers<ServiceKey>,
+    deferred: KeyedTimers<ServiceKey>,
 }
 
-impl Paces {
+impl WriteBackoffs {
     /// Backs off after a rejected write.
-    pub(crate) fn refuse(
+    pub(crate) fn on_refused(
         &mut self,
         service: &ServiceKey,
-        target: Target,
+        target: WriteTarget,
         why: String,
-        least: Duration,
+        min_delay: Duration,
         now: Instant,
     ) {
-        let fresh = || Rest { backoff: Backoff::new(REFUSED.0, REFUSED.1), until: now, why: String::new() };
-        let rest = self.refused.entry(service.clone()).or_default().entry(target).or_insert_with(fresh);
-        rest.until = now + rest.backoff.pause().max(least);
-        rest.why = why;
+        let fresh = || RefusedWrite {
+            backoff: Backoff::new(REFUSAL_BACKOFF.0, REFUSAL_BACKOFF.1),
+            until: now,
+            reason: String::new(),
+        };
+        let refusal = self.refused.entry(service.clone()).or_default().entry(target).or_insert_with(fresh);
+        refusal.until = now + refusal.backoff.next_delay().max(min_delay);
+        refusal.reason = why;
     }
 
     /// Backs off after the API server stored a mutated object, unless the desired content changes.
-    pub(crate) fn alter(
+    pub(crate) fn on_altered(
         &mut self,
         service: &ServiceKey,
-        target: Target,
-        content: Digest,
+        target: WriteTarget,
+        content: OwnedFieldsDigest,
         why: String,
         now: Instant,
     ) {
-        keep(&mut self.refused, service, |other| *other != target);
+        retain_targets(&mut self.refused, service, |other| *other != target);
         self.altered.add(service, target, content, why, now);
     }
 
     /// Records a successful apply or delete. Returns whether it reverted another writer's change.
-    pub(crate) fn took(
+    pub(crate) fn on_written(
         &mut self,
         service: &ServiceKey,
-        target: &Target,
-        content: Option<Digest>,
+        target: &WriteTarget,
+        content: Option<OwnedFieldsDigest>,
         now: Instant,
     ) -> bool {
-        keep(&mut self.refused, service, |other| other != target);
-        for other in self.altered.stored(service, target) {
-            self.later.set(other, now);
+        retain_targets(&mut self.refused, service, |other| other != target);
+        for other in self.altered.on_stored_intact(service, target) {
+            self.deferred.set(other, now);
         }
-        self.contests.wrote(target.clone(), content, now)
+        self.contests.record_write(target.clone(), content, now)
     }
 
     /// Drops the state of targets that are no longer planned.
-    pub(crate) fn keep(&mut self, service: &ServiceKey, planned: &BTreeSet<Target>) {
-        self.altered.keep(service, planned);
-        keep(&mut self.refused, service, |target| planned.contains(target));
+    pub(crate) fn retain_planned(&mut self, service: &ServiceKey, planned: &BTreeSet<WriteTarget>) {
+        self.altered.retain_planned(service, planned);
+        retain_targets(&mut self.refused, service, |target| planned.contains(target));
     }
 
     /// The objects whose main part is deferred because it keeps being changed.
     pub(crate) fn contested(
         &self,
         service: &ServiceKey,
-        effects: &[Effect],
+        effects: &[SinkEffect],
         now: Instant,
     ) -> BTreeSet<ObjectKey> {
-        let held = effects.iter().filter(|e| self.contest(service, e, now).is_some());
-        held.filter_map(Effect::target).filter(|(_, part)| *part == Part::Main).map(|(key, _)| key).collect()
+        let deferred = effects.iter().filter(|e| self.contested_until(service, e, now).is_some());
+        deferred
+            .filter_map(SinkEffect::target)
+            .filter(|(_, part)| *part == ObjectPart::Main)
+            .map(|(key, _)| key)
+            .collect()
     }
 
     /// Until when an effect is deferred because its target keeps being changed.
-    fn contest(&self, service: &ServiceKey, effect: &Effect, now: Instant) -> Option<Instant> {
-        let Effect::Apply(apply) = effect else { return None };
+    fn contested_until(&self, service: &ServiceKey, effect: &SinkEffect, now: Instant) -> Option<Instant> {
+        let SinkEffect::ApplyRequest(apply) = effect else { return None };
         let target = apply.target();
         let altered = self.altered.until(service, &target, apply.content, now);
         altered.max(self.contests.until(&target, apply.content, now))
@@ -107,67 +115,71 @@ impl Paces {
 
     /// Removes the effects in backoff, and those that depend on them. Returns the removed applies that are contested.
     /// `recheck_at` schedules a reconcile regardless.
-    pub(crate) fn hold(
+    pub(crate) fn defer_effects(
         &mut self,
         service: &ServiceKey,
-        effects: &mut Vec<Effect>,
-        again: Option<Instant>,
+        effects: &mut Vec<SinkEffect>,
+        recheck_at: Option<Instant>,
         now: Instant,
-    ) -> Vec<Apply> {
-        let rests = self.refused.get(service);
-        let refused =
-            |target: &Target| rests?.get(target).map(|rest| rest.until).filter(|until| *until > now);
-        let until = |effect: &Effect| {
+    ) -> Vec<ApplyRequest> {
+        let refusals = self.refused.get(service);
+        let refused = |target: &WriteTarget| {
+            refusals?.get(target).map(|refusal| refusal.until).filter(|until| *until > now)
+        };
+        let until = |effect: &SinkEffect| {
             let target = effect.target()?;
-            let until = refused(&target).max(self.contest(service, effect, now))?;
+            let until = refused(&target).max(self.contested_until(service, effect, now))?;
             Some((target, until))
         };
-        let held: BTreeMap<Target, Instant> = effects.iter().filter_map(until).collect();
-        if let Some(until) = held.values().copied().chain(again).min() {
-            self.later.set(service.clone(), until);
+        let deferred: BTreeMap<WriteTarget, Instant> = effects.iter().filter_map(until).collect();
+        if let Some(until) = deferred.values().copied().chain(recheck_at).min() {
+            self.deferred.set(service.clone(), until);
         }
-        let held: BTreeSet<Target> = held.into_keys().collect();
-        let is_held = |e: &mut Effect| e.waits_for(&held) || e.target().is_some_and(|t| held.contains(&t));
-        let fought_over = effects.extract_if(.., is_held).filter_map(|effect| match effect {
-            Effect::Apply(apply) if self.contests.is_fought_over(&apply.target(), now) => Some(apply),
+        let deferred: BTreeSet<WriteTarget> = deferred.into_keys().collect();
+        let is_deferred =
+            |e: &mut SinkEffect| e.waits_for(&deferred) || e.target().is_some_and(|t| deferred.contains(&t));
+        let contested = effects.extract_if(.., is_deferred).filter_map(|effect| match effect {
+            SinkEffect::ApplyRequest(apply) if self.contests.is_contested(&apply.target(), now) => {
+                Some(apply)
+            }
             _ => None,
         });
-        fought_over.collect()
+        contested.collect()
     }
 
     /// Until when it is unknown whether another writer will change the target again.
-    pub(crate) fn unsettled(&self, target: &Target, now: Instant) -> Option<Instant> {
-        self.contests.unsettled(target, now)
+    pub(crate) fn unsettled_until(&self, target: &WriteTarget, now: Instant) -> Option<Instant> {
+        self.contests.unsettled_until(target, now)
     }
 
     /// All targets that do not stay as written.
-    pub(crate) fn fought_over(&self, now: Instant) -> impl Iterator<Item = &Target> {
-        self.contests.fought_over(now).chain(self.altered.targets())
+    pub(crate) fn contested_targets(&self, now: Instant) -> impl Iterator<Item = &WriteTarget> {
+        self.contests.contested_targets(now).chain(self.altered.targets())
     }
 
     /// When the next deferred effect is due.
-    pub(crate) fn wakes(&self) -> Option<Instant> {
-        self.later.first()
+    pub(crate) fn next_wakeup(&self) -> Option<Instant> {
+        self.deferred.next_deadline()
     }
 
     /// Takes a service whose deferred effect is due.
     pub(crate) fn due(&mut self, now: Instant) -> Option<ServiceKey> {
-        self.later.due(now)
+        self.deferred.pop_due(now)
     }
 
     /// The reason of one rejected or mutated write, if any.
-    pub(crate) fn refusal(&self) -> Option<String> {
+    pub(crate) fn first_error(&self) -> Option<String> {
         let refused = self.refused.values().flatten().next();
-        let refused = refused.map(|(target, rest)| format!("{}: {}", target.0, rest.why));
+        let refused = refused.map(|(target, refusal)| format!("{}: {}", target.0, refusal.reason));
         refused.or_else(|| self.altered.first().map(str::to_owned))
     }
 }
 
 /// Keeps only the targets of a service that match `kept`.
-fn keep<T>(
-    known: &mut BTreeMap<ServiceKey, BTreeMap<Target, T>>,
+fn retain_targets<T>(
+    known: &mut BTreeMap<ServiceKey, BTreeMap<WriteTarget, T>>,
     service: &ServiceKey,
-    kept: impl Fn(&Target) -> bool,
+    kept: impl Fn(&WriteTarget) -> bool,
 ) {
     if let Some(targets) = known.get_mut(service) {
         targets.retain(|target, _| kept(target));

@@ -1,9 +1,9 @@
 //! Picks the next service and its effects: the plan, minus the effects in backoff.
 
-use super::super::effect::{Effect, Target};
-use super::super::plan::{Learnt, Setting, plan};
-use super::{AT_ONCE, Conductor, FOREIGN};
-use crate::kubernetes::cache::object::Kind;
+use super::super::effect::{SinkEffect, WriteTarget};
+use super::super::plan::{PlanContext, WriteFeedback, plan};
+use super::{FOREIGN_OBJECT_RECHECK_INTERVAL, MAX_CONCURRENT_RECONCILES, SinkReconciler};
+use crate::kubernetes::cache::object::SinkKind;
 use crate::kubernetes::messages::conflict;
 use crate::kubernetes::objects::remote_networks;
 use sealane_core::name::ServiceKey;
@@ -11,17 +11,21 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use tokio::time::Instant;
 
-impl Conductor {
+impl SinkReconciler {
     /// The next service to reconcile, with its effects.
-    pub(crate) fn next(&mut self, setting: &Setting, now: Instant) -> Option<(ServiceKey, Vec<Effect>)> {
-        if self.dirty.busy() >= AT_ONCE || self.sources.is_none() {
+    pub(crate) fn next(
+        &mut self,
+        setting: &PlanContext,
+        now: Instant,
+    ) -> Option<(ServiceKey, Vec<SinkEffect>)> {
+        if self.dirty.busy() >= MAX_CONCURRENT_RECONCILES || self.sources.is_none() {
             return None;
         }
         while let Some(service) = self.dirty.take() {
-            let effects = self.steps(setting, &service, now);
-            self.judge(&service);
+            let effects = self.ready_effects(setting, &service, now);
+            self.update_service_error(&service);
             if effects.is_empty() {
-                self.waits.remove(&service);
+                self.retries.remove(&service);
                 continue;
             }
             self.dirty.begin(service.clone());
@@ -31,68 +35,75 @@ impl Conductor {
     }
 
     /// The effects for a service that can run now.
-    fn steps(&mut self, setting: &Setting, service: &ServiceKey, now: Instant) -> Vec<Effect> {
+    fn ready_effects(
+        &mut self,
+        setting: &PlanContext,
+        service: &ServiceKey,
+        now: Instant,
+    ) -> Vec<SinkEffect> {
         let Some(sources) = &self.sources else { return Vec::new() };
-        let scene = self.observed.scene(service);
-        if scene.objects.values().any(|seen| seen.is_ahead_of(setting.federation, setting.revision)) {
+        let observed = self.observed.service_objects(service);
+        if observed.objects.values().any(|seen| seen.is_ahead_of(setting.federation, setting.revision)) {
             self.behind.insert(service.clone());
         }
-        let learnt = self.learnt.entry(service.clone()).or_default();
-        if scene.of(Kind::Service).next().is_some() || sources.import(service).is_none() {
-            learnt.taken = None;
-            self.denied.remove(service);
+        let feedback = self.feedback.entry(service.clone()).or_default();
+        if observed.of(SinkKind::Service).next().is_some() || sources.import(service).is_none() {
+            feedback.taken_addresses = None;
+            self.address_denied_since.remove(service);
         }
-        learnt.contested.clear();
+        feedback.contested.clear();
         let wanted = sources
             .import(service)
             .map(|outbound| {
-                remote_networks::wanted(&outbound.import, |endpoint| self.register.knows(service, endpoint))
+                remote_networks::required_gateway_ports(&outbound.import, |endpoint| {
+                    self.port_allocator.has_endpoint(service, endpoint)
+                })
             })
             .unwrap_or_default();
-        learnt.doors = self.register.grant(service, &wanted, setting.addressed);
-        let is_short = learnt.doors.len() < wanted.len();
-        let mut effects = plan(sources, setting, service, &scene, learnt);
-        learnt.contested = self.paces.contested(service, &effects, now);
-        if !learnt.contested.is_empty() {
+        feedback.gateway_ports = self.port_allocator.grant(service, &wanted, setting.address_budget);
+        let lacks_ports = feedback.gateway_ports.len() < wanted.len();
+        let mut effects = plan(sources, setting, service, &observed, feedback);
+        feedback.contested = self.write_backoffs.contested(service, &effects, now);
+        if !feedback.contested.is_empty() {
             // Replan, so that the status does not wait for the contested objects.
-            effects = plan(sources, setting, service, &scene, learnt);
+            effects = plan(sources, setting, service, &observed, feedback);
         }
-        let planned: BTreeSet<Target> = effects.iter().filter_map(Effect::target).collect();
-        self.paces.keep(service, &planned);
-        let known = learnt.refused.len() + learnt.altered.len();
-        learnt.refused.retain(|target, _| planned.contains(target));
+        let planned: BTreeSet<WriteTarget> = effects.iter().filter_map(SinkEffect::target).collect();
+        self.write_backoffs.retain_planned(service, &planned);
+        let known = feedback.refusal_message.len() + feedback.altered.len();
+        feedback.refusal_message.retain(|target, _| planned.contains(target));
         // Keep drift reports while another writer may change the object again.
-        let unsettled = |target: &Target| self.paces.unsettled(target, now);
-        learnt.altered.retain(|target, _| planned.contains(target) || unsettled(target).is_some());
-        let again = learnt.altered.keys().filter_map(unsettled).min();
-        if learnt.refused.len() + learnt.altered.len() < known {
-            effects = plan(sources, setting, service, &scene, learnt);
+        let unsettled = |target: &WriteTarget| self.write_backoffs.unsettled_until(target, now);
+        feedback.altered.retain(|target, _| planned.contains(target) || unsettled(target).is_some());
+        let recheck_at = feedback.altered.keys().filter_map(unsettled).min();
+        if feedback.refusal_message.len() + feedback.altered.len() < known {
+            effects = plan(sources, setting, service, &observed, feedback);
         }
         // Forget unmanaged objects that no longer conflict.
-        learnt.foreign.retain(|key, _| effects.contains(&Effect::Look(key.clone())));
-        if self.looks.contains(service) {
-            effects.retain(|effect| !matches!(effect, Effect::Look(_)));
-        } else if !learnt.foreign.is_empty() {
-            self.looks.set(service.clone(), now + FOREIGN);
+        feedback.foreign.retain(|key, _| effects.contains(&SinkEffect::CheckForeign(key.clone())));
+        if self.rechecks.contains(service) {
+            effects.retain(|effect| !matches!(effect, SinkEffect::CheckForeign(_)));
+        } else if !feedback.foreign.is_empty() {
+            self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
         }
         // Poll, because no event signals that other services released gateway ports.
-        if is_short && !self.looks.contains(service) {
-            self.looks.set(service.clone(), now + FOREIGN);
+        if lacks_ports && !self.rechecks.contains(service) {
+            self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
         }
-        for apply in self.paces.hold(service, &mut effects, again, now) {
+        for apply in self.write_backoffs.defer_effects(service, &mut effects, recheck_at, now) {
             let target = apply.target();
-            let Some(note) = conflict::note(&scene, &target) else { continue };
-            effects.push(Effect::Tell(note));
-            if learnt.altered.get(&target).is_none_or(|altered| altered.former) {
-                effects.push(Effect::Compare(apply));
+            let Some(note) = conflict::contention_event(&observed, &target) else { continue };
+            effects.push(SinkEffect::RecordEvent(note));
+            if feedback.altered.get(&target).is_none_or(|altered| altered.stale) {
+                effects.push(SinkEffect::Compare(apply));
             }
         }
-        if *learnt == Learnt::default() {
-            self.learnt.remove(service);
+        if *feedback == WriteFeedback::default() {
+            self.feedback.remove(service);
         }
         let limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
         effects.retain(|effect| match effect {
-            Effect::Tell(note) => limiter.is_news(note, now),
+            SinkEffect::RecordEvent(note) => limiter.is_new(note, now),
             _ => true,
         });
         effects

@@ -4,49 +4,49 @@
 //! Invariant: a service that is being reconciled or is in backoff keeps its position and does not block others. Taking the
 //! next one never scans the waiting services.
 
-use crate::kubernetes::timers::Timers;
+use crate::kubernetes::timers::KeyedTimers;
 use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 /// A queue that holds each service once, at its first position.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
-    places: BTreeMap<ServiceKey, u64>,
+pub(crate) struct ServiceWorkQueue {
+    positions: BTreeMap<ServiceKey, u64>,
     /// The services that can be reconciled now, by position.
     ready: BTreeMap<u64, ServiceKey>,
     busy: BTreeSet<ServiceKey>,
-    rests: Timers<ServiceKey>,
+    delayed: KeyedTimers<ServiceKey>,
     next: u64,
 }
 
-impl Queue {
+impl ServiceWorkQueue {
     /// Appends a service unless it is already queued.
     pub(crate) fn insert(&mut self, service: ServiceKey) {
-        if !self.places.contains_key(&service) {
-            self.places.insert(service.clone(), self.next);
+        if !self.positions.contains_key(&service) {
+            self.positions.insert(service.clone(), self.next);
             self.next += 1;
-            self.sort(&service);
+            self.update_ready(&service);
         }
     }
 
     /// Removes and returns the first ready service.
     pub(crate) fn take(&mut self) -> Option<ServiceKey> {
         let (_, service) = self.ready.pop_first()?;
-        self.places.remove(&service);
+        self.positions.remove(&service);
         Some(service)
     }
 
     /// Marks a service as in progress until [`ServiceWorkQueue::end`].
     pub(crate) fn begin(&mut self, service: ServiceKey) {
         self.busy.insert(service.clone());
-        self.sort(&service);
+        self.update_ready(&service);
     }
 
     /// Marks a service as no longer in progress.
     pub(crate) fn end(&mut self, service: &ServiceKey) {
         self.busy.remove(service);
-        self.sort(service);
+        self.update_ready(service);
     }
 
     /// The number of services in progress.
@@ -55,36 +55,36 @@ impl Queue {
     }
 
     /// Queues a service, but holds it back until `until`.
-    pub(crate) fn rest(&mut self, service: ServiceKey, until: Instant) {
-        self.rests.set(service.clone(), until);
+    pub(crate) fn insert_after(&mut self, service: ServiceKey, until: Instant) {
+        self.delayed.set(service.clone(), until);
         self.insert(service.clone());
-        self.sort(&service);
+        self.update_ready(&service);
     }
 
     /// When the next delayed service is due.
-    pub(crate) fn wakes(&self) -> Option<Instant> {
-        self.rests.first()
+    pub(crate) fn next_wakeup(&self) -> Option<Instant> {
+        self.delayed.next_deadline()
     }
 
     /// Makes the delayed services that are due ready.
-    pub(crate) fn wake(&mut self, now: Instant) {
-        while let Some(service) = self.rests.due(now) {
-            self.sort(&service);
+    pub(crate) fn release_due(&mut self, now: Instant) {
+        while let Some(service) = self.delayed.pop_due(now) {
+            self.update_ready(&service);
         }
     }
 
     /// Adds a queued service to the ready set or removes it, according to its state.
-    fn sort(&mut self, service: &ServiceKey) {
-        let Some(place) = self.places.get(service) else { return };
-        if self.busy.contains(service) || self.rests.contains(service) {
-            self.ready.remove(place);
+    fn update_ready(&mut self, service: &ServiceKey) {
+        let Some(position) = self.positions.get(service) else { return };
+        if self.busy.contains(service) || self.delayed.contains(service) {
+            self.ready.remove(position);
         } else {
-            self.ready.insert(*place, service.clone());
+            self.ready.insert(*position, service.clone());
         }
     }
 }
 
-impl Extend<ServiceKey> for Queue {
+impl Extend<ServiceKey> for ServiceWorkQueue {
     fn extend<T: IntoIterator<Item = ServiceKey>>(&mut self, services: T) {
         services.into_iter().for_each(|service| self.insert(service));
     }
@@ -100,8 +100,8 @@ mod tests {
     }
 
     #[test]
-    fn who_changes_all_the_time_does_not_get_before_who_waits() {
-        let mut queue = Queue::default();
+    fn frequently_changing_service_does_not_starve_others() {
+        let mut queue = ServiceWorkQueue::default();
         queue.extend(["a", "z", "a"].map(service));
         let mut served = Vec::new();
         for _ in 0..4 {
@@ -110,41 +110,41 @@ mod tests {
         }
         assert_eq!(served, ["a", "z", "a", "a"].map(service));
         assert_eq!((queue.take(), queue.take()), (Some(service("a")), None));
-        assert_eq!((queue.ready.len(), queue.places.len()), (0, 0));
+        assert_eq!((queue.ready.len(), queue.positions.len()), (0, 0));
     }
 
     #[test]
-    fn who_is_worked_on_or_rests_keeps_its_place() {
-        let (mut queue, start) = (Queue::default(), Instant::now());
+    fn busy_or_delayed_service_keeps_its_position() {
+        let (mut queue, start) = (ServiceWorkQueue::default(), Instant::now());
         let later = start + Duration::from_secs(1);
         queue.begin(service("a"));
-        queue.rest(service("b"), later);
+        queue.insert_after(service("b"), later);
         queue.extend(["a", "b", "c", "d"].map(service));
         assert_eq!((queue.take(), queue.busy()), (Some(service("c")), 1));
         queue.end(&service("a"));
-        queue.wake(start);
-        assert_eq!((queue.take(), queue.wakes()), (Some(service("a")), Some(later)));
-        queue.wake(later);
+        queue.release_due(start);
+        assert_eq!((queue.take(), queue.next_wakeup()), (Some(service("a")), Some(later)));
+        queue.release_due(later);
         assert_eq!(
             (queue.take(), queue.take(), queue.take()),
             (Some(service("b")), Some(service("d")), None)
         );
-        assert_eq!((queue.wakes(), queue.busy()), (None, 0));
+        assert_eq!((queue.next_wakeup(), queue.busy()), (None, 0));
     }
 
     /// A quadratic implementation would take hours.
     #[test]
-    fn many_that_rest_are_in_nobody_s_way() {
-        let (mut queue, start) = (Queue::default(), Instant::now());
+    fn many_delayed_services_do_not_slow_the_queue() {
+        let (mut queue, start) = (ServiceWorkQueue::default(), Instant::now());
         let later = start + Duration::from_secs(1);
         let (many, web) = (50_000, service("web"));
-        (0..many).for_each(|n| queue.rest(service(&format!("resting-{n}")), later));
+        (0..many).for_each(|n| queue.insert_after(service(&format!("resting-{n}")), later));
         for _ in 0..many {
             queue.insert(web.clone());
-            queue.wake(start);
-            assert_eq!((queue.take().as_ref(), queue.wakes()), (Some(&web), Some(later)));
+            queue.release_due(start);
+            assert_eq!((queue.take().as_ref(), queue.next_wakeup()), (Some(&web), Some(later)));
         }
-        queue.wake(later);
+        queue.release_due(later);
         assert_eq!(std::iter::from_fn(|| queue.take()).count(), many);
     }
 }

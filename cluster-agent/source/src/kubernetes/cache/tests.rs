@@ -1,93 +1,125 @@
 use super::*;
-use sealane_agent_model::index::{NamespacePart, PartKey};
+use sealane_agent_model::index::{IndexedObjectKey, NamespacePart};
 use sealane_core::name::Namespace;
 
 fn name(name: &str) -> ObjectName {
     ObjectName { namespace: "".into(), name: name.into() }
 }
 
-fn part(name: &str) -> Part {
-    Part::Namespace(Namespace::parse(name).unwrap(), NamespacePart::default())
+fn part(name: &str) -> IndexedObject {
+    IndexedObject::Namespace(Namespace::parse(name).unwrap(), NamespacePart::default())
 }
 
-fn seen(named: &str, version: &str, part: Result<Option<Part>, FieldError>, flaws: Flaws) -> Told {
+fn seen(
+    named: &str,
+    version: &str,
+    part: Result<Option<IndexedObject>, FieldError>,
+    field_errors: FieldErrors,
+) -> ListWatchEvent {
     let service = ServiceKey::parse("shop/web").ok();
-    Told::Object(Box::new(Seen::new(Kind::Namespace, (name(named), service), version, part, flaws)))
+    ListWatchEvent::Object(Box::new(ParsedObject::new(
+        WatchedKind::Namespace,
+        (name(named), service),
+        version,
+        part,
+        field_errors,
+    )))
 }
 
-fn object(named: &str, version: &str) -> Told {
-    seen(named, version, Ok(Some(part(named))), Flaws::new())
+fn object(named: &str, version: &str) -> ListWatchEvent {
+    seen(named, version, Ok(Some(part(named))), FieldErrors::new())
 }
 
-fn put(named: &str) -> Change {
-    Change::Put(part(named))
+fn put(named: &str) -> IndexChange {
+    IndexChange::Put(part(named))
 }
 
-fn removed(named: &str) -> Change {
-    Change::Remove(PartKey::Namespace(Namespace::parse(named).unwrap()))
+fn removed(named: &str) -> IndexChange {
+    IndexChange::Remove(IndexedObjectKey::Namespace(Namespace::parse(named).unwrap()))
 }
 
-fn on(core: &mut Core, told: impl IntoIterator<Item = Told>) -> Vec<SourceEvent> {
-    told.into_iter().for_each(|told| core.on(Kind::Namespace, told));
-    core.take()
+fn on(
+    core: &mut KubernetesSourceState,
+    events: impl IntoIterator<Item = ListWatchEvent>,
+) -> Vec<SourceEvent> {
+    events.into_iter().for_each(|events| core.on(WatchedKind::Namespace, events));
+    core.drain_events()
 }
 
 /// A synced state with the namespaces a and b, and no other objects.
-fn known() -> Core {
-    let mut core = Core::default();
-    for kind in Kind::ALL {
-        core.on(kind, Told::Begun);
-        if kind == Kind::Namespace {
+fn known() -> KubernetesSourceState {
+    let mut core = KubernetesSourceState::default();
+    for kind in WatchedKind::ALL {
+        core.on(kind, ListWatchEvent::ListStarted);
+        if kind == WatchedKind::Namespace {
             core.on(kind, object("a", "1"));
             core.on(kind, object("b", "2"));
         }
-        core.on(kind, Told::Listed);
+        core.on(kind, ListWatchEvent::Listed);
     }
-    assert_eq!(core.take(), [SourceEvent::Changed(vec![put("a"), put("b")]), SourceEvent::Ready]);
+    assert_eq!(core.drain_events(), [SourceEvent::Changed(vec![put("a"), put("b")]), SourceEvent::Ready]);
     core
 }
 
 #[test]
-fn the_cluster_is_known_when_every_kind_was_listed_once() {
-    let mut core = Core::default();
-    for kind in Kind::ALL {
-        assert_eq!(core.take(), []);
-        core.on(kind, Told::Begun);
-        core.on(kind, Told::Listed);
+fn sync_completes_when_every_kind_was_listed() {
+    let mut core = KubernetesSourceState::default();
+    for kind in WatchedKind::ALL {
+        assert_eq!(core.drain_events(), []);
+        core.on(kind, ListWatchEvent::ListStarted);
+        core.on(kind, ListWatchEvent::Listed);
     }
-    assert_eq!(core.take(), [SourceEvent::Ready]);
-    core.on(Kind::Pod, Told::Begun);
-    core.on(Kind::Pod, Told::Listed);
-    assert_eq!(core.take(), []);
+    assert_eq!(core.drain_events(), [SourceEvent::Ready]);
+    core.on(WatchedKind::Pod, ListWatchEvent::ListStarted);
+    core.on(WatchedKind::Pod, ListWatchEvent::Listed);
+    assert_eq!(core.drain_events(), []);
 }
 
 #[test]
-fn a_kind_that_the_api_server_does_not_know_keeps_nobody_waiting() {
-    let mut core = Core::default();
-    for kind in Kind::ALL {
-        core.on(kind, if kind == Kind::Policy { Told::Absent } else { Told::Listed });
+fn unserved_kind_does_not_block_sync() {
+    let mut core = KubernetesSourceState::default();
+    for kind in WatchedKind::ALL {
+        core.on(
+            kind,
+            if kind == WatchedKind::Policy { ListWatchEvent::NotServed } else { ListWatchEvent::Listed },
+        );
     }
-    assert_eq!(core.take(), [SourceEvent::Ready]);
+    assert_eq!(core.drain_events(), [SourceEvent::Ready]);
 }
 
 #[test]
-fn a_new_list_sends_what_differs_and_takes_away_what_it_lacks() {
+fn relist_sends_changes_and_removes_missing_objects() {
     let mut core = known();
-    assert_eq!(on(&mut core, [Told::Begun, object("a", "1"), object("b", "2"), Told::Listed]), []);
-    let listed = on(&mut core, [Told::Begun, object("a", "3"), object("c", "4"), Told::Listed]);
+    assert_eq!(
+        on(
+            &mut core,
+            [ListWatchEvent::ListStarted, object("a", "1"), object("b", "2"), ListWatchEvent::Listed]
+        ),
+        []
+    );
+    let listed = on(
+        &mut core,
+        [ListWatchEvent::ListStarted, object("a", "3"), object("c", "4"), ListWatchEvent::Listed],
+    );
     assert_eq!(listed, [SourceEvent::Changed(vec![put("a"), put("c"), removed("b")])]);
 }
 
 #[test]
-fn a_list_that_fails_half_way_takes_nothing_away() {
+fn failed_list_removes_nothing() {
     let mut core = known();
-    let failed = on(&mut core, [Told::Begun, object("a", "3"), Told::Failed("cut".to_owned())]);
+    let failed = on(
+        &mut core,
+        [ListWatchEvent::ListStarted, object("a", "3"), ListWatchEvent::Failed("cut".to_owned())],
+    );
     let unavailable = SourceEvent::Unavailable([("namespaces", "cut".to_owned())].into());
     assert_eq!(failed, [SourceEvent::Changed(vec![put("a")]), unavailable]);
     // The next list starts over, without the objects of the failed one.
-    assert_eq!(on(&mut core, [Told::Begun]), []);
-    let listed = on(&mut core, [object("b", "2"), Told::Listed]);
-    assert_eq!(listed, [SourceEvent::Changed(vec![removed("a")]), SourceEvent::Unavailable(Failures::new())]);
+    assert_eq!(on(&mut core, [ListWatchEvent::ListStarted]), []);
+    let listed = on(&mut core, [object("b", "2"), ListWatchEvent::Listed]);
+    assert_eq!(
+        listed,
+        [SourceEvent::Changed(vec![removed("a")]), SourceEvent::Unavailable(UnreadableKinds::new())]
+    );
 }
 
 #[test]
@@ -95,15 +127,18 @@ fn changes_of_the_watch_are_passed_on_once() {
     let mut core = known();
     assert_eq!(on(&mut core, [object("a", "1")]), []);
     assert_eq!(on(&mut core, [object("a", "5")]), [SourceEvent::Changed(vec![put("a")])]);
-    assert_eq!(on(&mut core, [Told::Gone(name("a"))]), [SourceEvent::Changed(vec![removed("a")])]);
-    assert_eq!(on(&mut core, [Told::Gone(name("a"))]), []);
+    assert_eq!(
+        on(&mut core, [ListWatchEvent::Deleted(name("a"))]),
+        [SourceEvent::Changed(vec![removed("a")])]
+    );
+    assert_eq!(on(&mut core, [ListWatchEvent::Deleted(name("a"))]), []);
 }
 
 #[test]
-fn an_object_that_is_refused_stays_as_it_was_and_one_with_a_flaw_counts_without_that() {
+fn rejected_object_keeps_last_version_and_invalid_field_is_dropped() {
     let mut core = known();
     let flaw = || FieldError { field: "metadata.x".to_owned(), reason: "is bad".to_owned() };
-    let problem = |outcome| Problem {
+    let problem = |outcome| SourceProblem {
         file: "namespaces".to_owned(),
         document: 0,
         object: Some("a".to_owned()),
@@ -112,53 +147,59 @@ fn an_object_that_is_refused_stays_as_it_was_and_one_with_a_flaw_counts_without_
         reason: "is bad".to_owned(),
         outcome,
     };
-    let refused = on(&mut core, [seen("a", "9", Err(flaw()), Flaws::new())]);
-    assert_eq!(refused, [SourceEvent::Problems(vec![problem(Outcome::Refused)])]);
+    let refused = on(&mut core, [seen("a", "9", Err(flaw()), FieldErrors::new())]);
+    assert_eq!(refused, [SourceEvent::Problems(vec![problem(ProblemOutcome::Refused)])]);
     let flawed = |version| seen("a", version, Ok(Some(part("a"))), vec![flaw()]);
-    let told = SourceEvent::Problems(vec![problem(Outcome::LeftOut)]);
-    assert_eq!(on(&mut core, [flawed("10")]), [SourceEvent::Changed(vec![put("a")]), told]);
+    let events = SourceEvent::Problems(vec![problem(ProblemOutcome::LeftOut)]);
+    assert_eq!(on(&mut core, [flawed("10")]), [SourceEvent::Changed(vec![put("a")]), events]);
     assert_eq!(on(&mut core, [flawed("11")]), [SourceEvent::Changed(vec![put("a")])], "told once");
-    let gone = on(&mut core, [Told::Gone(name("a"))]);
+    let gone = on(&mut core, [ListWatchEvent::Deleted(name("a"))]);
     assert_eq!(gone, [SourceEvent::Changed(vec![removed("a")]), SourceEvent::Problems(vec![])]);
     // Now there is no valid version to fall back to.
-    let refused = on(&mut core, [seen("a", "12", Err(flaw()), Flaws::new())]);
-    assert_eq!(refused, [SourceEvent::Problems(vec![problem(Outcome::Unused)])]);
+    let refused = on(&mut core, [seen("a", "12", Err(flaw()), FieldErrors::new())]);
+    assert_eq!(refused, [SourceEvent::Problems(vec![problem(ProblemOutcome::Unused)])]);
 }
 
 #[test]
-fn an_object_that_becomes_no_business_of_ours_is_taken_away() {
+fn object_that_becomes_irrelevant_is_removed() {
     let mut core = known();
-    let other = || seen("a", "9", Ok(None), Flaws::new());
+    let other = || seen("a", "9", Ok(None), FieldErrors::new());
     assert_eq!(on(&mut core, [other()]), [SourceEvent::Changed(vec![removed("a")])]);
-    assert_eq!(on(&mut core, [Told::Gone(name("a"))]), []);
+    assert_eq!(on(&mut core, [ListWatchEvent::Deleted(name("a"))]), []);
 }
 
 #[test]
-fn failures_are_named_by_resource_until_they_heal() {
+fn failures_are_reported_by_resource_until_recovery() {
     let mut core = known();
-    core.on(Kind::Pod, Told::Failed("watch is forbidden".to_owned()));
-    core.on(Kind::Export, Told::Failed("gone".to_owned()));
+    core.on(WatchedKind::Pod, ListWatchEvent::Failed("watch is forbidden".to_owned()));
+    core.on(WatchedKind::Export, ListWatchEvent::Failed("gone".to_owned()));
     let both = [
         ("serviceexports.multicluster.x-k8s.io", "gone".to_owned()),
         ("pods", "watch is forbidden".to_owned()),
     ];
-    assert_eq!(core.take(), [SourceEvent::Unavailable(both.into())]);
-    core.on(Kind::Pod, Told::Failed("watch is forbidden".to_owned()));
-    assert_eq!(core.take(), [], "told once");
-    core.on(Kind::Pod, Told::Alive);
-    core.on(Kind::Export, Told::Alive);
-    assert_eq!(core.take(), [SourceEvent::Unavailable(Failures::new())]);
+    assert_eq!(core.drain_events(), [SourceEvent::Unavailable(both.into())]);
+    core.on(WatchedKind::Pod, ListWatchEvent::Failed("watch is forbidden".to_owned()));
+    assert_eq!(core.drain_events(), [], "told once");
+    core.on(WatchedKind::Pod, ListWatchEvent::Resumed);
+    core.on(WatchedKind::Export, ListWatchEvent::Resumed);
+    assert_eq!(core.drain_events(), [SourceEvent::Unavailable(UnreadableKinds::new())]);
 }
 
 #[test]
-fn who_does_not_see_endpoints_is_blind_until_the_watch_goes_on() {
+fn endpoint_watch_is_down_until_it_resumes() {
     let mut core = known();
     let unavailable = |resource| SourceEvent::Unavailable([(resource, "away".to_owned())].into());
-    core.on(Kind::Pod, Told::Failed("away".to_owned()));
-    assert_eq!(core.take(), [unavailable("pods")]);
-    core.on(Kind::Pod, Told::Alive);
-    core.on(Kind::Slice, Told::Failed("away".to_owned()));
-    assert_eq!(core.take(), [SourceEvent::Blind(true), unavailable("endpointslices.discovery.k8s.io")]);
-    core.on(Kind::Slice, Told::Alive);
-    assert_eq!(core.take(), [SourceEvent::Blind(false), SourceEvent::Unavailable(Failures::new())]);
+    core.on(WatchedKind::Pod, ListWatchEvent::Failed("away".to_owned()));
+    assert_eq!(core.drain_events(), [unavailable("pods")]);
+    core.on(WatchedKind::Pod, ListWatchEvent::Resumed);
+    core.on(WatchedKind::Slice, ListWatchEvent::Failed("away".to_owned()));
+    assert_eq!(
+        core.drain_events(),
+        [SourceEvent::EndpointWatchDown(true), unavailable("endpointslices.discovery.k8s.io")]
+    );
+    core.on(WatchedKind::Slice, ListWatchEvent::Resumed);
+    assert_eq!(
+        core.drain_events(),
+        [SourceEvent::EndpointWatchDown(false), SourceEvent::Unavailable(UnreadableKinds::new())]
+    );
 }

@@ -1,24 +1,31 @@
 //! The AccessPolicies of deleted files. They stay in effect while another manifest is unreadable and may be their new
 //! location: an error combined with a rename must not open access.
 
-use super::{File, Files, whole};
-use crate::{Outcome, Problem};
-use sealane_agent_model::index::PartKey;
+use super::{ManifestDirectory, ManifestFileState, file_problem};
+use crate::{ProblemOutcome, SourceProblem};
+use sealane_agent_model::index::IndexedObjectKey;
 use std::time::Instant;
 
-const REASON: &str = "was deleted, but its AccessPolicies stay in effect while another manifest cannot be read; \
+const RETAINED_POLICIES_REASON: &str = "was deleted, but its AccessPolicies stay in effect while another manifest cannot be read; \
                       correct or delete that manifest";
 
-impl Files {
+impl ManifestDirectory {
     /// Forgets a deleted file, except for its policies. [`ManifestDirectory::release_deleted_policies`] decides about those.
-    pub(super) fn delete(&mut self, name: String, File { mut parts, policy_text, missing, .. }: File) {
-        parts.retain(|key, _| matches!(key, PartKey::Policy(_)));
+    pub(super) fn delete(
+        &mut self,
+        name: String,
+        ManifestFileState { mut parts, policy_text, missing_since, .. }: ManifestFileState,
+    ) {
+        parts.retain(|key, _| matches!(key, IndexedObjectKey::Policy(_)));
         if parts.is_empty() {
-            return self.due(name, None);
+            return self.pending_backups(name, None);
         }
-        let problems = vec![whole(&name, REASON.to_owned())];
-        let missing = missing.or_else(|| Some(Instant::now()));
-        self.put(name.clone(), File { parts, policy_text, missing, problems, ..File::default() });
+        let problems = vec![file_problem(&name, RETAINED_POLICIES_REASON.to_owned())];
+        let missing_since = missing_since.or_else(|| Some(Instant::now()));
+        self.insert_file(
+            name.clone(),
+            ManifestFileState { parts, policy_text, missing_since, problems, ..ManifestFileState::default() },
+        );
         self.deleted_with_policies.insert(name);
     }
 
@@ -35,14 +42,14 @@ impl Files {
             if !(is_in_doubt
                 && self.files.get(&name).is_some_and(|file| file.parts.keys().any(is_only_owner)))
             {
-                self.take(&name);
-                self.due(name, None);
+                self.remove_file(&name);
+                self.pending_backups(name, None);
             }
         }
     }
 }
 
-fn may_hide_policy(problem: &Problem) -> bool {
-    problem.outcome != Outcome::LeftOut
+fn may_hide_policy(problem: &SourceProblem) -> bool {
+    problem.outcome != ProblemOutcome::LeftOut
         && problem.object.as_ref().is_none_or(|object| object.starts_with("AccessPolicy "))
 }

@@ -1,13 +1,13 @@
 //! Edits a valid policy in a manifest directory, and compares the admitted callers before and after, also across a restart.
 
-use super::super::Files;
+use super::super::ManifestDirectory;
 use super::super::yaml::untyped;
-use crate::{Problem, SourceEvent};
+use crate::{SourceEvent, SourceProblem};
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
 use proptest::test_runner::{Config, RngSeed};
-use sealane_agent_model::index::Index;
-use sealane_agent_model::index::policy::{Mode, Mtls};
+use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -42,11 +42,11 @@ const OTHER_POLICY: &str = "{apiVersion: sealane.dev/v1alpha1, kind: AccessPolic
 const PODS: [&str; 2] = ["cart", "db"];
 
 /// A called pod, and the caller's cluster, namespace and port. `None` is a plaintext caller.
-type Call = (String, Option<(&'static str, &'static str, u16)>);
+type TestCall = (String, Option<(&'static str, &'static str, u16)>);
 
 fn callers() -> impl Iterator<Item = (&'static str, &'static str, u16)> {
-    let places = ["east", "west"].into_iter().flat_map(|c| ["web", "billing", "other"].map(|n| (c, n)));
-    places.flat_map(|(cluster, namespace)| [80, 808, 8080].map(|port| (cluster, namespace, port)))
+    let origins = ["east", "west"].into_iter().flat_map(|c| ["web", "billing", "other"].map(|n| (c, n)));
+    origins.flat_map(|(cluster, namespace)| [80, 808, 8080].map(|port| (cluster, namespace, port)))
 }
 
 fn glob(pattern: &str, text: &str) -> bool {
@@ -59,14 +59,14 @@ fn identity(cluster: &str, namespace: &str) -> String {
 }
 
 /// An agent's manifest directory and its backups.
-struct Agent {
+struct PolicyManifestFixture {
     directory: tempfile::TempDir,
-    files: Files,
-    index: Index,
-    problems: Vec<Problem>,
+    files: ManifestDirectory,
+    index: ClusterIndex,
+    problems: Vec<SourceProblem>,
 }
 
-impl Agent {
+impl PolicyManifestFixture {
     fn new(text: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let manifests = directory.path().join("manifests");
@@ -78,17 +78,21 @@ impl Agent {
         };
         std::fs::write(manifests.join("other.yaml"), PODS.map(pod).concat() + OTHER_POLICY).unwrap();
         std::fs::write(manifests.join("policy.yaml"), text).unwrap();
-        let mut agent =
-            Agent { directory, files: Files::new(manifests), index: Index::default(), problems: vec![] };
+        let mut agent = PolicyManifestFixture {
+            directory,
+            files: ManifestDirectory::new(manifests),
+            index: ClusterIndex::default(),
+            problems: vec![],
+        };
         agent.restart();
         assert_eq!((agent.index.pods.len(), &agent.problems), (PODS.len(), &vec![]));
         agent
     }
 
     fn restart(&mut self) {
-        let files = Files::new(self.files.directory().to_owned());
-        self.files = files.with_copies(self.directory.path().join("copies")).unwrap();
-        self.index = Index::default();
+        let files = ManifestDirectory::new(self.files.directory().to_owned());
+        self.files = files.with_backups(self.directory.path().join("copies")).unwrap();
+        self.index = ClusterIndex::default();
         self.files.scan().unwrap();
         self.apply();
     }
@@ -110,18 +114,18 @@ impl Agent {
                 other => panic!("{other:?}"),
             }
         }
-        self.files.copies().into_iter().for_each(|write| write());
+        self.files.backup_job().into_iter().for_each(|write| write());
     }
 
     /// The calls that a proxy would admit.
-    fn admitted(&self) -> BTreeSet<Call> {
+    fn admitted(&self) -> BTreeSet<TestCall> {
         let mut admitted = BTreeSet::new();
         for (key, pod) in &self.index.pods {
-            if self.index.mtls_of(&key.namespace, pod).is_none_or(|(_, mtls)| mtls != Mtls::Strict) {
+            if self.index.mtls_of(&key.namespace, pod).is_none_or(|(_, mtls)| mtls != PodMtlsMode::Strict) {
                 admitted.insert((key.name.clone(), None));
             }
             let mut enforced = self.index.access_to(&key.namespace, Some(pod));
-            enforced.retain(|access| access.mode == Mode::Enforce);
+            enforced.retain(|access| access.mode == AccessPolicyMode::Enforce);
             let fits =
                 |list: &[String], text: &str| list.is_empty() || list.iter().any(|item| glob(item, text));
             for caller @ (cluster, namespace, port) in callers() {
@@ -163,8 +167,8 @@ fn is_valid(text: &str) -> bool {
 }
 
 /// Saves `edited` over `original`. Returns the problems, and whether a new caller is admitted.
-fn edit(original: &str, edited: &str) -> (Vec<Problem>, bool) {
-    let mut agent = Agent::new(original);
+fn edit(original: &str, edited: &str) -> (Vec<SourceProblem>, bool) {
+    let mut agent = PolicyManifestFixture::new(original);
     let before = agent.admitted();
     agent.write(edited);
     let (after, problems) = (agent.admitted(), agent.problems.clone());
@@ -229,7 +233,7 @@ fn with_value(at: usize, value: &str) -> String {
 }
 
 #[test]
-fn no_empty_value_and_no_misspelled_key_widens_access_or_goes_unnamed() {
+fn empty_value_or_misspelled_key_never_widens_access_and_is_reported() {
     for (at, line) in POLICY.lines().enumerate() {
         let emptied = ["", "[]", "\"\"", "{}"].map(|value| with_value(at, value));
         // The key of a label is free text.
@@ -244,7 +248,7 @@ fn no_empty_value_and_no_misspelled_key_widens_access_or_goes_unnamed() {
 }
 
 #[test]
-fn a_mistake_outside_the_spec_keeps_the_last_valid_policy() {
+fn error_outside_spec_keeps_the_last_valid_policy() {
     let table = [
         (POLICY.replace("AccessPolicy", "Accesspolicy"), "kind"),
         (POLICY.replace("AccessPolicy", "AccessPolicyList"), "kind"),
@@ -261,7 +265,7 @@ fn a_mistake_outside_the_spec_keeps_the_last_valid_policy() {
         (String::new(), ""),
     ];
     for (edited, field) in table {
-        let mut agent = Agent::new(POLICY);
+        let mut agent = PolicyManifestFixture::new(POLICY);
         let before = agent.admitted();
         agent.write(&edited);
         for _ in 0..2 {
@@ -278,7 +282,7 @@ fn a_policy_that_moves_to_an_unreadable_file_stays_until_that_file_is_corrected_
         (POLICY.replace("    namespaces:", "\tnamespaces:"), POLICY.replace("[east]", "[west]"));
     for (name, text) in [(&b"moved.yaml"[..], broken.as_str()), (b"f\xfcr.yaml", POLICY)] {
         for correction in [Some(&wider), None] {
-            let mut agent = Agent::new(POLICY);
+            let mut agent = PolicyManifestFixture::new(POLICY);
             let (before, directory) = (agent.admitted(), agent.files.directory().to_owned());
             let moved = directory.join(OsStr::from_bytes(name));
             std::fs::remove_file(directory.join("policy.yaml")).unwrap();
@@ -294,7 +298,8 @@ fn a_policy_that_moves_to_an_unreadable_file_stays_until_that_file_is_corrected_
             correction.inspect(|text| std::fs::write(directory.join("new.yaml"), text).unwrap());
             agent.files.scan().unwrap();
             agent.apply();
-            let expected = Agent::new(correction.map_or("# no policy\n", String::as_str)).admitted();
+            let expected =
+                PolicyManifestFixture::new(correction.map_or("# no policy\n", String::as_str)).admitted();
             assert_eq!((agent.admitted(), &agent.problems), (expected, &vec![]), "{moved:?}");
         }
     }

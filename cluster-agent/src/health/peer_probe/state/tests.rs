@@ -1,167 +1,166 @@
 use super::*;
 use std::collections::BTreeMap;
 
-fn place(host: u8, program: Program) -> Place {
-    Place { at: SocketAddr::from(([10, 0, 0, host], 3306)), program }
+fn target(host: u8, program: ProbeTolerance) -> ProbeEndpoint {
+    ProbeEndpoint { at: SocketAddr::from(([10, 0, 0, host], 3306)), program }
 }
 
-fn delicate(hosts: impl IntoIterator<Item = u8>) -> Vec<Place> {
-    hosts.into_iter().map(|host| place(host, Program::Delicate)).collect()
+fn delicate(hosts: impl IntoIterator<Item = u8>) -> Vec<ProbeEndpoint> {
+    hosts.into_iter().map(|host| target(host, ProbeTolerance::Delicate)).collect()
 }
 
 /// The simulated state of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fares {
-    Well,
+enum SimulatedHealth {
+    Healthy,
     /// All processes hang, but the kernels run.
     Hangs,
     /// The cluster has no power or no network path.
-    Dark,
+    Unreachable,
 }
 
-fn answer(question: &Question, fares: Fares) -> Answer {
-    match (fares, question.address().port()) {
-        (Fares::Dark, _) => Answer::Silence,
-        (Fares::Well | Fares::Hangs, 0) => Answer::Refusal(50),
-        (Fares::Well, _) => Answer::Speech(70),
-        (Fares::Hangs, _) => Answer::Silence,
+fn answer(probe: &EndpointProbe, health: SimulatedHealth) -> ProbeResponse {
+    match (health, probe.address().port()) {
+        (SimulatedHealth::Unreachable, _) => ProbeResponse::NoResponse,
+        (SimulatedHealth::Healthy | SimulatedHealth::Hangs, 0) => ProbeResponse::Refused(50),
+        (SimulatedHealth::Healthy, _) => ProbeResponse::Responded(70),
+        (SimulatedHealth::Hangs, _) => ProbeResponse::NoResponse,
     }
 }
 
 /// A witness, its cluster's endpoints, and how often each delicate process was reached.
 #[derive(Default)]
-struct World {
-    witness: Witness,
-    offered: Vec<Place>,
+struct WitnessFixture {
+    witness: ClusterWitness,
+    eligible: Vec<ProbeEndpoint>,
     reached: BTreeMap<u8, usize>,
 }
 
-impl World {
-    fn of(offered: Vec<Place>) -> Self {
-        World { offered, ..World::default() }
+impl WitnessFixture {
+    fn of(eligible: Vec<ProbeEndpoint>) -> Self {
+        WitnessFixture { eligible, ..WitnessFixture::default() }
     }
 
     /// Runs `count` rounds, one character each: `+` up, `-` down, `!` down with triple weight, `.` no evidence.
-    fn rounds(&mut self, count: usize, lease: Lease, fares: Fares) -> String {
-        (0..count).map(|_| self.round(lease, fares)).collect()
+    fn rounds(&mut self, count: usize, lease: PeerLeaseState, health: SimulatedHealth) -> String {
+        (0..count).map(|_| self.round(lease, health)).collect()
     }
 
-    fn round(&mut self, lease: Lease, fares: Fares) -> char {
+    fn round(&mut self, lease: PeerLeaseState, health: SimulatedHealth) -> char {
         if lease == Live {
-            self.witness.begin_anew();
+            self.witness.reset_checks();
         }
-        let questions = self.witness.ask(&self.offered, lease);
-        for question in questions.iter().filter(|question| question.reaches_delicate()) {
-            let [.., host] = match question.place.at.ip() {
+        let questions = self.witness.next_probes(&self.eligible, lease);
+        for probe in questions.iter().filter(|probe| probe.reaches_delicate()) {
+            let [.., host] = match probe.target.at.ip() {
                 std::net::IpAddr::V4(ip) => ip.octets(),
                 std::net::IpAddr::V6(_) => panic!(),
             };
             *self.reached.entry(host).or_default() += 1;
         }
-        let answers: Vec<_> =
-            questions.into_iter().map(|question| (question, answer(&question, fares))).collect();
-        match self.witness.judge(lease, &answers) {
+        let answers: Vec<_> = questions.into_iter().map(|probe| (probe, answer(&probe, health))).collect();
+        match self.witness.evaluate(lease, &answers) {
             None => '.',
-            Some(Word { result: Ok(_), .. }) => '+',
-            Some(Word { rounds: 1, .. }) => '-',
-            Some(Word { .. }) => '!',
+            Some(RoundVerdict { result: Ok(_), .. }) => '+',
+            Some(RoundVerdict { rounds: 1, .. }) => '-',
+            Some(RoundVerdict { .. }) => '!',
         }
     }
 }
 
-use Fares::{Dark, Hangs, Well};
-use Lease::{Lapsed, Live};
+use PeerLeaseState::{Lapsed, Live};
+use SimulatedHealth::{Hangs, Healthy, Unreachable};
 
 #[test]
-fn in_normal_times_no_delicate_program_is_reached() {
-    let mut world = World::of(delicate(1..=20));
-    assert_eq!(world.rounds(5, Live, Well), "+++++");
+fn delicate_endpoints_are_not_reached_while_lease_is_live() {
+    let mut fixture = WitnessFixture::of(delicate(1..=20));
+    assert_eq!(fixture.rounds(5, Live, Healthy), "+++++");
     // Not even when nothing responds and extra endpoints are probed.
-    assert_eq!(world.rounds(5, Live, Dark), "-----");
-    assert_eq!(world.rounds(5, Live, Hangs), "+++++", "kernels answer for programs that hang");
-    assert_eq!(world.reached, BTreeMap::new());
+    assert_eq!(fixture.rounds(5, Live, Unreachable), "-----");
+    assert_eq!(fixture.rounds(5, Live, Hangs), "+++++", "kernels answer for programs that hang");
+    assert_eq!(fixture.reached, BTreeMap::new());
 }
 
 #[test]
-fn a_cluster_that_hangs_is_found_out_by_one_look_when_its_lease_lapses() {
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Hangs);
-    assert_eq!(world.rounds(3, Lapsed, Hangs), "!--");
-    assert_eq!(world.reached, BTreeMap::from([(1, 1)]));
+fn hung_cluster_is_detected_by_one_decisive_check_after_lease_expiry() {
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Hangs);
+    assert_eq!(fixture.rounds(3, Lapsed, Hangs), "!--");
+    assert_eq!(fixture.reached, BTreeMap::from([(1, 1)]));
 }
 
 #[test]
-fn a_cluster_without_power_is_found_out_before_and_its_programs_are_never_reached() {
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Well);
-    assert_eq!(world.rounds(3, Live, Dark), "---");
-    assert_eq!(world.rounds(30, Lapsed, Dark), "-".repeat(30));
-    assert_eq!(world.reached, BTreeMap::new());
+fn powerless_cluster_is_detected_early_without_reaching_processes() {
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Healthy);
+    assert_eq!(fixture.rounds(3, Live, Unreachable), "---");
+    assert_eq!(fixture.rounds(30, Lapsed, Unreachable), "-".repeat(30));
+    assert_eq!(fixture.reached, BTreeMap::new());
 }
 
 #[test]
-fn a_cluster_that_only_lost_its_servers_is_kept_and_asked_seldom() {
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Well);
-    assert_eq!(world.rounds(60, Lapsed, Well), "+".repeat(60));
-    assert_eq!(world.reached, BTreeMap::from([(1, 1)]), "in the first minute");
-    assert_eq!(world.rounds(100_000, Lapsed, Well), "+".repeat(100_000));
-    assert_eq!(world.reached, BTreeMap::from([(1, 5)]), "in a day");
-    assert_eq!(world.round(Live, Well), '+');
-    world.rounds(10, Lapsed, Well);
-    assert_eq!(world.reached, BTreeMap::from([(1, 6)]), "a new lapse begins anew");
+fn cluster_cut_off_from_servers_stays_up_and_is_checked_rarely() {
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Healthy);
+    assert_eq!(fixture.rounds(60, Lapsed, Healthy), "+".repeat(60));
+    assert_eq!(fixture.reached, BTreeMap::from([(1, 1)]), "in the first minute");
+    assert_eq!(fixture.rounds(100_000, Lapsed, Healthy), "+".repeat(100_000));
+    assert_eq!(fixture.reached, BTreeMap::from([(1, 5)]), "in a day");
+    assert_eq!(fixture.round(Live, Healthy), '+');
+    fixture.rounds(10, Lapsed, Healthy);
+    assert_eq!(fixture.reached, BTreeMap::from([(1, 6)]), "a new lapse begins anew");
 }
 
 #[test]
-fn a_look_that_found_silence_is_repeated_soon() {
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Hangs);
-    assert_eq!(world.rounds(2, Lapsed, Hangs), "!-");
-    assert_eq!(world.rounds(4, Lapsed, Well), "-+++", "it had but paused");
-    assert_eq!(world.reached, BTreeMap::from([(1, 2)]));
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Hangs);
-    let looks = world.rounds(100_000, Lapsed, Hangs);
+fn failed_decisive_check_is_repeated_soon() {
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Hangs);
+    assert_eq!(fixture.rounds(2, Lapsed, Hangs), "!-");
+    assert_eq!(fixture.rounds(4, Lapsed, Healthy), "-+++", "it had but paused");
+    assert_eq!(fixture.reached, BTreeMap::from([(1, 2)]));
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Hangs);
+    let looks = fixture.rounds(100_000, Lapsed, Hangs);
     assert_eq!((looks.matches('!').count(), looks.matches('+').count()), (5, 0));
-    assert_eq!(world.reached, BTreeMap::from([(1, 5)]));
+    assert_eq!(fixture.reached, BTreeMap::from([(1, 5)]));
 }
 
 #[test]
-fn where_the_way_comes_back_but_not_the_lease_the_cluster_comes_back() {
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Well);
-    world.rounds(3, Live, Dark);
-    assert_eq!(world.rounds(3, Lapsed, Dark), "---");
+fn cluster_recovers_when_network_returns_without_lease() {
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Healthy);
+    fixture.rounds(3, Live, Unreachable);
+    assert_eq!(fixture.rounds(3, Lapsed, Unreachable), "---");
     // The cluster is withdrawn, so no endpoint is eligible.
-    world.offered.clear();
-    assert_eq!(world.rounds(2, Lapsed, Dark), "--");
-    assert_eq!(world.rounds(3, Lapsed, Well), ".++", "first a kernel answers, then a program is asked");
+    fixture.eligible.clear();
+    assert_eq!(fixture.rounds(2, Lapsed, Unreachable), "--");
+    assert_eq!(fixture.rounds(3, Lapsed, Healthy), ".++", "first a kernel answers, then a program is asked");
 }
 
 #[test]
-fn programs_that_may_be_asked_at_any_time_spare_the_others() {
-    let mut offered = vec![place(9, Program::Robust)];
+fn robust_endpoints_spare_delicate_ones() {
+    let mut offered = vec![target(9, ProbeTolerance::Robust)];
     offered.extend(delicate(1..=8));
-    let mut world = World::of(delicate(1..=8));
-    world.rounds(2, Live, Well);
+    let mut fixture = WitnessFixture::of(delicate(1..=8));
+    fixture.rounds(2, Live, Healthy);
     // The robust endpoint appears after the known ones.
-    world.offered = offered;
-    world.rounds(2, Live, Well);
-    assert_eq!(world.rounds(30, Lapsed, Well), "+".repeat(30));
-    assert_eq!(world.reached, BTreeMap::new());
+    fixture.eligible = offered;
+    fixture.rounds(2, Live, Healthy);
+    assert_eq!(fixture.rounds(30, Lapsed, Healthy), "+".repeat(30));
+    assert_eq!(fixture.reached, BTreeMap::new());
     // Then all processes hang.
-    assert_eq!(world.rounds(3, Lapsed, Hangs), "+!-");
-    assert_eq!(world.reached.values().copied().collect::<Vec<_>>(), [1; 8]);
+    assert_eq!(fixture.rounds(3, Lapsed, Hangs), "+!-");
+    assert_eq!(fixture.reached.values().copied().collect::<Vec<_>>(), [1; 8]);
 }
 
 #[test]
-fn a_refusal_of_a_program_s_own_port_is_no_life_either() {
-    let mut witness = Witness::default();
+fn refusal_on_real_port_is_not_proof_of_life() {
+    let mut witness = ClusterWitness::default();
     let offered = delicate([1]);
-    let refuse = |witness: &mut Witness, lease| {
-        let asked = witness.ask(&offered, lease);
-        let answers: Vec<_> = asked.into_iter().map(|question| (question, Answer::Refusal(50))).collect();
-        witness.judge(lease, &answers).unwrap().result
+    let refuse = |witness: &mut ClusterWitness, lease| {
+        let asked = witness.next_probes(&offered, lease);
+        let answers: Vec<_> = asked.into_iter().map(|probe| (probe, ProbeResponse::Refused(50))).collect();
+        witness.evaluate(lease, &answers).unwrap().result
     };
     assert_eq!(refuse(&mut witness, Live), Ok(50));
     let said = refuse(&mut witness, Lapsed).unwrap_err();
@@ -171,33 +170,37 @@ fn a_refusal_of_a_program_s_own_port_is_no_life_either() {
 }
 
 #[test]
-fn silence_counts_only_where_there_was_an_answer() {
-    let mut world = World::of(delicate([1, 2]));
-    assert_eq!(world.rounds(9, Live, Dark), ".........", "a policy may always have hidden them");
-    assert_eq!(world.rounds(9, Lapsed, Dark), ".........");
-    assert_eq!(world.rounds(1, Live, Well), "+");
+fn timeout_counts_only_for_previously_responsive_endpoints() {
+    let mut fixture = WitnessFixture::of(delicate([1, 2]));
+    assert_eq!(fixture.rounds(9, Live, Unreachable), ".........", "a policy may always have hidden them");
+    assert_eq!(fixture.rounds(9, Lapsed, Unreachable), ".........");
+    assert_eq!(fixture.rounds(1, Live, Healthy), "+");
     // The endpoints were replaced by hidden ones, which is no evidence.
-    world.offered = delicate([3]);
-    assert_eq!(world.rounds(2, Live, Dark), "..");
-    world.offered = delicate([1, 3]);
-    assert_eq!(world.rounds(2, Live, Dark), "--");
+    fixture.eligible = delicate([3]);
+    assert_eq!(fixture.rounds(2, Live, Unreachable), "..");
+    fixture.eligible = delicate([1, 3]);
+    assert_eq!(fixture.rounds(2, Live, Unreachable), "--");
 }
 
 #[test]
-fn three_pods_that_went_away_are_not_their_cluster() {
+fn three_deleted_pods_do_not_mark_cluster_down() {
     let offered = delicate(1..=20);
-    let mut witness = Witness::default();
+    let mut witness = ClusterWitness::default();
     // Only the `alive` hosts respond.
     let mut round = |alive: &[u8]| {
-        let asked = witness.ask(&offered, Live);
+        let asked = witness.next_probes(&offered, Live);
         let alive = delicate(alive.iter().copied());
-        let one = |question: Question| {
-            let answer = if alive.contains(&question.place) { Answer::Refusal(50) } else { Answer::Silence };
-            (question, answer)
+        let one = |probe: EndpointProbe| {
+            let answer = if alive.contains(&probe.target) {
+                ProbeResponse::Refused(50)
+            } else {
+                ProbeResponse::NoResponse
+            };
+            (probe, answer)
         };
         let answers: Vec<_> = asked.iter().copied().map(one).collect();
-        let lives = witness.judge(Live, &answers).map(|word| word.result.is_ok());
-        (asked.into_iter().map(|question| question.place).collect::<Vec<_>>(), lives)
+        let lives = witness.evaluate(Live, &answers).map(|word| word.result.is_ok());
+        (asked.into_iter().map(|probe| probe.target).collect::<Vec<_>>(), lives)
     };
     assert_eq!(round(&[1, 2, 3]), (delicate(1..=3), Some(true)));
     assert_eq!(round(&[20]), (delicate(1..=3), Some(false)));
@@ -208,19 +211,19 @@ fn three_pods_that_went_away_are_not_their_cluster() {
 }
 
 #[test]
-fn the_next_run_goes_on_where_the_last_one_ended() {
-    let mut world = World::of(delicate([1]));
-    world.rounds(5, Live, Hangs);
-    world.rounds(5, Lapsed, Hangs);
-    let kept = serde_json::to_string(world.witness.memory()).unwrap();
+fn probe_history_survives_restart() {
+    let mut fixture = WitnessFixture::of(delicate([1]));
+    fixture.rounds(5, Live, Hangs);
+    fixture.rounds(5, Lapsed, Hangs);
+    let kept = serde_json::to_string(fixture.witness.history()).unwrap();
     assert_eq!(
         kept,
         r#"{"known":[{"at":"10.0.0.1:3306","program":"delicate"}],"looks":2,"found":"silence"}"#
     );
-    let memory: Memory = serde_json::from_str(&kept).unwrap();
-    assert_eq!(&memory, world.witness.memory());
+    let memory: ProbeHistory = serde_json::from_str(&kept).unwrap();
+    assert_eq!(&memory, fixture.witness.history());
     // The cluster was withdrawn during the restart.
-    let mut next = World { witness: Witness::new(memory), ..World::default() };
+    let mut next = WitnessFixture { witness: ClusterWitness::new(memory), ..WitnessFixture::default() };
     let looks = next.rounds(100_000, Lapsed, Hangs);
     assert_eq!((looks.matches('!').count(), looks.matches('-').count()), (3, 99_997));
     assert_eq!(next.reached, BTreeMap::from([(1, 3)]));

@@ -3,23 +3,23 @@
 
 use super::*;
 use crate::command::Command;
-use crate::diagnostics::summary::{Unknown, Unread};
+use crate::diagnostics::summary::{InvalidObjectReport, UnknownServiceLookup};
 use crate::net::cidr::Cidr;
-use crate::testing::histories::{CLUSTERS, Step, steps};
+use crate::testing::histories::{CLUSTERS, HistoryStep, steps};
 use crate::text::one_line;
 use proptest::prelude::*;
 
 const SERVICES: [&str; 4] = ["shop/cart", "shop/till", "shop/crat", "bank/vault"];
-const REASONS: [Reason; 9] = [
-    Reason::ApplicationRefused,
-    Reason::ApplicationHangs,
-    Reason::NowhereToGo,
-    Reason::PlaceUnreachable,
-    Reason::FarEnd,
-    Reason::NotAllowed,
-    Reason::Certificate,
-    Reason::Broken,
-    Reason::OwnLimit,
+const REASONS: [CallFailureReason; 9] = [
+    CallFailureReason::ApplicationRefused,
+    CallFailureReason::ApplicationHangs,
+    CallFailureReason::NowhereToGo,
+    CallFailureReason::PlaceUnreachable,
+    CallFailureReason::FarEnd,
+    CallFailureReason::NotAllowed,
+    CallFailureReason::Certificate,
+    CallFailureReason::Broken,
+    CallFailureReason::OwnLimit,
 ];
 const ROLES: [ProxyRole; 3] = [ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node];
 
@@ -32,17 +32,17 @@ fn span() -> impl Strategy<Value = u64> {
     prop_oneof![4 => 0u64..40_000, 1 => any::<u64>()]
 }
 
-fn any_failure() -> impl Strategy<Value = Failure> {
-    let place = prop_oneof![Just("192.0.2.1:15443".to_owned()), text()];
+fn any_failure() -> impl Strategy<Value = CallFailure> {
+    let address = prop_oneof![Just("192.0.2.1:15443".to_owned()), text()];
     let ends = (0..SERVICES.len(), any::<bool>(), prop::option::of(0..CLUSTERS.len()));
-    (ends, 0..REASONS.len(), place, text(), (span(), span(), span())).prop_map(
-        |((service, calling, cluster), reason, place, said, (count, last_ms, first_ms))| Failure {
+    (ends, 0..REASONS.len(), address, text(), (span(), span(), span())).prop_map(
+        |((service, calling, cluster), reason, address, message, (count, last_ms, first_ms))| CallFailure {
             service: key(SERVICES[service]),
-            side: if calling { Side::Calling } else { Side::Called },
+            side: if calling { ConnectionSide::Calling } else { ConnectionSide::Called },
             cluster: cluster.map(|at| name(CLUSTERS[at])),
             reason: REASONS[reason],
-            place,
-            said,
+            address,
+            message,
             count,
             last_ms,
             first_ms,
@@ -50,11 +50,11 @@ fn any_failure() -> impl Strategy<Value = Failure> {
     )
 }
 
-fn any_proxy() -> impl Strategy<Value = Proxy> {
+fn any_proxy() -> impl Strategy<Value = ProxySummary> {
     let times = (prop::option::of(span()), span());
     (0..ROLES.len(), text(), times, any::<bool>(), text()).prop_map(
-        |(role, pod, (lost_ms, not_after), behind, error)| Proxy {
-            lost_ms,
+        |(role, pod, (disconnected_ms, not_after), behind, error)| ProxySummary {
+            disconnected_ms,
             not_after: Millis(not_after),
             behind,
             error,
@@ -63,11 +63,11 @@ fn any_proxy() -> impl Strategy<Value = Proxy> {
     )
 }
 
-fn any_summary() -> impl Strategy<Value = Summary> {
+fn any_summary() -> impl Strategy<Value = ClusterHealthSummary> {
     let unread = (prop_oneof![text(), Just("a.yaml: shop/cart".to_owned())], text());
-    let unread = unread.prop_map(|(subject, why)| Unread { subject, why });
+    let unread = unread.prop_map(|(subject, why)| InvalidObjectReport { subject, why });
     let unknown = (0..SERVICES.len(), span(), span());
-    let unknown = unknown.prop_map(|(service, count, last_ms)| Unknown {
+    let unknown = unknown.prop_map(|(service, count, last_ms)| UnknownServiceLookup {
         service: key(SERVICES[service]),
         count,
         last_ms,
@@ -80,43 +80,45 @@ fn any_summary() -> impl Strategy<Value = Summary> {
     );
     let range = (0u8..3).prop_map(|at| format!("10.0.{at}.0/24").parse::<Cidr>().unwrap());
     let ranges = prop::collection::vec(range, 0..3);
-    (lists, 0u32..2, ranges).prop_map(|(lists, more_proxies, pod_ranges)| Summary {
+    (lists, 0u32..2, ranges).prop_map(|(lists, more_proxies, pod_ranges)| ClusterHealthSummary {
         proxies: lists.0,
         more_proxies,
         failures: lists.1,
-        unread: lists.2,
-        unknown: lists.3,
+        invalid_objects: lists.2,
+        unknown_services: lists.3,
         pod_ranges,
-        ..Summary::default()
+        ..ClusterHealthSummary::default()
     })
 }
 
-fn any_seen() -> impl Strategy<Value = Seen> {
+fn any_seen() -> impl Strategy<Value = ClusterObservation> {
     let clock = prop_oneof![3 => -20_000i64..20_000, 1 => any::<i64>()];
     let line = prop_oneof![
         text(),
-        text().prop_map(|said| format!("shop/cart: {REFUSED}{said}")),
-        text().prop_map(|said| format!("shop/till: {NOT_READY}{said}")),
-        text().prop_map(|said| format!("{UNREAD}{said}")),
+        text().prop_map(|said| format!("shop/cart: {EXPORT_REFUSED_PREFIX}{said}")),
+        text().prop_map(|said| format!("shop/till: {IMPORT_NOT_READY_PREFIX}{said}")),
+        text().prop_map(|said| format!("{MANIFEST_ERROR_PREFIX}{said}")),
     ];
     let lines = prop::collection::vec(line, 0..3);
     let times = (prop::option::of(span()), prop::option::of(span()), prop::option::of(clock));
     let summary = prop::option::of((any_summary(), span()));
-    (times, lines, summary).prop_map(|((heard_ms, behind_ms, clock_ms), lines, summary)| Seen {
-        heard_ms,
-        behind_ms,
-        clock_ms,
-        error: lines.join("\n"),
-        summary: summary.map(|(summary, age)| (Arc::new(summary), age)),
-        ..Seen::default()
+    (times, lines, summary).prop_map(|((last_seen_ms, behind_ms, clock_ms), lines, summary)| {
+        ClusterObservation {
+            last_seen_ms,
+            behind_ms,
+            clock_ms,
+            error: lines.join("\n"),
+            summary: summary.map(|(summary, age)| (Arc::new(summary), age)),
+            ..ClusterObservation::default()
+        }
     })
 }
 
-fn any_server() -> impl Strategy<Value = Server> {
+fn any_server() -> impl Strategy<Value = ServerObservation> {
     let disk = (span(), span(), prop::option::weighted(0.2, text()));
     let rest = (prop::option::of(any::<i64>()), span(), span(), any::<bool>());
     let health = (disk, rest).prop_map(
-        |((disk_free, disk_size, disk_full), (clock_ms, certificate, issuer, stalled))| Health {
+        |((disk_free, disk_size, disk_full), (clock_ms, certificate, issuer, stalled))| ServerHealthReport {
             clock_ms,
             disk_free,
             disk_size,
@@ -124,15 +126,15 @@ fn any_server() -> impl Strategy<Value = Server> {
             certificate: Millis(certificate),
             issuer: Millis(issuer),
             stalled,
-            ..Health::default()
+            ..ServerHealthReport::default()
         },
     );
     (prop::option::of(span()), prop::option::of(health))
-        .prop_map(|(heard_ms, health)| Server { heard_ms, health })
+        .prop_map(|(last_seen_ms, health)| ServerObservation { last_seen_ms, health })
 }
 
-fn after(steps: &[Step]) -> World {
-    let (mut world, mut last): (_, Option<Command>) = (World::busy(), None);
+fn after(steps: &[HistoryStep]) -> TestFederation {
+    let (mut world, mut last): (_, Option<Command>) = (TestFederation::busy(), None);
     for step in steps {
         if let Some(command) = world.next(step, last.as_ref()) {
             world.run(command.principal.clone(), command.action.clone());
@@ -154,15 +156,15 @@ proptest! {
         administrator in prop::option::of((text(), span())),
     ) {
         let world = after(&steps);
-        let mut facts = Facts {
+        let mut facts = DiagnosisInput {
             state: &world.state,
             now: Millis(now),
             has_leader,
-            suspected: suspected.map(Millis),
+            self_suspicion_since: suspected.map(Millis),
             servers: (1..).map(ServerId).zip(servers).collect(),
             clusters: world.state.clusters.keys().copied().zip(seen).collect(),
             administrator: administrator.map(|(name, end)| (name, Millis(end))),
-            certificates: Certificates { valid_ms: 40_000, root: Some(Millis(1)), ..Certificates::default() },
+            certificates: CertificateExpiries { valid_ms: 40_000, root: Some(Millis(1)), ..CertificateExpiries::default() },
         };
         let found = find(&facts);
         prop_assert!(found.is_sorted_by_key(|problem| std::cmp::Reverse(problem.severity)));

@@ -3,17 +3,17 @@
 use super::*;
 use crate::state::LaneVerdict::{Down, Up};
 use crate::testing::{lanes, scope};
-use Severity::{Error, Notice, Warning};
+use ProblemSeverity::{Error, Notice, Warning};
 
 #[test]
-fn a_dead_gateway_is_named_with_what_nobody_else_has() {
-    let mut bench = Bench::shop();
+fn dead_gateway_lists_services_without_failover() {
+    let mut bench = DiagnosisFixture::shop();
     let since = bench.next();
     bench.world.put("east", vec![lanes(&[("west", Down)])]);
     let mut gateway = proxy(ProxyRole::Gateway, "sealane-system/gateway-0");
-    gateway.lost_ms = Some(5_000);
+    gateway.disconnected_ms = Some(5_000);
     bench.summary("west").proxies.push(gateway);
-    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 2);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 2);
     let expected = problem(
         (Code::GatewayUnreachable, Error),
         cluster("west"),
@@ -28,10 +28,10 @@ fn a_dead_gateway_is_named_with_what_nobody_else_has() {
 }
 
 #[test]
-fn a_dead_gateway_of_a_cluster_without_exports_is_missed_by_no_other_cluster() {
-    let mut bench = Bench::shop();
+fn dead_gateway_without_exports_affects_no_other_cluster() {
+    let mut bench = DiagnosisFixture::shop();
     let mut gateway = proxy(ProxyRole::Gateway, "sealane-system/gateway-0");
-    gateway.lost_ms = Some(60_000);
+    gateway.disconnected_ms = Some(60_000);
     bench.summary("north").proxies.push(gateway);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::GatewayUnreachable, Warning));
@@ -39,8 +39,8 @@ fn a_dead_gateway_of_a_cluster_without_exports_is_missed_by_no_other_cluster() {
 }
 
 #[test]
-fn a_gateway_that_one_side_can_not_reach_is_told_from_a_dead_one() {
-    let mut bench = Bench::shop();
+fn blocked_gateway_is_distinguished_from_dead_one() {
+    let mut bench = DiagnosisFixture::shop();
     bench.summary("west").proxies.push(proxy(ProxyRole::Gateway, "sealane-system/gateway-0"));
     let since = bench.next();
     bench.world.put("east", vec![lanes(&[("west", Down)])]);
@@ -60,13 +60,13 @@ fn a_gateway_that_one_side_can_not_reach_is_told_from_a_dead_one() {
 
 #[test]
 fn a_cluster_that_is_gone_is_one_problem() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     for witness in ["east", "north"] {
         bench.world.put(witness, vec![lanes(&[("west", Down)])]);
     }
     let since = bench.next();
     bench.world.lapse("west");
-    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 3);
+    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NowhereToGo, 3);
     let expected = problem(
         (Code::ClusterGone, Error),
         cluster("west"),
@@ -84,17 +84,17 @@ fn a_cluster_that_is_gone_is_one_problem() {
 
 #[test]
 fn two_clusters_of_three_that_are_gone_are_named_together() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("east", vec![lanes(&[("west", Down), ("north", Down)])]);
     let since = Millis(NOW.0 - 10_000);
     bench.suspected = Some(since);
     for gone in ["west", "north"] {
-        bench.seen(gone).heard_ms = Some(15_000);
+        bench.observation(gone).last_seen_ms = Some(15_000);
     }
-    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 3);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 3);
     let expected = problem(
         (Code::MostClustersSilent, Error),
-        Subject::Federation,
+        AffectedObject::Federation,
         Some(since),
         [
             "3 calls from east failed in the last minute; no other cluster has shop/cart",
@@ -108,12 +108,12 @@ fn two_clusters_of_three_that_are_gone_are_named_together() {
 
 #[test]
 fn a_server_that_is_gone_is_named_with_its_address() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.stop(2, 9_000);
     let since = Some(Millis(NOW.0 - 9_000));
     let expected = problem(
         (Code::ServerUnreachable, Warning),
-        Subject::Server(ServerId(2)),
+        AffectedObject::ServerObservation(ServerId(2)),
         since,
         [
             "nobody now; if one more server fails, no changes are possible",
@@ -126,23 +126,23 @@ fn a_server_that_is_gone_is_named_with_its_address() {
 
 #[test]
 fn a_dead_server_names_the_clusters_whose_agents_have_not_failed_over() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.stop(2, 9_000);
-    bench.seen("west").heard_ms = Some(9_000);
+    bench.observation("west").last_seen_ms = Some(9_000);
     assert!(bench.problems()[0].affects.starts_with("nobody now"), "it has sent a summary since");
-    bench.seen("west").summary = None;
+    bench.observation("west").summary = None;
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert!(found.affects.starts_with("west: no agent is connected to another server"), "{found:?}");
     bench.suspected = Some(NOW);
-    bench.seen("east").heard_ms = None;
+    bench.observation("east").last_seen_ms = None;
     let problems = bench.problems();
     assert_eq!(problems.len(), 2);
     assert!(problems.iter().all(|problem| !problem.affects.contains("nobody")), "{problems:?}");
 }
 
 #[test]
-fn a_draining_gateway_is_not_taken_for_a_firewall() {
-    let mut bench = Bench::shop();
+fn draining_gateway_is_not_blamed_on_firewall() {
+    let mut bench = DiagnosisFixture::shop();
     let draining = crate::model::endpoint::Gateway { ready: false, ..gateway("west", 1, 0) };
     let mut publish = |gateways, lane| {
         bench.world.put("west", vec![CatalogChange::PutGateways { gateways }]);
@@ -159,13 +159,13 @@ fn a_draining_gateway_is_not_taken_for_a_firewall() {
 
 #[test]
 fn two_servers_of_three_that_are_gone_are_one_problem() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.has_leader = false;
     bench.stop(2, 9_000);
     bench.stop(3, 12_000);
     let expected = problem(
         (Code::NoMajority, Error),
-        Subject::Federation,
+        AffectedObject::Federation,
         None,
         [
             "all clusters: they get no updates from each other, and none can join; calls continue",
@@ -178,10 +178,10 @@ fn two_servers_of_three_that_are_gone_are_one_problem() {
 }
 
 #[test]
-fn servers_that_have_just_stopped_are_not_said_to_answer() {
-    let mut bench = Bench::shop();
+fn just_stopped_servers_do_not_count_as_responding() {
+    let mut bench = DiagnosisFixture::shop();
     bench.has_leader = false;
-    let message = |bench: &Bench| match &bench.problems()[..] {
+    let message = |bench: &DiagnosisFixture| match &bench.problems()[..] {
         [found] if found.code == Code::NoMajority => found.message.clone(),
         _ => panic!("{:?}", bench.codes()),
     };
@@ -197,7 +197,7 @@ fn servers_that_have_just_stopped_are_not_said_to_answer() {
 
 #[test]
 fn a_silent_agent_does_not_claim_that_calls_go_on_while_a_lane_is_down() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("east", vec![lanes(&[("west", Down)])]);
     bench.world.put("north", vec![lanes(&[("west", Up)])]);
     bench.world.lapse("west");
@@ -206,8 +206,8 @@ fn a_silent_agent_does_not_claim_that_calls_go_on_while_a_lane_is_down() {
 }
 
 #[test]
-fn a_dead_agent_is_told_from_a_dead_cluster() {
-    let mut bench = Bench::shop();
+fn dead_agent_is_distinguished_from_dead_cluster() {
+    let mut bench = DiagnosisFixture::shop();
     for witness in ["east", "north"] {
         bench.world.put(witness, vec![lanes(&[("west", Up)])]);
     }
@@ -228,13 +228,13 @@ fn a_dead_agent_is_told_from_a_dead_cluster() {
 }
 
 #[test]
-fn a_sidecar_whose_certificate_has_ended_is_named_by_its_pod() {
-    let mut bench = Bench::shop();
+fn expired_sidecar_certificate_names_the_pod() {
+    let mut bench = DiagnosisFixture::shop();
     let (mut sidecar, end) = (proxy(ProxyRole::Sidecar, "shop/cart-1"), Millis(NOW.0 - 7_200_000));
     (sidecar.not_after, sidecar.error) = (end, "the agent does not answer.".to_owned());
     bench.summary("west").proxies.push(sidecar);
-    bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 2);
-    let subject = Subject::Pod(name("west"), "shop/cart-1".to_owned());
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Certificate, 2);
+    let subject = AffectedObject::Pod(name("west"), "shop/cart-1".to_owned());
     let expected = problem(
         (Code::ProxyCertificateExpired, Error),
         subject,
@@ -251,8 +251,8 @@ fn a_sidecar_whose_certificate_has_ended_is_named_by_its_pod() {
 }
 
 #[test]
-fn a_join_token_that_ended_unused_is_named_with_the_next_one() {
-    let mut bench = Bench::shop();
+fn expired_unused_join_token_suggests_a_new_one() {
+    let mut bench = DiagnosisFixture::shop();
     let end = bench.next().plus(60_000);
     bench.world.token(scope("south"));
     let expected = problem(
@@ -269,12 +269,12 @@ fn a_join_token_that_ended_unused_is_named_with_the_next_one() {
 }
 
 #[test]
-fn a_servers_full_disk_is_named_with_what_waits() {
-    let mut bench = Bench::shop();
+fn full_server_disk_reports_what_is_blocked() {
+    let mut bench = DiagnosisFixture::shop();
     bench.health(2).disk_full = Some("No space left on device".to_owned());
     let expected = problem(
         (Code::ServerDiskFull, Warning),
-        Subject::Server(ServerId(2)),
+        AffectedObject::ServerObservation(ServerId(2)),
         None,
         [
             "nobody now: the other servers continue without this one",
@@ -286,9 +286,9 @@ fn a_servers_full_disk_is_named_with_what_waits() {
 }
 
 #[test]
-fn an_agents_wrong_clock_is_named_with_how_far_it_is_off() {
-    let mut bench = Bench::shop();
-    bench.seen("west").clock_ms = Some(-7_200_000);
+fn agent_clock_skew_reports_the_offset() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.observation("west").clock_ms = Some(-7_200_000);
     let expected = problem(
         (Code::AgentClockWrong, Warning),
         cluster("west"),
@@ -304,11 +304,11 @@ fn an_agents_wrong_clock_is_named_with_how_far_it_is_off() {
 
 #[test]
 fn a_servers_wrong_clock_is_named_whichever_server_answers() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.health(3).clock_ms = Some(86_400_000);
     let expected = problem(
         (Code::ServerClockWrong, Warning),
-        Subject::Server(ServerId(3)),
+        AffectedObject::ServerObservation(ServerId(3)),
         None,
         [
             "clients of this server: it may refuse valid certificates",
@@ -320,10 +320,10 @@ fn a_servers_wrong_clock_is_named_whichever_server_answers() {
 }
 
 #[test]
-fn administrators_hear_beforehand_that_their_context_ends() {
-    let mut bench = Bench::shop();
+fn administrator_is_warned_before_context_expires() {
+    let mut bench = DiagnosisFixture::shop();
     bench.administrator = Some(("ada".to_owned(), NOW.plus(3 * 86_400_000)));
-    let subject = Subject::Administrator("ada".to_owned());
+    let subject = AffectedObject::Administrator("ada".to_owned());
     let expected = problem(
         (Code::AdministratorExpiring, Warning),
         subject,

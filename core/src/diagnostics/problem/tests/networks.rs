@@ -4,12 +4,12 @@ use super::*;
 use crate::command::CatalogChange::PutProfile;
 use crate::model::endpoint::Locality;
 use crate::name::NetworkName;
-use Severity::{Error, Warning};
+use ProblemSeverity::{Error, Warning};
 use proptest::prelude::*;
 
-impl Bench {
+impl DiagnosisFixture {
     /// Sets a cluster's network and pod CIDRs.
-    fn place(&mut self, cluster: &str, network: &str, ranges: &[&str]) {
+    fn set_network(&mut self, cluster: &str, network: &str, ranges: &[&str]) {
         let network = NetworkName::parse(network).unwrap();
         self.world.put(cluster, vec![PutProfile { network, locality: Locality::default(), probes: vec![] }]);
         self.summary(cluster).pod_ranges = ranges.iter().map(|range| range.parse().unwrap()).collect();
@@ -17,13 +17,13 @@ impl Bench {
 }
 
 #[test]
-fn clusters_that_call_each_other_directly_may_not_have_the_same_pod_addresses() {
-    let mut bench = Bench::shop();
-    bench.place("east", "flat", &["10.244.0.0/16"]);
-    bench.place("west", "flat", &["10.244.3.0/24", "fd00::/64"]);
+fn overlapping_pod_cidrs_in_one_network_are_reported() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.set_network("east", "flat", &["10.244.0.0/16"]);
+    bench.set_network("west", "flat", &["10.244.3.0/24", "fd00::/64"]);
     bench.on_kubernetes("west");
     // The other clusters report no pod CIDRs, or are in another network.
-    bench.place("north", "north", &["10.244.0.0/16"]);
+    bench.set_network("north", "north", &["10.244.0.0/16"]);
     let expected = |since, affects: &str| {
         problem(
             (Code::PodAddressesOverlap, Error),
@@ -41,20 +41,20 @@ fn clusters_that_call_each_other_directly_may_not_have_the_same_pod_addresses() 
     assert_eq!(bench.problems(), [expected(None, calls)]);
 
     // Calls that fail because of the overlap yield no separate problem.
-    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 4);
-    bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 3);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 4);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Certificate, 3);
     let calls = format!("7 calls from east failed in the last minute; {calls}");
     assert_eq!(bench.problems(), [expected(Some(BEGAN), &calls)]);
 
-    bench.place("west", "west", &["10.244.3.0/24"]);
+    bench.set_network("west", "west", &["10.244.3.0/24"]);
     assert!(bench.codes().iter().all(|(code, _)| *code != Code::PodAddressesOverlap));
 }
 
 #[test]
-fn of_clusters_that_share_no_service_nothing_fails_yet() {
-    let mut bench = Bench::shop();
-    bench.place("east", "flat", &["10.244.0.0/16"]);
-    bench.place("north", "flat", &["10.244.0.0/16"]);
+fn overlap_without_shared_services_is_a_warning() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.set_network("east", "flat", &["10.244.0.0/16"]);
+    bench.set_network("north", "flat", &["10.244.0.0/16"]);
     let found = bench.problems();
     let [found] = &found[..] else { panic!("{found:?}") };
     assert_eq!((found.code, found.severity), (Code::PodAddressesOverlap, Warning));
@@ -62,17 +62,17 @@ fn of_clusters_that_share_no_service_nothing_fails_yet() {
 }
 
 #[test]
-fn each_cluster_has_it_once_and_who_says_nothing_has_it_not() {
-    let mut bench = Bench::shop();
+fn overlap_is_reported_once_per_cluster_with_known_cidrs() {
+    let mut bench = DiagnosisFixture::shop();
     for name in ["north", "west", "east"] {
-        bench.place(name, "flat", &["10.244.0.0/16"]);
+        bench.set_network(name, "flat", &["10.244.0.0/16"]);
     }
     let expected = ["north", "west"].map(|name| (Code::PodAddressesOverlap, cluster(name)));
     assert_eq!(bench.codes(), expected);
     let north = bench.problems().remove(0).message;
     assert!(north.starts_with("pods of north have the same addresses as pods of east and west ("), "{north}");
     for name in ["north", "west"] {
-        bench.place(name, "flat", &[]);
+        bench.set_network(name, "flat", &[]);
     }
     assert!(bench.codes().is_empty());
 }
@@ -86,10 +86,10 @@ proptest! {
         other in prop::collection::vec(0u8..12, 0..4),
     ) {
         let overlap = |east: &[u8], west: &[u8]| {
-            let mut bench = Bench::shop();
-            for (name, places) in [("east", east), ("west", west)] {
-                let ranges: Vec<String> = places.iter().map(|at| format!("10.244.{at}.0/24")).collect();
-                bench.place(name, "flat", &ranges.iter().map(String::as_str).collect::<Vec<_>>());
+            let mut bench = DiagnosisFixture::shop();
+            for (name, octets) in [("east", east), ("west", west)] {
+                let ranges: Vec<String> = octets.iter().map(|at| format!("10.244.{at}.0/24")).collect();
+                bench.set_network(name, "flat", &ranges.iter().map(String::as_str).collect::<Vec<_>>());
             }
             bench.codes()
         };

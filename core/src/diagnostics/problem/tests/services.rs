@@ -1,28 +1,28 @@
 //! Tests of application, export and import problems.
 
 use super::*;
-use crate::diagnostics::summary::{Unknown, Unread};
-use crate::model::service::{Export, Invalid};
+use crate::diagnostics::summary::{InvalidObjectReport, UnknownServiceLookup};
+use crate::model::service::{Export, InvalidExportReason};
 use crate::testing::{export, interest, port, spec};
-use Severity::{Error, Warning};
+use ProblemSeverity::{Error, Warning};
 
 /// Makes the application of shop/cart in `west` fail. Callers in `east` see only a refusal from the remote side.
-fn fails(bench: &mut Bench, reason: Reason, place: &str) {
-    let mut told = failure("shop/cart", (Side::Called, Some("east")), reason, 4);
-    told.place = place.to_owned();
-    bench.summary("west").failures.push(told);
-    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 4);
+fn fails(bench: &mut DiagnosisFixture, reason: CallFailureReason, place: &str) {
+    let mut report = failure("shop/cart", (ConnectionSide::Called, Some("east")), reason, 4);
+    report.address = place.to_owned();
+    bench.summary("west").failures.push(report);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 4);
 }
 
-fn ask(bench: &mut Bench, from: &str, service: &str) {
-    let asked = Unknown { service: key(service), count: 5, last_ms: 1_000 };
-    bench.summary(from).unknown.push(asked);
+fn ask(bench: &mut DiagnosisFixture, from: &str, service: &str) {
+    let asked = UnknownServiceLookup { service: key(service), count: 5, last_ms: 1_000 };
+    bench.summary(from).unknown_services.push(asked);
 }
 
 #[test]
 fn a_dead_application_is_named_with_its_address_and_pod() {
-    let mut bench = Bench::shop();
-    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080 (pod shop/cart-1)");
+    let mut bench = DiagnosisFixture::shop();
+    fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080 (pod shop/cart-1)");
     let subject = service("shop/cart", Some("west"));
     let expected = problem(
         (Code::ApplicationRefuses, Error),
@@ -39,17 +39,22 @@ fn a_dead_application_is_named_with_its_address_and_pod() {
 }
 
 #[test]
-fn a_pod_that_ended_is_no_dead_application_while_callers_go_elsewhere() {
-    let mut bench = Bench::shop();
-    let refused = |bench: &mut Bench, place: &str| {
-        let mut told = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationRefused, 1);
-        told.place = place.to_owned();
-        bench.summary("west").failures.push(told);
+fn terminated_pod_is_not_a_dead_application_while_callers_fail_over() {
+    let mut bench = DiagnosisFixture::shop();
+    let refused = |bench: &mut DiagnosisFixture, place: &str| {
+        let mut report = failure(
+            "shop/cart",
+            (ConnectionSide::Called, Some("east")),
+            CallFailureReason::ApplicationRefused,
+            1,
+        );
+        report.address = place.to_owned();
+        bench.summary("west").failures.push(report);
     };
     refused(&mut bench, "10.0.0.9:8080 (pod shop/cart-0)");
     refused(&mut bench, "10.0.0.8:8080");
     assert!(bench.codes().is_empty(), "{:?}", bench.codes());
-    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 1);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 1);
     assert_eq!(bench.codes(), [(Code::ApplicationRefuses, service("shop/cart", Some("west")))]);
     bench.summary("east").failures.clear();
     refused(&mut bench, "10.0.0.1:8080");
@@ -58,17 +63,22 @@ fn a_pod_that_ended_is_no_dead_application_while_callers_go_elsewhere() {
 }
 
 #[test]
-fn an_agent_that_lies_says_nothing_of_the_applications_of_others() {
-    let mut bench = Bench::shop();
-    let claim = failure("shop/cart", (Side::Calling, Some("west")), Reason::ApplicationRefused, 50);
+fn agent_cannot_blame_applications_of_other_clusters() {
+    let mut bench = DiagnosisFixture::shop();
+    let claim = failure(
+        "shop/cart",
+        (ConnectionSide::Calling, Some("west")),
+        CallFailureReason::ApplicationRefused,
+        50,
+    );
     bench.summary("east").failures.push(claim);
     assert_eq!(bench.codes(), [(Code::ApplicationRefuses, service("shop/cart", Some("east")))]);
 }
 
 #[test]
-fn an_application_that_hangs_is_told_from_a_dead_one() {
-    let mut bench = Bench::shop();
-    fails(&mut bench, Reason::ApplicationHangs, "10.0.0.1:8080");
+fn hanging_application_is_distinguished_from_dead_one() {
+    let mut bench = DiagnosisFixture::shop();
+    fails(&mut bench, CallFailureReason::ApplicationHangs, "10.0.0.1:8080");
     let subject = service("shop/cart", Some("west"));
     let expected = problem(
         (Code::ApplicationHangs, Error),
@@ -84,15 +94,16 @@ fn an_application_that_hangs_is_told_from_a_dead_one() {
 }
 
 #[test]
-fn a_pod_with_two_addresses_has_no_other_endpoint_beside_it() {
-    let mut bench = Bench::shop();
+fn dual_stack_pod_is_not_its_own_fallback() {
+    let mut bench = DiagnosisFixture::shop();
     let mut second = endpoint("west", 2);
     second.address = "fd00::1".parse().unwrap();
     bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), second.clone()])]);
     // The callers timed out on their own, so only the called side reports the failures.
-    let mut told = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationHangs, 4);
-    told.place = "10.0.0.1:8080".to_owned();
-    bench.summary("west").failures.push(told);
+    let mut report =
+        failure("shop/cart", (ConnectionSide::Called, Some("east")), CallFailureReason::ApplicationHangs, 4);
+    report.address = "10.0.0.1:8080".to_owned();
+    bench.summary("west").failures.push(report);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ApplicationHangs, Error));
     assert_eq!(found.affects, "4 calls from east failed in the last minute");
@@ -109,10 +120,10 @@ fn a_pod_with_two_addresses_has_no_other_endpoint_beside_it() {
 }
 
 #[test]
-fn an_application_at_another_port_is_told_which_one_was_tried_and_where_to_correct_it() {
-    let mut bench = Bench::shop();
+fn wrong_application_port_reports_tried_port_and_fix() {
+    let mut bench = DiagnosisFixture::shop();
     bench.on_kubernetes("west");
-    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+    fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
     let subject = service("shop/cart", Some("west"));
     let expected = problem(
         (Code::ApplicationRefuses, Error),
@@ -130,7 +141,7 @@ fn an_application_at_another_port_is_told_which_one_was_tried_and_where_to_corre
 
 #[test]
 fn exports_with_different_ports_name_both_clusters() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("north", vec![put("shop/cart", export(spec(vec![port("http", 81)])))]);
     let expected = problem(
         (Code::ExportConflict, Warning),
@@ -149,8 +160,8 @@ fn exports_with_different_ports_name_both_clusters() {
 
 #[test]
 fn a_bad_port_in_a_manifest_is_named_with_its_file() {
-    let mut bench = Bench::shop();
-    bench.summary("west").unread.push(Unread {
+    let mut bench = DiagnosisFixture::shop();
+    bench.summary("west").invalid_objects.push(InvalidObjectReport {
         subject: "Service shop/cart".to_owned(),
         why: "spec.ports[1].port: must be 1 to 65535 (shop.yaml: this is left out)".to_owned(),
     });
@@ -170,10 +181,10 @@ fn a_bad_port_in_a_manifest_is_named_with_its_file() {
 }
 
 #[test]
-fn a_manifest_directory_that_is_missing_is_named_with_what_it_costs() {
-    let mut bench = Bench::shop();
-    bench.summary("west").unread.push(Unread {
-        subject: DIRECTORY.to_owned(),
+fn missing_manifest_directory_reports_its_impact() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.summary("west").invalid_objects.push(InvalidObjectReport {
+        subject: MANIFEST_DIRECTORY_SUBJECT.to_owned(),
         why: "/srv/west: there is no such file or directory".to_owned(),
     });
     let expected = problem(
@@ -191,9 +202,9 @@ fn a_manifest_directory_that_is_missing_is_named_with_what_it_costs() {
 
 #[test]
 fn a_label_that_matches_nothing_is_named_where_a_service_has_no_endpoint() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("west", vec![put("shop/till", http())]);
-    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 1);
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 1);
     let expected = problem(
         (Code::NoEndpoints, Error),
         service("shop/till", None),
@@ -208,9 +219,9 @@ fn a_label_that_matches_nothing_is_named_where_a_service_has_no_endpoint() {
 }
 
 #[test]
-fn a_misspelt_export_is_told_with_the_name_that_programs_ask_for() {
-    let mut bench = Bench::shop();
-    let nothing = Export { spec: Err(Invalid::NoService), ..http() };
+fn misspelled_export_reports_the_requested_name() {
+    let mut bench = DiagnosisFixture::shop();
+    let nothing = Export { spec: Err(InvalidExportReason::NoService), ..http() };
     bench.world.put("west", vec![put("shop/tlil", nothing)]);
     ask(&mut bench, "east", "shop/till");
     let expected = problem(
@@ -228,9 +239,11 @@ fn a_misspelt_export_is_told_with_the_name_that_programs_ask_for() {
 
 #[test]
 fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
-    let mut bench = Bench::shop();
-    bench.world.put("west", vec![put("shop/tlil", Export { spec: Err(Invalid::NoService), ..http() })]);
-    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 3);
+    let mut bench = DiagnosisFixture::shop();
+    bench
+        .world
+        .put("west", vec![put("shop/tlil", Export { spec: Err(InvalidExportReason::NoService), ..http() })]);
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 3);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ExportRefused, Error));
     assert!(
@@ -241,13 +254,14 @@ fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
 
 #[test]
 fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     // The gateway does not know the caller's identity.
-    let mut told = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
-    told.place = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();
-    bench.summary("west").failures.push(told);
-    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 4);
-    let lost = Proxy { lost_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+    let mut report =
+        failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::PlaceUnreachable, 4);
+    report.address = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();
+    bench.summary("west").failures.push(report);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 4);
+    let lost = ProxySummary { disconnected_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
     bench.summary("west").proxies.push(lost);
     let expected = problem(
         (Code::SidecarUnreachable, Error),
@@ -264,35 +278,35 @@ fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
 }
 
 #[test]
-fn one_failed_call_counts_against_a_sidecar_only_if_its_agent_misses_it() {
-    let mut bench = Bench::shop();
-    fails(&mut bench, Reason::PlaceUnreachable, "10.0.0.1:15008 (pod shop/cart-1)");
+fn single_failure_blames_sidecar_only_if_disconnected() {
+    let mut bench = DiagnosisFixture::shop();
+    fails(&mut bench, CallFailureReason::PlaceUnreachable, "10.0.0.1:15008 (pod shop/cart-1)");
     for cluster in ["east", "west"] {
         let failure = &mut bench.summary(cluster).failures[0];
         (failure.count, failure.last_ms) = (1, 25_000);
     }
     assert!(bench.codes().is_empty(), "{:?}", bench.codes());
-    let lost = Proxy { lost_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+    let lost = ProxySummary { disconnected_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
     bench.summary("west").proxies.push(lost);
     assert_eq!(bench.codes(), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
 }
 
 #[test]
-fn callers_feel_both_a_dead_sidecar_and_a_dead_application_beside_it() {
-    let mut bench = Bench::shop();
+fn dead_sidecar_and_dead_application_both_affect_callers() {
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
-    fails(&mut bench, Reason::PlaceUnreachable, "10.0.0.1:15008");
-    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.2:8080");
-    let told: Vec<_> = bench.problems().into_iter().map(|found| (found.code, found.severity)).collect();
-    assert_eq!(told, [(Code::SidecarUnreachable, Error), (Code::ApplicationRefuses, Error)]);
+    fails(&mut bench, CallFailureReason::PlaceUnreachable, "10.0.0.1:15008");
+    fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.2:8080");
+    let report: Vec<_> = bench.problems().into_iter().map(|found| (found.code, found.severity)).collect();
+    assert_eq!(report, [(Code::SidecarUnreachable, Error), (Code::ApplicationRefuses, Error)]);
 }
 
 #[test]
-fn in_one_network_callers_tell_of_a_dead_sidecar_while_its_pod_is_an_endpoint() {
+fn flat_network_callers_report_dead_sidecar_of_endpoint() {
     let codes = |place: &str| {
-        let mut bench = Bench::shop();
-        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 3);
-        bench.summary("east").failures[0].place = place.to_owned();
+        let mut bench = DiagnosisFixture::shop();
+        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 3);
+        bench.summary("east").failures[0].address = place.to_owned();
         bench.codes()
     };
     assert_eq!(codes("10.0.0.1:15008"), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
@@ -302,31 +316,33 @@ fn in_one_network_callers_tell_of_a_dead_sidecar_while_its_pod_is_an_endpoint() 
 }
 
 #[test]
-fn a_cause_gets_neither_the_time_nor_the_calls_of_the_one_before_it() {
-    let mut bench = Bench::shop();
-    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+fn new_cause_inherits_neither_time_nor_calls_of_previous_one() {
+    let mut bench = DiagnosisFixture::shop();
+    fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
     bench.summary("west").failures[0].last_ms = 15_000;
-    let mut hangs = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationHangs, 3);
-    (hangs.first_ms, hangs.place) = (8_000, "10.0.0.1:8080".to_owned());
+    let mut hangs =
+        failure("shop/cart", (ConnectionSide::Called, Some("east")), CallFailureReason::ApplicationHangs, 3);
+    (hangs.first_ms, hangs.address) = (8_000, "10.0.0.1:8080".to_owned());
     bench.summary("west").failures.push(hangs);
     bench.summary("east").failures[0].count = 7;
-    let told: Vec<_> =
+    let report: Vec<_> =
         bench.problems().into_iter().map(|found| (found.code, found.since, found.affects)).collect();
     let failed = "3 calls from east failed in the last minute".to_owned();
-    assert_eq!(told, [(Code::ApplicationHangs, Some(Millis(NOW.0 - 10_000)), failed)]);
+    assert_eq!(report, [(Code::ApplicationHangs, Some(Millis(NOW.0 - 10_000)), failed)]);
 }
 
 #[test]
 fn an_application_is_not_blamed_once_its_sidecar_has_died() {
     let codes = |sidecar: &str| {
-        let mut bench = Bench::shop();
+        let mut bench = DiagnosisFixture::shop();
         bench
             .world
             .put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
-        fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+        fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
         bench.summary("west").failures[0].last_ms = 9_000;
-        let mut dead = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
-        (dead.first_ms, dead.place) = (5_000, sidecar.to_owned());
+        let mut dead =
+            failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::PlaceUnreachable, 4);
+        (dead.first_ms, dead.address) = (5_000, sidecar.to_owned());
         bench.summary("west").failures.push(dead);
         bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
     };
@@ -336,31 +352,31 @@ fn an_application_is_not_blamed_once_its_sidecar_has_died() {
 
 #[test]
 fn an_application_is_not_blamed_again_when_its_sidecar_is_back() {
-    let mut bench = Bench::shop();
-    let told = |reason, place: &str, (first_ms, last_ms)| Failure {
-        place: place.to_owned(),
+    let mut bench = DiagnosisFixture::shop();
+    let report = |reason, place: &str, (first_ms, last_ms)| CallFailure {
+        address: place.to_owned(),
         first_ms,
         last_ms,
-        ..failure("shop/cart", (Side::Called, None), reason, 4)
+        ..failure("shop/cart", (ConnectionSide::Called, None), reason, 4)
     };
     bench.summary("west").failures = vec![
-        told(Reason::ApplicationRefused, "10.0.0.1:8080", (50_000, 45_000)),
-        told(Reason::PlaceUnreachable, "10.0.0.1:15008", (35_000, 25_000)),
+        report(CallFailureReason::ApplicationRefused, "10.0.0.1:8080", (50_000, 45_000)),
+        report(CallFailureReason::PlaceUnreachable, "10.0.0.1:15008", (35_000, 25_000)),
     ];
     assert!(bench.codes().is_empty(), "{:?}", bench.codes());
 }
 
 #[test]
-fn only_a_sidecar_that_is_reported_replaces_its_application() {
+fn only_reported_sidecar_problem_supersedes_application_problem() {
     let codes = |count, (began_ms, refused_ms)| {
-        let mut bench = Bench::shop();
-        fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+        let mut bench = DiagnosisFixture::shop();
+        fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
         bench.summary("west").failures[0].last_ms = refused_ms;
         // Within one network the caller reports the unreachable sidecar.
         bench.summary("east").failures.clear();
-        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, count);
+        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, count);
         let missed = &mut bench.summary("east").failures[0];
-        (missed.first_ms, missed.place) = (began_ms, "10.0.0.1:15008".to_owned());
+        (missed.first_ms, missed.address) = (began_ms, "10.0.0.1:15008".to_owned());
         bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
     };
     assert_eq!(codes(4, (5_000, 9_000)), [Code::SidecarUnreachable]);
@@ -369,9 +385,9 @@ fn only_a_sidecar_that_is_reported_replaces_its_application() {
 }
 
 #[test]
-fn calls_that_have_stopped_failing_are_told_as_such() {
-    let mut bench = Bench::shop();
-    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+fn past_failures_are_marked_as_over() {
+    let mut bench = DiagnosisFixture::shop();
+    fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
     bench.summary("west").failures[0].last_ms = 25_000;
     let codes: Vec<Code> = bench.problems().iter().map(|found| found.code).collect();
     assert!(codes.contains(&Code::CallsFail), "what still fails has another cause: {codes:?}");
@@ -382,40 +398,47 @@ fn calls_that_have_stopped_failing_are_told_as_such() {
 
 #[test]
 fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("west", vec![put("shop/till", http())]);
-    let mut refused = failure("shop/till", (Side::Called, Some("east")), Reason::ApplicationRefused, 4);
-    refused.place = "10.0.0.1:8080".to_owned();
+    let mut refused = failure(
+        "shop/till",
+        (ConnectionSide::Called, Some("east")),
+        CallFailureReason::ApplicationRefused,
+        4,
+    );
+    refused.address = "10.0.0.1:8080".to_owned();
     bench.summary("west").failures.push(refused);
-    bench.miss(("east", Some("west")), "shop/till", Reason::FarEnd, 4);
-    let told = |bench: &Bench| match &bench.problems()[..] {
+    bench.fail_calls(("east", Some("west")), "shop/till", CallFailureReason::FarEnd, 4);
+    let report = |bench: &DiagnosisFixture| match &bench.problems()[..] {
         [found] => (found.code, found.affects.split(" from ").next().unwrap().to_owned()),
         _ => panic!("{:?}", bench.codes()),
     };
-    assert_eq!(told(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "nobody has called since");
-    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 2);
-    assert_eq!(told(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
-    let misspelt = put("shop/tlil", Export { spec: Err(Invalid::NoService), ..http() });
+    assert_eq!(report(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "nobody has called since");
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 2);
+    assert_eq!(report(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
+    let misspelt = put("shop/tlil", Export { spec: Err(InvalidExportReason::NoService), ..http() });
     bench.world.put("west", vec![CatalogChange::RemoveExport { service: key("shop/till") }, misspelt]);
-    assert_eq!(told(&bench), (Code::ExportRefused, "2 calls".to_owned()));
+    assert_eq!(report(&bench), (Code::ExportRefused, "2 calls".to_owned()));
 }
 
 #[test]
-fn whoever_asks_for_a_service_is_told_of_an_export_that_may_mean_it() {
-    let mut bench = Bench::shop();
+fn request_for_unknown_service_suggests_misspelled_export() {
+    let mut bench = DiagnosisFixture::shop();
     for export in ["shop/tlil", "shop/crat"] {
-        bench.world.put("west", vec![put(export, Export { spec: Err(Invalid::NoService), ..http() })]);
+        bench
+            .world
+            .put("west", vec![put(export, Export { spec: Err(InvalidExportReason::NoService), ..http() })]);
     }
-    let told = |service: &str| misspelling(&bench.world.state, &key(service));
+    let report = |service: &str| misspelling(&bench.world.state, &key(service));
     let sentence = "west exports shop/tlil, but it has no Service of that name: if shop/till is meant, correct the ServiceExport";
-    assert_eq!(told("shop/till").as_deref(), Some(sentence));
-    assert_eq!(["shop/cart", "shop/tlil", "bank/till", "shop/web"].map(told), [None, None, None, None]);
+    assert_eq!(report("shop/till").as_deref(), Some(sentence));
+    assert_eq!(["shop/cart", "shop/tlil", "bank/till", "shop/web"].map(report), [None, None, None, None]);
 }
 
 #[test]
-fn a_sidecar_with_another_identity_is_told_with_the_one_that_callers_expect() {
-    let mut bench = Bench::shop();
-    bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 4);
+fn sidecar_identity_mismatch_reports_expected_identity() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Certificate, 4);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert!(
         found.message.contains("; callers expect spiffe://west.fed/ns/shop/sa/cart, based on"),
@@ -426,7 +449,7 @@ fn a_sidecar_with_another_identity_is_told_with_the_one_that_callers_expect() {
 
 #[test]
 fn a_namespace_that_the_importer_lacks_is_named() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("east", vec![interest(&["bank"])]);
     ask(&mut bench, "east", "shop/cart");
     let expected = problem(
@@ -444,8 +467,8 @@ fn a_namespace_that_the_importer_lacks_is_named() {
 }
 
 #[test]
-fn an_importer_that_is_not_allowed_is_named_with_who_forbids_it() {
-    let mut bench = Bench::shop();
+fn disallowed_importer_names_the_restricting_exporter() {
+    let mut bench = DiagnosisFixture::shop();
     let limited = Export { importers: Some([name("north")].into()), ..http() };
     bench.world.put("west", vec![put("shop/cart", limited)]);
     ask(&mut bench, "east", "shop/cart");
@@ -464,12 +487,13 @@ fn an_importer_that_is_not_allowed_is_named_with_who_forbids_it() {
 
 #[test]
 fn what_may_not_be_imported_is_an_error_once_calls_fail() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.world.put("east", vec![interest(&["bank"])]);
     ask(&mut bench, "east", "shop/cart");
-    let severity =
-        |bench: &Bench| bench.problems().iter().map(|problem| problem.severity).collect::<Vec<_>>();
+    let severity = |bench: &DiagnosisFixture| {
+        bench.problems().iter().map(|problem| problem.severity).collect::<Vec<_>>()
+    };
     assert_eq!(severity(&bench), [Warning]);
-    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 3);
+    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NowhereToGo, 3);
     assert_eq!(severity(&bench), [Error]);
 }

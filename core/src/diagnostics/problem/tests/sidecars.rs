@@ -9,24 +9,24 @@ fn fault(pod: &str, kind: SidecarFaultKind, reason: &str) -> SidecarFault {
 
 #[test]
 fn each_sidecar_fault_names_its_pod_once() {
-    let mut bench = Bench::shop();
+    let mut bench = DiagnosisFixture::shop();
     bench.summary("west").sidecar_faults = vec![
         fault("shop/a", SidecarFaultKind::Missing, "quota\nexceeded"),
         fault("shop/b", SidecarFaultKind::Bypassed, "same UID"),
         fault("shop/c", SidecarFaultKind::Disconnected, ""),
         fault("shop/lost", SidecarFaultKind::Disconnected, ""),
     ];
-    bench.summary("west").proxies = vec![Proxy {
+    bench.summary("west").proxies = vec![ProxySummary {
         role: ProxyRole::Sidecar,
         pod: "shop/lost".to_owned(),
         version: String::new(),
-        lost_ms: Some(60_000),
+        disconnected_ms: Some(60_000),
         revision: Revision::default(),
         behind: false,
-        not_after: FAR,
+        not_after: FAR_FUTURE,
         error: String::new(),
     }];
-    let pod = |pod: &str| Subject::Pod(name("west"), pod.to_owned());
+    let pod = |pod: &str| AffectedObject::Pod(name("west"), pod.to_owned());
     let expected = [
         (Code::ProxyOutdated, pod("shop/lost")),
         (Code::SidecarMissing, pod("shop/a")),

@@ -1,7 +1,7 @@
 //! Three nodes whose messages are delivered in order when a test says so. Random faults are the simulator's job.
 
 use super::super::*;
-use crate::store::log::LogError;
+use crate::store::log::RaftLogError;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::io::ErrorKind;
@@ -13,7 +13,7 @@ struct MemLog {
     hard_state: HardState,
     entries: Vec<Entry>,
     /// The requested compaction index.
-    forgotten: Option<u64>,
+    compacted: Option<u64>,
     /// Whether the disk has no space.
     full: bool,
 }
@@ -23,12 +23,12 @@ impl RaftLog for MemLog {
         self.hard_state.clone()
     }
 
-    fn truncated(&self) -> Position {
-        Position { index: 1, term: 1 }
+    fn truncated(&self) -> LogPosition {
+        LogPosition { index: 1, term: 1 }
     }
 
-    fn last(&self) -> Position {
-        self.entries.last().map_or(self.truncated(), |e| Position { index: e.index, term: e.term })
+    fn last(&self) -> LogPosition {
+        self.entries.last().map_or(self.truncated(), |e| LogPosition { index: e.index, term: e.term })
     }
 
     fn term(&self, index: u64) -> Option<u64> {
@@ -38,14 +38,14 @@ impl RaftLog for MemLog {
         }
     }
 
-    fn entries(&self, low: u64, high: u64, _: u64) -> Result<Vec<Entry>, LogError> {
+    fn entries(&self, low: u64, high: u64, _: u64) -> Result<Vec<Entry>, RaftLogError> {
         Ok(self.entries[low as usize - 2..high as usize - 2].to_vec())
     }
 
-    fn write(&mut self, batch: &Batch) -> Result<(), LogError> {
+    fn write(&mut self, batch: &LogBatch) -> Result<(), RaftLogError> {
         if self.full {
             let (doing, path) = ("write", PathBuf::new());
-            return Err(LogError::Io { doing, path, source: ErrorKind::StorageFull.into() });
+            return Err(RaftLogError::Io { doing, path, source: ErrorKind::StorageFull.into() });
         }
         assert_eq!(batch.reset, None);
         for entry in &batch.entries {
@@ -58,12 +58,12 @@ impl RaftLog for MemLog {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<(), LogError> {
+    fn sync(&mut self) -> Result<(), RaftLogError> {
         Ok(())
     }
 
-    fn compact(&mut self, index: u64) -> Result<(), LogError> {
-        self.forgotten = Some(index);
+    fn compact(&mut self, index: u64) -> Result<(), RaftLogError> {
+        self.compacted = Some(index);
         Ok(())
     }
 
@@ -73,49 +73,49 @@ impl RaftLog for MemLog {
 }
 
 /// The applied commands with their log indexes.
-type History = Vec<(u64, Bytes)>;
+type AppliedCommands = Vec<(u64, Bytes)>;
 
 /// Three nodes and the messages in flight between them.
 #[derive(Default)]
-pub(super) struct Net {
-    nodes: BTreeMap<u64, Node<MemLog>>,
-    histories: BTreeMap<u64, History>,
-    under_way: VecDeque<Message>,
+pub(super) struct TestNetwork {
+    nodes: BTreeMap<u64, RaftNode<MemLog>>,
+    histories: BTreeMap<u64, AppliedCommands>,
+    in_flight: VecDeque<Message>,
     cut: BTreeSet<u64>,
     tick: u64,
-    tokens: Token,
-    answers: BTreeMap<Token, Outcome>,
-    acknowledged: BTreeSet<Token>,
+    tokens: RequestToken,
+    answers: BTreeMap<RequestToken, RequestOutcome>,
+    acknowledged: BTreeSet<RequestToken>,
     transcript: String,
 }
 
-fn node(id: u64, seed: u64) -> Node<MemLog> {
+fn node(id: u64, seed: u64) -> RaftNode<MemLog> {
     let mut hard_state = HardState::default();
     (hard_state.term, hard_state.commit) = (1, 1);
     let mut founding = SnapshotMetadata::default();
     (founding.index, founding.term) = (1, 1);
     founding.mut_conf_state().set_voters(vec![1, 2, 3]);
-    let log = MemLog { hard_state, entries: Vec::new(), forgotten: None, full: false };
-    let start = Start { id, log, applied: founding.clone(), snapshot: Some(founding), seed, fault: None };
-    Node::new(start, NodeConfig::default()).unwrap()
+    let log = MemLog { hard_state, entries: Vec::new(), compacted: None, full: false };
+    let start = NodeStart { id, log, applied: founding.clone(), snapshot: Some(founding), seed, fault: None };
+    RaftNode::new(start, NodeConfig::default()).unwrap()
 }
 
-impl Net {
+impl TestNetwork {
     pub(super) fn new(seed: u64) -> Self {
         let nodes = (1..=3).map(|id| (id, node(id, seed))).collect();
-        let histories = (1..=3).map(|id| (id, History::new())).collect();
-        Net { nodes, histories, ..Net::default() }
+        let histories = (1..=3).map(|id| (id, AppliedCommands::new())).collect();
+        TestNetwork { nodes, histories, ..TestNetwork::default() }
     }
 
     pub(super) fn transcript(&self) -> &str {
         &self.transcript
     }
 
-    fn say(&mut self, line: fmt::Arguments<'_>) {
+    fn record(&mut self, line: fmt::Arguments<'_>) {
         writeln!(self.transcript, "{:4} {line}", self.tick).unwrap();
     }
 
-    fn step(&mut self, id: u64, inputs: Vec<Input>) {
+    fn step(&mut self, id: u64, inputs: Vec<NodeInput>) {
         let mut node = self.nodes.remove(&id).unwrap();
         let before = (node.raft().term, node.raft().state);
         let mut act = |effect| {
@@ -129,16 +129,16 @@ impl Net {
         let after = (node.raft().term, node.raft().state);
         self.nodes.insert(id, node);
         if before != after {
-            self.say(format_args!("{id} is {:?} in term {}", after.1, after.0));
+            self.record(format_args!("{id} is {:?} in term {}", after.1, after.0));
         }
     }
 
-    fn act(&mut self, id: u64, effect: Effect) {
+    fn act(&mut self, id: u64, effect: NodeEffect) {
         match effect {
-            Effect::Send(messages) => messages.into_iter().for_each(|m| self.send(id, m)),
-            Effect::Apply(committed, _) => committed.into_iter().for_each(|c| self.apply(id, c)),
-            Effect::Answer(token, outcome) => {
-                self.say(format_args!("{id} answers {token}: {outcome:?}"));
+            NodeEffect::Send(messages) => messages.into_iter().for_each(|m| self.send(id, m)),
+            NodeEffect::Apply(committed, _) => committed.into_iter().for_each(|c| self.apply(id, c)),
+            NodeEffect::Answer(token, outcome) => {
+                self.record(format_args!("{id} answers {token}: {outcome:?}"));
                 assert_eq!(self.answers.insert(token, outcome), None);
             }
             other => panic!("{other:?}"),
@@ -148,16 +148,16 @@ impl Net {
     fn send(&mut self, from: u64, message: Message) {
         let (to, kind) = (message.to, message.get_msg_type());
         let (term, index, entries) = (message.term, message.index, message.entries.len());
-        self.say(format_args!(
+        self.record(format_args!(
             "{from} -> {to} {kind:?} term {term} index {index} entries {entries} reject {}",
             message.reject
         ));
-        self.under_way.push_back(message);
+        self.in_flight.push_back(message);
     }
 
-    fn apply(&mut self, id: u64, Committed { index, command, token, .. }: Committed) {
+    fn apply(&mut self, id: u64, CommittedEntry { index, command, token, .. }: CommittedEntry) {
         if let Some(token) = token {
-            self.say(format_args!("{id} acknowledges {token} at {index}"));
+            self.record(format_args!("{id} acknowledges {token} at {index}"));
             self.acknowledged.insert(token);
         }
         let history = self.histories.get_mut(&id).unwrap();
@@ -167,15 +167,15 @@ impl Net {
     fn deliver(&mut self, message: Message) {
         let (from, to) = (message.from, message.to);
         if self.cut.contains(&from) || self.cut.contains(&to) || !self.nodes.contains_key(&to) {
-            self.step(from, vec![Input::Unreachable(to)]);
+            self.step(from, vec![NodeInput::Unreachable(to)]);
         } else {
-            self.step(to, vec![Input::Message(Box::new(message))]);
+            self.step(to, vec![NodeInput::Message(Box::new(message))]);
         }
     }
 
     /// Delivers messages in order until none is in flight.
     pub(super) fn settle(&mut self) {
-        while let Some(next) = self.under_way.pop_front() {
+        while let Some(next) = self.in_flight.pop_front() {
             self.deliver(next);
         }
     }
@@ -183,13 +183,13 @@ impl Net {
     pub(super) fn ticks(&mut self, count: u64) {
         for _ in 0..count {
             self.tick += 1;
-            (1..=3).for_each(|id| self.step(id, vec![Input::Tick]));
+            (1..=3).for_each(|id| self.step(id, vec![NodeInput::Tick]));
             self.settle();
         }
     }
 
     pub(super) fn until_leader(&mut self) {
-        while !self.nodes.values().any(Node::leads) {
+        while !self.nodes.values().any(RaftNode::is_leader) {
             assert!(self.tick < 1_000, "no leader");
             self.ticks(1);
         }
@@ -197,7 +197,7 @@ impl Net {
 
     /// The leader of the latest term.
     pub(super) fn leader(&self) -> u64 {
-        let leaders = self.nodes.iter().filter(|(_, node)| node.leads());
+        let leaders = self.nodes.iter().filter(|(_, node)| node.is_leader());
         *leaders.max_by_key(|(_, node)| node.raft().term).unwrap().0
     }
 
@@ -211,7 +211,7 @@ impl Net {
     }
 
     /// Pretends that the leader sent `server` a snapshot at its current index, and sets the log tail to `tail_bytes`.
-    pub(super) fn look_after(&mut self, leader: u64, server: u64, tail_bytes: u64) {
+    pub(super) fn track_catch_up(&mut self, leader: u64, server: u64, tail_bytes: u64) {
         let node = self.nodes.get_mut(&leader).unwrap();
         node.config.tail_bytes = tail_bytes;
         let matched = node.raft().prs().get(server).unwrap().matched;
@@ -222,12 +222,12 @@ impl Net {
     pub(super) fn make_room(&mut self, id: u64, covered: u64) -> Option<u64> {
         let node = self.nodes.get_mut(&id).unwrap();
         node.covered = covered;
-        make_room(node).unwrap();
-        node.log().forgotten
+        compact_for_space(node).unwrap();
+        node.log().compacted
     }
 
     /// Whether a leader keeps its log for servers that catch up.
-    pub(super) fn looks_after_somebody(&self, leader: u64) -> bool {
+    pub(super) fn has_catch_up_followers(&self, leader: u64) -> bool {
         self.nodes[&leader].catching_up.needed_after().is_some()
     }
 
@@ -239,41 +239,41 @@ impl Net {
         self.cut.remove(&id);
     }
 
-    fn token(&mut self) -> Token {
+    fn token(&mut self) -> RequestToken {
         self.tokens += 1;
         self.tokens
     }
 
-    pub(super) fn propose(&mut self, id: u64, command: &str) -> Token {
+    pub(super) fn propose(&mut self, id: u64, command: &str) -> RequestToken {
         let token = self.token();
         let command = Bytes::from(format!("{command}-{token}"));
-        self.step(id, vec![Input::Propose(vec![Proposal { token, command }])]);
+        self.step(id, vec![NodeInput::Propose(vec![Proposal { token, command }])]);
         token
     }
 
-    pub(super) fn read(&mut self, id: u64) -> Token {
+    pub(super) fn read(&mut self, id: u64) -> RequestToken {
         let token = self.token();
-        self.step(id, vec![Input::Read(vec![token])]);
+        self.step(id, vec![NodeInput::Read(vec![token])]);
         token
     }
 
-    pub(super) fn change(&mut self, id: u64, kind: ConfChangeType, server: u64) -> Token {
+    pub(super) fn change(&mut self, id: u64, kind: ConfChangeType, server: u64) -> RequestToken {
         let token = self.token();
-        self.step(id, vec![Input::Change(token, kind, server)]);
+        self.step(id, vec![NodeInput::Change(token, kind, server)]);
         token
     }
 
-    pub(super) fn answer(&self, token: Token) -> Option<&Outcome> {
+    pub(super) fn answer(&self, token: RequestToken) -> Option<&RequestOutcome> {
         self.answers.get(&token)
     }
 
-    pub(super) fn acknowledged(&self, token: Token) -> bool {
+    pub(super) fn acknowledged(&self, token: RequestToken) -> bool {
         self.acknowledged.contains(&token)
     }
 
     /// The commands that every node has applied.
     pub(super) fn agreed(&self) -> Vec<&[u8]> {
-        let histories: Vec<&History> = self.histories.values().collect();
+        let histories: Vec<&AppliedCommands> = self.histories.values().collect();
         assert!(histories.iter().all(|history| *history == histories[0]), "{histories:?}");
         histories[0].iter().map(|(_, command)| &command[..]).collect()
     }

@@ -1,11 +1,11 @@
 //! Loading a store that is damaged, unfinished or out of space.
 
 use super::*;
-use crate::replica::tests::cluster::Kv;
-use crate::store::log::LogError;
-use crate::store::log::segment::{self, Segment};
+use crate::replica::tests::cluster::KvMachine;
+use crate::store::log::RaftLogError;
+use crate::store::log::segment::{self, WalSegment};
 use crate::store::log::wal::WalConfig;
-use crate::store::marker::Marker;
+use crate::store::marker::StorageMarker;
 use raft::eraftpb::HardState;
 use std::fs;
 use std::path::PathBuf;
@@ -32,13 +32,13 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn an_image_that_there_is_no_space_to_open_gives_its_own_space_back() {
+fn image_that_cannot_be_opened_on_full_disk_is_deleted() {
     let at = TempDir::new().unwrap();
     let path = at.path().join("state");
     fs::create_dir(&path).unwrap();
     fs::write(path.join("db"), "an image").unwrap();
-    let machine = Kv::restore(std::iter::empty()).unwrap();
-    assert!(fill(None, &path, &machine, &SnapshotMetadata::default()).unwrap().is_none());
+    let machine = KvMachine::restore(std::iter::empty()).unwrap();
+    assert!(rebuild_image(None, &path, &machine, &SnapshotMetadata::default()).unwrap().is_none());
     assert_eq!(fs::read_dir(at.path()).unwrap().count(), 0);
 }
 
@@ -49,18 +49,18 @@ fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
     for directory in released() {
         let at = TempDir::new().unwrap();
         copy(&directory, at.path());
-        let layout = Layout { dir: at.path().to_owned() };
+        let layout = StorageLayout { dir: at.path().to_owned() };
         fs::remove_dir_all(layout.state()).unwrap();
         for path in segment::list(&layout.log()).unwrap() {
             fs::remove_file(path).unwrap();
         }
         let zeroed = segment::zeroed(&layout.log(), 4096).unwrap();
-        drop(Segment::create(&layout.log(), 100, 7, zeroed, 4096).unwrap());
+        drop(WalSegment::create(&layout.log(), 100, 7, zeroed, 4096).unwrap());
         let before = snapshot::list(&layout.snapshots()).unwrap();
-        let marker = Marker::load(at.path()).unwrap().unwrap();
-        let config = Config::new(at.path().to_owned(), marker.server, marker.federation);
-        let refused = load::<Kv>(&layout, &config).err().unwrap();
-        assert!(matches!(refused, OpenError::Log(LogError::Damaged { .. })), "{refused}");
+        let marker = StorageMarker::load(at.path()).unwrap().unwrap();
+        let config = ReplicaConfig::new(at.path().to_owned(), marker.server, marker.federation);
+        let refused = load::<KvMachine>(&layout, &config).err().unwrap();
+        assert!(matches!(refused, OpenReplicaError::Log(RaftLogError::Damaged { .. })), "{refused}");
         assert!(!before.is_empty());
         assert_eq!(snapshot::list(&layout.snapshots()).unwrap(), before);
     }
@@ -68,30 +68,30 @@ fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
 
 /// Copying the files while sled is still running simulates a kill.
 #[test]
-fn an_image_that_was_made_anew_is_whole_when_the_server_is_killed() {
+fn rebuilt_image_survives_a_kill() {
     let at = TempDir::new().unwrap();
     let (path, left) = (at.path().join("state"), at.path().join("left"));
     let mut applied = SnapshotMetadata::default();
     (applied.index, applied.term) = (5, 2);
     applied.mut_conf_state().set_voters(vec![1]);
     let records = vec![(b"a".to_vec(), b"1".to_vec())];
-    let mut image = Image::open(&path).unwrap();
+    let mut image = SledRestartImage::open(&path).unwrap();
     image.replace(&mut records.iter().cloned(), &applied, 1).unwrap();
     copy(&path, &left);
-    assert_eq!(Image::open(&left).unwrap().load(1).unwrap(), Some((applied, records)));
+    assert_eq!(SledRestartImage::open(&left).unwrap().load(1).unwrap(), Some((applied, records)));
 }
 
 #[test]
-fn an_image_that_was_not_finished_is_made_anew_in_its_place() {
+fn unfinished_image_is_rebuilt_in_place() {
     let at = TempDir::new().unwrap();
     let (path, log) = (at.path().join("state"), at.path().join("log"));
     let unfinished = sled::open(&path).unwrap();
     unfinished.insert(b"ra", b"1").unwrap();
     drop(unfinished);
-    assert!(matches!(Image::open(&path).unwrap().load(1), Err(StateError::Headless)));
-    let (base, hard_state) = (Position { index: 1, term: 1 }, HardState::default());
+    assert!(matches!(SledRestartImage::open(&path).unwrap().load(1), Err(RestartImageError::MissingHeader)));
+    let (base, hard_state) = (LogPosition { index: 1, term: 1 }, HardState::default());
     let log = Wal::create(&log, WalConfig::default(), base, &hard_state, 7).unwrap();
-    let (mut image, found) = open_image::<Kv>(&path, &log, 1).unwrap();
+    let (mut image, found) = open_image::<KvMachine>(&path, &log, 1).unwrap();
     assert!(found.is_none());
     assert!(!path.with_extension("damaged-1").exists());
     image.replace(&mut std::iter::empty(), &SnapshotMetadata::default(), 1).unwrap();

@@ -1,11 +1,11 @@
 //! Replicas in one process: a key-value machine, a network in memory, directories on disk.
 
 use crate::node::NodeConfig;
-use crate::open::{Bootstrap, Config, OpenError, open};
+use crate::open::{BootstrapMode, OpenReplicaError, ReplicaConfig, open};
 use crate::replica::Replica;
-use crate::state_machine::{Applied, Fatal, Record, StateMachine};
+use crate::state_machine::{AppliedCommand, FatalReplicaError, KeyValueRecord, StateMachine};
 use crate::store::log::wal::WalConfig;
-use crate::transport::{Link, ReceiveError, Transport};
+use crate::transport::{RaftTransport, ReceiveError, ReplicaLink};
 use bytes::Bytes;
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_proto::peer::v1::RaftMessage;
@@ -34,9 +34,9 @@ pub(crate) fn remove(dir: &Path) {
 
 /// A key-value state machine; `set key value` returns the previous value.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Kv(Arc<BTreeMap<String, String>>);
+pub(crate) struct KvMachine(Arc<BTreeMap<String, String>>);
 
-impl Kv {
+impl KvMachine {
     pub(crate) fn get(&self, key: &str) -> Option<String> {
         self.0.get(key).cloned()
     }
@@ -50,30 +50,37 @@ pub(crate) fn set(key: &str, value: &str) -> Bytes {
     format!("set {key} {value}").into()
 }
 
-impl StateMachine for Kv {
+impl StateMachine for KvMachine {
     type Reply = Option<String>;
 
-    fn apply(&mut self, _: u64, _: u64, command: &[u8]) -> Result<Applied<Option<String>>, Fatal> {
-        let command = std::str::from_utf8(command).map_err(Fatal::new)?;
+    fn apply(
+        &mut self,
+        _: u64,
+        _: u64,
+        command: &[u8],
+    ) -> Result<AppliedCommand<Option<String>>, FatalReplicaError> {
+        let command = std::str::from_utf8(command).map_err(FatalReplicaError::new)?;
         let mut words = command.splitn(3, ' ');
         match (words.next(), words.next(), words.next()) {
             (Some("set"), Some(key), Some(value)) => {
                 let reply = Arc::make_mut(&mut self.0).insert(key.to_owned(), value.to_owned());
                 let dirty = vec![(key.as_bytes().to_vec(), Some(value.as_bytes().to_vec()))];
-                Ok(Applied { reply, dirty })
+                Ok(AppliedCommand { reply, dirty })
             }
-            _ => Err(Fatal::new(format!("unknown command {command:?}"))),
+            _ => Err(FatalReplicaError::new(format!("unknown command {command:?}"))),
         }
     }
 
-    fn records(&self) -> Box<dyn Iterator<Item = Record> + Send + '_> {
+    fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_> {
         Box::new(self.0.iter().map(|(k, v)| (k.clone().into_bytes(), v.clone().into_bytes())))
     }
 
-    fn restore<I: Iterator<Item = Result<Record, Fatal>>>(records: I) -> Result<Self, Fatal> {
-        let text = |bytes| String::from_utf8(bytes).map_err(Fatal::new);
+    fn restore<I: Iterator<Item = Result<KeyValueRecord, FatalReplicaError>>>(
+        records: I,
+    ) -> Result<Self, FatalReplicaError> {
+        let text = |bytes| String::from_utf8(bytes).map_err(FatalReplicaError::new);
         let pairs = records.map(|r| r.and_then(|(k, v)| Ok((text(k)?, text(v)?))));
-        Ok(Kv(Arc::new(pairs.collect::<Result<_, _>>()?)))
+        Ok(KvMachine(Arc::new(pairs.collect::<Result<_, _>>()?)))
     }
 
     fn min_version(&self) -> u32 {
@@ -82,18 +89,18 @@ impl StateMachine for Kv {
 }
 
 #[derive(Default)]
-struct Wires {
-    links: BTreeMap<ServerId, Link>,
+struct MemoryNetworkState {
+    links: BTreeMap<ServerId, ReplicaLink>,
     cut: BTreeSet<ServerId>,
     /// Whether sent snapshots are held in flight.
-    detained: bool,
+    snapshots_held: bool,
 }
 
 /// An in-memory network that delivers immediately, and drops messages to and from partitioned servers.
 #[derive(Clone, Default)]
-pub(crate) struct Net(Arc<Mutex<Wires>>);
+pub(crate) struct MemoryNetwork(Arc<Mutex<MemoryNetworkState>>);
 
-impl Net {
+impl MemoryNetwork {
     pub(crate) fn cut(&self, server: ServerId) {
         self.0.lock().unwrap().cut.insert(server);
     }
@@ -103,32 +110,32 @@ impl Net {
     }
 
     /// Holds or releases all snapshots in flight, including later ones.
-    pub(crate) fn detain_snapshots(&self, detained: bool) {
-        self.0.lock().unwrap().detained = detained;
+    pub(crate) fn hold_snapshots(&self, detained: bool) {
+        self.0.lock().unwrap().snapshots_held = detained;
     }
 
-    fn detains_snapshots(&self) -> bool {
-        self.0.lock().unwrap().detained
+    fn holds_snapshots(&self) -> bool {
+        self.0.lock().unwrap().snapshots_held
     }
 
-    fn between(&self, from: ServerId, to: ServerId) -> Option<Link> {
+    fn between(&self, from: ServerId, to: ServerId) -> Option<ReplicaLink> {
         let wires = self.0.lock().unwrap();
         let cut = wires.cut.contains(&from) || wires.cut.contains(&to);
         wires.links.get(&to).filter(|_| !cut).cloned()
     }
 
-    fn attach(&self, link: Link) -> Arc<dyn Transport> {
+    fn attach(&self, link: ReplicaLink) -> Arc<dyn RaftTransport> {
         self.0.lock().unwrap().links.insert(link.id(), link.clone());
-        Arc::new(Wire { net: self.clone(), link })
+        Arc::new(MemoryTransport { net: self.clone(), link })
     }
 }
 
-struct Wire {
-    net: Net,
-    link: Link,
+struct MemoryTransport {
+    net: MemoryNetwork,
+    link: ReplicaLink,
 }
 
-impl Transport for Wire {
+impl RaftTransport for MemoryTransport {
     fn send(&self, to: ServerId, message: RaftMessage) {
         let peer = self.net.between(self.link.id(), to);
         match peer.map(|peer| peer.deliver(self.link.id(), &FEDERATION.0, vec![message])) {
@@ -143,7 +150,7 @@ impl Transport for Wire {
         std::thread::spawn(move || {
             let mut bytes = Vec::new();
             file.read_to_end(&mut bytes).unwrap();
-            while net.detains_snapshots() {
+            while net.holds_snapshots() {
                 std::thread::sleep(Duration::from_millis(5));
             }
             let delivered = net.between(link.id(), to).is_some_and(|peer| {
@@ -158,24 +165,25 @@ impl Transport for Wire {
     }
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct ReplicaGroup {
     pub(crate) root: tempfile::TempDir,
-    pub(crate) net: Net,
-    pub(crate) replicas: BTreeMap<ServerId, Replica<Kv>>,
+    pub(crate) net: MemoryNetwork,
+    pub(crate) replicas: BTreeMap<ServerId, Replica<KvMachine>>,
     election_ticks: usize,
 }
 
-impl Cluster {
+impl ReplicaGroup {
     pub(crate) async fn found(servers: u64) -> Self {
         Self::with_election_ticks(servers, 10).await
     }
 
     pub(crate) async fn with_election_ticks(servers: u64, election_ticks: usize) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let mut cluster = Cluster { root, net: Net::default(), replicas: BTreeMap::new(), election_ticks };
+        let mut cluster =
+            ReplicaGroup { root, net: MemoryNetwork::default(), replicas: BTreeMap::new(), election_ticks };
         let voters: BTreeSet<_> = (1..=servers).map(ServerId).collect();
         for id in voters.clone() {
-            cluster.start(id, &Bootstrap::Found { voters: voters.clone() }).await.unwrap();
+            cluster.start(id, &BootstrapMode::Found { voters: voters.clone() }).await.unwrap();
         }
         cluster
     }
@@ -184,7 +192,7 @@ impl Cluster {
         self.root.path().join(id.to_string())
     }
 
-    pub(crate) fn config(&self, id: ServerId) -> Config {
+    pub(crate) fn config(&self, id: ServerId) -> ReplicaConfig {
         let node = NodeConfig {
             election_ticks: self.election_ticks,
             snapshot_entries: 60,
@@ -192,10 +200,19 @@ impl Cluster {
             ..NodeConfig::default()
         };
         let wal = WalConfig { segment_bytes: 16 << 10, cache_bytes: 4 << 10 };
-        Config { tick: Duration::from_millis(20), node, wal, ..Config::new(self.dir(id), id, FEDERATION) }
+        ReplicaConfig {
+            tick: Duration::from_millis(20),
+            node,
+            wal,
+            ..ReplicaConfig::new(self.dir(id), id, FEDERATION)
+        }
     }
 
-    pub(crate) async fn start(&mut self, id: ServerId, bootstrap: &Bootstrap) -> Result<(), OpenError> {
+    pub(crate) async fn start(
+        &mut self,
+        id: ServerId,
+        bootstrap: &BootstrapMode,
+    ) -> Result<(), OpenReplicaError> {
         let (config, net, bootstrap) = (self.config(id), self.net.clone(), bootstrap.clone());
         net.heal(id);
         let opened = tokio::task::spawn_blocking(move || open(&config, &bootstrap, |link| net.attach(link)));
@@ -204,7 +221,7 @@ impl Cluster {
     }
 
     pub(crate) async fn restart(&mut self, id: ServerId) {
-        self.start(id, &Bootstrap::Restart).await.unwrap();
+        self.start(id, &BootstrapMode::Restart).await.unwrap();
     }
 
     pub(crate) async fn stop(&mut self, id: ServerId) {
@@ -217,7 +234,7 @@ impl Cluster {
         self.stop(id).await;
     }
 
-    async fn find(&self, wanted: impl Fn(&Replica<Kv>) -> bool) -> Replica<Kv> {
+    async fn find(&self, wanted: impl Fn(&Replica<KvMachine>) -> bool) -> Replica<KvMachine> {
         let until = deadline(20);
         loop {
             if let Some(found) = self.replicas.values().find(|r| wanted(r)) {
@@ -228,15 +245,15 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn leader(&self) -> Replica<Kv> {
+    pub(crate) async fn leader(&self) -> Replica<KvMachine> {
         self.find(|r| r.status().borrow().is_leader()).await
     }
 
-    pub(crate) async fn leader_except(&self, not: ServerId) -> Replica<Kv> {
+    pub(crate) async fn leader_except(&self, not: ServerId) -> Replica<KvMachine> {
         self.find(|r| r.id() != not && r.status().borrow().is_leader()).await
     }
 
-    pub(crate) async fn follower(&self) -> Replica<Kv> {
+    pub(crate) async fn follower(&self) -> Replica<KvMachine> {
         let leader = self.leader().await.id();
         self.find(|r| r.id() != leader && r.status().borrow().leader == Some(leader)).await
     }

@@ -1,11 +1,11 @@
-use super::cluster::{self, Cluster, deadline};
-use crate::error::ChangeError;
-use crate::open::Bootstrap;
+use super::cluster::{self, ReplicaGroup, deadline};
+use crate::error::MembershipChangeError;
+use crate::open::BootstrapMode;
 use sealane_core::identity::ServerId;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_lost_its_disk_is_replaced_under_a_new_id_by_snapshot() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = ReplicaGroup::found(3).await;
     let leader = cluster.leader().await;
     for n in 0..300 {
         leader.propose(cluster::set(&format!("k{n}"), "v")).await.unwrap();
@@ -14,7 +14,7 @@ async fn a_server_that_lost_its_disk_is_replaced_under_a_new_id_by_snapshot() {
     cluster.crash(lost).await;
     cluster::remove(&cluster.dir(lost));
     leader.remove_server(lost, deadline(10)).await.unwrap();
-    cluster.start(ServerId(4), &Bootstrap::Join).await.unwrap();
+    cluster.start(ServerId(4), &BootstrapMode::Join).await.unwrap();
     leader.add_server(ServerId(4), deadline(20)).await.unwrap();
     cluster.converged().await;
     let mut expected: Vec<_> = (1..=4).map(ServerId).filter(|id| *id != lost).collect();
@@ -32,22 +32,22 @@ async fn a_server_that_lost_its_disk_is_replaced_under_a_new_id_by_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_grows_to_three_and_leadership_moves() {
-    let mut cluster = Cluster::found(1).await;
+    let mut cluster = ReplicaGroup::found(1).await;
     let first = cluster.leader().await;
     first.propose(cluster::set("a", "1")).await.unwrap();
     for id in [2, 3].map(ServerId) {
-        cluster.start(id, &Bootstrap::Join).await.unwrap();
+        cluster.start(id, &BootstrapMode::Join).await.unwrap();
         first.add_server(id, deadline(20)).await.unwrap();
         // Repeat the call, as after a lost reply.
         first.add_server(id, deadline(20)).await.unwrap();
     }
     cluster.converged().await;
     let refused = first.remove_server(first.id(), deadline(5)).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::Refused(_)), "{refused}");
+    assert!(matches!(refused, MembershipChangeError::Refused(_)), "{refused}");
     first.transfer_leader(ServerId(2), deadline(10)).await.unwrap();
     let second = cluster.leader_except(first.id()).await;
     let away = first.add_server(ServerId(9), deadline(5)).await.unwrap_err();
-    assert!(matches!(away, ChangeError::NotLeader { .. }), "{away}");
+    assert!(matches!(away, MembershipChangeError::NotLeader { .. }), "{away}");
     second.remove_server(first.id(), deadline(10)).await.unwrap();
     second.propose(cluster::set("b", "2")).await.unwrap();
     assert_eq!(second.status().borrow().voters, [ServerId(2), ServerId(3)]);
@@ -55,15 +55,15 @@ async fn one_server_grows_to_three_and_leadership_moves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_that_was_removed_just_before_it_would_vote_stays_out() {
-    let mut cluster = Cluster::found(1).await;
+    let mut cluster = ReplicaGroup::found(1).await;
     let leader = cluster.leader().await;
-    cluster.start(ServerId(2), &Bootstrap::Join).await.unwrap();
+    cluster.start(ServerId(2), &BootstrapMode::Join).await.unwrap();
     leader.add_learner(ServerId(2), deadline(20)).await.unwrap();
     leader.caught_up(ServerId(2), deadline(20)).await.unwrap();
     leader.remove_server(ServerId(2), deadline(10)).await.unwrap();
     let (index, _) = leader.propose(cluster::set("a", "1")).await.unwrap();
     let refused = leader.promote(ServerId(2), index, deadline(10)).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::Refused(_)), "{refused}");
+    assert!(matches!(refused, MembershipChangeError::Refused(_)), "{refused}");
     leader.propose(cluster::set("b", "2")).await.unwrap();
     let status = leader.status().borrow().clone();
     assert_eq!((status.voters, status.learners), (vec![ServerId(1)], vec![]));
@@ -71,12 +71,12 @@ async fn a_learner_that_was_removed_just_before_it_would_vote_stays_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_never_answers_stays_a_learner() {
-    let cluster = Cluster::found(1).await;
+    let cluster = ReplicaGroup::found(1).await;
     let leader = cluster.leader().await;
     let late = leader
         .add_server(ServerId(7), tokio::time::Instant::now() + std::time::Duration::from_millis(400))
         .await;
-    assert_eq!(late, Err(ChangeError::NotCaughtUp { server: ServerId(7) }));
+    assert_eq!(late, Err(MembershipChangeError::NotCaughtUp { server: ServerId(7) }));
     // An offline learner does not affect the quorum.
     leader.propose(cluster::set("a", "1")).await.unwrap();
     leader.remove_server(ServerId(7), deadline(5)).await.unwrap();

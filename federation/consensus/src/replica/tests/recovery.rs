@@ -1,7 +1,7 @@
-use super::cluster::{self, Cluster, Kv, deadline};
-use crate::open::{Bootstrap, Config, OpenError};
+use super::cluster::{self, KvMachine, ReplicaGroup, deadline};
+use crate::open::{BootstrapMode, OpenReplicaError, ReplicaConfig};
 use crate::recover::force_new_cluster;
-use crate::store::log::LogError;
+use crate::store::log::RaftLogError;
 use crate::store::marker::MarkerError;
 use sealane_core::identity::ServerId;
 use sealane_runtime::file::FileError;
@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 const ONE: ServerId = ServerId(1);
 
-async fn written(servers: u64, writes: usize) -> Cluster {
-    let cluster = Cluster::found(servers).await;
+async fn written(servers: u64, writes: usize) -> ReplicaGroup {
+    let cluster = ReplicaGroup::found(servers).await;
     let leader = cluster.leader().await;
     for n in 0..writes {
         leader.propose(cluster::set(&format!("k{n}"), &n.to_string())).await.unwrap();
@@ -49,7 +49,7 @@ async fn all_servers_restart_with_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_its_restart_image_a_server_makes_it_anew() {
+async fn missing_restart_image_is_rebuilt() {
     for writes in [5, 200] {
         let mut cluster = written(1, writes).await;
         let before = cluster.leader().await.state().1.clone();
@@ -63,7 +63,7 @@ async fn without_its_restart_image_a_server_makes_it_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_restart_image_is_moved_aside_and_made_anew() {
+async fn damaged_restart_image_is_moved_aside_and_rebuilt() {
     let mut cluster = written(1, 200).await;
     let before = cluster.leader().await.state().1.clone();
     cluster.stop(ONE).await;
@@ -81,7 +81,7 @@ async fn a_damaged_restart_image_is_moved_aside_and_made_anew() {
 
 /// A power cut can leave an older version of the image.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_from_before_is_brought_up_to_date() {
+async fn outdated_image_is_brought_up_to_date() {
     for more in [10, 300] {
         let mut cluster = written(1, 20).await;
         cluster.stop(ONE).await;
@@ -118,7 +118,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// The server acknowledged entries that it no longer has, so it must not continue.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_whose_directory_is_an_older_copy_ends_and_says_the_way_out() {
+async fn server_restored_from_older_copy_stops_with_advice() {
     let mut cluster = written(3, 5).await;
     let server = cluster.follower().await.id();
     cluster.stop(server).await;
@@ -150,7 +150,7 @@ fn damage_log(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_log_is_refused_and_recovered_only_when_told_to() {
+async fn damaged_log_is_refused_until_explicit_recovery() {
     let mut cluster = written(3, 150).await;
     let applied = cluster.replicas[&ONE].state();
     for id in [1, 2, 3].map(ServerId) {
@@ -158,11 +158,11 @@ async fn a_damaged_log_is_refused_and_recovered_only_when_told_to() {
     }
     damage_log(&cluster.dir(ONE));
     for _ in 0..2 {
-        let refused = cluster.start(ONE, &Bootstrap::Restart).await.unwrap_err();
-        assert!(matches!(refused, OpenError::Log(LogError::Damaged { .. })), "{refused}");
+        let refused = cluster.start(ONE, &BootstrapMode::Restart).await.unwrap_err();
+        assert!(matches!(refused, OpenReplicaError::Log(RaftLogError::Damaged { .. })), "{refused}");
         assert!(refused.to_string().contains("recover --force-new-cluster"));
     }
-    let recovered = force_new_cluster::<Kv>(&cluster.config(ONE)).unwrap();
+    let recovered = force_new_cluster::<KvMachine>(&cluster.config(ONE)).unwrap();
     assert!(!recovered.damage.is_empty());
     assert!(recovered.kept_in.join("log").exists());
     cluster.restart(ONE).await;
@@ -185,17 +185,17 @@ async fn one_of_three_disks_makes_a_federation_under_a_new_id() {
     let dir = cluster.dir(ServerId(2));
     cluster::remove(&dir.join("state"));
     fs::remove_file(dir.join("marker")).unwrap();
-    let refused = cluster.start(ServerId(2), &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Unmarked(_)), "{refused}");
-    let config = Config { id: ServerId(12), ..cluster.config(ServerId(2)) };
-    let recovered = force_new_cluster::<Kv>(&config).unwrap();
+    let refused = cluster.start(ServerId(2), &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::Unmarked(_)), "{refused}");
+    let config = ReplicaConfig { id: ServerId(12), ..cluster.config(ServerId(2)) };
+    let recovered = force_new_cluster::<KvMachine>(&config).unwrap();
     assert_eq!(recovered.damage, Vec::<String>::new());
     fs::rename(&dir, cluster.dir(ServerId(12))).unwrap();
     cluster.restart(ServerId(12)).await;
     let leader = cluster.leader().await;
     leader.read_index(deadline(10)).await.unwrap();
     assert_eq!(leader.state().1, before);
-    cluster.start(ServerId(13), &Bootstrap::Join).await.unwrap();
+    cluster.start(ServerId(13), &BootstrapMode::Join).await.unwrap();
     leader.add_server(ServerId(13), deadline(20)).await.unwrap();
     cluster.converged().await;
 }
@@ -203,25 +203,25 @@ async fn one_of_three_disks_makes_a_federation_under_a_new_id() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_is_opened_only_by_its_owner_and_only_once() {
     let mut cluster = written(1, 5).await;
-    let refused = cluster.start(ONE, &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Lock(FileError::InUse(_))), "{refused}");
+    let refused = cluster.start(ONE, &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::Lock(FileError::InUse(_))), "{refused}");
     cluster.stop(ONE).await;
-    for bootstrap in [Bootstrap::Join, Bootstrap::Found { voters: [ONE].into() }] {
+    for bootstrap in [BootstrapMode::Join, BootstrapMode::Found { voters: [ONE].into() }] {
         let refused = cluster.start(ONE, &bootstrap).await.unwrap_err();
-        assert!(matches!(refused, OpenError::Occupied { found: ONE, .. }), "{refused}");
+        assert!(matches!(refused, OpenReplicaError::Occupied { found: ONE, .. }), "{refused}");
     }
-    let refused = cluster.start(ServerId(2), &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Empty(_)), "{refused}");
+    let refused = cluster.start(ServerId(2), &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::Empty(_)), "{refused}");
     cluster::remove(&cluster.dir(ServerId(2)));
     fs::rename(cluster.dir(ONE), cluster.dir(ServerId(2))).unwrap();
-    let refused = cluster.start(ServerId(2), &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Foreign { found_server: ONE, .. }), "{refused}");
+    let refused = cluster.start(ServerId(2), &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::Foreign { found_server: ONE, .. }), "{refused}");
     let marker = cluster.dir(ServerId(2)).join("marker");
     let mut bytes = fs::read(&marker).unwrap();
     bytes[40] ^= 1;
     fs::write(&marker, bytes).unwrap();
-    let refused = cluster.start(ServerId(2), &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Marker(MarkerError::Damaged { .. })), "{refused}");
+    let refused = cluster.start(ServerId(2), &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::Marker(MarkerError::Damaged { .. })), "{refused}");
 }
 
 /// Every server stops at the command, on every restart.
@@ -235,7 +235,7 @@ async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
     cluster.restart(ONE).await;
     let why = "unknown command \"dance\"";
     assert_eq!(cluster.replicas[&ONE].stopped().await, why);
-    let recovered = force_new_cluster::<Kv>(&cluster.config(ONE)).unwrap();
+    let recovered = force_new_cluster::<KvMachine>(&cluster.config(ONE)).unwrap();
     let [skipped] = &recovered.skipped[..] else { panic!("{recovered:?}") };
     assert_eq!((&skipped.what[..], &skipped.why[..]), ("a command of 5 bytes", why));
     cluster.restart(ONE).await;
@@ -261,8 +261,8 @@ async fn a_log_that_holds_other_entries_than_were_applied_is_refused() {
     let log = cluster.dir(ONE).join("log");
     fs::remove_dir_all(&log).unwrap();
     copy(&other.dir(ONE).join("log"), &log);
-    let refused = cluster.start(ONE, &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::LogReplaced { .. }), "{refused}");
+    let refused = cluster.start(ONE, &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::LogReplaced { .. }), "{refused}");
     assert!(refused.to_string().contains("recover --force-new-cluster"));
     assert!(!cluster.dir(ONE).join("state.damaged-1").exists(), "what is not damaged is not moved");
 }
@@ -278,6 +278,6 @@ async fn a_log_that_lost_what_was_applied_is_refused() {
     cluster.stop(ONE).await;
     fs::remove_dir_all(&log).unwrap();
     copy(&old, &log);
-    let refused = cluster.start(ONE, &Bootstrap::Restart).await.unwrap_err();
-    assert!(matches!(refused, OpenError::LogTooShort { .. }), "{refused}");
+    let refused = cluster.start(ONE, &BootstrapMode::Restart).await.unwrap_err();
+    assert!(matches!(refused, OpenReplicaError::LogTooShort { .. }), "{refused}");
 }

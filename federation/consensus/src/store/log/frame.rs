@@ -8,17 +8,17 @@
 //! The checksum covers length, sequence and payload, and is seeded with the segment's salt, so that bytes inside a command
 //! cannot be mistaken for a frame.
 
-use crate::store::log::{Batch, Position};
-use crate::wire::{self, WireError};
+use crate::store::log::{LogBatch, LogPosition};
+use crate::wire::{self, RaftWireError};
 use raft::eraftpb::{Entry, HardState};
 use sealane_proto::peer::v1 as pb;
 
 /// The size of a frame without its payload.
-pub(crate) const HEAD: usize = 24;
+pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 /// The alignment of frames in a segment, in bytes.
-pub(crate) const ALIGN: usize = 8;
-const RECORD_HEAD: usize = 5;
-const MAGIC: u32 = 0x5ea1_f4a3;
+pub(crate) const FRAME_ALIGNMENT: usize = 8;
+const RECORD_HEADER_BYTES: usize = 5;
+const FRAME_MAGIC: u32 = 0x5ea1_f4a3;
 
 const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
@@ -27,30 +27,33 @@ const KIND_RESET: u8 = 4;
 
 /// One record of a frame.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Record {
+pub(crate) enum FrameRecord {
     /// A log entry, with its offset in the payload and its length.
     Entry(Entry, u32, u32),
     /// Raft's hard state: term, vote and commit index.
     HardState(HardState),
     /// Entries up to this position are dropped.
-    Truncated(Position),
+    Truncated(LogPosition),
     /// All entries are dropped, and the log continues after this position.
-    Reset(Position),
+    Reset(LogPosition),
 }
 
 /// A frame under construction.
 #[derive(Debug, Default)]
-pub(crate) struct Builder {
+pub(crate) struct FrameBuilder {
     bytes: Vec<u8>,
     /// Offset in the payload and length of each entry, in order.
     pub(crate) entries: Vec<(u32, u32)>,
 }
 
-impl Builder {
+impl FrameBuilder {
     /// Builds the frame of a batch. `checkpoint` repeats the hard state and truncation point, which would be lost with
     /// earlier segments.
-    pub(crate) fn new(batch: &Batch, checkpoint: Option<(&HardState, Position)>) -> Self {
-        let mut frame = Builder { bytes: vec![0; HEAD], entries: Vec::with_capacity(batch.entries.len()) };
+    pub(crate) fn new(batch: &LogBatch, checkpoint: Option<(&HardState, LogPosition)>) -> Self {
+        let mut frame = FrameBuilder {
+            bytes: vec![0; FRAME_HEADER_BYTES],
+            entries: Vec::with_capacity(batch.entries.len()),
+        };
         if let Some((hard_state, truncated)) = checkpoint {
             frame.record(KIND_HARD_STATE, &wire::hard_state_to_wire(hard_state));
             frame.record(KIND_TRUNCATED, &position_to_wire(truncated));
@@ -69,8 +72,8 @@ impl Builder {
     }
 
     /// A frame that moves the truncation point.
-    pub(crate) fn truncation(to: Position, checkpoint: Option<(&HardState, Position)>) -> Self {
-        let mut frame = Builder::new(&Batch::default(), checkpoint);
+    pub(crate) fn truncation(to: LogPosition, checkpoint: Option<(&HardState, LogPosition)>) -> Self {
+        let mut frame = FrameBuilder::new(&LogBatch::default(), checkpoint);
         frame.record(KIND_TRUNCATED, &position_to_wire(to));
         frame
     }
@@ -79,17 +82,17 @@ impl Builder {
         let len = message.encoded_len();
         self.bytes.push(kind);
         self.bytes.extend_from_slice(&(len as u32).to_le_bytes());
-        let at = self.bytes.len() - HEAD;
+        let at = self.bytes.len() - FRAME_HEADER_BYTES;
         message.encode(&mut self.bytes).expect("a Vec grows");
         (at as u32, len as u32)
     }
 
     /// Finishes the frame and returns its bytes.
     pub(crate) fn finish(mut self, sequence: u64, salt: u32) -> Vec<u8> {
-        let payload = self.bytes.len() - HEAD;
-        let padded = self.bytes.len().next_multiple_of(ALIGN);
-        let sum = checksum(sequence, &self.bytes[HEAD..], salt);
-        self.bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
+        let payload = self.bytes.len() - FRAME_HEADER_BYTES;
+        let padded = self.bytes.len().next_multiple_of(FRAME_ALIGNMENT);
+        let sum = checksum(sequence, &self.bytes[FRAME_HEADER_BYTES..], salt);
+        self.bytes[0..4].copy_from_slice(&FRAME_MAGIC.to_le_bytes());
         self.bytes[4..8].copy_from_slice(&(payload as u32).to_le_bytes());
         self.bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
         self.bytes[16..20].copy_from_slice(&sum.to_le_bytes());
@@ -99,7 +102,7 @@ impl Builder {
 
     /// The size of the frame that `finish` will return.
     pub(crate) fn size(&self) -> usize {
-        self.bytes.len().next_multiple_of(ALIGN)
+        self.bytes.len().next_multiple_of(FRAME_ALIGNMENT)
     }
 }
 
@@ -119,7 +122,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// An intact frame in a segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Frame<'a> {
+pub(crate) struct WalFrame<'a> {
     /// The frame's sequence number.
     pub(crate) sequence: u64,
     /// The frame's encoded records.
@@ -129,8 +132,8 @@ pub(crate) struct Frame<'a> {
 }
 
 /// Parses the frame at `at`, if it is intact.
-pub(crate) fn parse(bytes: &[u8], at: usize, salt: u32) -> Option<Frame<'_>> {
-    if u32_at(bytes, at)? != MAGIC {
+pub(crate) fn parse(bytes: &[u8], at: usize, salt: u32) -> Option<WalFrame<'_>> {
+    if u32_at(bytes, at)? != FRAME_MAGIC {
         return None;
     }
     let length = u32_at(bytes, at + 4)? as usize;
@@ -139,22 +142,26 @@ pub(crate) fn parse(bytes: &[u8], at: usize, salt: u32) -> Option<Frame<'_>> {
     if u32_at(bytes, at + 20)? != 0 {
         return None;
     }
-    let payload = bytes.get(at + HEAD..(at + HEAD).checked_add(length)?)?;
+    let payload = bytes.get(at + FRAME_HEADER_BYTES..(at + FRAME_HEADER_BYTES).checked_add(length)?)?;
     if checksum(sequence, payload, salt) != sum {
         return None;
     }
-    Some(Frame { sequence, payload, end: (at + HEAD + length).next_multiple_of(ALIGN) })
+    Some(WalFrame {
+        sequence,
+        payload,
+        end: (at + FRAME_HEADER_BYTES + length).next_multiple_of(FRAME_ALIGNMENT),
+    })
 }
 
 /// Finds an intact frame after `from`, which proves that the damage before it is not a torn tail.
 pub(crate) fn find_after(bytes: &[u8], from: usize, salt: u32) -> Option<usize> {
-    let start = from.next_multiple_of(ALIGN).max(from + 1).next_multiple_of(ALIGN);
-    (start..used(bytes)).step_by(ALIGN).find(|at| parse(bytes, *at, salt).is_some())
+    let start = from.next_multiple_of(FRAME_ALIGNMENT).max(from + 1).next_multiple_of(FRAME_ALIGNMENT);
+    (start..used_len(bytes)).step_by(FRAME_ALIGNMENT).find(|at| parse(bytes, *at, salt).is_some())
 }
 
 /// An offset after which the segment has only its zero fill. Zeros are compared in blocks, because a segment has millions of
 /// possible frame offsets, mostly unwritten.
-pub(crate) fn used(bytes: &[u8]) -> usize {
+pub(crate) fn used_len(bytes: &[u8]) -> usize {
     static ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
     while end >= ZEROS.len() && bytes[end - ZEROS.len()..end] == ZEROS[..] {
@@ -164,7 +171,7 @@ pub(crate) fn used(bytes: &[u8]) -> usize {
 }
 
 /// Decodes the records of a frame's payload.
-pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<Record, WireError>> + '_ {
+pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<FrameRecord, RaftWireError>> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
         if at >= payload.len() {
@@ -172,9 +179,9 @@ pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<Record, Wir
         }
         let Some((kind, bytes)) = record_at(payload, at) else {
             at = payload.len();
-            return Some(Err(WireError::Unknown("record length")));
+            return Some(Err(RaftWireError::Unknown("record length")));
         };
-        let start = at + RECORD_HEAD;
+        let start = at + RECORD_HEADER_BYTES;
         at = start + bytes.len();
         Some(read_record(kind, bytes, start as u32))
     })
@@ -183,32 +190,34 @@ pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<Record, Wir
 fn record_at(payload: &[u8], at: usize) -> Option<(u8, &[u8])> {
     let kind = *payload.get(at)?;
     let length = u32_at(payload, at + 1)? as usize;
-    let start = at + RECORD_HEAD;
+    let start = at + RECORD_HEADER_BYTES;
     Some((kind, payload.get(start..start.checked_add(length)?)?))
 }
 
-fn read_record(kind: u8, bytes: &[u8], at: u32) -> Result<Record, WireError> {
+fn read_record(kind: u8, bytes: &[u8], at: u32) -> Result<FrameRecord, RaftWireError> {
     Ok(match kind {
-        KIND_ENTRY => Record::Entry(read_entry(bytes)?, at, bytes.len() as u32),
-        KIND_HARD_STATE => Record::HardState(wire::hard_state_from_wire(&wire::decode("hard state", bytes)?)),
-        KIND_TRUNCATED => Record::Truncated(position_from_wire(bytes)?),
-        KIND_RESET => Record::Reset(position_from_wire(bytes)?),
-        _ => return Err(WireError::Unknown("record kind")),
+        KIND_ENTRY => FrameRecord::Entry(read_entry(bytes)?, at, bytes.len() as u32),
+        KIND_HARD_STATE => {
+            FrameRecord::HardState(wire::hard_state_from_wire(&wire::decode("hard state", bytes)?))
+        }
+        KIND_TRUNCATED => FrameRecord::Truncated(position_from_wire(bytes)?),
+        KIND_RESET => FrameRecord::Reset(position_from_wire(bytes)?),
+        _ => return Err(RaftWireError::Unknown("record kind")),
     })
 }
 
 /// Decodes a log entry from a record's bytes.
-pub(crate) fn read_entry(bytes: &[u8]) -> Result<Entry, WireError> {
+pub(crate) fn read_entry(bytes: &[u8]) -> Result<Entry, RaftWireError> {
     wire::entry_from_wire(wire::decode::<pb::Entry>("entry", bytes)?)
 }
 
-fn position_to_wire(p: Position) -> pb::SnapshotMetadata {
+fn position_to_wire(p: LogPosition) -> pb::SnapshotMetadata {
     pb::SnapshotMetadata { conf_state: None, index: p.index, term: p.term }
 }
 
-fn position_from_wire(bytes: &[u8]) -> Result<Position, WireError> {
+fn position_from_wire(bytes: &[u8]) -> Result<LogPosition, RaftWireError> {
     let m: pb::SnapshotMetadata = wire::decode("truncation", bytes)?;
-    Ok(Position { index: m.index, term: m.term })
+    Ok(LogPosition { index: m.index, term: m.term })
 }
 
 #[cfg(any(test, fuzzing))]

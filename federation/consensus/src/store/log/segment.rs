@@ -1,7 +1,7 @@
 //! Write-ahead log segments: fixed-size files, zero-filled in advance so that writes change no metadata, and deleted whole.
 
 use crate::store::durable;
-use crate::store::log::LogError;
+use crate::store::log::RaftLogError;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 /// The size of a segment's header. Frames follow it.
-pub(crate) const HEAD: usize = 64;
-const MAGIC: &[u8; 8] = b"SLWAL\0\0\x01";
-const FORMAT: u32 = 1;
-const SPARE: &str = "spare.tmp";
+pub(crate) const SEGMENT_HEADER_BYTES: usize = 64;
+const SEGMENT_MAGIC: &[u8; 8] = b"SLWAL\0\0\x01";
+const SEGMENT_FORMAT_VERSION: u32 = 1;
+const SPARE_FILE_NAME: &str = "spare.tmp";
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// An open segment file of the write-ahead log.
 #[derive(Debug)]
-pub(crate) struct Segment {
+pub(crate) struct WalSegment {
     /// The sequence number of the first frame, which is also the file name.
     pub(crate) first: u64,
     /// The seed of the frame checksums.
@@ -29,12 +29,12 @@ pub(crate) struct Segment {
 }
 
 /// Returns a function that wraps an I/O error with its operation and path.
-pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
+pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RaftLogError {
     let path = path.to_owned();
-    move |source| LogError::Io { doing, path, source }
+    move |source| RaftLogError::Io { doing, path, source }
 }
 
-impl Segment {
+impl WalSegment {
     /// The path of the segment with this first frame.
     pub(crate) fn path_of(dir: &Path, first: u64) -> PathBuf {
         dir.join(format!("{first:020}.wal"))
@@ -47,25 +47,25 @@ impl Segment {
         salt: u32,
         zeroed: File,
         len: u64,
-    ) -> Result<Self, LogError> {
+    ) -> Result<Self, RaftLogError> {
         let path = Self::path_of(dir, first);
-        let spare = dir.join(SPARE);
-        zeroed.write_all_at(&head(first, salt), 0).map_err(io_error("write", &spare))?;
+        let spare = dir.join(SPARE_FILE_NAME);
+        zeroed.write_all_at(&encode_header(first, salt), 0).map_err(io_error("write", &spare))?;
         zeroed.sync_all().map_err(io_error("sync", &spare))?;
         fs::rename(&spare, &path).map_err(io_error("rename", &path))?;
         // After this failure the rename may or may not be durable, so make the error non-retryable whatever its cause.
         durable::sync_dir(dir).map_err(|error| io_error("sync", dir)(io::Error::other(error)))?;
-        Ok(Segment { first, salt, len, path, file: zeroed })
+        Ok(WalSegment { first, salt, len, path, file: zeroed })
     }
 
     /// Opens a segment and reads it whole.
-    pub(crate) fn open(path: &Path) -> Result<(Self, Vec<u8>), LogError> {
+    pub(crate) fn open(path: &Path) -> Result<(Self, Vec<u8>), RaftLogError> {
         let mut file =
             OpenOptions::new().read(true).write(true).open(path).map_err(io_error("open", path))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(io_error("read", path))?;
-        let (first, salt) = parse_head(&bytes, path)?;
-        let segment = Segment { first, salt, len: bytes.len() as u64, path: path.to_owned(), file };
+        let (first, salt) = parse_header(&bytes, path)?;
+        let segment = WalSegment { first, salt, len: bytes.len() as u64, path: path.to_owned(), file };
         Ok((segment, bytes))
     }
 
@@ -75,17 +75,17 @@ impl Segment {
     }
 
     /// Writes bytes. They are not durable before [`WalSegment::sync`].
-    pub(crate) fn write(&self, bytes: &[u8], at: u64) -> Result<(), LogError> {
+    pub(crate) fn write(&self, bytes: &[u8], at: u64) -> Result<(), RaftLogError> {
         self.file.write_all_at(bytes, at).map_err(io_error("write", &self.path))
     }
 
     /// Fsyncs the segment's data.
-    pub(crate) fn sync(&self) -> Result<(), LogError> {
+    pub(crate) fn sync(&self) -> Result<(), RaftLogError> {
         self.file.sync_data().map_err(io_error("sync", &self.path))
     }
 
     /// Overwrites a torn tail with zeros.
-    pub(crate) fn cut(&self, from: u64) -> Result<(), LogError> {
+    pub(crate) fn zero_tail(&self, from: u64) -> Result<(), RaftLogError> {
         let mut at = from;
         while at < self.len {
             let n = (self.len - at).min(ZEROS.len() as u64);
@@ -96,17 +96,17 @@ impl Segment {
     }
 
     /// Reads `len` bytes of the segment at offset `at`.
-    pub(crate) fn read(&self, at: u64, len: usize) -> Result<Vec<u8>, LogError> {
+    pub(crate) fn read(&self, at: u64, len: usize) -> Result<Vec<u8>, RaftLogError> {
         let mut bytes = vec![0; len];
         self.file.read_exact_at(&mut bytes, at).map_err(io_error("read", &self.path))?;
         Ok(bytes)
     }
 }
 
-fn head(first: u64, salt: u32) -> [u8; HEAD] {
-    let mut head = [0; HEAD];
-    head[..8].copy_from_slice(MAGIC);
-    head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+fn encode_header(first: u64, salt: u32) -> [u8; SEGMENT_HEADER_BYTES] {
+    let mut head = [0; SEGMENT_HEADER_BYTES];
+    head[..8].copy_from_slice(SEGMENT_MAGIC);
+    head[8..12].copy_from_slice(&SEGMENT_FORMAT_VERSION.to_le_bytes());
     head[12..16].copy_from_slice(&salt.to_le_bytes());
     head[16..24].copy_from_slice(&first.to_le_bytes());
     let sum = crc32c::crc32c(&head[..24]);
@@ -114,24 +114,26 @@ fn head(first: u64, salt: u32) -> [u8; HEAD] {
     head
 }
 
-fn parse_head(bytes: &[u8], path: &Path) -> Result<(u64, u32), LogError> {
-    let damaged = |why: &str| LogError::Damaged { path: path.to_owned(), offset: 0, why: why.to_owned() };
-    let found = bytes.get(..HEAD).ok_or_else(|| damaged("the file is shorter than a segment's header"))?;
+fn parse_header(bytes: &[u8], path: &Path) -> Result<(u64, u32), RaftLogError> {
+    let damaged = |why: &str| RaftLogError::Damaged { path: path.to_owned(), offset: 0, why: why.to_owned() };
+    let found = bytes
+        .get(..SEGMENT_HEADER_BYTES)
+        .ok_or_else(|| damaged("the file is shorter than a segment's header"))?;
     let number = |range: std::ops::Range<usize>| {
         found[range].iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte))
     };
-    if u64::from(crc32c::crc32c(&found[..24])) != number(24..28) || &found[..8] != MAGIC {
+    if u64::from(crc32c::crc32c(&found[..24])) != number(24..28) || &found[..8] != SEGMENT_MAGIC {
         return Err(damaged("the segment's header does not match its checksum"));
     }
     let format = number(8..12) as u32;
-    if format != FORMAT {
-        return Err(LogError::Format { path: path.to_owned(), found: format });
+    if format != SEGMENT_FORMAT_VERSION {
+        return Err(RaftLogError::Format { path: path.to_owned(), found: format });
     }
     Ok((number(16..24), number(12..16) as u32))
 }
 
 /// Lists a directory's segments in order, and removes unfinished ones left by a crash.
-pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, LogError> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, RaftLogError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let path = entry.map_err(io_error("list", dir))?.path();
@@ -140,7 +142,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, LogError> {
             Some("tmp") => durable::remove_file(&path).map_err(io_error("remove", &path))?,
             _ => {
                 let why = "the directory has a file that is not a segment of the log".to_owned();
-                return Err(LogError::Damaged { path, offset: 0, why });
+                return Err(RaftLogError::Damaged { path, offset: 0, why });
             }
         }
     }
@@ -150,7 +152,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, LogError> {
 
 /// Creates a synced, zero-filled file. Its directory entry is not yet durable.
 pub(crate) fn zeroed(dir: &Path, len: u64) -> io::Result<File> {
-    let path = dir.join(SPARE);
+    let path = dir.join(SPARE_FILE_NAME);
     let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)?;
     let filled = fill(&mut file, len);
     if filled.is_err() {
@@ -172,17 +174,19 @@ fn fill(file: &mut File, len: u64) -> io::Result<()> {
 
 /// The next segment's file, zero-filled on a background thread while the current segment is in use.
 #[derive(Debug)]
-pub(crate) struct Spare(Option<JoinHandle<io::Result<File>>>);
+pub(crate) struct SpareSegment(Option<JoinHandle<io::Result<File>>>);
 
-impl Spare {
+impl SpareSegment {
     /// Starts zero-filling a spare segment in the background.
     pub(crate) fn start(dir: &Path, len: u64) -> Self {
         let dir = dir.to_owned();
-        Spare(std::thread::Builder::new().name("wal-spare".into()).spawn(move || zeroed(&dir, len)).ok())
+        SpareSegment(
+            std::thread::Builder::new().name("wal-spare".into()).spawn(move || zeroed(&dir, len)).ok(),
+        )
     }
 
     /// Returns the prepared file. If it is unusable or failed, fills a new one, because there may be space now.
-    pub(crate) fn take(mut self, dir: &Path, len: u64, usable: bool) -> Result<File, LogError> {
+    pub(crate) fn take(mut self, dir: &Path, len: u64, usable: bool) -> Result<File, RaftLogError> {
         match self.0.take().map(JoinHandle::join) {
             Some(Ok(Ok(file))) if usable => Ok(file),
             _ => zeroed(dir, len).map_err(io_error("prepare a segment in", dir)),
@@ -190,7 +194,7 @@ impl Spare {
     }
 }
 
-impl Drop for Spare {
+impl Drop for SpareSegment {
     fn drop(&mut self) {
         // Join the thread, so that nothing writes to the directory after the log is closed.
         if let Some(thread) = self.0.take() {

@@ -6,9 +6,9 @@
 //! torn tail. What it held is caught only if the restart image had applied it: see [`crate::store::image`].)
 
 use crate::store::durable;
-use crate::store::log::frame::{self, Builder, Record};
-use crate::store::log::segment::{self, Segment, Spare, io_error};
-use crate::store::log::{Batch, LogError, Position, RaftLog};
+use crate::store::log::frame::{self, FrameBuilder, FrameRecord};
+use crate::store::log::segment::{self, SpareSegment, WalSegment, io_error};
+use crate::store::log::{LogBatch, LogPosition, RaftLog, RaftLogError};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ impl Default for WalConfig {
 
 /// An entry's location on disk, and its cached copy.
 #[derive(Debug)]
-struct Slot {
+struct EntryLocation {
     term: u64,
     segment: u64,
     at: u64,
@@ -42,38 +42,38 @@ struct Slot {
 
 /// The in-memory index of the log, built from replayed and written frames.
 #[derive(Debug, Default)]
-struct Index {
+struct WalIndex {
     hard_state: HardState,
-    truncated: Position,
+    truncated: LogPosition,
     /// The log index of the first slot.
     first: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<EntryLocation>,
     bytes: u64,
     cached_bytes: u64,
     /// Slots before this index are not cached.
     cached_from: u64,
 }
 
-impl Index {
-    fn last(&self) -> Position {
+impl WalIndex {
+    fn last(&self) -> LogPosition {
         match self.slots.back() {
-            Some(slot) => Position { index: self.first + self.slots.len() as u64 - 1, term: slot.term },
+            Some(slot) => LogPosition { index: self.first + self.slots.len() as u64 - 1, term: slot.term },
             None => self.truncated,
         }
     }
 
-    fn slot(&self, index: u64) -> Option<&Slot> {
+    fn slot(&self, index: u64) -> Option<&EntryLocation> {
         self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    fn forget(&mut self, slot: &Slot) {
+    fn forget(&mut self, slot: &EntryLocation) {
         self.bytes -= u64::from(slot.len);
         if slot.cached.is_some() {
             self.cached_bytes -= u64::from(slot.len);
         }
     }
 
-    fn push(&mut self, index: u64, slot: Slot) -> Result<(), String> {
+    fn push(&mut self, index: u64, slot: EntryLocation) -> Result<(), String> {
         if index <= self.truncated.index {
             return Err(format!("entry {index} is not after the truncation at {}", self.truncated.index));
         }
@@ -94,7 +94,7 @@ impl Index {
         Ok(())
     }
 
-    fn truncate(&mut self, to: Position) {
+    fn truncate(&mut self, to: LogPosition) {
         while self.first <= to.index {
             let Some(slot) = self.slots.pop_front() else { break };
             self.forget(&slot);
@@ -105,7 +105,7 @@ impl Index {
         }
     }
 
-    fn reset(&mut self, to: Position) {
+    fn reset(&mut self, to: LogPosition) {
         self.slots.clear();
         (self.bytes, self.cached_bytes) = (0, 0);
         self.truncated = to;
@@ -125,16 +125,16 @@ impl Index {
     }
 
     /// Applies a record of the frame whose payload starts at `base` in `segment`.
-    fn replay(&mut self, record: Record, segment: u64, base: u64, payload: &[u8]) -> Result<(), String> {
+    fn replay(&mut self, record: FrameRecord, segment: u64, base: u64, payload: &[u8]) -> Result<(), String> {
         match record {
-            Record::HardState(hard_state) => self.hard_state = hard_state,
-            Record::Truncated(to) => self.truncate(to),
-            Record::Reset(to) => self.reset(to),
-            Record::Entry(entry, at, len) => {
+            FrameRecord::HardState(hard_state) => self.hard_state = hard_state,
+            FrameRecord::Truncated(to) => self.truncate(to),
+            FrameRecord::Reset(to) => self.reset(to),
+            FrameRecord::Entry(entry, at, len) => {
                 let sum = crc32c::crc32c(&payload[at as usize..(at + len) as usize]);
                 let (index, term) = (entry.index, entry.term);
                 let at = base + u64::from(at);
-                self.push(index, Slot { term, segment, at, len, sum, cached: Some(entry) })?;
+                self.push(index, EntryLocation { term, segment, at, len, sum, cached: Some(entry) })?;
             }
         }
         Ok(())
@@ -146,8 +146,8 @@ impl Index {
 pub struct Wal {
     dir: PathBuf,
     config: WalConfig,
-    index: Index,
-    segments: BTreeMap<u64, Segment>,
+    index: WalIndex,
+    segments: BTreeMap<u64, WalSegment>,
     /// The segment being written.
     current: u64,
     /// The offset of the current segment's last frame, as found at open.
@@ -156,26 +156,26 @@ pub struct Wal {
     end: u64,
     /// The sequence number of the next frame.
     sequence: u64,
-    spare: Option<Spare>,
+    spare: Option<SpareSegment>,
     /// The last frame, until it is synced.
-    unsynced: Option<Unsynced>,
+    unsynced: Option<UnsyncedFrame>,
     /// Whether there is a partial write at `end`.
     torn: bool,
     stopped: bool,
 }
 
 /// A frame that was just written.
-struct Written {
+struct WrittenFrame {
     /// The offset at which the frame's payload starts.
     base: u64,
     /// The offset and length of each entry in the payload.
-    places: Vec<(u32, u32)>,
+    entry_spans: Vec<(u32, u32)>,
     bytes: Bytes,
 }
 
 /// A frame that is not durable yet.
 #[derive(Debug)]
-struct Unsynced {
+struct UnsyncedFrame {
     /// The frame's offset in the current segment.
     at: u64,
     bytes: Bytes,
@@ -185,15 +185,15 @@ struct Unsynced {
 
 /// The readable part of a log that may be corrupt.
 #[derive(Debug)]
-pub(crate) struct Salvage {
+pub(crate) struct SalvagedLog {
     /// The hard state read last.
     pub(crate) hard_state: HardState,
     /// The truncation point read last.
-    pub(crate) truncated: Position,
+    pub(crate) truncated: LogPosition,
     /// The entries before the first corruption.
     pub(crate) entries: Vec<Entry>,
     /// The corruption that was found, if any.
-    pub(crate) damage: Option<LogError>,
+    pub(crate) damage: Option<RaftLogError>,
 }
 
 impl Wal {
@@ -201,32 +201,36 @@ impl Wal {
     pub(crate) fn create(
         dir: &Path,
         config: WalConfig,
-        base: Position,
+        base: LogPosition,
         hard_state: &HardState,
         salt: u32,
-    ) -> Result<Self, LogError> {
+    ) -> Result<Self, RaftLogError> {
         durable::create_dir(dir).map_err(io_error("create", dir))?;
         if let Some(path) = segment::list(dir)?.into_iter().next() {
-            return Err(LogError::Misuse(format!("make a new log where {} is", path.display())));
+            return Err(RaftLogError::Misuse(format!("make a new log where {} is", path.display())));
         }
         let len = config.segment_bytes.max(4096);
         let zeroed = segment::zeroed(dir, len).map_err(io_error("prepare a segment in", dir))?;
-        let segment = Segment::create(dir, 1, salt, zeroed, len)?;
+        let segment = WalSegment::create(dir, 1, salt, zeroed, len)?;
         let mut wal = Wal {
             dir: dir.to_owned(),
             config,
-            index: Index::default(),
+            index: WalIndex::default(),
             segments: BTreeMap::from([(1, segment)]),
             current: 1,
-            last: segment::HEAD as u64,
-            end: segment::HEAD as u64,
+            last: segment::SEGMENT_HEADER_BYTES as u64,
+            end: segment::SEGMENT_HEADER_BYTES as u64,
             sequence: 1,
-            spare: Some(Spare::start(dir, len)),
+            spare: Some(SpareSegment::start(dir, len)),
             unsynced: None,
             torn: false,
             stopped: false,
         };
-        wal.write(&Batch { reset: Some(base), entries: Vec::new(), hard_state: Some(hard_state.clone()) })?;
+        wal.write(&LogBatch {
+            reset: Some(base),
+            entries: Vec::new(),
+            hard_state: Some(hard_state.clone()),
+        })?;
         wal.sync()?;
         Ok(wal)
     }
@@ -238,21 +242,21 @@ impl Wal {
     pub(crate) fn open(
         dir: &Path,
         config: WalConfig,
-        covered: impl FnOnce() -> Vec<Position>,
-    ) -> Result<Self, LogError> {
+        covered: impl FnOnce() -> Vec<LogPosition>,
+    ) -> Result<Self, RaftLogError> {
         let (mut wal, damage) = Self::read(dir, config)?;
         if let Some(damage) = damage {
             return Err(damage);
         }
-        let bridge = wal.gap().map(|gap| wal.bridge(&covered()).ok_or(gap)).transpose()?;
+        let bridge = wal.gap().map(|gap| wal.snapshot_covering_gap(&covered()).ok_or(gap)).transpose()?;
         if std::mem::take(&mut wal.torn) {
             let current = wal.current()?;
             tracing::warn!(path = %current.path().display(), at = wal.end, "truncated the incomplete end of the log left by a crash");
-            current.cut(wal.end)?;
+            current.zero_tail(wal.end)?;
         }
-        wal.settle()?;
+        wal.resync_last_frame()?;
         wal.index.evict(config.cache_bytes);
-        wal.spare = Some(Spare::start(dir, config.segment_bytes.max(4096)));
+        wal.spare = Some(SpareSegment::start(dir, config.segment_bytes.max(4096)));
         if let Some(to) = bridge {
             let (first, truncated) = (wal.index.first, wal.index.truncated.index);
             tracing::warn!(
@@ -261,7 +265,7 @@ impl Wal {
                 snapshot = to.index,
                 "the oldest log segments are missing; the log continues from a snapshot that covers their entries"
             );
-            wal.cut_below(to)?;
+            wal.truncate_to(to)?;
         }
         Ok(wal)
     }
@@ -269,7 +273,7 @@ impl Wal {
     /// Makes the loaded log durable. A killed process may have left a frame or segment name only in the page cache, and raft
     /// would acknowledge it without a sync. The last frame is rewritten, because after an error the kernel treats a lost
     /// page as clean.
-    fn settle(&self) -> Result<(), LogError> {
+    fn resync_last_frame(&self) -> Result<(), RaftLogError> {
         let current = self.current()?;
         let frame = current.read(self.last, usize::try_from(self.end - self.last).unwrap_or(0))?;
         current.write(&frame, self.last)?;
@@ -278,7 +282,7 @@ impl Wal {
     }
 
     /// The error if entries are missing between the truncation point and the first entry.
-    fn gap(&self) -> Option<LogError> {
+    fn gap(&self) -> Option<RaftLogError> {
         let (first, after) = (self.index.first, self.index.truncated.index);
         let missing = !self.index.slots.is_empty() && first > after + 1;
         missing.then(|| {
@@ -289,33 +293,33 @@ impl Wal {
         })
     }
 
-    fn damaged(&self, why: String) -> LogError {
-        LogError::Damaged { path: self.dir.clone(), offset: 0, why }
+    fn damaged(&self, why: String) -> RaftLogError {
+        RaftLogError::Damaged { path: self.dir.clone(), offset: 0, why }
     }
 
     /// The first of these committed positions from which the remaining log continues without a gap.
-    fn bridge(&self, covered: &[Position]) -> Option<Position> {
+    fn snapshot_covering_gap(&self, covered: &[LogPosition]) -> Option<LogPosition> {
         let index = &self.index;
-        let before = |at: &Position| at.index + 1 == index.first;
-        let within = |at: &Position| index.slot(at.index).is_some_and(|slot| slot.term == at.term);
+        let before = |at: &LogPosition| at.index + 1 == index.first;
+        let within = |at: &LogPosition| index.slot(at.index).is_some_and(|slot| slot.term == at.term);
         covered.iter().find(|at| before(at) || within(at)).copied()
     }
 
     /// Reads as much of the log as possible without modifying it. Used only by `recover`.
-    pub(crate) fn salvage(dir: &Path) -> Result<Salvage, LogError> {
+    pub(crate) fn salvage(dir: &Path) -> Result<SalvagedLog, RaftLogError> {
         let (wal, damage) = Self::read(dir, WalConfig { segment_bytes: 0, cache_bytes: u64::MAX })?;
         let damage = damage.or_else(|| wal.gap());
-        let Index { hard_state, truncated, slots, .. } = wal.index;
+        let WalIndex { hard_state, truncated, slots, .. } = wal.index;
         let entries = slots.into_iter().filter_map(|s| s.cached).collect();
-        Ok(Salvage { hard_state, truncated, entries, damage })
+        Ok(SalvagedLog { hard_state, truncated, entries, damage })
     }
 
-    fn read(dir: &Path, config: WalConfig) -> Result<(Self, Option<LogError>), LogError> {
+    fn read(dir: &Path, config: WalConfig) -> Result<(Self, Option<RaftLogError>), RaftLogError> {
         let paths = segment::list(dir)?;
         let mut wal = Wal {
             dir: dir.to_owned(),
             config,
-            index: Index::default(),
+            index: WalIndex::default(),
             segments: BTreeMap::new(),
             current: 0,
             last: 0,
@@ -331,12 +335,12 @@ impl Wal {
                 return Ok((wal, Some(damage)));
             }
         }
-        let damage = wal.check_whole();
+        let damage = wal.check_complete();
         Ok((wal, damage))
     }
 
     /// Checks that some frame is left, and that the log reaches the commit index.
-    fn check_whole(&self) -> Option<LogError> {
+    fn check_complete(&self) -> Option<RaftLogError> {
         // A kill can leave a new segment without its first frame, which repeats the hard state and the truncation point. On
         // its own, such a segment must not be mistaken for a new server's empty log.
         if self.segments.keys().next().is_none_or(|first| *first == self.sequence) {
@@ -346,15 +350,15 @@ impl Wal {
         (commit > last).then(|| self.damaged(format!("entry {commit} was committed, but it ends at {last}")))
     }
 
-    fn replay_segment(&mut self, path: &Path, is_last: bool) -> Result<(), LogError> {
-        let (segment, bytes) = Segment::open(path)?;
+    fn replay_segment(&mut self, path: &Path, is_last: bool) -> Result<(), RaftLogError> {
+        let (segment, bytes) = WalSegment::open(path)?;
         let (id, salt) = (segment.first, segment.salt);
-        let damaged = |offset: usize, why: String| LogError::Damaged {
+        let damaged = |offset: usize, why: String| RaftLogError::Damaged {
             path: path.to_owned(),
             offset: offset as u64,
             why,
         };
-        if Segment::path_of(&self.dir, id) != path {
+        if WalSegment::path_of(&self.dir, id) != path {
             return Err(damaged(0, format!("its header says that it starts with frame {id}")));
         }
         if self.sequence == 0 {
@@ -362,7 +366,7 @@ impl Wal {
         } else if self.sequence != id {
             return Err(damaged(0, format!("frame {} is missing before it", self.sequence)));
         }
-        let (mut at, mut last) = (segment::HEAD, segment::HEAD);
+        let (mut at, mut last) = (segment::SEGMENT_HEADER_BYTES, segment::SEGMENT_HEADER_BYTES);
         while let Some(found) = frame::parse(&bytes, at, salt) {
             if found.sequence != self.sequence {
                 return Err(damaged(
@@ -370,7 +374,7 @@ impl Wal {
                     format!("found frame {} where frame {} was expected", found.sequence, self.sequence),
                 ));
             }
-            let base = (at + frame::HEAD) as u64;
+            let base = (at + frame::FRAME_HEADER_BYTES) as u64;
             for record in frame::records(found.payload) {
                 self.index.replay(record?, id, base, found.payload).map_err(|why| damaged(at, why))?;
             }
@@ -384,7 +388,7 @@ impl Wal {
                 format!("frame {} is damaged, but an undamaged one follows at {next}", self.sequence),
             ));
         }
-        let used = frame::used(&bytes);
+        let used = frame::used_len(&bytes);
         self.torn = bytes[at.min(used)..used].iter().any(|byte| *byte != 0);
         if !is_last && self.torn {
             return Err(damaged(
@@ -397,22 +401,22 @@ impl Wal {
         Ok(())
     }
 
-    fn current(&self) -> Result<&Segment, LogError> {
-        self.segments.get(&self.current).ok_or_else(|| LogError::Misuse("write without a segment".into()))
+    fn current(&self) -> Result<&WalSegment, RaftLogError> {
+        self.segments.get(&self.current).ok_or_else(|| RaftLogError::Misuse("write without a segment".into()))
     }
 
     /// Writes one frame, in a new segment when this one is full.
     fn append(
         &mut self,
-        build: impl Fn(Option<(&HardState, Position)>) -> Builder,
-    ) -> Result<Written, LogError> {
+        build: impl Fn(Option<(&HardState, LogPosition)>) -> FrameBuilder,
+    ) -> Result<WrittenFrame, RaftLogError> {
         self.flush()?;
         if self.torn {
-            self.current()?.cut(self.end)?;
+            self.current()?.zero_tail(self.end)?;
             self.torn = false;
         }
         // A crash or a full disk left this segment without its first frame.
-        let bare = self.end == segment::HEAD as u64 && self.sequence > 1;
+        let bare = self.end == segment::SEGMENT_HEADER_BYTES as u64 && self.sequence > 1;
         let mut built = build(bare.then_some((&self.index.hard_state, self.index.truncated)));
         // A segment from an earlier run may be larger than the configured size.
         let len = self.current()?.len.min(self.config.segment_bytes.max(4096));
@@ -420,20 +424,20 @@ impl Wal {
             built = build(Some((&self.index.hard_state, self.index.truncated)));
             self.rotate(built.size() as u64)?;
         }
-        let places = std::mem::take(&mut built.entries);
+        let entry_spans = std::mem::take(&mut built.entries);
         let bytes = Bytes::from(built.finish(self.sequence, self.current()?.salt));
         // A partial write must be zeroed before a shorter frame is written over it.
         self.torn = true;
         self.current()?.write(&bytes, self.end)?;
         self.torn = false;
-        self.unsynced = Some(Unsynced { at: self.end, bytes: bytes.clone(), failed: false });
-        let base = self.end + frame::HEAD as u64;
+        self.unsynced = Some(UnsyncedFrame { at: self.end, bytes: bytes.clone(), failed: false });
+        let base = self.end + frame::FRAME_HEADER_BYTES as u64;
         self.end += bytes.len() as u64;
         self.sequence += 1;
-        Ok(Written { base, places, bytes })
+        Ok(WrittenFrame { base, entry_spans, bytes })
     }
 
-    fn flush(&mut self) -> Result<(), LogError> {
+    fn flush(&mut self) -> Result<(), RaftLogError> {
         let Some(mut frame) = self.unsynced.take() else { return Ok(()) };
         let synced = self.sync_frame(&frame);
         if synced.is_err() {
@@ -443,7 +447,7 @@ impl Wal {
         synced
     }
 
-    fn sync_frame(&self, frame: &Unsynced) -> Result<(), LogError> {
+    fn sync_frame(&self, frame: &UnsyncedFrame) -> Result<(), RaftLogError> {
         let segment = self.current()?;
         if frame.failed {
             segment.write(&frame.bytes, frame.at)?;
@@ -451,31 +455,32 @@ impl Wal {
         segment.sync()
     }
 
-    fn rotate(&mut self, frame: u64) -> Result<(), LogError> {
+    fn rotate(&mut self, frame: u64) -> Result<(), RaftLogError> {
         let usual = self.config.segment_bytes.max(4096);
-        let len = usual.max(segment::HEAD as u64 + frame);
+        let len = usual.max(segment::SEGMENT_HEADER_BYTES as u64 + frame);
         let salt = self.current()?.salt.wrapping_mul(0x9e37_79b9).wrapping_add(self.sequence as u32);
         let file = match self.spare.take() {
             Some(spare) => spare.take(&self.dir, len, len == usual)?,
             None => segment::zeroed(&self.dir, len).map_err(io_error("prepare a segment in", &self.dir))?,
         };
-        let segment = Segment::create(&self.dir, self.sequence, salt, file, len)?;
+        let segment = WalSegment::create(&self.dir, self.sequence, salt, file, len)?;
         self.current = segment.first;
-        self.end = segment::HEAD as u64;
+        self.end = segment::SEGMENT_HEADER_BYTES as u64;
         self.segments.insert(segment.first, segment);
-        self.spare = Some(Spare::start(&self.dir, usual));
+        self.spare = Some(SpareSegment::start(&self.dir, usual));
         Ok(())
     }
 
-    fn write_batch(&mut self, batch: &Batch) -> Result<(), LogError> {
-        let Written { base, places, bytes } = self.append(|checkpoint| Builder::new(batch, checkpoint))?;
-        let misuse = |why: String| LogError::Misuse(format!("write a non-contiguous batch: {why}"));
+    fn write_batch(&mut self, batch: &LogBatch) -> Result<(), RaftLogError> {
+        let WrittenFrame { base, entry_spans, bytes } =
+            self.append(|checkpoint| FrameBuilder::new(batch, checkpoint))?;
+        let misuse = |why: String| RaftLogError::Misuse(format!("write a non-contiguous batch: {why}"));
         if let Some(position) = batch.reset {
             self.index.reset(position);
         }
-        let payload = &bytes[frame::HEAD..];
-        for (entry, (at, len)) in batch.entries.iter().zip(places) {
-            let record = Record::Entry(entry.clone(), at, len);
+        let payload = &bytes[frame::FRAME_HEADER_BYTES..];
+        for (entry, (at, len)) in batch.entries.iter().zip(entry_spans) {
+            let record = FrameRecord::Entry(entry.clone(), at, len);
             self.index.replay(record, self.current, base, payload).map_err(misuse)?;
         }
         if let Some(hard_state) = &batch.hard_state {
@@ -491,15 +496,15 @@ impl Wal {
     }
 
     /// Durably drops entries up to a position.
-    fn cut_below(&mut self, to: Position) -> Result<(), LogError> {
-        self.append(|checkpoint| Builder::truncation(to, checkpoint))?;
+    fn truncate_to(&mut self, to: LogPosition) -> Result<(), RaftLogError> {
+        self.append(|checkpoint| FrameBuilder::truncation(to, checkpoint))?;
         self.flush()?;
         self.index.truncate(to);
         self.drop_segments()
     }
 
     /// Removes the oldest segments that hold no entry of the log any more.
-    fn drop_segments(&mut self) -> Result<(), LogError> {
+    fn drop_segments(&mut self) -> Result<(), RaftLogError> {
         let needed = self.index.slots.front().map_or(self.current, |slot| slot.segment);
         while let Some((&first, segment)) = self.segments.first_key_value()
             && first < needed
@@ -511,23 +516,26 @@ impl Wal {
         Ok(())
     }
 
-    fn read_back(&self, slot: &Slot) -> Result<Entry, LogError> {
-        let gone = || LogError::Misuse(format!("read from segment {}, which is gone", slot.segment));
+    fn read_back(&self, slot: &EntryLocation) -> Result<Entry, RaftLogError> {
+        let gone = || RaftLogError::Misuse(format!("read from segment {}, which is gone", slot.segment));
         let segment = self.segments.get(&slot.segment).ok_or_else(gone)?;
         let bytes = segment.read(slot.at, slot.len as usize)?;
         if crc32c::crc32c(&bytes) != slot.sum {
             let why = "an entry does not match its checksum".to_owned();
-            return Err(LogError::Damaged { path: segment.path().to_owned(), offset: slot.at, why });
+            return Err(RaftLogError::Damaged { path: segment.path().to_owned(), offset: slot.at, why });
         }
         Ok(frame::read_entry(&bytes)?)
     }
 
-    fn guard<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, LogError>) -> Result<T, LogError> {
+    fn guard<T>(
+        &mut self,
+        act: impl FnOnce(&mut Self) -> Result<T, RaftLogError>,
+    ) -> Result<T, RaftLogError> {
         if self.stopped {
-            return Err(LogError::Stopped);
+            return Err(RaftLogError::Stopped);
         }
         let done = act(self);
-        self.stopped = done.as_ref().is_err_and(|error| !error.lacks_space());
+        self.stopped = done.as_ref().is_err_and(|error| !error.is_disk_full());
         done
     }
 }
@@ -537,11 +545,11 @@ impl RaftLog for Wal {
         self.index.hard_state.clone()
     }
 
-    fn truncated(&self) -> Position {
+    fn truncated(&self) -> LogPosition {
         self.index.truncated
     }
 
-    fn last(&self) -> Position {
+    fn last(&self) -> LogPosition {
         self.index.last()
     }
 
@@ -552,13 +560,13 @@ impl RaftLog for Wal {
         self.index.slot(index).map(|s| s.term)
     }
 
-    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError> {
         let mut taken = 0;
         let mut entries = Vec::new();
         for index in low..high {
             let slot = self.index.slot(index);
             let slot =
-                slot.ok_or_else(|| LogError::Misuse(format!("read entry {index}, which it has not")))?;
+                slot.ok_or_else(|| RaftLogError::Misuse(format!("read entry {index}, which it has not")))?;
             taken += u64::from(slot.len);
             if taken > max_bytes && !entries.is_empty() {
                 break;
@@ -571,21 +579,21 @@ impl RaftLog for Wal {
         Ok(entries)
     }
 
-    fn write(&mut self, batch: &Batch) -> Result<(), LogError> {
+    fn write(&mut self, batch: &LogBatch) -> Result<(), RaftLogError> {
         self.guard(|wal| if batch.is_empty() { Ok(()) } else { wal.write_batch(batch) })
     }
 
-    fn sync(&mut self) -> Result<(), LogError> {
+    fn sync(&mut self) -> Result<(), RaftLogError> {
         self.guard(Wal::flush)
     }
 
-    fn compact(&mut self, index: u64) -> Result<(), LogError> {
+    fn compact(&mut self, index: u64) -> Result<(), RaftLogError> {
         if index <= self.index.truncated.index {
             return Ok(());
         }
-        let missing = || LogError::Misuse(format!("forget entries up to {index}, which it has not"));
+        let missing = || RaftLogError::Misuse(format!("forget entries up to {index}, which it has not"));
         let term = self.term(index).ok_or_else(missing)?;
-        self.guard(|wal| wal.cut_below(Position { index, term }))
+        self.guard(|wal| wal.truncate_to(LogPosition { index, term }))
     }
 
     fn bytes(&self) -> u64 {

@@ -1,8 +1,8 @@
 //! Invariants for arbitrary record streams from a peer or a backup. Used by a property test and the fuzz target
 //! `record_stream`.
 
-use super::{Decoder, Encoder, split_record};
-use crate::state_machine::Record;
+use super::{RecordStreamDecoder, RecordStreamEncoder, split_record};
+use crate::state_machine::KeyValueRecord;
 
 const MAGIC: &[u8; 8] = b"sealane?";
 
@@ -25,8 +25,8 @@ pub(crate) fn check(bytes: &[u8]) {
 }
 
 /// Decodes all records of a complete stream.
-pub(super) fn read(bytes: &[u8]) -> Option<Vec<Record>> {
-    let mut stream = Decoder::begin(bytes, MAGIC, "wrong magic bytes").ok()?;
+pub(super) fn read(bytes: &[u8]) -> Option<Vec<KeyValueRecord>> {
+    let mut stream = RecordStreamDecoder::begin(bytes, MAGIC, "wrong magic bytes").ok()?;
     let mut found = Vec::new();
     while let Some(record) = stream.record().ok()? {
         found.push(record);
@@ -36,8 +36,8 @@ pub(super) fn read(bytes: &[u8]) -> Option<Vec<Record>> {
 }
 
 /// Encodes the records as a stream.
-pub(super) fn write(records: &[Record]) -> Vec<u8> {
-    let written = Encoder::begin(Vec::new(), MAGIC, b"head").and_then(|mut stream| {
+pub(super) fn write(records: &[KeyValueRecord]) -> Vec<u8> {
+    let written = RecordStreamEncoder::begin(Vec::new(), MAGIC, b"head").and_then(|mut stream| {
         records.iter().try_for_each(|record| stream.push(record))?;
         stream.end_records()?;
         stream.finish()?;

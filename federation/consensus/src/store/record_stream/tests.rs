@@ -9,7 +9,7 @@ proptest! {
         at: prop::sample::Index,
         bit in 0..8u8,
     ) {
-        let records: Vec<Record> =
+        let records: Vec<KeyValueRecord> =
             lengths.iter().map(|(key, value)| (vec![b'k'; *key], vec![b'v'; *value])).collect();
         let mut written = write(&records);
         prop_assert_eq!(read(&written), Some(records));

@@ -1,10 +1,10 @@
 //! Writes snapshots: from local records, or as received from a peer.
 
-use super::{Header, MAGIC, SnapshotError, io_error, path_of, verify};
-use crate::state_machine::Record;
+use super::{SNAPSHOT_MAGIC, SnapshotError, SnapshotFileHeader, io_error, path_of, verify};
+use crate::state_machine::KeyValueRecord;
 use crate::store::durable;
-use crate::store::log::Position;
-use crate::store::record_stream::{CHUNK_BYTES, Encoder};
+use crate::store::log::LogPosition;
+use crate::store::record_stream::{CHUNK_BYTES, RecordStreamEncoder};
 use prost::Message as _;
 use sealane_core::identity::{FederationId, ServerId};
 use std::fs::{self, File};
@@ -13,32 +13,32 @@ use std::path::{Path, PathBuf};
 
 /// Writes a snapshot of the local state. An unfinished file is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct SnapshotWriter {
     dir: PathBuf,
     tmp: PathBuf,
-    position: Position,
-    file: Encoder<BufWriter<File>>,
+    position: LogPosition,
+    file: RecordStreamEncoder<BufWriter<File>>,
     finished: bool,
 }
 
-impl Writer {
+impl SnapshotWriter {
     /// Creates a temporary snapshot file.
-    pub(crate) fn create(dir: &Path, header: &Header) -> Result<Self, SnapshotError> {
+    pub(crate) fn create(dir: &Path, header: &SnapshotFileHeader) -> Result<Self, SnapshotError> {
         let position = header.position();
         let tmp = path_of(dir, position).with_extension("tmp");
         let file = File::create(&tmp).map_err(io_error("create", &tmp))?;
         let file = BufWriter::with_capacity(CHUNK_BYTES, file);
-        let file = Encoder::begin(file, MAGIC, &header.to_wire().encode_to_vec());
+        let file = RecordStreamEncoder::begin(file, SNAPSHOT_MAGIC, &header.to_wire().encode_to_vec());
         let file = file.map_err(|error| {
             // Remove the file here, because no writer exists yet to do it on drop.
             let _ = fs::remove_file(&tmp);
             io_error("write", &tmp)(error)
         })?;
-        Ok(Writer { dir: dir.to_owned(), tmp, position, file, finished: false })
+        Ok(SnapshotWriter { dir: dir.to_owned(), tmp, position, file, finished: false })
     }
 
     /// Appends a record to the snapshot.
-    pub(crate) fn push(&mut self, record: &Record) -> Result<(), SnapshotError> {
+    pub(crate) fn push(&mut self, record: &KeyValueRecord) -> Result<(), SnapshotError> {
         self.file.push(record).map_err(io_error("write", &self.tmp))
     }
 
@@ -56,7 +56,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.finished {
             let _ = fs::remove_file(&self.tmp);
@@ -66,26 +66,26 @@ impl Drop for Writer {
 
 /// Writes a peer's snapshot as it arrives. An unfinished file is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     dir: PathBuf,
     tmp: PathBuf,
     file: File,
     left: u64,
-    expected: Position,
+    expected: LogPosition,
     finished: bool,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Starts receiving a snapshot of `size` bytes from a peer. Each peer can send one at a time.
     pub(crate) fn create(
         dir: &Path,
         from: ServerId,
-        expected: Position,
+        expected: LogPosition,
         size: u64,
     ) -> Result<Self, SnapshotError> {
         let tmp = dir.join(format!("from-{from}.tmp"));
         let file = File::create(&tmp).map_err(io_error("create", &tmp))?;
-        Ok(Incoming { dir: dir.to_owned(), tmp, file, left: size, expected, finished: false })
+        Ok(IncomingSnapshot { dir: dir.to_owned(), tmp, file, left: size, expected, finished: false })
     }
 
     /// Appends the next bytes.
@@ -100,7 +100,10 @@ impl Incoming {
     }
 
     /// Syncs and verifies the file, and gives it its final name.
-    pub(crate) fn finish(mut self, federation: FederationId) -> Result<(Header, PathBuf), SnapshotError> {
+    pub(crate) fn finish(
+        mut self,
+        federation: FederationId,
+    ) -> Result<(SnapshotFileHeader, PathBuf), SnapshotError> {
         let damaged = |why| SnapshotError::Damaged { path: self.tmp.clone(), why };
         if self.left > 0 {
             return Err(damaged("it is shorter than announced"));
@@ -120,7 +123,7 @@ impl Incoming {
     }
 }
 
-impl Drop for Incoming {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if !self.finished {
             let _ = fs::remove_file(&self.tmp);

@@ -1,10 +1,10 @@
 //! Three replicas over real loopback connections. A header identifies the peer here; certificates are tested elsewhere.
 
 use super::*;
-use crate::error::{ChangeError, ProposeError};
-use crate::open::{Bootstrap, open};
+use crate::error::{MembershipChangeError, ProposeError};
+use crate::open::{BootstrapMode, open};
 use crate::replica::Replica;
-use crate::replica::tests::cluster::{self, Cluster, FEDERATION, Kv, deadline};
+use crate::replica::tests::cluster::{self, FEDERATION, KvMachine, ReplicaGroup, deadline};
 use sealane_proto::peer::v1 as pb;
 use sealane_proto::peer::v1::peer_server::{Peer as PeerApi, PeerServer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +15,10 @@ use tonic::transport::{Endpoint, Server};
 use tonic::{Code, Request, Response};
 
 #[derive(Clone, Default)]
-struct Service(Arc<OnceLock<Link>>);
+struct TestPeerService(Arc<OnceLock<ReplicaLink>>);
 
-impl Service {
-    fn link(&self) -> Result<&Link, Status> {
+impl TestPeerService {
+    fn link(&self) -> Result<&ReplicaLink, Status> {
         self.0.get().ok_or_else(|| Status::unavailable("not yet"))
     }
 }
@@ -29,7 +29,7 @@ fn sender<T>(request: &Request<T>) -> ServerId {
 }
 
 #[tonic::async_trait]
-impl PeerApi for Service {
+impl PeerApi for TestPeerService {
     async fn raft(&self, request: Request<Streaming<RaftBatch>>) -> Result<Response<RaftAck>, Status> {
         let peer = sender(&request);
         serve_raft(self.link()?, peer, request.into_inner()).await.map(Response::new)
@@ -55,17 +55,17 @@ impl PeerApi for Service {
 
 /// The links between servers, which can be cut.
 #[derive(Clone, Default)]
-struct Ways {
+struct TestLinks {
     addresses: Arc<Mutex<BTreeMap<ServerId, String>>>,
     cut: Arc<Mutex<BTreeSet<ServerId>>>,
 }
 
-impl Ways {
-    async fn listen(&self, id: ServerId) -> Service {
+impl TestLinks {
+    async fn listen(&self, id: ServerId) -> TestPeerService {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         self.addresses.lock().unwrap().insert(id, address);
-        let service = Service::default();
+        let service = TestPeerService::default();
         let server = Server::builder().add_service(PeerServer::new(service.clone()));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         service
@@ -80,17 +80,22 @@ impl Ways {
         Some(Endpoint::from_shared(address).unwrap().user_agent(from.to_string()).unwrap().connect_lazy())
     }
 
-    fn dial(&self, from: ServerId) -> Dial {
-        let ways = self.clone();
-        Arc::new(move |to| ways.channel(from, to))
+    fn dial(&self, from: ServerId) -> PeerDialer {
+        let links = self.clone();
+        Arc::new(move |to| links.channel(from, to))
     }
 }
 
-async fn start(cluster: &mut Cluster, ways: &Ways, id: ServerId, bootstrap: Bootstrap) -> Replica<Kv> {
-    let service = ways.listen(id).await;
-    let (config, dial, runtime) = (cluster.config(id), ways.dial(id), Handle::current());
+async fn start(
+    cluster: &mut ReplicaGroup,
+    links: &TestLinks,
+    id: ServerId,
+    bootstrap: BootstrapMode,
+) -> Replica<KvMachine> {
+    let service = links.listen(id).await;
+    let (config, dial, runtime) = (cluster.config(id), links.dial(id), Handle::current());
     let opened = tokio::task::spawn_blocking(move || {
-        open::<Kv>(&config, &bootstrap, |link| Arc::new(GrpcTransport::new(link, dial, runtime)))
+        open::<KvMachine>(&config, &bootstrap, |link| Arc::new(GrpcTransport::new(link, dial, runtime)))
     });
     let replica = opened.await.unwrap().unwrap();
     service.0.set(replica.link()).ok().unwrap();
@@ -98,19 +103,19 @@ async fn start(cluster: &mut Cluster, ways: &Ways, id: ServerId, bootstrap: Boot
     replica
 }
 
-async fn three() -> (Cluster, Ways) {
-    let mut cluster = Cluster::found(0).await;
-    let ways = Ways::default();
+async fn three() -> (ReplicaGroup, TestLinks) {
+    let mut cluster = ReplicaGroup::found(0).await;
+    let links = TestLinks::default();
     let voters: BTreeSet<_> = (1..=3).map(ServerId).collect();
     for id in voters.clone() {
-        start(&mut cluster, &ways, id, Bootstrap::Found { voters: voters.clone() }).await;
+        start(&mut cluster, &links, id, BootstrapMode::Found { voters: voters.clone() }).await;
     }
-    (cluster, ways)
+    (cluster, links)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_reach_everyone_and_large_snapshots_a_newcomer() {
-    let (mut cluster, ways) = three().await;
+    let (mut cluster, links) = three().await;
     let value = "x".repeat(40_000);
     // On a busy machine leadership may move meanwhile.
     for n in 0..150 {
@@ -120,10 +125,13 @@ async fn writes_reach_everyone_and_large_snapshots_a_newcomer() {
         }
     }
     cluster.converged().await;
-    start(&mut cluster, &ways, ServerId(4), Bootstrap::Join).await;
+    start(&mut cluster, &links, ServerId(4), BootstrapMode::Join).await;
     let end = deadline(30);
     while let Err(error) = cluster.leader().await.add_server(ServerId(4), end).await {
-        assert!(matches!(error, ChangeError::NotLeader { .. } | ChangeError::Unknown), "{error}");
+        assert!(
+            matches!(error, MembershipChangeError::NotLeader { .. } | MembershipChangeError::Unknown),
+            "{error}"
+        );
     }
     cluster.converged().await;
     assert_eq!(cluster.replicas[&ServerId(4)].state().1.len(), 150);
@@ -131,7 +139,7 @@ async fn writes_reach_everyone_and_large_snapshots_a_newcomer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_vanishes_and_comes_back_catches_up() {
-    let (mut cluster, ways) = three().await;
+    let (mut cluster, links) = three().await;
     let leader = cluster.leader().await;
     let away = cluster.follower().await.id();
     cluster.stop(away).await;
@@ -139,13 +147,13 @@ async fn a_peer_that_vanishes_and_comes_back_catches_up() {
         leader.propose(cluster::set(&format!("k{n}"), "v")).await.unwrap();
     }
     // Restart on another port: the address is looked up at every dial.
-    start(&mut cluster, &ways, away, Bootstrap::Restart).await;
+    start(&mut cluster, &links, away, BootstrapMode::Restart).await;
     cluster.converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_peer_may_not_say_is_refused() {
-    let (cluster, ways) = three().await;
+async fn invalid_peer_messages_are_refused() {
+    let (cluster, links) = three().await;
     let leader = cluster.leader().await;
     let (me, to) = (ServerId(2), ServerId(1));
     let message = RaftMessage {
@@ -171,7 +179,7 @@ async fn what_a_peer_may_not_say_is_refused() {
         (spoil(|b| b.messages[0].r#type = pb::MessageType::Snapshot.into()), Some(Code::InvalidArgument)),
     ];
     for (batch, refused) in cases {
-        let mut client = PeerClient::new(ways.channel(me, to).unwrap());
+        let mut client = PeerClient::new(links.channel(me, to).unwrap());
         let answer = client.raft(tokio_stream::once(batch)).await;
         assert_eq!(answer.err().map(|s| s.code()), refused);
     }
@@ -183,7 +191,7 @@ async fn what_a_peer_may_not_say_is_refused() {
     let begin = SnapshotBegin { federation: whole.federation, message: Some(head), size: 100 };
     let chunk = |kind| SnapshotChunk { kind: Some(kind) };
     let half = vec![chunk(Kind::Begin(begin)), chunk(Kind::Data(Bytes::from_static(&[1; 60])))];
-    let mut client = PeerClient::new(ways.channel(me, to).unwrap());
+    let mut client = PeerClient::new(links.channel(me, to).unwrap());
     let status = client.snapshot(tokio_stream::iter(half)).await.unwrap_err();
     assert_eq!(status.code(), Code::DataLoss);
     let files = std::fs::read_dir(cluster.dir(to).join("snapshots")).unwrap();
@@ -195,11 +203,11 @@ async fn what_a_peer_may_not_say_is_refused() {
 
 #[test]
 fn why_a_peer_can_not_be_reached_is_logged_once() {
-    let (mut told, begin) = (Told::default(), Instant::now());
+    let (mut told, begin) = (ErrorLogThrottle::default(), Instant::now());
     let at = |s| begin + Duration::from_secs(s);
-    assert!(told.is_news("refused", at(0), at(0)));
-    assert!(!told.is_news("closed", at(1), at(1)), "two lines within seconds");
-    assert!(!told.is_news("refused", at(60), at(61)), "the same for a minute");
-    assert!(told.is_news("no route", at(62), at(62)));
-    assert!(told.is_news("no route", at(63), at(90)), "the stream was up in between");
+    assert!(told.should_log("refused", at(0), at(0)));
+    assert!(!told.should_log("closed", at(1), at(1)), "two lines within seconds");
+    assert!(!told.should_log("refused", at(60), at(61)), "the same for a minute");
+    assert!(told.should_log("no route", at(62), at(62)));
+    assert!(told.should_log("no route", at(63), at(90)), "the stream was up in between");
 }

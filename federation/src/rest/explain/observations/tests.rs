@@ -1,12 +1,16 @@
-use super::{broken, causes, failures, held, missing};
-use crate::replication::state_machine::Machine;
+use super::{failures, held_view, pod_cidr_causes, pod_failure_causes, unreachable_causes};
+use crate::replication::state_machine::FederationMachine;
 use sealane_api::{CallSide, Cause, FailureReason};
 use sealane_core::command::{Action, AdminAction, Command, admin_key};
-use sealane_core::diagnostics::problem::{Code, Problem, Seen, Severity, Subject};
-use sealane_core::diagnostics::summary::{Failure, Reason, Side, Summary};
+use sealane_core::diagnostics::problem::{
+    AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity,
+};
+use sealane_core::diagnostics::summary::{
+    CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
+};
 use sealane_core::identity::{ClusterId, FederationId, Principal};
 use sealane_core::name::TrustDomain;
-use sealane_core::state::{Cluster, Grant, Lease, Limits, State, TokenScope};
+use sealane_core::state::{CatalogLimits, Cluster, Lease, NamespaceGrant, State, TokenScope};
 use sealane_core::time::{Millis, Revision};
 use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
@@ -15,7 +19,7 @@ use std::sync::Arc;
 
 /// A federation state with the named clusters as members.
 fn members(names: &[&str]) -> State {
-    let mut machine = Machine::restore(std::iter::empty()).unwrap();
+    let mut machine = FederationMachine::restore(std::iter::empty()).unwrap();
     let mut index = 0;
     let mut apply = |principal: Option<Principal>, action: Action| {
         index += 1;
@@ -23,13 +27,16 @@ fn members(names: &[&str]) -> State {
         machine.apply(index, 1, &command.encode()).unwrap();
     };
     let trust_domain = TrustDomain::parse("fed").unwrap();
-    apply(None, Action::Found { federation: FederationId([1; 16]), trust_domain, limits: Limits::default() });
+    apply(
+        None,
+        Action::Found { federation: FederationId([1; 16]), trust_domain, limits: CatalogLimits::default() },
+    );
     for (n, name) in (1u8..).zip(names) {
         let scope = TokenScope::Cluster {
             name: name.parse().unwrap(),
             trust_domain: TrustDomain::parse(&format!("{name}.fed")).unwrap(),
-            exports: Grant::all(),
-            imports: Grant::all(),
+            exports: NamespaceGrant::all(),
+            imports: NamespaceGrant::all(),
         };
         let action = AdminAction::CreateToken { hash: [n; 32], scope, expires: Millis(1 << 40) };
         let (admin, key) = (Principal::Admin("ada".parse().unwrap()), admin_key(Millis(1), [n; 10]));
@@ -48,33 +55,33 @@ fn at(index: u64) -> Revision {
 }
 
 #[test]
-fn an_old_view_is_never_passed_off_as_the_one_that_was_explained() {
+fn stale_view_is_never_shown_as_current() {
     let mut east = cluster(&members(&["east"]), "east");
     let now = Millis(600_000);
     east.lease = Lease::Live { since: Millis(0) };
     let of = |east: &Cluster, applied, changed, settled| {
-        held(east, Some(at(applied)), (at(changed), at(settled)), now).current
+        held_view(east, Some(at(applied)), (at(changed), at(settled)), now).current
     };
     assert_eq!([of(&east, 60, 58, 70), of(&east, 50, 58, 58)], [Some(true), None]);
     east.lease = Lease::Lapsed { since: Millis(300_000) };
     assert_eq!([of(&east, 60, 58, 70), of(&east, 60, 58, 60)], [None, Some(true)]);
-    let old = held(&east, Some(at(50)), (at(58), at(58)), now);
+    let old = held_view(&east, Some(at(50)), (at(58), at(58)), now);
     assert_eq!((old.revision.as_deref(), old.current), (Some("1.50"), Some(false)));
     let said = "cluster east holds revision 1.50, and its proxies go by that: the service changed at revision 1.58, but its \
                 agent has been silent for 5 minutes";
     assert_eq!(old.message, said);
-    let unknown = held(&east, None, (at(58), at(58)), now);
+    let unknown = held_view(&east, None, (at(58), at(58)), now);
     assert_eq!((unknown.revision, unknown.current), (None, None));
 }
 
-fn failure(side: Side, other: &str, last_ms: u64) -> Failure {
-    Failure {
+fn failure(side: ConnectionSide, other: &str, last_ms: u64) -> CallFailure {
+    CallFailure {
         service: "shop/cart".parse().unwrap(),
         side,
         cluster: Some(other.parse().unwrap()),
-        reason: Reason::ApplicationRefused,
-        place: "10.1.2.3:8080".to_owned(),
-        said: "the application refused at 10.1.2.3:8080".to_owned(),
+        reason: CallFailureReason::ApplicationRefused,
+        address: "10.1.2.3:8080".to_owned(),
+        message: "the application refused at 10.1.2.3:8080".to_owned(),
         count: 3,
         last_ms,
         first_ms: 60_000,
@@ -82,19 +89,25 @@ fn failure(side: Side, other: &str, last_ms: u64) -> Failure {
 }
 
 #[test]
-fn failures_are_told_from_both_ends_and_of_this_caller_alone() {
+fn failures_come_from_both_ends_for_this_caller_only() {
     let state = members(&["east", "west", "north"]);
-    let seen = |failures: Vec<Failure>| {
-        let summary = Summary { failures, ..Summary::default() };
-        Seen { summary: Some((Arc::new(summary), 1_000)), ..Seen::default() }
+    let seen = |failures: Vec<CallFailure>| {
+        let summary = ClusterHealthSummary { failures, ..ClusterHealthSummary::default() };
+        ClusterObservation { summary: Some((Arc::new(summary), 1_000)), ..ClusterObservation::default() }
     };
-    let mut other = failure(Side::Calling, "west", 5);
+    let mut other = failure(ConnectionSide::Calling, "west", 5);
     other.service = "shop/pay".parse().unwrap();
     let clusters = BTreeMap::from([
-        (ClusterId(1), seen(vec![other, failure(Side::Calling, "west", 500)])),
-        (ClusterId(2), seen(vec![failure(Side::Called, "north", 1), failure(Side::Called, "east", 200)])),
-        (ClusterId(3), seen(vec![failure(Side::Calling, "west", 1)])),
-        (ClusterId(9), seen(vec![failure(Side::Called, "east", 1)])),
+        (ClusterId(1), seen(vec![other, failure(ConnectionSide::Calling, "west", 500)])),
+        (
+            ClusterId(2),
+            seen(vec![
+                failure(ConnectionSide::Called, "north", 1),
+                failure(ConnectionSide::Called, "east", 200),
+            ]),
+        ),
+        (ClusterId(3), seen(vec![failure(ConnectionSide::Calling, "west", 1)])),
+        (ClusterId(9), seen(vec![failure(ConnectionSide::Called, "east", 1)])),
     ]);
     let told = failures(&state, &"shop/cart".parse().unwrap(), &cluster(&state, "east"), &clusters);
     let shown: Vec<_> = told.iter().map(|f| (f.cluster.as_str(), f.side, f.reason, f.last_ms)).collect();
@@ -109,37 +122,47 @@ fn failures_are_told_from_both_ends_and_of_this_caller_alone() {
 fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
     let (state, key) = (members(&["east", "west"]), "shop/cart".parse().unwrap());
     let is_named = |refused_ms| {
-        let seen = |failure| Seen {
-            summary: Some((Arc::new(Summary { failures: vec![failure], ..Summary::default() }), 0)),
-            ..Seen::default()
+        let seen = |failure| ClusterObservation {
+            summary: Some((
+                Arc::new(ClusterHealthSummary { failures: vec![failure], ..ClusterHealthSummary::default() }),
+                0,
+            )),
+            ..ClusterObservation::default()
         };
-        let vague = Failure { reason: Reason::FarEnd, ..failure(Side::Calling, "west", 500) };
-        let refused = failure(Side::Called, "east", refused_ms);
+        let vague = CallFailure {
+            reason: CallFailureReason::FarEnd,
+            ..failure(ConnectionSide::Calling, "west", 500)
+        };
+        let refused = failure(ConnectionSide::Called, "east", refused_ms);
         let clusters = BTreeMap::from([(ClusterId(1), seen(vague)), (ClusterId(2), seen(refused))]);
         let problem = Problem {
             code: Code::ApplicationRefuses,
-            severity: Severity::Error,
-            subject: Subject::Service("shop/cart".parse().unwrap(), Some("west".parse().unwrap())),
+            severity: ProblemSeverity::Error,
+            subject: AffectedObject::Service("shop/cart".parse().unwrap(), Some("west".parse().unwrap())),
             since: None,
             affects: String::new(),
             message: String::new(),
             next_step: String::new(),
         };
-        !broken(&key, &[problem], &failures(&state, &key, &cluster(&state, "east"), &clusters)).is_empty()
+        !pod_failure_causes(&key, &[problem], &failures(&state, &key, &cluster(&state, "east"), &clusters))
+            .is_empty()
     };
     assert_eq!([is_named(15_000), is_named(25_000)], [true, false]);
 }
 
 #[test]
-fn a_service_without_a_way_to_it_is_told_with_the_problems_of_its_own_exporters() {
+fn unreachable_service_lists_problems_of_its_exporters() {
     let problem = |code, subject| {
         let [affects, message, next_step] = ["", "why", "repair it"].map(str::to_owned);
-        Problem { code, severity: Severity::Error, subject, since: None, affects, message, next_step }
+        Problem { code, severity: ProblemSeverity::Error, subject, since: None, affects, message, next_step }
     };
-    let idle = |service: &str| problem(Code::NoEndpoints, Subject::Service(service.parse().unwrap(), None));
-    let cut = |cluster: &str| problem(Code::GatewayUnreachable, Subject::Cluster(cluster.parse().unwrap()));
+    let idle =
+        |service: &str| problem(Code::NoEndpoints, AffectedObject::Service(service.parse().unwrap(), None));
+    let cut =
+        |cluster: &str| problem(Code::GatewayUnreachable, AffectedObject::Cluster(cluster.parse().unwrap()));
     let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
-    let told = missing(&"shop/cart".parse().unwrap(), &problems, [&"west".parse().unwrap()].into_iter());
+    let told =
+        unreachable_causes(&"shop/cart".parse().unwrap(), &problems, [&"west".parse().unwrap()].into_iter());
     let told: Vec<_> = told.iter().map(|it| [&it.cluster, &it.code, &it.next_step]).collect();
     assert_eq!(told, [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]);
 }
@@ -156,12 +179,18 @@ fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_ca
     let (mut seen, mut names) = (BTreeMap::new(), Vec::new());
     for (name, network, range) in places {
         let placed = Cluster { network: network.parse().unwrap(), ..cluster(&state, name) };
-        let summary = Summary { pod_ranges: vec![range.parse().unwrap()], ..Summary::default() };
-        seen.insert(placed.id, Seen { summary: Some((Arc::new(summary), 1_000)), ..Seen::default() });
+        let summary = ClusterHealthSummary {
+            pod_ranges: vec![range.parse().unwrap()],
+            ..ClusterHealthSummary::default()
+        };
+        seen.insert(
+            placed.id,
+            ClusterObservation { summary: Some((Arc::new(summary), 1_000)), ..ClusterObservation::default() },
+        );
         names.push(placed.name.clone());
         state.clusters.insert(placed.id, Arc::new(placed));
     }
-    let from = |importer: &str| causes(&state, &cluster(&state, importer), names.iter(), &seen);
+    let from = |importer: &str| pod_cidr_causes(&state, &cluster(&state, importer), names.iter(), &seen);
     // The cluster that joined later must change, whichever one calls.
     let cause = |exporter: &str| {
         Cause {

@@ -1,34 +1,34 @@
 //! The SVG map: clusters on a ring, with the lanes between them. With many clusters it shows regions or only the worst
 //! clusters, so it stays readable with 3 or 300. The tables below it hold the same data as text.
 
-use super::Row;
-use crate::components::{Health, count, encoded};
+use super::ClusterRow;
+use crate::components::{HealthLevel, count, percent_encode};
 use maud::{Markup, html};
 use sealane_api::{LaneVerdict, Pair};
 use std::collections::BTreeMap;
 use std::f64::consts::{PI, TAU};
 
 /// The maximum number of nodes on the ring.
-const MOST: usize = 16;
+const MAX_NODES: usize = 16;
 /// The size of the SVG and the radii of the ring.
-const SIZE: (f64, f64) = (960.0, 480.0);
+const MAP_SIZE: (f64, f64) = (960.0, 480.0);
 const RING: (f64, f64) = (370.0, 170.0);
 /// The maximum length of a node label.
-const NAME: usize = 20;
+const MAX_LABEL_CHARS: usize = 20;
 
 /// A node on the ring: a cluster or a region.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Node {
+pub(crate) struct MapNode {
     pub(crate) name: String,
     url: String,
-    health: Health,
+    health: HealthLevel,
     /// A short status summary of the node.
     note: String,
 }
 
 /// The lanes between two nodes, in both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Edge {
+pub(crate) struct MapEdge {
     pub(crate) up: usize,
     pub(crate) down: usize,
     pub(crate) connections: u64,
@@ -37,39 +37,39 @@ pub(crate) struct Edge {
 
 /// The nodes and edges of the map.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Picture {
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) edges: BTreeMap<(usize, usize), Edge>,
+pub(crate) struct ClusterMap {
+    pub(crate) nodes: Vec<MapNode>,
+    pub(crate) edges: BTreeMap<(usize, usize), MapEdge>,
     /// The number of clusters that do not fit on the map.
-    pub(crate) left_out: usize,
+    pub(crate) omitted: usize,
 }
 
-impl Picture {
+impl ClusterMap {
     /// Builds the map from clusters sorted worst first.
-    pub(crate) fn of(rows: &[Row<'_>], pairs: &[Pair]) -> Self {
-        let mut regions: BTreeMap<&str, Vec<&Row<'_>>> = BTreeMap::new();
+    pub(crate) fn of(rows: &[ClusterRow<'_>], pairs: &[Pair]) -> Self {
+        let mut regions: BTreeMap<&str, Vec<&ClusterRow<'_>>> = BTreeMap::new();
         for row in rows {
             regions.entry(row.region()).or_default().push(row);
         }
-        let by_region = rows.len() > MOST && (2..=MOST).contains(&regions.len());
-        let mut places: BTreeMap<&str, usize> = BTreeMap::new();
+        let by_region = rows.len() > MAX_NODES && (2..=MAX_NODES).contains(&regions.len());
+        let mut node_indices: BTreeMap<&str, usize> = BTreeMap::new();
         let nodes = if by_region {
-            for (place, rows) in regions.values().enumerate() {
-                places.extend(rows.iter().map(|row| (row.cluster.name.as_str(), place)));
+            for (index, rows) in regions.values().enumerate() {
+                node_indices.extend(rows.iter().map(|row| (row.cluster.name.as_str(), index)));
             }
-            regions.iter().map(|(region, rows)| group(region, rows)).collect()
+            regions.iter().map(|(region, rows)| region_node(region, rows)).collect()
         } else {
-            let shown = rows.iter().take(MOST).enumerate();
-            places.extend(shown.map(|(place, row)| (row.cluster.name.as_str(), place)));
-            rows.iter().take(MOST).map(single).collect()
+            let shown = rows.iter().take(MAX_NODES).enumerate();
+            node_indices.extend(shown.map(|(index, row)| (row.cluster.name.as_str(), index)));
+            rows.iter().take(MAX_NODES).map(cluster_node).collect()
         };
-        let left_out = rows.len() - places.len();
-        Picture { nodes, edges: edges(rows, pairs, &places), left_out }
+        let omitted = rows.len() - node_indices.len();
+        ClusterMap { nodes, edges: edges(rows, pairs, &node_indices), omitted }
     }
 
     /// Renders the SVG. The tables are its accessible alternative.
     pub(crate) fn render(&self) -> Markup {
-        let at = |place: usize| position(place, self.nodes.len());
+        let at = |index: usize| position(index, self.nodes.len());
         let said = format!(
             "{}, {}",
             count(self.nodes.len(), "place"),
@@ -80,29 +80,29 @@ impl Picture {
         );
         html! {
             figure.map {
-                svg viewBox={ "0 0 " (SIZE.0) " " (SIZE.1) } role="group" aria-label=(format!("Map: {said}")) {
+                svg viewBox={ "0 0 " (MAP_SIZE.0) " " (MAP_SIZE.1) } role="group" aria-label=(format!("Map: {said}")) {
                     g aria-hidden="true" {
                         @for ((a, b), edge) in &self.edges {
                             path class={ "lane " (edge.health().class()) } d=(curve(at(*a), at(*b)))
                                 stroke-width=(edge.width()) {
-                                title { (edge.says(&self.nodes[*a].name, &self.nodes[*b].name)) }
+                                title { (edge.tooltip(&self.nodes[*a].name, &self.nodes[*b].name)) }
                             }
                         }
                     }
-                    @for (place, node) in self.nodes.iter().enumerate() {
-                        @let (x, y) = at(place);
+                    @for (index, node) in self.nodes.iter().enumerate() {
+                        @let (x, y) = at(index);
                         a href=(node.url) aria-label={ (node.name) ": " (node.note) } {
                             title { (node.name) ": " (node.note) }
                             circle class=(node.health.class()) cx=(x) cy=(y) r="18" {}
                             text.sign x=(x) y=(y + 6.0) { (node.health.sign()) }
-                            text x=(x) y=(y + 36.0) { (short(&node.name)) }
+                            text x=(x) y=(y + 36.0) { (truncate_label(&node.name)) }
                         }
                     }
                 }
                 figcaption {
                     (said) ". A dashed red line means that the lane's probes fail. A thicker line means more calls."
-                    @if self.left_out > 0 {
-                        " " (count(self.left_out, "cluster")) " do not fit on the map; the table lists all."
+                    @if self.omitted > 0 {
+                        " " (count(self.omitted, "cluster")) " do not fit on the map; the table lists all."
                     }
                 }
             }
@@ -110,23 +110,32 @@ impl Picture {
     }
 }
 
-fn single(row: &Row<'_>) -> Node {
+fn cluster_node(row: &ClusterRow<'_>) -> MapNode {
     let name = row.cluster.name.clone();
-    Node { url: format!("/ui/clusters/{}", encoded(&name)), name, health: row.health, note: row.note() }
+    MapNode {
+        url: format!("/ui/clusters/{}", percent_encode(&name)),
+        name,
+        health: row.health,
+        note: row.note(),
+    }
 }
 
-fn group(region: &str, rows: &[&Row<'_>]) -> Node {
-    let ill = rows.iter().filter(|row| row.health < Health::Well).count();
-    let health = rows.iter().map(|row| row.health).min().unwrap_or(Health::Well);
+fn region_node(region: &str, rows: &[&ClusterRow<'_>]) -> MapNode {
+    let ill = rows.iter().filter(|row| row.health < HealthLevel::Good).count();
+    let health = rows.iter().map(|row| row.health).min().unwrap_or(HealthLevel::Good);
     let name = if region.is_empty() { "no region" } else { region }.to_owned();
-    let url = format!("/ui/?region={}", encoded(if region.is_empty() { "-" } else { region }));
-    Node { name, url, health, note: format!("{}, {ill} unhealthy", count(rows.len(), "cluster")) }
+    let url = format!("/ui/?region={}", percent_encode(if region.is_empty() { "-" } else { region }));
+    MapNode { name, url, health, note: format!("{}, {ill} unhealthy", count(rows.len(), "cluster")) }
 }
 
-fn edges(rows: &[Row<'_>], pairs: &[Pair], places: &BTreeMap<&str, usize>) -> BTreeMap<(usize, usize), Edge> {
-    let mut edges: BTreeMap<(usize, usize), Edge> = BTreeMap::new();
+fn edges(
+    rows: &[ClusterRow<'_>],
+    pairs: &[Pair],
+    node_indices: &BTreeMap<&str, usize>,
+) -> BTreeMap<(usize, usize), MapEdge> {
+    let mut edges: BTreeMap<(usize, usize), MapEdge> = BTreeMap::new();
     let between = |from: &str, to: &str| {
-        let (a, b) = (*places.get(from)?, *places.get(to)?);
+        let (a, b) = (*node_indices.get(from)?, *node_indices.get(to)?);
         (a != b).then_some((a.min(b), a.max(b)))
     };
     for row in rows {
@@ -148,13 +157,13 @@ fn edges(rows: &[Row<'_>], pairs: &[Pair], places: &BTreeMap<&str, usize>) -> BT
     edges
 }
 
-impl Edge {
-    fn health(self) -> Health {
+impl MapEdge {
+    fn health(self) -> HealthLevel {
         match self {
-            Edge { down: 1.., .. } => Health::Bad,
+            MapEdge { down: 1.., .. } => HealthLevel::Bad,
             // More than 5 % of calls fail.
-            Edge { failures, connections, .. } if failures > connections / 20 => Health::Warning,
-            _ => Health::Well,
+            MapEdge { failures, connections, .. } if failures > connections / 20 => HealthLevel::Warning,
+            _ => HealthLevel::Good,
         }
     }
 
@@ -163,21 +172,21 @@ impl Edge {
         1 + self.connections.checked_ilog10().map_or(0, |tens| tens + 1).min(6)
     }
 
-    fn says(self, a: &str, b: &str) -> String {
-        let Edge { up, down, connections, failures } = self;
+    fn tooltip(self, a: &str, b: &str) -> String {
+        let MapEdge { up, down, connections, failures } = self;
         format!("{a} – {b}: {up} up, {down} down, {connections} calls in the last minute, {failures} failed")
     }
 }
 
 /// Returns a node's position on the ring, starting at the top. Two nodes are placed side by side.
-fn position(place: usize, of: usize) -> (f64, f64) {
-    let center = (SIZE.0 / 2.0, SIZE.1 / 2.0 - 8.0);
+fn position(index: usize, of: usize) -> (f64, f64) {
+    let center = (MAP_SIZE.0 / 2.0, MAP_SIZE.1 / 2.0 - 8.0);
     if of < 2 {
         return center;
     }
-    let (place, all) = (u32::try_from(place).unwrap_or(0), u32::try_from(of).unwrap_or(1));
+    let (index, all) = (u32::try_from(index).unwrap_or(0), u32::try_from(of).unwrap_or(1));
     let start = if of == 2 { PI } else { -PI / 2.0 };
-    let angle = start + TAU * f64::from(place) / f64::from(all);
+    let angle = start + TAU * f64::from(index) / f64::from(all);
     let round = |x: f64| (x * 10.0).round() / 10.0;
     (round(center.0 + RING.0 * angle.cos()), round(center.1 + RING.1 * angle.sin()))
 }
@@ -185,12 +194,12 @@ fn position(place: usize, of: usize) -> (f64, f64) {
 /// Returns an SVG path that bends towards the centre, so that it does not cross other nodes.
 fn curve(from: (f64, f64), to: (f64, f64)) -> String {
     let lean = |a: f64, b: f64, middle: f64| (a + b) / 2.0 * 0.6 + middle * 0.4;
-    let (x, y) = (lean(from.0, to.0, SIZE.0 / 2.0), lean(from.1, to.1, SIZE.1 / 2.0));
+    let (x, y) = (lean(from.0, to.0, MAP_SIZE.0 / 2.0), lean(from.1, to.1, MAP_SIZE.1 / 2.0));
     format!("M{} {} Q{x:.1} {y:.1} {} {}", from.0, from.1, to.0, to.1)
 }
 
-fn short(name: &str) -> String {
-    match name.char_indices().nth(NAME) {
+fn truncate_label(name: &str) -> String {
+    match name.char_indices().nth(MAX_LABEL_CHARS) {
         Some((end, _)) => format!("{}…", &name[..end]),
         None => name.to_owned(),
     }

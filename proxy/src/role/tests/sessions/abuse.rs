@@ -15,15 +15,15 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Opens a session on which the test writes raw HTTP/2 frames and never responds.
-async fn raw(chain: &Chain) -> ClientStream {
-    let mut stream = speaks(chain, chain.server.sidecar().await, &[tls::ALPN_SESSION]).await.unwrap();
+async fn raw(chain: &ProxyChain) -> ClientStream {
+    let mut stream = dial_with_alpn(chain, chain.server.sidecar().await, &[tls::ALPN_SESSION]).await.unwrap();
     stream.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
     stream.flush().await.unwrap();
     stream
 }
 
 /// Waits until the called proxy has closed the session.
-async fn ends(stream: &mut ClientStream, what: &str) {
+async fn assert_session_ends(stream: &mut ClientStream, what: &str) {
     let mut nowhere = tokio::io::sink();
     // The connection may be reset instead of closed.
     let ended = timeout(PATIENCE, tokio::io::copy(stream, &mut nowhere)).await;
@@ -31,9 +31,9 @@ async fn ends(stream: &mut ClientStream, what: &str) {
 }
 
 #[tokio::test]
-async fn endless_headers_and_games_with_windows_cost_their_session_and_nobody_else_anything() {
+async fn header_flood_and_window_abuse_end_only_their_session() {
     let chain = chain(echo_at_end().await).await;
-    there_and_back(chain.entry).await;
+    assert_round_trip(chain.entry).await;
     let begun = frame(HEADERS, 0, 1, &[0x82]);
     let more = |bytes: u32| frame(WINDOW_UPDATE, 0, 0, &bytes.to_be_bytes());
     for (what, frames) in [
@@ -50,15 +50,15 @@ async fn endless_headers_and_games_with_windows_cost_their_session_and_nobody_el
         let mut stream = raw(&chain).await;
         // The session may end before all frames are written.
         let _ = stream.write_all(&frames).await.and(stream.flush().await);
-        ends(&mut stream, what).await;
-        there_and_back(chain.entry).await;
+        assert_session_ends(&mut stream, what).await;
+        assert_round_trip(chain.entry).await;
     }
-    assert_eq!(calling(&chain.client).0, 1, "the other caller has kept its session");
+    assert_eq!(outbound_session_counts(&chain.client).0, 1, "the other caller has kept its session");
 }
 
 #[tokio::test]
 async fn a_caller_that_goes_on_after_many_refusals_loses_its_session() {
-    let chain = chain(says("hello").await).await;
+    let chain = chain(greeting_app("hello").await).await;
     let session = session(&chain).await;
     let refused = async {
         while let Ok((answer, _)) = session.clone().send_request(request("websocket"), false)
@@ -66,40 +66,45 @@ async fn a_caller_that_goes_on_after_many_refusals_loses_its_session() {
         {}
     };
     timeout(PATIENCE, refused).await.expect("the session takes no more");
-    assert_eq!(hear(chain.entry).await.as_deref(), Ok("hello"));
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
 }
 
 #[tokio::test]
-async fn a_session_without_streams_ends_although_its_caller_never_agrees() {
-    let chain = chain(says("hello").await).await;
+async fn idle_session_ends_although_caller_never_acknowledges_goaway() {
+    let chain = chain(greeting_app("hello").await).await;
     let mut stream = raw(&chain).await;
     let sessions = &chain.server.context.metrics.sessions;
-    eventually("it begins", || sessions.open(Direction::Inbound).0 == 1).await;
+    eventually("it begins", || sessions.open(TrafficDirection::Inbound).0 == 1).await;
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(130)).await;
     tokio::time::resume();
-    ends(&mut stream, "two minutes without a stream").await;
+    assert_session_ends(&mut stream, "two minutes without a stream").await;
 }
 
 #[tokio::test]
-async fn connections_beyond_the_streams_that_a_caller_may_have_need_a_session_each_and_none_fails() {
+async fn connections_beyond_callers_stream_limit_get_a_session_each() {
     let chain = chain(echo_at_end().await).await;
-    there_and_back(chain.entry).await;
-    let guest = chain.server.context.held.enter(&Arc::from("spiffe://east.test/ns/shop/sa/web")).unwrap();
+    assert_round_trip(chain.entry).await;
+    let guest = chain
+        .server
+        .context
+        .memory_budget
+        .admit_session(&Arc::from("spiffe://east.test/ns/shop/sa/web"))
+        .unwrap();
     eventually("the first stream ends", || {
-        chain.server.context.metrics.sessions.open(Direction::Inbound).1 == 0
+        chain.server.context.metrics.sessions.open(TrafficDirection::Inbound).1 == 0
     })
     .await;
     let _all: Vec<_> = std::iter::from_fn(|| guest.stream()).collect();
     for _ in 0..3 {
-        there_and_back(chain.entry).await;
+        assert_round_trip(chain.entry).await;
     }
     assert_eq!(chain.gateway.connections("gateway", 4).await.len(), 4);
 }
 
 #[tokio::test]
 async fn a_root_that_is_replaced_during_a_handshake_opens_no_further_stream() {
-    let mut chain = chain(says("hello").await).await;
+    let mut chain = chain(greeting_app("hello").await).await;
     let (between, at) = listener().await;
     let to = chain.server.sidecar().await;
     let (answered, replaced) = (CancellationToken::new(), CancellationToken::new());
@@ -120,14 +125,14 @@ async fn a_root_that_is_replaced_during_a_handshake_opens_no_further_stream() {
         is_replaced.cancelled().await;
         tokio::io::copy(&mut from_near, &mut to_far).await
     });
-    let stream = speaks(&chain, at, &[tls::ALPN_SESSION]).await.unwrap();
+    let stream = dial_with_alpn(&chain, at, &[tls::ALPN_SESSION]).await.unwrap();
     answered.cancelled().await;
-    chain.server.tell(vec![Item::Peer(Cluster::new("east").peer(false))]);
+    chain.server.apply(vec![ConfigItem::Peer(TestCluster::new("east").peer(false))]);
     replaced.cancel();
     let (mut session, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
-    let (first, _first) = session.send_request(request(TUNNEL), false).unwrap();
+    let (first, _first) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     assert_eq!(first.await.unwrap().status(), StatusCode::OK);
-    let (second, _second) = session.send_request(request(TUNNEL), false).unwrap();
+    let (second, _second) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     assert_eq!(second.await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
 }

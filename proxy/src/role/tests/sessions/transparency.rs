@@ -5,13 +5,13 @@ use super::*;
 use crate::io::linger::reset_on_drop;
 use crate::io::relay::keepalive::MAX_PINGS;
 use crate::io::tcp_stream::PING_INTERVAL;
-use crate::listen::original_dst::pass_on;
+use crate::listen::original_dst::forward_plain;
 use crate::session::MAX_ABORTED_STREAMS;
 use futures::future::join_all;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::time::sleep;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const ANSWER: &[u8] = b"HTTP/1.0 501 Not Implemented\r\n\r\n";
 
 /// The network path between a test client and server.
@@ -34,13 +34,13 @@ struct Network {
     via: Via,
     server: TcpListener,
     entry: SocketAddr,
-    chain: Chain,
+    chain: ProxyChain,
 }
 
 impl Network {
     async fn new(via: Via) -> Self {
         let (server, app) = listener().await;
-        let chain = if via == Via::Tls { Chain::to(app).await } else { chain(app).await };
+        let chain = if via == Via::Tls { ProxyChain::to(app).await } else { chain(app).await };
         let entry = match via {
             Via::Direct => app,
             Via::Passthrough => passthrough(Arc::clone(&chain.client.context), app).await,
@@ -57,7 +57,7 @@ impl Network {
         transfer(&mut client, &mut server, 1).await;
         if self.via == Via::Moved {
             transfer(&mut client, &mut server, 1100 * 1024).await;
-            while calling(&self.chain.client).1 > 0 {
+            while outbound_session_counts(&self.chain.client).1 > 0 {
                 sleep(Duration::from_millis(5)).await;
             }
         }
@@ -66,22 +66,22 @@ impl Network {
 
     /// Waits until the proxies have released all application connections.
     async fn freed(&self) {
-        let Chain { client, gateway, server, .. } = &self.chain;
-        let sessions = || usize::try_from(calling(client).0).unwrap();
-        let open = |proxy: &Proxy| proxy.context.connections.open().len();
+        let ProxyChain { client, gateway, server, .. } = &self.chain;
+        let sessions = || usize::try_from(outbound_session_counts(client).0).unwrap();
+        let open = |proxy: &TestProxy| proxy.context.connections.open().len();
         while open(client) + open(server) > 0 || open(gateway) > sessions() {
             sleep(Duration::from_millis(10)).await;
         }
     }
 }
 
-async fn passthrough(context: Arc<Context>, to: SocketAddr) -> SocketAddr {
+async fn passthrough(context: Arc<ProxyContext>, to: SocketAddr) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
         while let Ok((stream, from)) = listener.accept().await {
             let context = Arc::clone(&context);
-            let connection = context.connections.begin(Direction::Passthrough, None, from);
-            tokio::spawn(async move { pass_on(&context, stream, to, connection).await });
+            let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
+            tokio::spawn(async move { forward_plain(&context, stream, to, connection).await });
         }
     });
     address
@@ -132,7 +132,7 @@ async fn compare<T: PartialEq + std::fmt::Debug>(
     let direct = play(Via::Direct, false).await;
     let cases = PROXIED.into_iter().flat_map(|via| [(via, false), (via, true)]);
     let played = cases.map(async |(via, is_swapped)| {
-        let outcomes = timeout(DEADLINE, play(via, is_swapped)).await.ok();
+        let outcomes = timeout(TEST_TIMEOUT, play(via, is_swapped)).await.ok();
         (outcomes.as_ref() != Some(&direct)).then_some((via, is_swapped, outcomes))
     });
     let different: Vec<_> = join_all(played).await.into_iter().flatten().collect();
@@ -141,11 +141,11 @@ async fn compare<T: PartialEq + std::fmt::Debug>(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_early_answer_arrives_although_the_upload_fails() {
-    compare(3, async |mut uploader, mut answerer| {
+    compare(3, async |mut uploader, mut terminator| {
         let answering = async move {
-            answerer.read_exact(&mut [0; 100]).await.unwrap();
-            answerer.write_all(ANSWER).await.unwrap();
-            abort(answerer);
+            terminator.read_exact(&mut [0; 100]).await.unwrap();
+            terminator.write_all(ANSWER).await.unwrap();
+            abort(terminator);
         };
         let chunk = vec![7; 900_000];
         tokio::join!(answering, async { while uploader.write_all(&chunk).await.is_ok() {} });
@@ -156,7 +156,7 @@ async fn an_early_answer_arrives_although_the_upload_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_rejects_an_upload_after_its_head_is_always_heard() {
+async fn early_rejection_of_an_upload_always_reaches_the_client() {
     for via in [Via::Direct, Via::Passthrough, Via::Tls, Via::Session] {
         let Network { server, entry, chain: _chain, .. } = Network::new(via).await;
         for _ in 0..20 {
@@ -172,7 +172,7 @@ async fn a_server_that_rejects_an_upload_after_its_head_is_always_heard() {
                 let _ = stream.write_all(&vec![7; 900_000]).await;
                 read_all(&mut stream).await.0
             };
-            let both = timeout(DEADLINE, async { tokio::join!(answering, uploading) });
+            let both = timeout(TEST_TIMEOUT, async { tokio::join!(answering, uploading) });
             assert_eq!(both.await.unwrap().1, ANSWER.len(), "{via:?}");
         }
     }
@@ -180,11 +180,11 @@ async fn a_server_that_rejects_an_upload_after_its_head_is_always_heard() {
 
 #[tokio::test]
 async fn an_early_answer_keeps_its_fin_when_a_reset_follows() {
-    compare(1, async |mut uploader, mut answerer| {
+    compare(1, async |mut uploader, mut terminator| {
         fill(&mut uploader).await;
-        answerer.write_all(ANSWER).await.unwrap();
-        answerer.shutdown().await.unwrap();
-        drop(answerer);
+        terminator.write_all(ANSWER).await.unwrap();
+        terminator.shutdown().await.unwrap();
+        drop(terminator);
         (read_all(&mut uploader).await, uploader)
     })
     .await;
@@ -192,10 +192,10 @@ async fn an_early_answer_keeps_its_fin_when_a_reset_follows() {
 
 #[tokio::test]
 async fn a_reset_during_an_upload_is_never_taken_for_a_fin() {
-    compare(1, async |mut uploader, mut answerer| {
+    compare(1, async |mut uploader, mut terminator| {
         fill(&mut uploader).await;
-        answerer.write_all(ANSWER).await.unwrap();
-        abort(answerer);
+        terminator.write_all(ANSWER).await.unwrap();
+        abort(terminator);
         (read_all(&mut uploader).await, uploader)
     })
     .await;
@@ -255,14 +255,14 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
         assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{via:?}");
         network.freed().await;
     };
-    timeout(DEADLINE, join_all([Via::Tls, Via::Session, Via::Moved].map(play))).await.unwrap();
+    timeout(TEST_TIMEOUT, join_all([Via::Tls, Via::Session, Via::Moved].map(play))).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
     let mut network = Network::new(Via::Session).await;
     // Set a long drain time, so that the session is not retired for its age.
-    network.chain.server.drains(Some(3_600));
+    network.chain.server.set_gateway_drain(Some(3_600));
     let (mut client, mut server) = network.connect().await;
     let Network { server: listener, entry, chain, .. } = network;
     tokio::spawn(async move {
@@ -272,7 +272,7 @@ async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
     });
     let (mut aborted, connections) = (0, &chain.client.context.connections);
     // Wait until the session of the open connection accepts no new streams.
-    while on_shelf(&chain).iter().any(|session| session["streams"] != 0) {
+    while pooled_sessions(&chain).iter().any(|session| session["streams"] != 0) {
         assert!(aborted < 2 * MAX_ABORTED_STREAMS, "{:#?}", connections.dump().last());
         for _ in 0..50 {
             // Use a blocking connect, so that the proxy sees the reset before the called side can respond.
@@ -281,7 +281,7 @@ async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
         aborted += 50;
         // The proxy accepts in order, so it has seen the other connections once this one gets a response.
         assert_eq!(
-            timeout(DEADLINE, exchange(TcpStream::connect(entry).await.unwrap(), vec![])).await,
+            timeout(TEST_TIMEOUT, exchange(TcpStream::connect(entry).await.unwrap(), vec![])).await,
             Ok(vec![])
         );
         eventually("they end", || connections.open().len() == 1).await;
@@ -328,13 +328,13 @@ async fn balanced(via: Via) -> (Network, (TcpStream, TcpStream), Arc<AtomicUsize
     let (chain, reads) = (&mut network.chain, Arc::<AtomicUsize>::default());
     let balancer = load_balancer(chain.gateway_address, Arc::clone(&reads)).await;
     let accepted = [chain.west.id("ns/shop/sa/cart")];
-    chain.client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, balancer, &accepted)])]);
+    chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, balancer, &accepted)])]);
     let ends = network.connect().await;
     (network, ends, reads)
 }
 
 #[tokio::test]
-async fn a_session_at_rest_sends_pings_through_a_load_balancer() {
+async fn idle_session_sends_pings_through_a_load_balancer() {
     let (_network, (mut client, mut server), reads) = balanced(Via::Session).await;
     for _ in 0..5 {
         // The response follows the reply to the last ping.
@@ -352,8 +352,8 @@ async fn a_session_at_rest_sends_pings_through_a_load_balancer() {
 async fn a_connection_outside_a_session_sends_as_many_pings_as_its_peer_accepts() {
     for via in [Via::Tls, Via::Moved] {
         let (network, (mut client, mut server), reads) = balanced(via).await;
-        while calling(&network.chain.client).0 > 0 {
-            skip(IDLE).await;
+        while outbound_session_counts(&network.chain.client).0 > 0 {
+            skip(SESSION_IDLE_TIMEOUT).await;
         }
         for _ in 0..2 {
             transfer(&mut client, &mut server, 100).await;

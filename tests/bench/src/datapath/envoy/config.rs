@@ -1,18 +1,18 @@
 //! Builds Envoy's configuration, the same on loopback and in pods. The outbound sidecar originates mTLS, the inbound sidecar
 //! terminates it, and the gateway between them routes by SNI.
 
-use crate::datapath::identities::{CALLED, CALLER, End, ROOT};
+use crate::datapath::identities::{CALLED, CALLER, ROOT_CERT_FILE, TlsPeerFiles};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 
 const TYPES: &str = "type.googleapis.com/envoy.extensions";
 /// The Envoy cluster name of a proxy's only upstream.
-const NEXT: &str = "next";
+const UPSTREAM_CLUSTER: &str = "next";
 
 /// The protocol between the two sidecars.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum EnvoyProtocol {
     /// TCP, with one upstream connection per client connection.
     Tcp,
     /// HTTP/1.1 over pooled connections.
@@ -21,29 +21,35 @@ pub(crate) enum Speaks {
     Http2,
 }
 
-impl Speaks {
+impl EnvoyProtocol {
     /// The matching protocol towards applications.
-    fn outside(self) -> Self {
-        if self == Speaks::Tcp { Speaks::Tcp } else { Speaks::Http1 }
+    fn application_protocol(self) -> Self {
+        if self == EnvoyProtocol::Tcp { EnvoyProtocol::Tcp } else { EnvoyProtocol::Http1 }
     }
 }
 
 /// A gateway's route for one SNI name.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Passage<'a> {
+pub(crate) struct SniRoute<'a> {
     /// The TLS server name (SNI) to match.
     pub(crate) name: &'a str,
     /// The upstream address.
     pub(crate) to: SocketAddr,
     /// The certificate directory, if the gateway terminates TLS. Otherwise it passes TLS through.
-    pub(crate) ends: Option<&'a Path>,
+    pub(crate) terminate_with: Option<&'a Path>,
 }
 
 /// The outbound sidecar, which originates TLS with this SNI name.
-pub(crate) fn first(at: SocketAddr, next: SocketAddr, name: &str, files: &Path, speaks: Speaks) -> Value {
-    let chain = chain(NEXT, json!({}), speaks.outside());
-    let mut cluster = cluster(NEXT, next, Some(upstream(files, name)));
-    if speaks == Speaks::Http2 {
+pub(crate) fn outbound_sidecar(
+    at: SocketAddr,
+    next: SocketAddr,
+    name: &str,
+    files: &Path,
+    protocol: EnvoyProtocol,
+) -> Value {
+    let chain = chain(UPSTREAM_CLUSTER, json!({}), protocol.application_protocol());
+    let mut cluster = cluster(UPSTREAM_CLUSTER, next, Some(upstream(files, name)));
+    if protocol == EnvoyProtocol::Http2 {
         cluster["typed_extension_protocol_options"] = json!({
             "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
                 "@type": format!("{TYPES}.upstreams.http.v3.HttpProtocolOptions"),
@@ -55,28 +61,33 @@ pub(crate) fn first(at: SocketAddr, next: SocketAddr, name: &str, files: &Path, 
 }
 
 /// The inbound sidecar, which terminates TLS in front of the application.
-pub(crate) fn last(at: SocketAddr, application: SocketAddr, files: &Path, speaks: Speaks) -> Value {
-    let chain = chain(NEXT, downstream(files), speaks);
-    bootstrap(&listener("in", at, vec![chain]), vec![cluster(NEXT, application, None)])
+pub(crate) fn inbound_sidecar(
+    at: SocketAddr,
+    application: SocketAddr,
+    files: &Path,
+    protocol: EnvoyProtocol,
+) -> Value {
+    let chain = chain(UPSTREAM_CLUSTER, downstream(files), protocol);
+    bootstrap(&listener("in", at, vec![chain]), vec![cluster(UPSTREAM_CLUSTER, application, None)])
 }
 
 /// A gateway. It closes connections with any other SNI name.
-pub(crate) fn gateway(at: SocketAddr, passages: &[Passage<'_>]) -> Value {
-    let chains = passages.iter().map(|passage| {
-        let mut properties = passage.ends.map_or_else(|| json!({}), downstream);
-        properties["filter_chain_match"] = json!({ "server_names": [passage.name] });
-        chain(passage.name, properties, Speaks::Tcp)
+pub(crate) fn gateway(at: SocketAddr, routes: &[SniRoute<'_>]) -> Value {
+    let chains = routes.iter().map(|route| {
+        let mut properties = route.terminate_with.map_or_else(|| json!({}), downstream);
+        properties["filter_chain_match"] = json!({ "server_names": [route.name] });
+        chain(route.name, properties, EnvoyProtocol::Tcp)
     });
     let mut listener = listener("gateway", at, chains.collect());
     listener["listener_filters"] = json!([{
         "name": "envoy.filters.listener.tls_inspector",
         "typed_config": { "@type": format!("{TYPES}.filters.listener.tls_inspector.v3.TlsInspector") },
     }]);
-    let targets = passages.iter().map(|passage| cluster(passage.name, passage.to, None));
+    let targets = routes.iter().map(|route| cluster(route.name, route.to, None));
     bootstrap(&listener, targets.collect())
 }
 
-fn common(files: &Path, own: End, peer: End) -> Value {
+fn common(files: &Path, own: TlsPeerFiles, peer: TlsPeerFiles) -> Value {
     let file = |name: String| json!({ "filename": files.join(name) });
     json!({
         "tls_params": {
@@ -88,7 +99,7 @@ fn common(files: &Path, own: End, peer: End) -> Value {
             "private_key": file(format!("{}.pem.key", own.file)),
         }],
         "validation_context": {
-            "trusted_ca": file(ROOT.to_owned()),
+            "trusted_ca": file(ROOT_CERT_FILE.to_owned()),
             "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": { "exact": peer.id } }],
         },
         "alpn_protocols": ["sealane-tcp/1"],
@@ -136,18 +147,18 @@ fn listener(name: &str, at: SocketAddr, chains: Vec<Value>) -> Value {
 }
 
 /// A filter chain with these properties that proxies to an Envoy cluster.
-fn chain(cluster: &str, mut properties: Value, hears: Speaks) -> Value {
-    let filter = match hears {
-        Speaks::Tcp => bytes(cluster),
-        Speaks::Http1 => requests(cluster, "HTTP1"),
-        Speaks::Http2 => requests(cluster, "HTTP2"),
+fn chain(cluster: &str, mut properties: Value, protocol: EnvoyProtocol) -> Value {
+    let filter = match protocol {
+        EnvoyProtocol::Tcp => tcp_filter(cluster),
+        EnvoyProtocol::Http1 => http_filter(cluster, "HTTP1"),
+        EnvoyProtocol::Http2 => http_filter(cluster, "HTTP2"),
     };
     properties["filters"] = json!([filter]);
     properties
 }
 
 /// An HTTP filter that only routes every request to one Envoy cluster.
-fn requests(cluster: &str, codec: &str) -> Value {
+fn http_filter(cluster: &str, codec: &str) -> Value {
     let route = json!({ "match": { "prefix": "/" }, "route": { "cluster": cluster } });
     json!({
         "name": "envoy.filters.network.http_connection_manager",
@@ -165,7 +176,7 @@ fn requests(cluster: &str, codec: &str) -> Value {
     })
 }
 
-fn bytes(cluster: &str) -> Value {
+fn tcp_filter(cluster: &str) -> Value {
     json!({
         "name": "envoy.filters.network.tcp_proxy",
         "typed_config": {
@@ -203,20 +214,20 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_decrypts_only_the_sessions_that_it_ends() {
+    fn gateway_decrypts_only_routes_that_it_terminates() {
         let files = Path::new("/etc/envoy");
-        let passages = [
-            Passage { name: "a.internal", to: at("10.0.0.1:15008"), ends: None },
-            Passage { name: "b.internal", to: at("10.0.0.2:8080"), ends: Some(files) },
+        let routes = [
+            SniRoute { name: "a.internal", to: at("10.0.0.1:15008"), terminate_with: None },
+            SniRoute { name: "b.internal", to: at("10.0.0.2:8080"), terminate_with: Some(files) },
         ];
-        let told = gateway(at("0.0.0.0:15443"), &passages);
+        let told = gateway(at("0.0.0.0:15443"), &routes);
         let resources = &told["static_resources"];
         let chains = &resources["listeners"][0]["filter_chains"];
-        for (number, passage) in passages.iter().enumerate() {
-            assert_eq!(chains[number]["filter_chain_match"], json!({ "server_names": [passage.name] }));
-            assert_eq!(chains[number]["filters"][0]["typed_config"]["cluster"], passage.name);
-            assert_eq!(resources["clusters"][number]["name"], passage.name);
-            assert_eq!(chains[number]["transport_socket"].is_object(), passage.ends.is_some());
+        for (number, route) in routes.iter().enumerate() {
+            assert_eq!(chains[number]["filter_chain_match"], json!({ "server_names": [route.name] }));
+            assert_eq!(chains[number]["filters"][0]["typed_config"]["cluster"], route.name);
+            assert_eq!(resources["clusters"][number]["name"], route.name);
+            assert_eq!(chains[number]["transport_socket"].is_object(), route.terminate_with.is_some());
         }
         let own = &chains[1]["transport_socket"]["typed_config"]["common_tls_context"];
         let certificate = &own["tls_certificates"][0]["certificate_chain"];
@@ -226,21 +237,23 @@ mod tests {
     #[test]
     fn http2_is_spoken_between_the_proxies_alone() {
         let files = Path::new("/x");
-        let first = first(at("127.0.0.1:1"), at("127.0.0.1:2"), "a.internal", files, Speaks::Http2);
-        let last = last(at("127.0.0.1:3"), at("127.0.0.1:4"), files, Speaks::Http2);
-        let speaks = |proxy: &Value| {
+        let first =
+            outbound_sidecar(at("127.0.0.1:1"), at("127.0.0.1:2"), "a.internal", files, EnvoyProtocol::Http2);
+        let last = inbound_sidecar(at("127.0.0.1:3"), at("127.0.0.1:4"), files, EnvoyProtocol::Http2);
+        let protocol = |proxy: &Value| {
             let resources = &proxy["static_resources"];
             let filter = &resources["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
             (filter["codec_type"].clone(), resources["clusters"][0].to_string().contains("http2_protocol"))
         };
-        assert_eq!([speaks(&first), speaks(&last)], [(json!("HTTP1"), true), (json!("HTTP2"), false)]);
+        assert_eq!([protocol(&first), protocol(&last)], [(json!("HTTP1"), true), (json!("HTTP2"), false)]);
     }
 
     #[test]
     fn both_ends_expect_each_other() {
         let files = Path::new("/x");
-        let first = first(at("127.0.0.1:1"), at("127.0.0.1:2"), "a.internal", files, Speaks::Tcp);
-        let last = last(at("127.0.0.1:3"), at("127.0.0.1:4"), files, Speaks::Tcp);
+        let first =
+            outbound_sidecar(at("127.0.0.1:1"), at("127.0.0.1:2"), "a.internal", files, EnvoyProtocol::Tcp);
+        let last = inbound_sidecar(at("127.0.0.1:3"), at("127.0.0.1:4"), files, EnvoyProtocol::Tcp);
         let opens = &first["static_resources"]["clusters"][0]["transport_socket"]["typed_config"];
         let ends =
             &last["static_resources"]["listeners"][0]["filter_chains"][0]["transport_socket"]["typed_config"];

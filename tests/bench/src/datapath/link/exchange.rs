@@ -3,10 +3,12 @@
 //! Invariant: latency counts from when a request was due, not when it was sent. The open connections always fit in one
 //! session.
 
-use super::Beside;
-use crate::datapath::backend::{Backend, CHUNK, PIECE, PIECE_BYTES, SINK, SOURCE, room};
-use crate::datapath::load::{alone, ask, end, open};
-use crate::quantile::Samples;
+use super::BackgroundLoad;
+use crate::datapath::backend::{
+    BenchBackend, CHUNK, DOWNLOAD_REQUEST, PIECE_BYTES, PIECE_REQUEST, UPLOAD_REQUEST, response_buffer,
+};
+use crate::datapath::load::{block_on_local, check_still_running, open, round_trip};
+use crate::quantile::LatencySamples;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use std::cell::Cell;
@@ -22,23 +24,23 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long the background load runs before counting starts. Its slow start overflows the link's queue, with or without
 /// sessions.
-const WARM: Duration = Duration::from_millis(2_500);
+const WARM_UP_PERIOD: Duration = Duration::from_millis(2_500);
 /// The number of persistent connections, and the request interval of each.
-const KEPT: u32 = 8;
-const KEPT_EACH: Duration = Duration::from_millis(100);
+const PERSISTENT_CONNECTIONS: u32 = 8;
+const PERSISTENT_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between new connections.
-const NEW_EACH: Duration = Duration::from_millis(20);
+const NEW_CONNECTION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pause after each 1 MiB download.
-const PAUSE: Duration = Duration::from_millis(500);
+const DOWNLOAD_DELAY: Duration = Duration::from_millis(500);
 
 /// The measurements of one or more turns.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Heard {
+pub(crate) struct TurnStats {
     /// Request latency on persistent connections.
-    pub(crate) kept: Samples,
+    pub(crate) persistent: LatencySamples,
     /// Request latency on new connections, including the connect.
-    pub(crate) new: Samples,
+    pub(crate) new: LatencySamples,
     /// The bytes that the background load transferred.
     pub(crate) bytes: u64,
     /// The measured duration.
@@ -47,10 +49,10 @@ pub(crate) struct Heard {
     pub(crate) sessions: u64,
 }
 
-impl Heard {
+impl TurnStats {
     /// Merges another turn of the same case.
-    pub(crate) fn add(&mut self, other: Heard) {
-        self.kept.extend(other.kept);
+    pub(crate) fn add(&mut self, other: TurnStats) {
+        self.persistent.extend(other.persistent);
         self.new.extend(other.new);
         self.bytes += other.bytes;
         self.span += other.span;
@@ -63,42 +65,51 @@ impl Heard {
     }
 
     /// A one-line summary for progress output.
-    pub(crate) fn in_short(&self) -> String {
-        let (kept, new) = (self.kept.millis(0.99), self.new.millis(0.99));
+    pub(crate) fn summary(&self) -> String {
+        let (kept, new) = (self.persistent.millis(0.99), self.new.millis(0.99));
         format!("p99 {kept} ms, on new connections {new} ms; {:.1} MB/s", self.megabytes())
     }
 }
 
 /// Runs one turn on this thread.
-pub(super) fn turn(entry: SocketAddr, backend: &Backend, beside: Beside, span: Duration) -> Result<Heard> {
-    alone(async {
+pub(super) fn turn(
+    entry: SocketAddr,
+    backend: &BenchBackend,
+    beside: BackgroundLoad,
+    span: Duration,
+) -> Result<TurnStats> {
+    block_on_local(async {
         let received = Rc::new(Cell::new(0u64));
-        let moved = || received.get() + backend.swallowed.load(Ordering::Relaxed);
+        let moved = || received.get() + backend.bytes_received.load(Ordering::Relaxed);
         let mut large = JoinSet::new();
         // Open this connection first, so that all others reuse its session.
-        let first = answered(entry).await?;
+        let first = open_verified(entry).await?;
         large.spawn_local(transfer(entry, first, beside, Rc::clone(&received)));
-        let streams = try_join_all((0..KEPT).map(|_| answered(entry))).await?;
-        sleep(WARM).await;
+        let streams = try_join_all((0..PERSISTENT_CONNECTIONS).map(|_| open_verified(entry))).await?;
+        sleep(WARM_UP_PERIOD).await;
         let (before, start) = (moved(), Instant::now());
-        let mut asking = JoinSet::new();
-        for (number, stream) in (0..KEPT).zip(streams) {
-            asking.spawn_local(on_one(stream, start + KEPT_EACH / KEPT * number, start + span));
+        let mut clients = JoinSet::new();
+        for (number, stream) in (0..PERSISTENT_CONNECTIONS).zip(streams) {
+            clients.spawn_local(run_on_persistent(
+                stream,
+                start + PERSISTENT_REQUEST_INTERVAL / PERSISTENT_CONNECTIONS * number,
+                start + span,
+            ));
         }
-        let new = on_new(entry, start, start + span).await?;
-        let mut kept = Samples::default();
-        while let Some(samples) = asking.join_next().await {
-            kept.extend(samples??);
+        let new = run_on_new_connections(entry, start, start + span).await?;
+        let mut persistent = LatencySamples::default();
+        while let Some(samples) = clients.join_next().await {
+            persistent.extend(samples??);
         }
-        end(&mut large)?;
-        Ok(Heard { kept, new, bytes: moved() - before, span: start.elapsed(), sessions: 0 })
+        check_still_running(&mut large)?;
+        Ok(TurnStats { persistent, new, bytes: moved() - before, span: start.elapsed(), sessions: 0 })
     })
 }
 
 /// Opens a connection and completes one request on it.
-async fn answered(entry: SocketAddr) -> Result<TcpStream> {
+async fn open_verified(entry: SocketAddr) -> Result<TcpStream> {
     let mut stream = open(entry).await?;
-    ask(&mut stream, &mut room()).await?;
+    round_trip(&mut stream, &mut response_buffer()).await?;
     Ok(stream)
 }
 
@@ -106,14 +117,14 @@ async fn answered(entry: SocketAddr) -> Result<TcpStream> {
 async fn transfer(
     entry: SocketAddr,
     mut stream: TcpStream,
-    beside: Beside,
+    beside: BackgroundLoad,
     received: Rc<Cell<u64>>,
 ) -> Result<()> {
     match beside {
-        Beside::Nothing => {}
-        Beside::Unread => stream.write_all(SOURCE).await?,
-        Beside::Download => {
-            stream.write_all(SOURCE).await?;
+        BackgroundLoad::Nothing => {}
+        BackgroundLoad::Unread => stream.write_all(DOWNLOAD_REQUEST).await?,
+        BackgroundLoad::Download => {
+            stream.write_all(DOWNLOAD_REQUEST).await?;
             let mut chunk = vec![0u8; CHUNK];
             loop {
                 let length = stream.read(&mut chunk).await?;
@@ -121,20 +132,20 @@ async fn transfer(
                 received.set(received.get() + length as u64);
             }
         }
-        Beside::Pieces => {
+        BackgroundLoad::Pieces => {
             let mut piece = vec![0u8; PIECE_BYTES];
             loop {
                 // A connection that carried several downloads would migrate out of the session.
                 let mut stream = open(entry).await?;
-                stream.write_all(PIECE).await?;
+                stream.write_all(PIECE_REQUEST).await?;
                 stream.read_exact(&mut piece).await?;
                 drop(stream);
                 received.set(received.get() + PIECE_BYTES as u64);
-                sleep(PAUSE).await;
+                sleep(DOWNLOAD_DELAY).await;
             }
         }
-        Beside::Upload => {
-            stream.write_all(SINK).await?;
+        BackgroundLoad::Upload => {
+            stream.write_all(UPLOAD_REQUEST).await?;
             let chunk = vec![b'x'; CHUNK];
             loop {
                 stream.write_all(&chunk).await?;
@@ -145,33 +156,33 @@ async fn transfer(
 }
 
 /// Sends requests on one connection, each when it is due and the previous one is answered.
-async fn on_one(mut stream: TcpStream, first: Instant, until: Instant) -> Result<Samples> {
-    let mut answer = room();
-    let mut samples = Samples::default();
+async fn run_on_persistent(mut stream: TcpStream, first: Instant, until: Instant) -> Result<LatencySamples> {
+    let mut answer = response_buffer();
+    let mut samples = LatencySamples::default();
     let mut due = first;
     while due < until {
         sleep_until(due).await;
-        ask(&mut stream, &mut answer).await?;
+        round_trip(&mut stream, &mut answer).await?;
         samples.push(due.elapsed());
-        due += KEPT_EACH;
+        due += PERSISTENT_REQUEST_INTERVAL;
     }
     Ok(samples)
 }
 
 /// Sends each request on a new connection, concurrently.
-async fn on_new(entry: SocketAddr, first: Instant, until: Instant) -> Result<Samples> {
-    let mut asking = JoinSet::new();
+async fn run_on_new_connections(entry: SocketAddr, first: Instant, until: Instant) -> Result<LatencySamples> {
+    let mut clients = JoinSet::new();
     let mut due = first;
     while due < until {
         sleep_until(due).await;
-        asking.spawn_local(async move {
-            ask(&mut open(entry).await?, &mut room()).await?;
+        clients.spawn_local(async move {
+            round_trip(&mut open(entry).await?, &mut response_buffer()).await?;
             anyhow::Ok(due.elapsed())
         });
-        due += NEW_EACH;
+        due += NEW_CONNECTION_INTERVAL;
     }
-    let mut samples = Samples::default();
-    while let Some(took) = asking.join_next().await {
+    let mut samples = LatencySamples::default();
+    while let Some(took) = clients.join_next().await {
         samples.push(took??);
     }
     Ok(samples)

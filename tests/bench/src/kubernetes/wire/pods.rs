@@ -2,8 +2,8 @@
 //! running Pod and minutes in total. Watches report these Pods like any others.
 
 use super::{Metadata, Time, envelope, metadata};
-use crate::kubernetes::services::Endpoints;
-use crate::listener::NAMESPACE;
+use crate::kubernetes::services::ServiceEndpoints;
+use crate::simulated_proxy::NAMESPACE;
 use anyhow::{Context, Result};
 use prost::Message;
 use sealane_tests::kubernetes::arguments::ETCD_PORT;
@@ -62,7 +62,7 @@ struct PodAddress {
 
 /// etcd's request to put a value under a key.
 #[derive(Clone, PartialEq, Message)]
-struct Put {
+struct EtcdPutRequest {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -71,33 +71,35 @@ struct Put {
 
 /// etcd's response, which is ignored.
 #[derive(Clone, PartialEq, Message)]
-struct Done {}
+struct EtcdPutResponse {}
 
 /// Writes Pods into a cluster's etcd.
-pub(in crate::kubernetes) struct Pods(Channel);
+pub(in crate::kubernetes) struct EtcdPodWriter(Channel);
 
-impl Pods {
+impl EtcdPodWriter {
     /// Connects to the etcd at this address.
     pub(in crate::kubernetes) fn at(address: IpAddr) -> Result<Self> {
         let socket = SocketAddr::new(address, ETCD_PORT);
-        Ok(Pods(Endpoint::from_shared(format!("http://{socket}"))?.connect_lazy()))
+        Ok(EtcdPodWriter(Endpoint::from_shared(format!("http://{socket}"))?.connect_lazy()))
     }
 
     /// Writes an endpoint's Pod with the phase Running.
-    pub(in crate::kubernetes) async fn put(&self, endpoints: &Endpoints, at: u32) -> Result<()> {
+    pub(in crate::kubernetes) async fn put(&self, endpoints: &ServiceEndpoints, at: u32) -> Result<()> {
         let name = endpoints.pod(at);
         let value = envelope(["v1", "Pod"], &pod(endpoints, at));
-        let put = Put { key: format!("/registry/pods/{NAMESPACE}/{name}").into_bytes(), value };
+        let put = EtcdPutRequest { key: format!("/registry/pods/{NAMESPACE}/{name}").into_bytes(), value };
         let mut etcd = Grpc::new(self.0.clone());
         etcd.ready().await.context("etcd takes nothing")?;
-        let (path, codec) =
-            (PathAndQuery::from_static("/etcdserverpb.KV/Put"), ProstCodec::<Put, Done>::default());
+        let (path, codec) = (
+            PathAndQuery::from_static("/etcdserverpb.KV/Put"),
+            ProstCodec::<EtcdPutRequest, EtcdPutResponse>::default(),
+        );
         etcd.unary(tonic::Request::new(put), path, codec).await.with_context(|| format!("the Pod {name}"))?;
         Ok(())
     }
 }
 
-fn pod(endpoints: &Endpoints, at: u32) -> Pod {
+fn pod(endpoints: &ServiceEndpoints, at: u32) -> Pod {
     let uid = format!("00000000-0000-4000-8000-{:06x}{at:06x}", endpoints.block);
     let address = endpoints.address(at);
     Pod {

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 /// A CA, one certificate for all members, and one for all clients. They use P-256, like Sealane's.
 #[derive(Debug)]
-pub(crate) struct Certificates {
+pub(crate) struct EtcdCertificates {
     directory: PathBuf,
     client: Arc<ClientConfig>,
 }
 
-impl Certificates {
+impl EtcdCertificates {
     /// Creates the certificates in a directory, for members at these addresses.
     ///
     /// # Errors
@@ -52,7 +52,7 @@ impl Certificates {
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)?;
         client.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Certificates { directory: directory.to_owned(), client: Arc::new(client) })
+        Ok(EtcdCertificates { directory: directory.to_owned(), client: Arc::new(client) })
     }
 
     /// The TLS configuration for clients.

@@ -1,7 +1,7 @@
 //! The required subset of etcd's public API (etcdserverpb), and a client for one member.
 
-use crate::store::load::Client;
-use crate::store::session::PAYLOAD;
+use crate::store::load::StoreClient;
+use crate::store::session::PAYLOAD_BYTES;
 use anyhow::Result;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -73,23 +73,23 @@ pub(crate) async fn status(channel: &Channel) -> Result<StatusResponse> {
 
 /// A client that puts values under its own key.
 #[derive(Debug, Clone)]
-pub(crate) struct Putter {
+pub(crate) struct EtcdPutClient {
     channel: Channel,
     key: Vec<u8>,
     count: u64,
 }
 
-impl Putter {
+impl EtcdPutClient {
     /// Creates a client on this connection.
     pub(crate) fn new(channel: Channel, number: usize) -> Self {
-        Putter { channel, key: format!("sealane/bench/{number:04}").into_bytes(), count: 0 }
+        EtcdPutClient { channel, key: format!("sealane/bench/{number:04}").into_bytes(), count: 0 }
     }
 }
 
-impl Client for Putter {
+impl StoreClient for EtcdPutClient {
     async fn command(&mut self) -> Result<()> {
         self.count += 1;
-        let mut value = vec![b'z'; PAYLOAD.saturating_sub(self.key.len())];
+        let mut value = vec![b'z'; PAYLOAD_BYTES.saturating_sub(self.key.len())];
         value.iter_mut().zip(self.count.to_be_bytes()).for_each(|(to, byte)| *to = byte);
         let request = PutRequest { key: self.key.clone(), value };
         let _: PutResponse = call(&self.channel, "/etcdserverpb.KV/Put", request).await?;

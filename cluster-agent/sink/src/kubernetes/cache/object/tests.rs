@@ -12,7 +12,7 @@ fn entry(manager: &str, operation: &str, subresource: Option<&str>, fields: Valu
 
 fn service() -> Value {
     serde_json::json!({
-        "metadata": { "name": "s", "labels": { MANAGED_BY: MANAGER, "mine": "1", "theirs": "2" } },
+        "metadata": { "name": "s", "labels": { MANAGED_BY: MANAGER_NAME, "mine": "1", "theirs": "2" } },
         "spec": {
             "clusterIP": "10.0.0.7",
             "clusterIPs": ["10.0.0.7", "fd00::7"],
@@ -26,15 +26,15 @@ fn service() -> Value {
 }
 
 fn meta(entries: Vec<ManagedFieldsEntry>) -> ObjectMeta {
-    let labels = BTreeMap::from([(MANAGED_BY.to_owned(), MANAGER.to_owned())]);
+    let labels = BTreeMap::from([(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned())]);
     ObjectMeta { managed_fields: Some(entries), labels: Some(labels), ..ObjectMeta::default() }
 }
 
-fn ours() -> ManagedFieldsEntry {
+fn agent_entry() -> ManagedFieldsEntry {
     let port = |number: u16| format!("k:{{\"port\":{number},\"protocol\":\"TCP\"}}");
     let below = serde_json::json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
     entry(
-        MANAGER,
+        MANAGER_NAME,
         "Apply",
         None,
         serde_json::json!({
@@ -45,15 +45,15 @@ fn ours() -> ManagedFieldsEntry {
 }
 
 #[test]
-fn what_we_own_is_what_we_applied() {
+fn owned_digest_equals_applied_digest() {
     let applied = serde_json::json!({
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {
             "name": "s",
             "namespace": "n",
-            "labels": { MANAGED_BY: MANAGER, "mine": "1" },
-            "annotations": { REVISION: "1.7" },
+            "labels": { MANAGED_BY: MANAGER_NAME, "mine": "1" },
+            "annotations": { REVISION_ANNOTATION: "1.7" },
         },
         "spec": {
             "type": "ClusterIP",
@@ -63,51 +63,55 @@ fn what_we_own_is_what_we_applied() {
             ],
         },
     });
-    let wanted = Digest::of(Kind::Service, Part::Main, &applied);
+    let wanted = OwnedFieldsDigest::of(SinkKind::Service, ObjectPart::Main, &applied);
     let kubectl = entry(
         "kubectl",
         "Update",
         None,
         serde_json::json!({ "f:metadata": { "f:labels": { "f:theirs": {} } } }),
     );
-    let seen = Seen::of(Kind::Service, &meta(vec![kubectl.clone(), ours()]), &service());
-    assert!(seen.is(Part::Main, wanted), "defaults, addresses, and what others own do not count");
-    assert_eq!(seen.owner, Owner::Ours);
+    let seen = ObservedObject::of(SinkKind::Service, &meta(vec![kubectl.clone(), agent_entry()]), &service());
+    assert!(seen.matches(ObjectPart::Main, wanted), "defaults, addresses, and what others own do not count");
+    assert_eq!(seen.owner, ObjectOwnership::Managed);
     assert_eq!(seen.addresses, ["10.0.0.7".parse::<IpAddr>().unwrap(), "fd00::7".parse().unwrap()]);
 
     let mut changed = service();
     changed["metadata"]["labels"]["mine"] = serde_json::json!("other");
-    let seen = Seen::of(Kind::Service, &meta(vec![ours()]), &changed);
-    assert!(!seen.is(Part::Main, wanted));
+    let seen = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &changed);
+    assert!(!seen.matches(ObjectPart::Main, wanted));
 
-    let seen = Seen::of(Kind::Service, &meta(vec![kubectl]), &service());
-    assert_eq!(seen.owner, Owner::Foreign(vec!["kubectl".to_owned()]), "a label alone makes nothing ours");
-    let bare = ObjectMeta { labels: None, ..meta(vec![ours()]) };
-    assert_eq!(Seen::of(Kind::Service, &bare, &service()).owner, Owner::Unlabelled);
+    let seen = ObservedObject::of(SinkKind::Service, &meta(vec![kubectl]), &service());
+    assert_eq!(
+        seen.owner,
+        ObjectOwnership::Foreign(vec!["kubectl".to_owned()]),
+        "a label alone makes nothing ours"
+    );
+    let bare = ObjectMeta { labels: None, ..meta(vec![agent_entry()]) };
+    assert_eq!(ObservedObject::of(SinkKind::Service, &bare, &service()).owner, ObjectOwnership::Unlabelled);
 }
 
 #[test]
-fn a_revision_is_believed_only_as_we_wrote_it() {
-    let object = serde_json::json!({ "metadata": { "annotations": { REVISION: "9.1" } } });
-    let field = || serde_json::json!({ "f:metadata": { "f:annotations": { format!("f:{REVISION}"): {} } } });
-    let seen = |entries| Seen::of(Kind::Service, &meta(entries), &object).revision;
-    assert_eq!(seen(vec![entry(MANAGER, "Apply", None, field())]), Revision { generation: 9, index: 1 });
-    let of_somebody = vec![ours(), entry("kubectl-annotate", "Update", None, field())];
+fn revision_is_read_only_from_owned_fields() {
+    let object = serde_json::json!({ "metadata": { "annotations": { REVISION_ANNOTATION: "9.1" } } });
+    let field = || serde_json::json!({ "f:metadata": { "f:annotations": { format!("f:{REVISION_ANNOTATION}"): {} } } });
+    let seen = |entries| ObservedObject::of(SinkKind::Service, &meta(entries), &object).revision;
+    assert_eq!(seen(vec![entry(MANAGER_NAME, "Apply", None, field())]), Revision { generation: 9, index: 1 });
+    let of_somebody = vec![agent_entry(), entry("kubectl-annotate", "Update", None, field())];
     assert_eq!(seen(of_somebody), Revision::default(), "who annotates it keeps nobody from putting it right");
 }
 
 #[test]
-fn doors_are_believed_only_as_we_recorded_them() {
-    let object = |endpoint: &str| serde_json::json!({ "metadata": { "annotations": { RECORD: "80=20001", ENDPOINT: endpoint } } });
+fn gateway_ports_are_read_only_from_owned_fields() {
+    let object = |endpoint: &str| serde_json::json!({ "metadata": { "annotations": { GATEWAY_PORTS_ANNOTATION: "80=20001", ENDPOINT_ANNOTATION: endpoint } } });
     let fields = || {
-        let below = serde_json::json!({ format!("f:{RECORD}"): {}, format!("f:{ENDPOINT}"): {} });
+        let below = serde_json::json!({ format!("f:{GATEWAY_PORTS_ANNOTATION}"): {}, format!("f:{ENDPOINT_ANNOTATION}"): {} });
         serde_json::json!({ "f:metadata": { "f:annotations": below } })
     };
-    let ours = meta(vec![entry(MANAGER, "Apply", None, fields())]);
+    let ours = meta(vec![entry(MANAGER_NAME, "Apply", None, fields())]);
     let theirs = meta(vec![entry("kubectl-annotate", "Update", None, fields())]);
     let read = |meta: &ObjectMeta, endpoint: &str| {
-        let seen = Seen::of(Kind::Slice, meta, &object(endpoint));
-        (seen.doors, seen.endpoint.map(|id| id.to_string()))
+        let seen = ObservedObject::of(SinkKind::Slice, meta, &object(endpoint));
+        (seen.gateway_ports, seen.endpoint.map(|id| id.to_string()))
     };
     let id = "e-aaaaaaaaaaaaa";
     assert_eq!(read(&ours, id), (BTreeMap::from([(80, 20_001)]), Some(id.to_owned())));
@@ -125,36 +129,45 @@ fn a_status_is_compared_by_its_own_entry_and_its_other_writers_are_known() {
         ".": {}, "f:type": {}, "f:status": {}, "f:lastTransitionTime": {}, "f:reason": {}, "f:message": {},
     } } } });
     let other = entry("another-controller", "Update", Some("status"), serde_json::json!({ "f:status": {} }));
-    let entries = vec![entry(MANAGER, "Apply", Some("status"), fields), other];
-    let seen = Seen::of(Kind::Export, &meta(entries), &object);
+    let entries = vec![entry(MANAGER_NAME, "Apply", Some("status"), fields), other];
+    let seen = ObservedObject::of(SinkKind::Export, &meta(entries), &object);
     let wanted = serde_json::json!({ "status": { "conditions": [condition] }, "metadata": { "name": "x" } });
-    assert!(seen.is(Part::Status, Digest::of(Kind::Export, Part::Status, &wanted)));
+    assert!(
+        seen.matches(
+            ObjectPart::Status,
+            OwnedFieldsDigest::of(SinkKind::Export, ObjectPart::Status, &wanted)
+        )
+    );
     assert_eq!(seen.status_writers, ["another-controller"]);
     assert_eq!(seen.conditions.len(), 1);
 }
 
 #[test]
-fn what_the_api_server_made_of_it_is_remembered_while_it_lasts() {
+fn applied_digest_is_kept_while_object_is_unchanged() {
     let object = service();
-    let mut seen = Seen::of(Kind::Service, &meta(vec![ours()]), &object);
-    let asked = Digest::of(Kind::Service, Part::Main, &serde_json::json!({ "spec": { "unknown": true } }));
-    assert!(!seen.is(Part::Main, asked));
-    seen.answered(Part::Main, asked);
-    let mut again = Seen::of(Kind::Service, &meta(vec![ours()]), &object);
-    again.remember(&seen);
-    assert!(again.is(Part::Main, asked));
+    let mut seen = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &object);
+    let asked = OwnedFieldsDigest::of(
+        SinkKind::Service,
+        ObjectPart::Main,
+        &serde_json::json!({ "spec": { "unknown": true } }),
+    );
+    assert!(!seen.matches(ObjectPart::Main, asked));
+    seen.record_applied(ObjectPart::Main, asked);
+    let mut again = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &object);
+    again.inherit_applied(&seen);
+    assert!(again.matches(ObjectPart::Main, asked));
     let mut changed = object;
     changed["metadata"]["labels"]["mine"] = serde_json::json!("other");
-    let mut other = Seen::of(Kind::Service, &meta(vec![ours()]), &changed);
-    other.remember(&again);
-    assert!(!other.is(Part::Main, asked));
+    let mut other = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &changed);
+    other.inherit_applied(&again);
+    assert!(!other.matches(ObjectPart::Main, asked));
 }
 
 #[test]
-fn who_writes_a_status_is_told_even_where_the_api_server_does_not_record_it() {
+fn unrecorded_status_writer_is_detected() {
     let status = serde_json::json!({ "status": { "conditions": [{ "type": "Valid" }] } });
     let writers = |entries: Vec<ManagedFieldsEntry>, object: &Value| {
-        Seen::of(Kind::Export, &meta(entries), object).status_writers
+        ObservedObject::of(SinkKind::Export, &meta(entries), object).status_writers
     };
     assert_eq!(writers(Vec::new(), &status), ["somebody unnamed"]);
     assert_eq!(writers(Vec::new(), &serde_json::json!({ "status": {} })), Vec::<String>::new());
@@ -162,13 +175,13 @@ fn who_writes_a_status_is_told_even_where_the_api_server_does_not_record_it() {
     let before = entry("before-first-apply", "Update", None, of_status);
     assert_eq!(writers(vec![before], &status), ["somebody unnamed"]);
     assert_eq!(
-        writers(vec![entry(MANAGER, "Apply", Some("status"), Value::Null)], &status),
+        writers(vec![entry(MANAGER_NAME, "Apply", Some("status"), Value::Null)], &status),
         Vec::<String>::new()
     );
 }
 
 #[test]
-fn an_object_is_about_its_service_whatever_became_of_its_label() {
+fn object_maps_to_its_service_without_its_label() {
     let meta = |name: &str, label: Option<&str>, owner: Option<(&str, &str)>| -> ObjectMeta {
         let labels = label.map(|label| serde_json::json!({ SLICE_SERVICE: label }));
         let owner = owner.map(
@@ -179,22 +192,29 @@ fn an_object_is_about_its_service_whatever_became_of_its_label() {
     };
     let of = |kind, meta: ObjectMeta| service_of(kind, &meta).map(|service| service.to_string());
     let derived = derived::name(&ServiceKey::parse("shop/web-shop").unwrap());
-    let slice = |label| of(Kind::Slice, meta("web-shop-west-abcdefghij", label, Some(("Service", &derived))));
+    let slice =
+        |label| of(SinkKind::Slice, meta("web-shop-west-abcdefghij", label, Some(("Service", &derived))));
     let web = Some("shop/web-shop".to_owned());
     assert_eq!(
         [slice(Some("web-shop")), slice(None), slice(Some("web"))],
         [web.clone(), web.clone(), web.clone()]
     );
     let owned = |kind, label| of(kind, meta("x", label, Some(("ServiceImport", "web-shop"))));
-    assert_eq!([owned(Kind::Slice, None), owned(Kind::Service, Some("other"))], [web.clone(), web.clone()]);
-    assert_eq!(of(Kind::Slice, meta("x", Some("web-shop"), None)), web);
-    assert_eq!(of(Kind::Slice, meta("web-shop-west-abcdefghij", None, Some(("Service", "theirs")))), None);
+    assert_eq!(
+        [owned(SinkKind::Slice, None), owned(SinkKind::Service, Some("other"))],
+        [web.clone(), web.clone()]
+    );
+    assert_eq!(of(SinkKind::Slice, meta("x", Some("web-shop"), None)), web);
+    assert_eq!(
+        of(SinkKind::Slice, meta("web-shop-west-abcdefghij", None, Some(("Service", "theirs")))),
+        None
+    );
 
     let mut bare = meta("web-shop-west-abcdefghij", None, None);
-    assert_eq!(of(Kind::Slice, bare.clone()), None);
+    assert_eq!(of(SinkKind::Slice, bare.clone()), None);
     let id = EndpointId::parse("e-aaaaaaaaaaaaa").unwrap();
     let leading = derived::name_of_endpoint(&ServiceKey::parse("shop/web-shop").unwrap(), &id);
-    bare.annotations = Some(BTreeMap::from([(ENDPOINT.to_owned(), id.to_string())]));
-    bare.labels = Some(BTreeMap::from([(KUBE_PROXY.to_owned(), leading)]));
-    assert_eq!(of(Kind::Slice, bare), web, "by the Service of its endpoint");
+    bare.annotations = Some(BTreeMap::from([(ENDPOINT_ANNOTATION.to_owned(), id.to_string())]));
+    bare.labels = Some(BTreeMap::from([(KUBE_PROXY_SERVICE_LABEL.to_owned(), leading)]));
+    assert_eq!(of(SinkKind::Slice, bare), web, "by the Service of its endpoint");
 }

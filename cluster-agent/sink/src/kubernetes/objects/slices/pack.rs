@@ -5,67 +5,71 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The same as Kubernetes' default.
-pub(super) const MOST: usize = 100;
+pub(super) const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 /// A shrunk slice merges with another if together they have at most this many endpoints. It is well below the maximum, to
 /// avoid flapping.
-const FEW: usize = 50;
+const MERGE_THRESHOLD: usize = 50;
 
 /// The endpoint addresses of each slice in a group, by slice number.
-pub(super) type Packs = BTreeMap<usize, BTreeSet<IpAddr>>;
+pub(super) type SliceAssignments = BTreeMap<usize, BTreeSet<IpAddr>>;
 
 /// Assigns each wanted endpoint to exactly one slice, with minimal changes to `existing`.
-pub(super) fn pack(there: &Packs, wanted: &BTreeSet<IpAddr>) -> Packs {
-    let mut homeless = wanted.clone();
-    let (mut packs, mut lost) = (Packs::new(), BTreeSet::new());
-    for (number, held) in there {
+pub(super) fn pack(existing: &SliceAssignments, wanted: &BTreeSet<IpAddr>) -> SliceAssignments {
+    let mut unassigned = wanted.clone();
+    let (mut packs, mut shrunk) = (SliceAssignments::new(), BTreeSet::new());
+    for (number, held) in existing {
         let stay = held.iter().filter(|address| wanted.contains(address));
-        let kept: BTreeSet<IpAddr> =
-            stay.copied().filter(|address| homeless.contains(address)).take(MOST).collect();
+        let kept: BTreeSet<IpAddr> = stay
+            .copied()
+            .filter(|address| unassigned.contains(address))
+            .take(MAX_ENDPOINTS_PER_SLICE)
+            .collect();
         for address in &kept {
-            homeless.remove(address);
+            unassigned.remove(address);
         }
         if kept.len() < held.len() {
-            lost.insert(*number);
+            shrunk.insert(*number);
         }
         packs.insert(*number, kept);
     }
     // Fill the shrunk slices first, since they are rewritten anyway.
-    for number in &lost {
+    for number in &shrunk {
         if let Some(pack) = packs.get_mut(number) {
-            fill(pack, &mut homeless);
+            fill(pack, &mut unassigned);
         }
     }
-    while !homeless.is_empty() {
-        fill(packs.entry(place(&packs, homeless.len())).or_default(), &mut homeless);
+    while !unassigned.is_empty() {
+        fill(packs.entry(best_fit(&packs, unassigned.len())).or_default(), &mut unassigned);
     }
     packs.retain(|_, pack| !pack.is_empty());
-    lost.iter().for_each(|number| join(&mut packs, *number));
+    shrunk.iter().for_each(|number| merge_small(&mut packs, *number));
     packs
 }
 
 /// Moves unassigned endpoints into a slice until it is full.
-fn fill(pack: &mut BTreeSet<IpAddr>, homeless: &mut BTreeSet<IpAddr>) {
-    while pack.len() < MOST
-        && let Some(address) = homeless.pop_first()
+fn fill(pack: &mut BTreeSet<IpAddr>, unassigned: &mut BTreeSet<IpAddr>) {
+    while pack.len() < MAX_ENDPOINTS_PER_SLICE
+        && let Some(address) = unassigned.pop_first()
     {
         pack.insert(address);
     }
 }
 
 /// The fullest slice that fits `count` more endpoints, or else a new number.
-fn place(packs: &Packs, count: usize) -> usize {
-    let fits = packs.iter().filter(|(_, pack)| pack.len() + count <= MOST);
+fn best_fit(packs: &SliceAssignments, count: usize) -> usize {
+    let fits = packs.iter().filter(|(_, pack)| pack.len() + count <= MAX_ENDPOINTS_PER_SLICE);
     let fullest = fits.max_by_key(|(number, pack)| (pack.len(), usize::MAX - **number));
     let free = || (0..).find(|number| !packs.contains_key(number)).unwrap_or(packs.len());
     fullest.map_or_else(free, |(number, _)| *number)
 }
 
 /// Merges a small slice with another small one.
-fn join(packs: &mut Packs, number: usize) {
-    let Some(few) = packs.get(&number).map(BTreeSet::len) else { return };
-    let others = packs.iter().filter(|(other, pack)| **other != number && pack.len() + few <= FEW);
+fn merge_small(packs: &mut SliceAssignments, number: usize) {
+    let Some(size) = packs.get(&number).map(BTreeSet::len) else { return };
+    let others =
+        packs.iter().filter(|(other, pack)| **other != number && pack.len() + size <= MERGE_THRESHOLD);
     let Some(fullest) = others.max_by_key(|(_, pack)| pack.len()).map(|(other, _)| *other) else { return };
-    let larger = packs.get(&fullest).is_some_and(|pack| pack.len() >= few);
+    let larger = packs.get(&fullest).is_some_and(|pack| pack.len() >= size);
     let (from, to) = if larger { (number, fullest) } else { (fullest, number) };
     let moved = packs.remove(&from).unwrap_or_default();
     packs.entry(to).or_default().extend(moved);
@@ -85,24 +89,24 @@ mod tests {
         numbers.into_iter().map(address).collect()
     }
 
-    fn sizes(packs: &Packs) -> Vec<(usize, usize)> {
+    fn sizes(packs: &SliceAssignments) -> Vec<(usize, usize)> {
         packs.iter().map(|(number, pack)| (*number, pack.len())).collect()
     }
 
     /// How many slices are created, changed or deleted.
-    fn touched(before: &Packs, after: &Packs) -> usize {
+    fn touched(before: &SliceAssignments, after: &SliceAssignments) -> usize {
         let numbers: BTreeSet<&usize> = before.keys().chain(after.keys()).collect();
         numbers.into_iter().filter(|number| before.get(number) != after.get(number)).count()
     }
 
     #[test]
-    fn slices_are_filled_one_after_the_other_and_joined_when_far_below() {
-        let hundred = pack(&Packs::new(), &set(0..100));
+    fn slices_fill_in_order_and_merge_when_small() {
+        let hundred = pack(&SliceAssignments::new(), &set(0..100));
         assert_eq!(sizes(&hundred), [(0, 100)]);
         let more = pack(&hundred, &set(0..101));
         assert_eq!(sizes(&more), [(0, 100), (1, 1)]);
         assert_eq!(touched(&hundred, &more), 1, "one more at the limit moves no other");
-        let many = pack(&Packs::new(), &set(0..250));
+        let many = pack(&SliceAssignments::new(), &set(0..250));
         assert_eq!(sizes(&many), [(0, 100), (1, 100), (2, 50)]);
         // One endpoint replaces another in the same slice.
         let other = pack(&many, &set((0..250).map(|n| if n == 7 { 999 } else { n })));
@@ -110,15 +114,15 @@ mod tests {
         // The slices stay separate until both are small.
         let fewer = pack(&more, &set((50..101).chain([200])));
         assert_eq!(sizes(&fewer), [(0, 51), (1, 1)]);
-        let few = pack(&fewer, &set((52..101).chain([200])));
-        assert_eq!(sizes(&few), [(0, 50)]);
-        assert_eq!(pack(&few, &BTreeSet::new()), Packs::new());
+        let size = pack(&fewer, &set((52..101).chain([200])));
+        assert_eq!(sizes(&size), [(0, 50)]);
+        assert_eq!(pack(&size, &BTreeSet::new()), SliceAssignments::new());
     }
 
     #[test]
-    fn an_endpoint_that_is_in_two_slices_leaves_one_and_a_stranger_goes() {
-        let there = Packs::from([(3, set([1, 2, 77])), (5, set([2]))]);
-        assert_eq!(pack(&there, &set([1, 2])), Packs::from([(3, set([1, 2]))]));
+    fn duplicate_and_unwanted_endpoints_are_removed() {
+        let existing = SliceAssignments::from([(3, set([1, 2, 77])), (5, set([2]))]);
+        assert_eq!(pack(&existing, &set([1, 2])), SliceAssignments::from([(3, set([1, 2]))]));
     }
 
     proptest! {
@@ -129,7 +133,7 @@ mod tests {
             last in (0u32..600, any::<bool>()),
         ) {
             let mut wanted = set(first);
-            let mut packs = pack(&Packs::new(), &wanted);
+            let mut packs = pack(&SliceAssignments::new(), &wanted);
             let changes = steps.into_iter().chain([vec![last]]);
             for step in changes {
                 let one = step.len() == 1;
@@ -140,7 +144,7 @@ mod tests {
                 let held: Vec<IpAddr> = next.values().flatten().copied().collect();
                 prop_assert_eq!(held.len(), wanted.len());
                 prop_assert_eq!(held.into_iter().collect::<BTreeSet<_>>(), wanted.clone());
-                prop_assert!(next.values().all(|pack| (1..=MOST).contains(&pack.len())));
+                prop_assert!(next.values().all(|pack| (1..=MAX_ENDPOINTS_PER_SLICE).contains(&pack.len())));
                 prop_assert!(!one || touched(&packs, &next) <= 2);
                 prop_assert_eq!(&pack(&next, &wanted), &next, "what is right stays");
                 packs = next;

@@ -1,19 +1,19 @@
 //! An in-memory API server for planner tests: resource versions, UIDs, field ownership and Service addresses.
 
 use super::super::*;
-use crate::kubernetes::cache::by_service::Observed;
+use crate::kubernetes::cache::by_service::ObservedObjects;
 use crate::kubernetes::cache::object::service_of;
-use crate::kubernetes::objects::slices::KUBE_PROXY;
+use crate::kubernetes::objects::slices::KUBE_PROXY_SERVICE_LABEL;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_agent_k8s::object::Object;
+use sealane_agent_k8s::object::LenientObject;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub(super) struct Api {
+pub(super) struct InMemoryApiServer {
     pub(super) objects: BTreeMap<ObjectKey, Value>,
     /// The fields that the agent's applies own, by part.
-    owned: BTreeMap<(ObjectKey, Part), Value>,
-    pub(super) told: Vec<(String, String)>,
+    owned: BTreeMap<(ObjectKey, ObjectPart), Value>,
+    pub(super) events: Vec<(String, String)>,
     /// An admission policy that mutates each written object.
     pub(super) policy: Option<fn(&ObjectKey, &mut Value)>,
     /// Addresses that other Services use.
@@ -22,29 +22,29 @@ pub(super) struct Api {
     addresses: u8,
 }
 
-impl Api {
-    pub(super) fn observed(&self) -> Observed {
-        let mut observed = Observed::default();
+impl InMemoryApiServer {
+    pub(super) fn observed(&self) -> ObservedObjects {
+        let mut observed = ObservedObjects::default();
         for (key, object) in &self.objects {
             let meta: ObjectMeta = serde_json::from_value(object["metadata"].clone()).unwrap();
             if let Some(service) = service_of(key.kind, &meta) {
-                observed.put(key.clone(), service, Seen::of(key.kind, &meta, object));
+                observed.put(key.clone(), service, ObservedObject::of(key.kind, &meta, object));
             }
         }
         observed
     }
 
-    pub(super) fn scene(&self, service: &str) -> Scene {
-        self.observed().scene(&ServiceKey::parse(service).unwrap())
+    pub(super) fn service_objects(&self, service: &str) -> ServiceObjects {
+        self.observed().service_objects(&ServiceKey::parse(service).unwrap())
     }
 
     /// Returns a stored object as an API client would receive it.
-    pub(super) fn object(&self, key: &ObjectKey) -> Option<Object> {
+    pub(super) fn object(&self, key: &ObjectKey) -> Option<LenientObject> {
         self.objects.get(key).map(|object| serde_json::from_value(object.clone()).unwrap())
     }
 
     /// Creates an object as another writer.
-    pub(super) fn others(&mut self, key: &ObjectKey, mut object: Value) {
+    pub(super) fn create_foreign(&mut self, key: &ObjectKey, mut object: Value) {
         object["metadata"]["namespace"] = json!(key.namespace.as_str());
         object["metadata"]["name"] = json!(key.name);
         object["metadata"]["managedFields"] = json!([{ "manager": "kubectl", "operation": "Update", "fieldsType": "FieldsV1", "fieldsV1": {} }]);
@@ -62,37 +62,37 @@ impl Api {
     }
 
     /// Executes an effect. Fails with the addresses that were denied.
-    pub(super) fn take(&mut self, effect: Effect) -> Result<(), Vec<IpAddr>> {
+    pub(super) fn execute(&mut self, effect: SinkEffect) -> Result<(), Vec<IpAddr>> {
         match effect {
-            Effect::Look(_) | Effect::Compare(_) => {}
-            Effect::Tell(note) => {
-                self.told.push((note.about.to_string(), format!("{}: {}", note.reason, note.message)))
+            SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) => {}
+            SinkEffect::RecordEvent(note) => {
+                self.events.push((note.regarding.to_string(), format!("{}: {}", note.reason, note.message)))
             }
-            Effect::Delete { key, uid, version, .. } => {
+            SinkEffect::Delete { key, uid, version, .. } => {
                 let metadata = &self.objects[&key]["metadata"];
                 assert_eq!((&metadata["uid"], &metadata["resourceVersion"]), (&json!(uid), &json!(version)));
                 self.objects.remove(&key);
                 self.owned.retain(|(owned, _), _| *owned != key);
             }
-            Effect::Apply(apply) => return self.apply(apply),
+            SinkEffect::ApplyRequest(apply) => return self.apply(apply),
         }
         Ok(())
     }
 
-    fn apply(&mut self, apply: Apply) -> Result<(), Vec<IpAddr>> {
-        let Apply { key, part, body, over, .. } = apply;
+    fn apply(&mut self, apply: ApplyRequest) -> Result<(), Vec<IpAddr>> {
+        let ApplyRequest { key, part, body, resource_version, .. } = apply;
         let before = self.objects.get(&key);
         let version = before.map(|b| b["metadata"]["resourceVersion"].as_str().unwrap().to_owned());
-        assert_eq!(version, over, "{key} is made once, and changed as it was seen");
-        if let Some(before) = before.filter(|_| key.kind == Kind::Slice) {
-            let label = |object: &Value| object["metadata"]["labels"][KUBE_PROXY].clone();
+        assert_eq!(version, resource_version, "{key} is made once, and changed as it was seen");
+        if let Some(before) = before.filter(|_| key.kind == SinkKind::Slice) {
+            let label = |object: &Value| object["metadata"]["labels"][KUBE_PROXY_SERVICE_LABEL].clone();
             assert_eq!(label(before), label(&body), "kube-proxy would not notice");
         }
         let mut object = before.cloned().unwrap_or_else(|| json!({}));
         if let Some(former) = self.owned.get(&(key.clone(), part)) {
-            disown(&mut object, former);
+            remove_owned_fields(&mut object, former);
         }
-        lay(&mut object, body.clone());
+        merge_json(&mut object, body.clone());
         let mut fields = fields(&body);
         let metadata = fields["f:metadata"].as_object_mut().unwrap();
         metadata.remove("f:name");
@@ -101,30 +101,33 @@ impl Api {
             fields.as_object_mut().unwrap().remove("f:metadata");
         }
         self.owned.insert((key.clone(), part), fields);
-        if key.kind == Kind::Service {
+        if key.kind == SinkKind::Service {
             self.address(&mut object)?;
         }
         if let Some(policy) = self.policy {
             policy(&key, &mut object);
         }
-        if part == Part::Main {
+        if part == ObjectPart::Main {
             let generation = object["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
             object["metadata"]["generation"] = json!(generation);
         }
-        let entry = |part: Part, name: Option<&str>| {
+        let entry = |part: ObjectPart, name: Option<&str>| {
             let fields = self.owned.get(&(key.clone(), part))?;
-            let mut entry = json!({ "manager": MANAGER, "operation": "Apply", "fieldsType": "FieldsV1", "fieldsV1": fields });
+            let mut entry = json!({ "manager": MANAGER_NAME, "operation": "Apply", "fieldsType": "FieldsV1", "fieldsV1": fields });
             if let Some(name) = name {
                 entry["subresource"] = json!(name);
             }
             Some(entry)
         };
         let mut entries: Vec<Value> =
-            [entry(Part::Main, None), entry(Part::Status, Some("status"))].into_iter().flatten().collect();
-        if part == Part::Status {
+            [entry(ObjectPart::Main, None), entry(ObjectPart::Status, Some("status"))]
+                .into_iter()
+                .flatten()
+                .collect();
+        if part == ObjectPart::Status {
             // Other managers keep their remaining fields.
             let all = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-            entries.extend(all.filter(|entry| entry["manager"] != MANAGER).cloned());
+            entries.extend(all.filter(|entry| entry["manager"] != MANAGER_NAME).cloned());
         }
         object["metadata"]["managedFields"] = json!(entries);
         self.store(&key, object);
@@ -169,21 +172,21 @@ fn fields(value: &Value) -> Value {
     }
 }
 
-fn lay(into: &mut Value, from: Value) {
+fn merge_json(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
-            from.into_iter().for_each(|(key, value)| lay(into.entry(key).or_insert(json!({})), value));
+            from.into_iter().for_each(|(key, value)| merge_json(into.entry(key).or_insert(json!({})), value));
         }
         (into, from) => *into = from,
     }
 }
 
-fn disown(object: &mut Value, owned: &Value) {
+fn remove_owned_fields(object: &mut Value, owned: &Value) {
     let (Value::Object(object), Value::Object(owned)) = (object, owned) else { return };
     for (key, below) in owned {
         let name = key.strip_prefix("f:").unwrap();
         if below.as_object().is_some_and(|b| !b.is_empty()) {
-            object.get_mut(name).into_iter().for_each(|value| disown(value, below));
+            object.get_mut(name).into_iter().for_each(|value| remove_owned_fields(value, below));
         } else {
             object.remove(name);
         }

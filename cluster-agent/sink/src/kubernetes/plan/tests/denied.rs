@@ -1,35 +1,35 @@
 //! Tests for a deleted derived Service and its previous address.
 
-use super::refused::{begin, rounds, show};
+use super::refused::{begin, observe_object, rounds};
 use super::*;
-use crate::kubernetes::reconciler::Conductor;
+use crate::kubernetes::reconciler::SinkReconciler;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// An import whose derived Service was just removed; its address is not free.
-fn removed() -> (Api, Conductor, Instant) {
-    let (mut api, now) = (Api::default(), Instant::now());
-    let mut conductor = begin(&api, sources(|_| {}), now);
-    rounds(&mut conductor, &mut api, "nothing", now);
+fn removed() -> (InMemoryApiServer, SinkReconciler, Instant) {
+    let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
+    let mut reconciler = begin(&api, sources(|_| {}), now);
+    rounds(&mut reconciler, &mut api, "nothing", now);
     api.objects.remove(&derived());
     api.taken.insert("10.96.0.1".parse().unwrap());
-    show(&mut conductor, &api, &derived());
-    (api, conductor, now)
+    observe_object(&mut reconciler, &api, &derived());
+    (api, reconciler, now)
 }
 
 fn derived() -> ObjectKey {
-    key(Kind::Service, &derived::name(&name("shop/web")))
+    key(SinkKind::Service, &derived::name(&name("shop/web")))
 }
 
 /// Reconciles at this many milliseconds after the start.
-fn after(world: &mut (Api, Conductor, Instant), milliseconds: u64) {
-    let (api, conductor, start) = world;
+fn after(world: &mut (InMemoryApiServer, SinkReconciler, Instant), milliseconds: u64) {
+    let (api, reconciler, start) = world;
     let now = *start + Duration::from_millis(milliseconds);
-    conductor.forgive(now);
-    rounds(conductor, api, "nothing", now);
+    reconciler.requeue_due(now);
+    rounds(reconciler, api, "nothing", now);
 }
 
-fn address(api: &Api) -> Option<&Value> {
+fn address(api: &InMemoryApiServer) -> Option<&Value> {
     api.objects.get(&derived()).map(|service| &service["spec"]["clusterIP"])
 }
 
@@ -41,25 +41,25 @@ fn an_address_that_is_free_a_moment_later_is_kept() {
     world.0.taken.clear();
     after(&mut world, 1_000);
     assert_eq!(address(&world.0), Some(&json!("10.96.0.1")));
-    assert_eq!(world.0.told, []);
+    assert_eq!(world.0.events, []);
 }
 
 #[test]
-fn an_address_that_stays_denied_is_somebody_else_s() {
+fn address_denied_past_grace_period_counts_as_taken() {
     let mut world = removed();
     for milliseconds in (0..5_000).step_by(500) {
         after(&mut world, milliseconds);
-        assert_eq!((address(&world.0), &world.0.told[..]), (None, &[][..]));
+        assert_eq!((address(&world.0), &world.0.events[..]), (None, &[][..]));
     }
     after(&mut world, 30_000);
     assert_eq!(address(&world.0), Some(&json!("10.96.0.2")));
     let told = "Pending: another Service took the address 10.96.0.1; clients get a new one";
-    assert_eq!(world.0.told, [("ServiceImport shop/web".to_owned(), told.to_owned())]);
+    assert_eq!(world.0.events, [("ServiceImport shop/web".to_owned(), told.to_owned())]);
 
     // The next deletion gets its own grace period.
     world.0.objects.remove(&derived());
     world.0.taken.insert("10.96.0.2".parse().unwrap());
-    show(&mut world.1, &world.0, &derived());
+    observe_object(&mut world.1, &world.0, &derived());
     after(&mut world, 40_000);
     assert_eq!(address(&world.0), None);
 }

@@ -4,59 +4,63 @@ use super::*;
 
 #[test]
 fn an_address_that_an_import_has_is_never_taken_away() {
-    let mut api = Api::default();
-    let dual = Setting { families: vec![V4, V6], ..setting() };
+    let mut api = InMemoryApiServer::default();
+    let dual = PlanContext { families: vec![V4, V6], ..setting() };
     let of = |families: &[IpFamily]| {
         let families = families.to_vec();
         sources(move |web| web.ip_families = families)
     };
-    let import = key(Kind::Import, "web");
-    let spec = |api: &Api| {
+    let import = key(SinkKind::Import, "web");
+    let spec = |api: &InMemoryApiServer| {
         (api.objects[&import]["spec"]["ips"].clone(), api.objects[&import]["spec"]["ipFamilies"].clone())
     };
-    let derived = key(Kind::Service, &derived::name(&name("shop/web")));
-    settle(&mut api, &of(&[V6]), &dual, &mut Learnt::default());
+    let derived = key(SinkKind::Service, &derived::name(&name("shop/web")));
+    settle(&mut api, &of(&[V6]), &dual, &mut WriteFeedback::default());
     assert_eq!(spec(&api), (json!(["fd00::1"]), json!(["IPv6"])));
     let uid = api.objects[&derived]["metadata"]["uid"].clone();
     // The oldest export's families change, but existing addresses stay, in order.
     let both = (json!(["fd00::1", "10.96.0.2"]), json!(["IPv6", "IPv4"]));
     let steps: [&[IpFamily]; 5] = [&[V4, V6], &[V6, V4], &[V6], &[V4], &[]];
     for families in steps {
-        settle(&mut api, &of(families), &dual, &mut Learnt::default());
+        settle(&mut api, &of(families), &dual, &mut WriteFeedback::default());
         assert_eq!(spec(&api), both, "{families:?}");
     }
     assert_eq!(api.objects[&derived]["metadata"]["uid"], uid, "it was not made anew");
     api.objects.remove(&derived);
-    settle(&mut api, &of(&[V4]), &dual, &mut Learnt::default());
+    settle(&mut api, &of(&[V4]), &dual, &mut WriteFeedback::default());
     assert_eq!(spec(&api), both, "nor are the addresses others once it was removed");
 
-    let ready = |api: &Api| {
+    let ready = |api: &InMemoryApiServer| {
         let ready = api.objects[&import]["status"]["conditions"][0].clone();
         [ready["status"].clone(), ready["reason"].clone()]
     };
-    let mut api = Api::default();
-    settle(&mut api, &of(&[V4]), &setting(), &mut Learnt::default());
+    let mut api = InMemoryApiServer::default();
+    settle(&mut api, &of(&[V4]), &setting(), &mut WriteFeedback::default());
     assert_eq!(ready(&api), [json!("True"), json!("Ready")]);
-    let steps = settle(&mut api, &of(&[V6]), &setting(), &mut Learnt::default());
+    let steps = settle(&mut api, &of(&[V6]), &setting(), &mut WriteFeedback::default());
     assert!(steps.contains(&"tell IPFamilyNotSupported".to_owned()), "{steps:?}");
     assert_eq!(ready(&api), [json!("False"), json!("IPFamilyNotSupported")]);
     assert_eq!(spec(&api), (json!(["10.96.0.1"]), json!(["IPv4"])), "it stays though it leads nowhere now");
-    settle(&mut api, &of(&[V6, V4]), &setting(), &mut Learnt::default());
+    settle(&mut api, &of(&[V6, V4]), &setting(), &mut WriteFeedback::default());
     assert_eq!(ready(&api), [json!("True"), json!("Ready")]);
     assert_eq!(spec(&api), (json!(["10.96.0.1"]), json!(["IPv4"])));
 }
 
 #[test]
 fn an_import_without_a_family_of_this_cluster_has_no_address() {
-    let mut api = Api::default();
-    let steps =
-        settle(&mut api, &sources(|web| web.ip_families = vec![V6]), &setting(), &mut Learnt::default());
+    let mut api = InMemoryApiServer::default();
+    let steps = settle(
+        &mut api,
+        &sources(|web| web.ip_families = vec![V6]),
+        &setting(),
+        &mut WriteFeedback::default(),
+    );
     assert_eq!(
         steps,
         ["make ServiceImport", "apply ServiceImport status", "tell IPFamilyNotSupported"],
         "and nothing beside it"
     );
-    let ready = &api.objects[&key(Kind::Import, "web")]["status"]["conditions"][0];
+    let ready = &api.objects[&key(SinkKind::Import, "web")]["status"]["conditions"][0];
     let message = "the service has IPv6 addresses, but Services of this cluster can only have IPv4";
     assert_eq!((&ready["status"], &ready["message"]), (&json!("False"), &json!(message)));
 }
@@ -70,19 +74,20 @@ fn endpoints_of_a_family_that_the_import_has_not_are_left_out() {
             (web.ip_families, web.candidates, web.service_type) = (families, both(), kind);
         })
     };
-    let of_address = |api: &Api| served(api).iter().map(|s| s.replace(" http=8080", "")).collect::<Vec<_>>();
+    let of_address =
+        |api: &InMemoryApiServer| served(api).iter().map(|s| s.replace(" http=8080", "")).collect::<Vec<_>>();
     let own = ServiceType::ClusterSetIp;
-    let mut api = Api::default();
-    settle(&mut api, &of(&[V4], own), &setting(), &mut Learnt::default());
+    let mut api = InMemoryApiServer::default();
+    settle(&mut api, &of(&[V4], own), &setting(), &mut WriteFeedback::default());
     assert_eq!(of_address(&api), ["west 10.2.0.1 chosen"]);
-    settle(&mut api, &of(&[V4, V6], own), &setting(), &mut Learnt::default());
+    settle(&mut api, &of(&[V4, V6], own), &setting(), &mut WriteFeedback::default());
     assert_eq!(
         of_address(&api),
         ["west 10.2.0.1 chosen", "west fd00:2::1 chosen"],
         "the import's, though this cluster gives it no such address"
     );
-    let mut api = Api::default();
-    settle(&mut api, &of(&[V4], ServiceType::Headless), &setting(), &mut Learnt::default());
+    let mut api = InMemoryApiServer::default();
+    settle(&mut api, &of(&[V4], ServiceType::Headless), &setting(), &mut WriteFeedback::default());
     assert_eq!(of_address(&api), ["west 10.2.0.1 known", "west fd00:2::1 known"], "each by its own address");
 }
 
@@ -96,10 +101,11 @@ fn an_import_whose_endpoints_are_all_of_another_family_is_not_ready() {
             web.candidates = addresses.iter().map(|address| at("west", address, &port)).collect();
         })
     };
-    let says = |sources: &Sources, own: &[IpFamily]| {
-        let (mut api, setting) = (Api::default(), Setting { families: own.to_vec(), ..setting() });
-        settle(&mut api, sources, &setting, &mut Learnt::default());
-        let ready = &api.objects[&key(Kind::Import, "web")]["status"]["conditions"][0];
+    let says = |sources: &DesiredInputs, own: &[IpFamily]| {
+        let (mut api, setting) =
+            (InMemoryApiServer::default(), PlanContext { families: own.to_vec(), ..setting() });
+        settle(&mut api, sources, &setting, &mut WriteFeedback::default());
+        let ready = &api.objects[&key(SinkKind::Import, "web")]["status"]["conditions"][0];
         [&ready["status"], &ready["reason"], &ready["message"]].map(|text| text.as_str().unwrap().to_owned())
     };
     let refused = |who: &str| {
@@ -107,7 +113,7 @@ fn an_import_whose_endpoints_are_all_of_another_family_is_not_ready() {
             "no ready endpoint is reached from this cluster: those of west have IPv6 addresses, but {who} has IPv4; give \
              the Service there IPv4 as well"
         );
-        ["False".to_owned(), UNSUPPORTED.to_owned(), message]
+        ["False".to_owned(), IP_FAMILY_NOT_SUPPORTED.to_owned(), message]
     };
     let ready = ["True", "Ready", "exported by west"].map(str::to_owned);
     let (own, headless) = (ServiceType::ClusterSetIp, ServiceType::Headless);

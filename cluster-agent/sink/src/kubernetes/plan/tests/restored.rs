@@ -2,43 +2,49 @@
 
 use super::refused::{begin, rounds};
 use super::*;
-use crate::kubernetes::cache::reflector::{Found, WatchEvent};
-use crate::kubernetes::reconciler::Conductor;
+use crate::kubernetes::cache::reflector::{ObservedEntry, SinkWatchEvent};
+use crate::kubernetes::reconciler::SinkReconciler;
 use tokio::time::Instant;
 
-fn imports(api: &Api) -> Vec<Found> {
+fn imports(api: &InMemoryApiServer) -> Vec<ObservedEntry> {
     let observed = api.observed();
-    let imports = observed.objects().filter(|(key, _)| key.kind == Kind::Import);
+    let imports = observed.objects().filter(|(key, _)| key.kind == SinkKind::Import);
     imports.map(|(key, seen)| (key.clone(), name("shop/web"), seen.clone())).collect()
 }
 
-fn labelled(conductor: &mut Conductor, api: &mut Api, team: &str, now: Instant) -> Vec<String> {
-    conductor.follow(sources(|web| web.labels = BTreeMap::from([("team".to_owned(), team.to_owned())])));
-    rounds(conductor, api, "nothing", now)
+fn labelled(
+    reconciler: &mut SinkReconciler,
+    api: &mut InMemoryApiServer,
+    team: &str,
+    now: Instant,
+) -> Vec<String> {
+    reconciler
+        .update_sources(sources(|web| web.labels = BTreeMap::from([("team".to_owned(), team.to_owned())])));
+    rounds(reconciler, api, "nothing", now)
 }
 
 #[test]
-fn what_a_restored_cluster_has_is_believed_though_it_is_older() {
-    let (mut api, now) = (Api::default(), Instant::now());
-    let mut conductor = begin(&api, sources(|_| {}), now);
-    labelled(&mut conductor, &mut api, "a", now);
+fn list_after_restore_overrides_newer_cache() {
+    let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
+    let mut reconciler = begin(&api, sources(|_| {}), now);
+    labelled(&mut reconciler, &mut api, "a", now);
     let backup = api.objects.clone();
-    labelled(&mut conductor, &mut api, "b", now);
+    labelled(&mut reconciler, &mut api, "b", now);
     api.objects = backup;
-    conductor.observe(WatchEvent::Listing(Kind::Import));
-    conductor.observe(WatchEvent::Listed(Kind::Import, imports(&api)));
-    assert!(!rounds(&mut conductor, &mut api, "nothing", now).is_empty());
-    assert_eq!(api.objects[&key(Kind::Import, "web")]["metadata"]["labels"]["team"], json!("b"));
+    reconciler.observe(SinkWatchEvent::Listing(SinkKind::Import));
+    reconciler.observe(SinkWatchEvent::Listed(SinkKind::Import, imports(&api)));
+    assert!(!rounds(&mut reconciler, &mut api, "nothing", now).is_empty());
+    assert_eq!(api.objects[&key(SinkKind::Import, "web")]["metadata"]["labels"]["team"], json!("b"));
 }
 
 #[test]
-fn what_was_answered_while_a_list_was_on_its_way_is_newer_than_the_list() {
-    let (mut api, now) = (Api::default(), Instant::now());
-    let mut conductor = begin(&api, sources(|_| {}), now);
-    labelled(&mut conductor, &mut api, "a", now);
-    conductor.observe(WatchEvent::Listing(Kind::Import));
+fn write_response_during_list_wins_over_the_list() {
+    let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
+    let mut reconciler = begin(&api, sources(|_| {}), now);
+    labelled(&mut reconciler, &mut api, "a", now);
+    reconciler.observe(SinkWatchEvent::Listing(SinkKind::Import));
     let listed = imports(&api);
-    labelled(&mut conductor, &mut api, "b", now);
-    conductor.observe(WatchEvent::Listed(Kind::Import, listed));
-    assert_eq!(rounds(&mut conductor, &mut api, "nothing", now), Vec::<String>::new());
+    labelled(&mut reconciler, &mut api, "b", now);
+    reconciler.observe(SinkWatchEvent::Listed(SinkKind::Import, listed));
+    assert_eq!(rounds(&mut reconciler, &mut api, "nothing", now), Vec::<String>::new());
 }

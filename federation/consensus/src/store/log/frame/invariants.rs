@@ -1,7 +1,7 @@
 //! Invariants for arbitrary segment and payload bytes. Used by property tests and the fuzz target `log_frame`.
 
-use super::{Builder, HEAD, Record, find_after, parse, read_entry, records};
-use crate::store::log::Batch;
+use super::{FRAME_HEADER_BYTES, FrameBuilder, FrameRecord, find_after, parse, read_entry, records};
+use crate::store::log::LogBatch;
 
 const SEQUENCE: u64 = 3;
 const SALT: u32 = 7;
@@ -10,35 +10,38 @@ const SALT: u32 = 7;
 /// parses.
 pub(crate) fn check(bytes: &[u8]) {
     if let Some(at) = find_after(bytes, 0, SALT) {
-        assert!(parse(bytes, at, SALT).is_some_and(|frame| at + HEAD + frame.payload.len() <= bytes.len()));
+        assert!(
+            parse(bytes, at, SALT)
+                .is_some_and(|frame| at + FRAME_HEADER_BYTES + frame.payload.len() <= bytes.len())
+        );
     }
-    let found: Vec<Record> = records(bytes).map_while(Result::ok).collect();
+    let found: Vec<FrameRecord> = records(bytes).map_while(Result::ok).collect();
     for record in &found {
-        if let Record::Entry(entry, at, length) = record {
-            let place = *at as usize..(*at + *length) as usize;
-            assert_eq!(read_entry(&bytes[place]).as_ref(), Ok(entry));
+        if let FrameRecord::Entry(entry, at, length) = record {
+            let range = *at as usize..(*at + *length) as usize;
+            assert_eq!(read_entry(&bytes[range]).as_ref(), Ok(entry));
         }
     }
-    let batch = gathered(found);
-    let written = Builder::new(&batch, None).finish(SEQUENCE, SALT);
+    let batch = to_batch(found);
+    let written = FrameBuilder::new(&batch, None).finish(SEQUENCE, SALT);
     let frame = parse(&written, 0, SALT).expect("a frame that was just written is whole");
     assert_eq!((frame.sequence, frame.end), (SEQUENCE, written.len()));
-    assert_eq!(gathered(records(frame.payload).map_while(Result::ok)), batch);
-    let whole = HEAD + frame.payload.len();
+    assert_eq!(to_batch(records(frame.payload).map_while(Result::ok)), batch);
+    let whole = FRAME_HEADER_BYTES + frame.payload.len();
     for length in (0..whole).step_by(whole / 64 + 1) {
         assert!(parse(&written[..length], 0, SALT).is_none(), "{length} of {whole} bytes parse as a frame");
     }
 }
 
 /// Rebuilds a batch from its records.
-pub(super) fn gathered(records: impl IntoIterator<Item = Record>) -> Batch {
-    let mut batch = Batch::default();
+pub(super) fn to_batch(records: impl IntoIterator<Item = FrameRecord>) -> LogBatch {
+    let mut batch = LogBatch::default();
     for record in records {
         match record {
-            Record::Entry(entry, ..) => batch.entries.push(entry),
-            Record::HardState(hard_state) => batch.hard_state = Some(hard_state),
-            Record::Reset(to) => batch.reset = Some(to),
-            Record::Truncated(_) => {}
+            FrameRecord::Entry(entry, ..) => batch.entries.push(entry),
+            FrameRecord::HardState(hard_state) => batch.hard_state = Some(hard_state),
+            FrameRecord::Reset(to) => batch.reset = Some(to),
+            FrameRecord::Truncated(_) => {}
         }
     }
     batch

@@ -18,42 +18,42 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
     h
 }
 
-fn base() -> Position {
-    Position { index: 1, term: 1 }
+fn base() -> LogPosition {
+    LogPosition { index: 1, term: 1 }
 }
 
 fn create(dir: &Path) -> Wal {
     Wal::create(dir, SMALL, base(), &hard_state(1, 0, 1), 7).unwrap()
 }
 
-fn open(dir: &Path) -> Result<Wal, LogError> {
+fn open(dir: &Path) -> Result<Wal, RaftLogError> {
     Wal::open(dir, SMALL, Vec::new)
 }
 
 fn append(wal: &mut Wal, range: std::ops::Range<u64>, term: u64, len: usize) {
     for index in range {
         let entries = vec![entry(index, term, &vec![index as u8; len])];
-        wal.write(&Batch { entries, ..Batch::default() }).unwrap();
+        wal.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();
     }
 }
 
 /// A simple in-memory model of the log.
 #[derive(Debug, Clone, PartialEq)]
-struct Model {
+struct ReferenceLog {
     hard_state: HardState,
-    truncated: Position,
+    truncated: LogPosition,
     entries: Vec<Entry>,
 }
 
-impl Model {
+impl ReferenceLog {
     fn new() -> Self {
-        Model { hard_state: hard_state(1, 0, 1), truncated: base(), entries: Vec::new() }
+        ReferenceLog { hard_state: hard_state(1, 0, 1), truncated: base(), entries: Vec::new() }
     }
 
     fn of(wal: &Wal) -> Self {
         let (first, last) = (wal.truncated().index + 1, wal.last().index);
         let entries = if first > last { Vec::new() } else { wal.entries(first, last + 1, u64::MAX).unwrap() };
-        Model { hard_state: wal.hard_state(), truncated: wal.truncated(), entries }
+        ReferenceLog { hard_state: wal.hard_state(), truncated: wal.truncated(), entries }
     }
 
     fn last(&self) -> u64 {
@@ -64,7 +64,7 @@ impl Model {
         self.entries.iter().find(|e| e.index == index).map_or(self.truncated.term, |e| e.term)
     }
 
-    fn write(&mut self, batch: &Batch) {
+    fn write(&mut self, batch: &LogBatch) {
         if let Some(position) = batch.reset {
             (self.truncated, self.entries) = (position, Vec::new());
         }
@@ -78,13 +78,13 @@ impl Model {
     }
 
     fn compact(&mut self, index: u64) {
-        self.truncated = Position { index, term: self.term(index) };
+        self.truncated = LogPosition { index, term: self.term(index) };
         self.entries.retain(|e| e.index > index);
     }
 }
 
 #[derive(Debug, Clone)]
-enum Op {
+enum WalOp {
     /// Overwrite the last `over` entries, and append `count` entries of `size` bytes.
     Append {
         over: u64,
@@ -101,31 +101,33 @@ enum Op {
     Reopen,
 }
 
-fn op() -> impl Strategy<Value = Op> {
+fn op() -> impl Strategy<Value = WalOp> {
     prop_oneof![
-        6 => (0..4u64, 1..12u64, 0..700usize).prop_map(|(over, count, size)| Op::Append { over, count, size }),
-        2 => Just(Op::HardState),
-        2 => (0..20u64).prop_map(|back| Op::Compact { back }),
-        1 => (0..50u64).prop_map(|ahead| Op::Reset { ahead }),
-        2 => Just(Op::Reopen),
+        6 => (0..4u64, 1..12u64, 0..700usize).prop_map(|(over, count, size)| WalOp::Append { over, count, size }),
+        2 => Just(WalOp::HardState),
+        2 => (0..20u64).prop_map(|back| WalOp::Compact { back }),
+        1 => (0..50u64).prop_map(|ahead| WalOp::Reset { ahead }),
+        2 => Just(WalOp::Reopen),
     ]
 }
 
 /// The batch that a test operation produces for the model log in the given term.
-fn batch_of(op: &Op, model: &Model, term: u64) -> Option<Batch> {
+fn batch_of(op: &WalOp, model: &ReferenceLog, term: u64) -> Option<LogBatch> {
     match op {
-        Op::Append { over, count, size } => {
+        WalOp::Append { over, count, size } => {
             let first = (model.last() + 1).saturating_sub(*over).max(model.truncated.index + 1);
             let entries = (first..first + count).map(|i| entry(i, term, &vec![i as u8; *size])).collect();
-            Some(Batch { entries, hard_state: Some(hard_state(term, 1, 1)), ..Batch::default() })
+            Some(LogBatch { entries, hard_state: Some(hard_state(term, 1, 1)), ..LogBatch::default() })
         }
-        Op::HardState => Some(Batch { hard_state: Some(hard_state(term, 2, 1)), ..Batch::default() }),
-        Op::Reset { ahead } => {
+        WalOp::HardState => {
+            Some(LogBatch { hard_state: Some(hard_state(term, 2, 1)), ..LogBatch::default() })
+        }
+        WalOp::Reset { ahead } => {
             let index = model.last() + ahead;
-            let (reset, hard_state) = (Some(Position { index, term }), Some(hard_state(term, 0, index)));
-            Some(Batch { reset, hard_state, ..Batch::default() })
+            let (reset, hard_state) = (Some(LogPosition { index, term }), Some(hard_state(term, 0, index)));
+            Some(LogBatch { reset, hard_state, ..LogBatch::default() })
         }
-        Op::Compact { .. } | Op::Reopen => None,
+        WalOp::Compact { .. } | WalOp::Reopen => None,
     }
 }
 
@@ -136,12 +138,12 @@ proptest! {
     fn behaves_as_the_model_through_restarts(ops in prop::collection::vec(op(), 1..40)) {
         let dir = tempfile::tempdir().unwrap();
         let mut wal = create(dir.path());
-        let mut model = Model::new();
+        let mut model = ReferenceLog::new();
         for (n, op) in ops.iter().enumerate() {
             if let Some(batch) = batch_of(op, &model, n as u64 + 2) {
                 wal.write(&batch).unwrap();
                 model.write(&batch);
-            } else if let Op::Compact { back } = op {
+            } else if let WalOp::Compact { back } = op {
                 let to = model.last().saturating_sub(*back);
                 wal.compact(to).unwrap();
                 if to > model.truncated.index {
@@ -151,7 +153,7 @@ proptest! {
                 drop(wal);
                 wal = open(dir.path()).unwrap();
             }
-            prop_assert_eq!(&Model::of(&wal), &model);
+            prop_assert_eq!(&ReferenceLog::of(&wal), &model);
             prop_assert!(wal.index.cached_bytes <= SMALL.cache_bytes.max(800), "{}", wal.index.cached_bytes);
         }
     }
@@ -162,12 +164,12 @@ proptest! {
         let dir = tempfile::tempdir().unwrap();
         let mut wal = create(dir.path());
         append(&mut wal, 2..2 + writes, 2, size);
-        let before = Model::of(&wal);
+        let before = ReferenceLog::of(&wal);
         let (path, from) = (wal.current().unwrap().path().to_owned(), wal.end);
         append(&mut wal, 2 + writes..3 + writes, 2, size);
         let rotated = wal.current().unwrap().path() != path;
         let (path, from) = if rotated {
-            (wal.current().unwrap().path().to_owned(), segment::HEAD as u64)
+            (wal.current().unwrap().path().to_owned(), segment::SEGMENT_HEADER_BYTES as u64)
         } else {
             (path, from)
         };
@@ -176,17 +178,17 @@ proptest! {
         let file = fs::File::options().write(true).open(&path).unwrap();
         let torn = from + ((to - from) as f64 * kept) as u64;
         // The frame's last bytes may be padding, whose loss is harmless.
-        let torn = torn.min(to - frame::ALIGN as u64 - 1);
+        let torn = torn.min(to - frame::FRAME_ALIGNMENT as u64 - 1);
         file.write_all_at(&vec![junk; (to - torn) as usize], torn).unwrap();
         let bytes = fs::read(&path).unwrap();
-        let whole = bytes.get(from as usize..).and_then(|_| frame::parse(&bytes, from as usize, Segment::open(&path).unwrap().0.salt));
+        let whole = bytes.get(from as usize..).and_then(|_| frame::parse(&bytes, from as usize, WalSegment::open(&path).unwrap().0.salt));
         prop_assume!(whole.is_none());
         let mut wal = open(dir.path()).unwrap();
-        prop_assert_eq!(&Model::of(&wal), &before);
+        prop_assert_eq!(&ReferenceLog::of(&wal), &before);
         append(&mut wal, 2 + writes..9 + writes, 3, size);
-        let after = Model::of(&wal);
+        let after = ReferenceLog::of(&wal);
         drop(wal);
-        prop_assert_eq!(Model::of(&open(dir.path()).unwrap()), after);
+        prop_assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), after);
     }
 
     /// A flipped bit in any frame before the last is detected.
@@ -195,7 +197,7 @@ proptest! {
         let dir = tempfile::tempdir().unwrap();
         let mut wal = create(dir.path());
         append(&mut wal, 2..30, 2, size);
-        let whole = Model::of(&wal);
+        let whole = ReferenceLog::of(&wal);
         let last = wal.current;
         drop(wal);
         let paths = segment::list(dir.path()).unwrap();
@@ -205,13 +207,13 @@ proptest! {
         bytes[offset] ^= 1 << bit;
         fs::write(path, &bytes).unwrap();
         match open(dir.path()) {
-            Err(LogError::Damaged { .. } | LogError::Format { .. }) => {}
+            Err(RaftLogError::Damaged { .. } | RaftLogError::Format { .. }) => {}
             Err(other) => prop_assert!(false, "{other}"),
             // Flips in padding or trailing zeros are harmless, and a damaged last frame may count as torn.
             Ok(wal) => {
-                let found = Model::of(&wal);
+                let found = ReferenceLog::of(&wal);
                 let same = found == whole;
-                let cut = path == &Segment::path_of(dir.path(), last)
+                let cut = path == &WalSegment::path_of(dir.path(), last)
                     && found.entries.len() + 1 == whole.entries.len();
                 prop_assert!(same || cut);
             }
@@ -220,7 +222,7 @@ proptest! {
 }
 
 #[test]
-fn a_broken_frame_before_a_whole_one_names_the_place_and_the_way_out() {
+fn damage_before_an_intact_frame_reports_offset_and_advice() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..3, 2, 100);
@@ -231,7 +233,7 @@ fn a_broken_frame_before_a_whole_one_names_the_place_and_the_way_out() {
     let file = fs::File::options().write(true).open(&path).unwrap();
     file.write_all_at(&[0xff; 4], at + 30).unwrap();
     let error = open(dir.path()).unwrap_err();
-    let LogError::Damaged { offset, .. } = &error else { panic!("{error}") };
+    let RaftLogError::Damaged { offset, .. } = &error else { panic!("{error}") };
     assert_eq!(*offset, at);
     assert!(error.to_string().contains("sealane-federation recover --force-new-cluster"), "{error}");
     let salvage = Wal::salvage(dir.path()).unwrap();
@@ -249,11 +251,11 @@ fn a_missing_segment_is_refused() {
     let paths = segment::list(dir.path()).unwrap();
     fs::remove_file(&paths[1]).unwrap();
     let error = open(dir.path()).unwrap_err();
-    assert!(matches!(error, LogError::Damaged { .. }), "{error}");
+    assert!(matches!(error, RaftLogError::Damaged { .. }), "{error}");
 }
 
 /// Builds a log of entries 2 to 39 and deletes its two oldest segments. Returns the first remaining index.
-fn beheaded(dir: &Path) -> u64 {
+fn log_without_oldest_segments(dir: &Path) -> u64 {
     let mut wal = create(dir);
     append(&mut wal, 2..40, 2, 500);
     let third = *wal.segments.keys().nth(2).unwrap();
@@ -269,22 +271,22 @@ fn beheaded(dir: &Path) -> u64 {
 fn without_its_oldest_segments_a_log_goes_on_from_a_snapshot_that_covers_them() {
     for beyond in [0, 1, 5] {
         let dir = tempfile::tempdir().unwrap();
-        let first = beheaded(dir.path());
-        let at = |index, term| Position { index, term };
+        let first = log_without_oldest_segments(dir.path());
+        let at = |index, term| LogPosition { index, term };
         let place = at(first - 1 + beyond, 2);
         // None of these snapshots covers the gap: too old, from another history, or beyond the end.
         for useless in [at(first - 2, 2), at(first + 1, 1), at(40, 2)] {
             let error = Wal::open(dir.path(), SMALL, || vec![useless]).unwrap_err();
-            assert!(matches!(error, LogError::Damaged { .. }), "{useless:?}: {error}");
+            assert!(matches!(error, RaftLogError::Damaged { .. }), "{useless:?}: {error}");
         }
         let mut wal = Wal::open(dir.path(), SMALL, || vec![at(first - 2, 2), place, at(39, 2)]).unwrap();
         assert_eq!((wal.truncated(), wal.last()), (place, at(39, 2)));
         let kept: Vec<Entry> = (place.index + 1..40).map(|i| entry(i, 2, &[i as u8; 500])).collect();
-        assert_eq!(Model::of(&wal).entries, kept);
+        assert_eq!(ReferenceLog::of(&wal).entries, kept);
         append(&mut wal, 40..45, 3, 500);
-        let whole = Model::of(&wal);
+        let whole = ReferenceLog::of(&wal);
         drop(wal);
-        assert_eq!(Model::of(&open(dir.path()).unwrap()), whole, "and once for all");
+        assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), whole, "and once for all");
     }
 }
 
@@ -292,11 +294,11 @@ fn without_its_oldest_segments_a_log_goes_on_from_a_snapshot_that_covers_them() 
 #[test]
 fn without_its_oldest_segments_a_log_that_lacks_a_later_one_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let first = beheaded(dir.path());
+    let first = log_without_oldest_segments(dir.path());
     let paths = segment::list(dir.path()).unwrap();
     assert!(paths.len() > 2);
     fs::remove_file(&paths[1]).unwrap();
-    let covered = || vec![Position { index: first - 1, term: 2 }];
+    let covered = || vec![LogPosition { index: first - 1, term: 2 }];
     let error = Wal::open(dir.path(), SMALL, covered).unwrap_err();
     assert!(error.to_string().contains("is missing before it"), "{error}");
 }
@@ -308,7 +310,7 @@ fn a_log_of_which_only_an_empty_segment_is_left_is_refused() {
     let mut wal = create(dir.path());
     append(&mut wal, 2..20, 2, 500);
     wal.sync().unwrap();
-    let whole = Model::of(&wal);
+    let whole = ReferenceLog::of(&wal);
     wal.rotate(0).unwrap();
     drop(wal);
     let paths = segment::list(dir.path()).unwrap();
@@ -318,12 +320,12 @@ fn a_log_of_which_only_an_empty_segment_is_left_is_refused() {
         fs::copy(path, aside(path)).unwrap();
         fs::remove_file(path).unwrap();
     }
-    let error = Wal::open(dir.path(), SMALL, || vec![Position { index: 19, term: 2 }]).unwrap_err();
+    let error = Wal::open(dir.path(), SMALL, || vec![LogPosition { index: 19, term: 2 }]).unwrap_err();
     assert!(error.to_string().contains("no undamaged frame is left of it"), "{error}");
     for path in older {
         fs::copy(aside(path), path).unwrap();
     }
-    assert_eq!(Model::of(&open(dir.path()).unwrap()), whole, "nothing is lost when they are back");
+    assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), whole, "nothing is lost when they are back");
 }
 
 #[test]
@@ -334,29 +336,29 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     // Write votes until a new segment starts with one and holds no entry.
     let before = wal.current;
     while wal.current == before {
-        wal.write(&Batch { hard_state: Some(hard_state(3, 1, 19)), ..Batch::default() }).unwrap();
+        wal.write(&LogBatch { hard_state: Some(hard_state(3, 1, 19)), ..LogBatch::default() }).unwrap();
     }
     drop(wal);
     let paths = segment::list(dir.path()).unwrap();
     for path in &paths[..paths.len() - 1] {
         fs::remove_file(path).unwrap();
     }
-    let covered = || vec![Position { index: 19, term: 2 }];
+    let covered = || vec![LogPosition { index: 19, term: 2 }];
     let error = Wal::open(dir.path(), SMALL, covered).unwrap_err();
     assert!(error.to_string().contains("entry 19 was committed, but it ends at 1"), "{error}");
 }
 
 #[test]
-fn segments_of_an_earlier_size_are_used_up_to_the_size_of_now() {
+fn larger_old_segments_are_filled_only_to_the_configured_size() {
     let dir = tempfile::tempdir().unwrap();
     let large = WalConfig { segment_bytes: 1 << 20, ..SMALL };
     drop(Wal::create(dir.path(), large, base(), &hard_state(1, 0, 1), 7).unwrap());
     let mut wal = open(dir.path()).unwrap();
     append(&mut wal, 2..40, 2, 500);
     assert!(wal.segments.len() > 3, "{}", wal.segments.len());
-    let whole = Model::of(&wal);
+    let whole = ReferenceLog::of(&wal);
     drop(wal);
-    assert_eq!(Model::of(&open(dir.path()).unwrap()), whole);
+    assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), whole);
 }
 
 #[test]
@@ -366,26 +368,27 @@ fn an_emptied_directory_is_refused() {
     for path in segment::list(dir.path()).unwrap() {
         fs::remove_file(path).unwrap();
     }
-    assert!(matches!(open(dir.path()), Err(LogError::Damaged { .. })));
+    assert!(matches!(open(dir.path()), Err(RaftLogError::Damaged { .. })));
 }
 
 #[test]
-fn a_command_that_holds_a_frame_does_not_pass_for_one() {
+fn frame_embedded_in_a_command_is_not_parsed_as_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..3, 2, 100);
     // Forge a frame as an attacker would who knows the format and the sequence number but not the salt.
     let forged =
-        Builder::new(&Batch { entries: vec![entry(3, 2, b"x")], ..Batch::default() }, None).finish(4, 0);
+        FrameBuilder::new(&LogBatch { entries: vec![entry(3, 2, b"x")], ..LogBatch::default() }, None)
+            .finish(4, 0);
     let at = wal.end;
     let mut data = vec![0; 8];
     data.extend(&forged);
     for shift in 0..8 {
         let entries = vec![entry(3, 2, &data[shift..])];
-        wal.write(&Batch { entries, ..Batch::default() }).unwrap();
+        wal.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();
     }
     drop(wal);
-    let (segment, bytes) = Segment::open(&segment::list(dir.path()).unwrap()[0]).unwrap();
+    let (segment, bytes) = WalSegment::open(&segment::list(dir.path()).unwrap()[0]).unwrap();
     let mut here = at as usize;
     while let Some(found) = frame::parse(&bytes, here, segment.salt) {
         assert_eq!(frame::find_after(&bytes[..found.end], here, segment.salt), None);
@@ -397,19 +400,19 @@ fn a_command_that_holds_a_frame_does_not_pass_for_one() {
 fn a_batch_larger_than_a_segment_has_one_of_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
-    let batch = Batch { entries: vec![entry(2, 2, &[5; 20_000])], ..Batch::default() };
+    let batch = LogBatch { entries: vec![entry(2, 2, &[5; 20_000])], ..LogBatch::default() };
     wal.write(&batch).unwrap();
     append(&mut wal, 3..9, 2, 100);
-    let whole = Model::of(&wal);
+    let whole = ReferenceLog::of(&wal);
     drop(wal);
-    assert_eq!(Model::of(&open(dir.path()).unwrap()), whole);
+    assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), whole);
 }
 
 #[test]
-fn compaction_gives_the_disk_back_and_keeps_the_hard_state() {
+fn compaction_frees_disk_space_and_keeps_hard_state() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
-    wal.write(&Batch { hard_state: Some(hard_state(5, 3, 1)), ..Batch::default() }).unwrap();
+    wal.write(&LogBatch { hard_state: Some(hard_state(5, 3, 1)), ..LogBatch::default() }).unwrap();
     append(&mut wal, 2..200, 5, 400);
     let before = segment::list(dir.path()).unwrap().len();
     wal.compact(190).unwrap();
@@ -417,7 +420,10 @@ fn compaction_gives_the_disk_back_and_keeps_the_hard_state() {
     assert!(before > 15 && after < 4, "{before} {after}");
     drop(wal);
     let wal = open(dir.path()).unwrap();
-    assert_eq!((wal.hard_state(), wal.truncated()), (hard_state(5, 3, 1), Position { index: 190, term: 5 }));
+    assert_eq!(
+        (wal.hard_state(), wal.truncated()),
+        (hard_state(5, 3, 1), LogPosition { index: 190, term: 5 })
+    );
     assert_eq!((wal.term(190), wal.term(189), wal.last().index), (Some(5), None, 199));
 }
 
@@ -430,15 +436,15 @@ fn fill_disk(wal: &mut Wal) {
 }
 
 #[test]
-fn what_found_no_space_is_taken_up_when_there_is_some() {
+fn write_on_full_disk_succeeds_on_retry() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     fill_disk(&mut wal);
     let mut refused = 0;
     for index in 2..40 {
-        let batch = Batch { entries: vec![entry(index, 2, &[index as u8; 500])], ..Batch::default() };
+        let batch = LogBatch { entries: vec![entry(index, 2, &[index as u8; 500])], ..LogBatch::default() };
         if let Err(error) = wal.write(&batch) {
-            assert!(error.lacks_space(), "{error}");
+            assert!(error.is_disk_full(), "{error}");
             assert_eq!(wal.last().index, index - 1);
             refused += 1;
             wal.write(&batch).unwrap();
@@ -446,23 +452,23 @@ fn what_found_no_space_is_taken_up_when_there_is_some() {
         wal.sync().unwrap();
     }
     assert_eq!(refused, 1);
-    let whole = Model::of(&wal);
+    let whole = ReferenceLog::of(&wal);
     drop(wal);
-    assert_eq!(Model::of(&open(dir.path()).unwrap()), whole);
+    assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), whole);
 }
 
 #[test]
-fn a_spare_segment_that_found_no_space_is_made_when_it_is_needed() {
+fn failed_spare_segment_is_recreated_on_demand() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     fill_disk(&mut wal);
-    wal.spare = Some(Spare::start(dir.path(), SMALL.segment_bytes));
+    wal.spare = Some(SpareSegment::start(dir.path(), SMALL.segment_bytes));
     append(&mut wal, 2..40, 2, 500);
     assert!(wal.segments.len() > 3);
 }
 
 #[test]
-fn what_a_failed_write_or_sync_left_is_put_right_before_the_log_goes_on() {
+fn failed_write_or_sync_is_repaired_before_the_next_frame() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..4, 2, 300);
@@ -476,9 +482,9 @@ fn what_a_failed_write_or_sync_left_is_put_right_before_the_log_goes_on() {
     wal.current().unwrap().write(&[0xff; 700], wal.end).unwrap();
     wal.torn = true;
     append(&mut wal, 4..40, 2, 300);
-    let whole = Model::of(&wal);
+    let whole = ReferenceLog::of(&wal);
     drop(wal);
-    assert_eq!(Model::of(&open(dir.path()).unwrap()), whole);
+    assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), whole);
 }
 
 #[test]
@@ -486,7 +492,7 @@ fn a_segment_that_got_its_first_frame_late_begins_with_the_hard_state_too() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     let voted = hard_state(3, 2, 1);
-    wal.write(&Batch { hard_state: Some(voted.clone()), ..Batch::default() }).unwrap();
+    wal.write(&LogBatch { hard_state: Some(voted.clone()), ..LogBatch::default() }).unwrap();
     append(&mut wal, 2..4, 3, 10);
     wal.sync().unwrap();
     wal.rotate(0).unwrap();
@@ -500,25 +506,26 @@ fn a_segment_that_got_its_first_frame_late_begins_with_the_hard_state_too() {
 }
 
 #[test]
-fn a_batch_that_is_taken_up_twice_is_there_once() {
+fn batch_written_twice_is_stored_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
-    let reset = Some(Position { index: 7, term: 2 });
-    let batch = Batch { reset, entries: vec![entry(8, 2, b"x"), entry(9, 2, b"y")], ..Batch::default() };
+    let reset = Some(LogPosition { index: 7, term: 2 });
+    let batch =
+        LogBatch { reset, entries: vec![entry(8, 2, b"x"), entry(9, 2, b"y")], ..LogBatch::default() };
     wal.write(&batch).unwrap();
-    let once = Model::of(&wal);
+    let once = ReferenceLog::of(&wal);
     wal.write(&batch).unwrap();
-    assert_eq!(Model::of(&wal), once);
+    assert_eq!(ReferenceLog::of(&wal), once);
     drop(wal);
-    assert_eq!(Model::of(&open(dir.path()).unwrap()), once);
+    assert_eq!(ReferenceLog::of(&open(dir.path()).unwrap()), once);
 }
 
 #[test]
 fn after_an_error_nothing_is_written_any_more() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
-    let gap = Batch { entries: vec![entry(9, 2, b"x"), entry(11, 2, b"x")], ..Batch::default() };
-    assert!(matches!(wal.write(&gap), Err(LogError::Misuse(_))));
-    let fine = Batch { hard_state: Some(hard_state(9, 9, 9)), ..Batch::default() };
-    assert!(matches!(wal.write(&fine), Err(LogError::Stopped)));
+    let gap = LogBatch { entries: vec![entry(9, 2, b"x"), entry(11, 2, b"x")], ..LogBatch::default() };
+    assert!(matches!(wal.write(&gap), Err(RaftLogError::Misuse(_))));
+    let fine = LogBatch { hard_state: Some(hard_state(9, 9, 9)), ..LogBatch::default() };
+    assert!(matches!(wal.write(&fine), Err(RaftLogError::Stopped)));
 }

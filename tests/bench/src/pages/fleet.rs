@@ -1,0 +1,184 @@
+//! Simulated clusters: each exports its share of the services and reports its proxies and traffic.
+
+use super::PagesArgs;
+use crate::agents::member::{Registrar, SimulatedMember};
+use crate::agents::session::SimulatedSession;
+use crate::agents::{catalog, key};
+use anyhow::{Context, Result, bail};
+use sealane_core::diagnostics::summary::CONNECT_LATENCY_BUCKETS_US;
+use sealane_core::name::ServiceKey;
+use sealane_demo::harness::{LocalFederation, LocalLab};
+use sealane_proto::federation::v1 as pb;
+use sealane_proto::federation::v1::discovery_client::DiscoveryClient;
+use sealane_proto::federation::v1::watch_reply::Kind;
+use sealane_proto::federation::v1::watch_request::Kind as Request;
+use sealane_proto::summary::v1 as summary;
+use sealane_proto::types::v1::Revision;
+use sealane_proto::{Wire, hello};
+use sealane_trust::clock;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{interval, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+/// The network of all clusters.
+const NETWORK: &str = "lan";
+/// The number of clusters that join concurrently.
+const ENROLL_CONCURRENCY: usize = 16;
+/// The timeout for a new cluster's first view.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between summaries, as in a real agent.
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of proxies in each summary.
+const PROXIES: usize = 20;
+/// The remaining lifetime of the proxies' certificates.
+const CERTIFICATE_TTL_MS: u64 = 24 * 3600 * 1000;
+
+/// The federation and its clusters.
+pub(super) struct ClusterFleet {
+    pub(super) federation: LocalFederation,
+    /// Each cluster's session and one of its exported services.
+    sessions: Vec<(SimulatedSession, ServiceKey)>,
+    watches: JoinSet<Result<()>>,
+    changes: usize,
+}
+
+impl ClusterFleet {
+    /// # Errors
+    /// Fails if a cluster is not admitted or does not get its view.
+    pub(super) async fn start(lab: &LocalLab, args: &PagesArgs) -> Result<Self> {
+        let federation = LocalFederation::of(lab, args.servers).await?;
+        let registrar = Registrar::of(&federation)?;
+        let mut fleet =
+            ClusterFleet { federation, sessions: Vec::new(), watches: JoinSet::new(), changes: 0 };
+        let numbers: Vec<usize> = (0..args.clusters).collect();
+        for together in numbers.chunks(ENROLL_CONCURRENCY) {
+            let mut joining = JoinSet::new();
+            for number in together {
+                let more = usize::from(*number < args.services % args.clusters);
+                joining.spawn(connect(registrar.clone(), *number, args.services / args.clusters + more));
+            }
+            let mut synced = Vec::new();
+            for joined in joining.join_all().await {
+                let JoinedMember { member, channel, session, exports } = joined?;
+                let service = exports.first().context("a cluster exports nothing")?.clone();
+                let (synced_tx, synced_rx) = oneshot::channel();
+                fleet.watches.spawn(watch(member, channel, exports, synced_tx));
+                fleet.sessions.push((session, service));
+                synced.push(synced_rx);
+            }
+            for synced_rx in synced {
+                timeout(VIEW_TIMEOUT, synced_rx).await.context("a view was not received in time")??;
+            }
+        }
+        Ok(fleet)
+    }
+
+    /// Changes the address of a service's endpoint, in a different cluster each time.
+    pub(super) async fn change(&mut self) -> Result<()> {
+        let count = self.sessions.len();
+        let (session, service) = self.sessions.get_mut(self.changes % count).context("nobody is there")?;
+        // Alternate the address between rounds.
+        let value = if (self.changes / count).is_multiple_of(2) { 2 } else { 1 };
+        self.changes += 1;
+        session.write(&[catalog::endpoint(service, value)?]).await
+    }
+
+    /// # Errors
+    /// Fails if a watch has ended, which would understate the load.
+    pub(super) fn check_watches(&mut self) -> Result<()> {
+        match self.watches.try_join_next() {
+            None => Ok(()),
+            Some(ended) => {
+                ended??;
+                bail!("a watch ended");
+            }
+        }
+    }
+}
+
+/// A simulated cluster that has joined and published its catalog.
+struct JoinedMember {
+    member: SimulatedMember,
+    channel: Channel,
+    session: SimulatedSession,
+    exports: Vec<ServiceKey>,
+}
+
+/// Connects one cluster. Each cluster exports services from its own namespace, and imports those of the previous cluster.
+async fn connect(registrar: Registrar, number: usize, services: usize) -> Result<JoinedMember> {
+    let member = registrar.enrol(&format!("c{number}")).await?;
+    let channel = member.channel(&registrar.servers[number % registrar.servers.len()])?;
+    let mut session = SimulatedSession::open(&member, channel.clone()).await?;
+    let own = format!("team-{number}");
+    let exports = (0..services).map(|at| key(&own, &format!("api-{at}"))).collect::<Result<Vec<_>>>()?;
+    let before = format!("team-{}", number.saturating_sub(1));
+    session.write(&catalog::full_catalog(&member, NETWORK, &[before.as_str()], &exports)?).await?;
+    Ok(JoinedMember { member, channel, session, exports })
+}
+
+/// Watches and acknowledges the view, and sends simulated summaries.
+async fn watch(
+    member: SimulatedMember,
+    channel: Channel,
+    exports: Vec<ServiceKey>,
+    synced: oneshot::Sender<()>,
+) -> Result<()> {
+    let (requests, stream) = mpsc::channel(4);
+    let hello = Some(hello::hello(Some(member.federation)));
+    let subscribe = pb::Subscribe { hello, ..Default::default() };
+    requests.send(pb::WatchRequest { kind: Some(Request::Subscribe(subscribe)) }).await?;
+    let mut replies = DiscoveryClient::new(channel).watch(ReceiverStream::new(stream)).await?.into_inner();
+    let (mut synced, mut beats) = (Some(synced), interval(SUMMARY_INTERVAL));
+    loop {
+        let kind = tokio::select! {
+            reply = replies.message() => match reply?.context("the server ended the watch")?.kind {
+                Some(Kind::Delta(delta)) => Request::Applied(applied(delta.revision)),
+                Some(Kind::Synced(done)) => {
+                    if let Some(synced) = synced.take() {
+                        // The receiver may have timed out.
+                        let _ = synced.send(());
+                    }
+                    Request::Applied(applied(done.revision))
+                }
+                _ => continue,
+            },
+            _ = beats.tick() => Request::Summary(healthy_summary(&exports)),
+        };
+        requests.send(pb::WatchRequest { kind: Some(kind) }).await?;
+    }
+}
+
+fn applied(revision: Option<Revision>) -> pb::Applied {
+    pb::Applied { revision, ..pb::Applied::default() }
+}
+
+/// A typical agent summary, without failures.
+fn healthy_summary(exports: &[ServiceKey]) -> summary::Summary {
+    let now = clock::now().0;
+    let proxy = |number: usize| summary::Proxy {
+        role: summary::ProxyRole::Sidecar.into(),
+        pod: format!("team/api-{number}"),
+        revision: Some(Revision::default()),
+        not_after_ms: now + CERTIFICATE_TTL_MS,
+        ..summary::Proxy::default()
+    };
+    let traffic = |service: &ServiceKey| summary::Traffic {
+        service: Some(service.to_wire()),
+        side: summary::Side::Called.into(),
+        connections: 1_000,
+        sent: 1_000_000,
+        received: 10_000_000,
+        waited: vec![50; CONNECT_LATENCY_BUCKETS_US.len() + 1],
+        ..summary::Traffic::default()
+    };
+    summary::Summary {
+        now_ms: now,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        proxies: (0..PROXIES).map(proxy).collect(),
+        traffic: exports.iter().map(traffic).collect(),
+        ..summary::Summary::default()
+    }
+}

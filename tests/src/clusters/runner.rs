@@ -1,0 +1,76 @@
+//! Runs a test with its own clusters, and removes them whether it passes or fails.
+
+use super::layout::{Plan, Topology, plan};
+use super::{Environment, Place, down};
+use crate::{alone, beside_others, skip, tools};
+use anyhow::Result;
+use std::sync::{Mutex, PoisonError};
+
+/// Two clusters on one flat network: `east` with both address families, `west` with IPv4 alone.
+///
+/// # Panics
+/// Never: the plan is constant.
+#[must_use]
+pub fn two_flat_clusters() -> Vec<Plan> {
+    plan(2, Topology::Flat, &["east".to_owned()]).expect("two clusters, of which one is named east")
+}
+
+/// Ensures that only one test in this process has clusters at a time. `./test` decides which tests run in other processes
+/// meanwhile.
+static CLUSTERS_LOCK: Mutex<()> = Mutex::new(());
+
+/// Runs a test [`beside_no_clusters`] with its own state directory, and removes its clusters afterwards. On failure, first
+/// prints the logs of Sealane's pods. Skips with a warning if clusters cannot run here.
+///
+/// # Panics
+/// Panics if the test fails.
+pub fn in_clusters(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
+    if can_run(name) {
+        beside_no_clusters(async || with_place(test).await);
+    }
+}
+
+/// Runs a test while no other test of this process has clusters. The test starts and removes its own.
+///
+/// # Panics
+/// Panics if the test fails.
+pub fn beside_no_clusters(test: impl AsyncFnOnce() -> Result<()>) {
+    let _clusters = CLUSTERS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    beside_others(test);
+}
+
+/// Like `in_clusters`, but runs the test [`alone`].
+///
+/// # Panics
+/// Panics if the test fails.
+pub fn in_clusters_alone(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
+    if can_run(name) {
+        alone(async || with_place(test).await);
+    }
+}
+
+/// Whether this machine can run test clusters. If not, the test is skipped.
+fn can_run(name: &str) -> bool {
+    let needed = [&tools::API_SERVER, &tools::KUBELET, &tools::COREDNS, &tools::HELM];
+    let reason = match rustix::process::geteuid().is_root() {
+        true => tools::missing(&needed),
+        false => Some("nodes are made of namespaces, which needs root".to_owned()),
+    };
+    if let Some(reason) = &reason {
+        skip(name, reason);
+    }
+    reason.is_none()
+}
+
+async fn with_place(test: impl AsyncFnOnce(Place) -> Result<()>) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = Place::at(&folder.path().join("clusters"))?;
+    let result = test(place.clone()).await;
+    if result.is_err()
+        && let Ok(environment) = Environment::running(place.clone())
+    {
+        eprintln!("{}", environment.diagnose_all().await);
+    }
+    let cleared = down(&place).await;
+    result.and(cleared)
+}

@@ -1,0 +1,52 @@
+//! Backoff for tests that poll with kubectl.
+//!
+//! Tests poll in tight loops, and each kubectl takes CPU from what they wait for. So a repeated query is delayed, longer
+//! each time. A different query is not delayed.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The delay before the first repeat. Each further delay is longer by this much.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+/// The maximum delay.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+/// For each recent query: when it finished, and the delay before a repeat.
+type RecentQueries = BTreeMap<String, (Instant, Duration)>;
+
+static RECENT_QUERIES: Mutex<RecentQueries> = Mutex::new(BTreeMap::new());
+
+fn recent_queries() -> MutexGuard<'static, RecentQueries> {
+    RECENT_QUERIES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs a query after its backoff. `query` identifies both the cluster and the command.
+pub(crate) async fn with_backoff<T>(query: String, asking: impl Future<Output = T>) -> T {
+    let last = recent_queries().get(&query).copied().filter(|(at, _)| at.elapsed() < MAX_BACKOFF);
+    if let Some((at, pause)) = last {
+        tokio::time::sleep(pause.saturating_sub(at.elapsed())).await;
+    }
+    let answer = asking.await;
+    let mut all = recent_queries();
+    all.retain(|_, (at, _)| at.elapsed() < MAX_BACKOFF);
+    all.insert(
+        query,
+        (Instant::now(), last.map_or(INITIAL_BACKOFF, |(_, pause)| MAX_BACKOFF.min(pause + INITIAL_BACKOFF))),
+    );
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn repeated_query_backs_off() {
+        let start = Instant::now();
+        for _ in 0..3 {
+            assert_eq!(with_backoff("is it there?".to_owned(), async { 7 }).await, 7);
+        }
+        assert!(start.elapsed() >= 3 * INITIAL_BACKOFF);
+    }
+}

@@ -1,0 +1,221 @@
+//! Builds released versions for upgrade and mixed-version tests. Each is built once, from this checkout's history, into the
+//! tool cache.
+//!
+//! Invariant: only crates are downloaded, and this build's own artifacts are not changed. Without the Git history (a shallow
+//! clone, a tarball) there is no substitute for the release, and the test is skipped.
+
+use crate::{binary, charts, tools};
+use anyhow::{Context, Result, ensure};
+use rustix::fs::{FlockOperation, flock};
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+/// The features that dependencies have in a build of the current workspace. Without them, Cargo would recompile these
+/// dependencies and all their dependents, such as rustls and the Kubernetes types.
+const FEATURES: &str = "tokio/test-util,ring/std,jiff/tz-system,jiff/tzdb-zoneinfo";
+
+/// The commit of the first release.
+const FIRST_COMMIT: &str = "0647be0a30983fd1eb7da3088e26aef6baa5c528";
+
+/// Which released version a test needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReleaseChoice {
+    /// The first release. It has no sessions, uses command version 3, and runs its gateway as a StatefulSet.
+    First,
+    /// The release that `tests/former-commit` names.
+    Latest,
+}
+
+/// A released version to upgrade from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PreviousRelease {
+    /// The version name of its charts and image.
+    pub version: String,
+    /// The path of its `sealane` binary.
+    pub binary: PathBuf,
+    /// The directory of the release's charts.
+    pub charts: PathBuf,
+}
+
+impl PreviousRelease {
+    /// The cache paths for a commit, which may not be built yet.
+    fn of(commit: &str) -> Result<Self> {
+        let short = commit.get(..12).context("a hash is longer")?;
+        let folder = tools::cache()?.join(format!("former-{short}"));
+        Ok(PreviousRelease {
+            version: format!("0.0.0-g{short}"),
+            binary: folder.join("sealane"),
+            charts: folder.join("charts"),
+        })
+    }
+}
+
+/// Why the release is unavailable, if it is neither built nor in the Git history.
+#[must_use]
+pub fn missing(release: ReleaseChoice) -> Option<String> {
+    // `find` reports any other error.
+    let commit = commit(release).ok()?;
+    if PreviousRelease::of(&commit).ok()?.binary.exists() {
+        return None;
+    }
+    is_known(&commit).err().map(|why| absent(&commit, &why))
+}
+
+fn absent(commit: &str, why: &anyhow::Error) -> String {
+    format!(
+        "the former version, {commit}, is not in the history of this checkout ({why:#}): fetch all of it \
+         (`git fetch --unshallow`), or run this in a whole clone"
+    )
+}
+
+/// Returns the release, building it first if needed.
+///
+/// # Errors
+/// Fails if the release is [`missing`] or cannot be built, or the cache directory is unknown.
+pub fn find(release: ReleaseChoice) -> Result<PreviousRelease> {
+    let commit = commit(release)?;
+    let previous = PreviousRelease::of(&commit)?;
+    if !previous.binary.exists() {
+        let folder = previous.binary.parent().context("it has a folder")?;
+        make(&commit, folder).with_context(|| format!("can not build the former version, {commit}"))?;
+    }
+    log_uncaptured(&format!("the former version is {commit}"));
+    Ok(previous)
+}
+
+/// The full commit hash of a release.
+fn commit(release: ReleaseChoice) -> Result<String> {
+    if release == ReleaseChoice::First {
+        return Ok(FIRST_COMMIT.to_owned());
+    }
+    let path = charts::root().join("tests/former-commit");
+    let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+    let stated = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
+    let whole = stated.len() == 40 && stated.bytes().all(|b| b.is_ascii_hexdigit());
+    ensure!(whole, "{}: {stated:?} is no whole hash of a commit", path.display());
+    Ok(stated.to_owned())
+}
+
+/// Checks that a commit is in this checkout's history.
+///
+/// # Errors
+/// Fails with Git's message if it is not.
+pub fn is_known(commit: &str) -> Result<()> {
+    let asked = git().args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
+    let asked = asked.context("can not run git")?;
+    ensure!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr).trim());
+    Ok(())
+}
+
+fn git() -> Command {
+    let mut git = Command::new("git");
+    git.arg("-C").arg(charts::root()).stdin(Stdio::null());
+    git
+}
+
+/// Builds a release. The binary is moved into place last, so its presence means that the build is complete.
+fn make(commit: &str, folder: &Path) -> Result<()> {
+    std::fs::create_dir_all(folder).with_context(|| format!("can not make {}", folder.display()))?;
+    // One lock for all releases: their crates have the same names in the build directory.
+    let lock = File::create(folder.with_file_name("former.lock")).context("can not make the lock")?;
+    flock(&lock, FlockOperation::LockExclusive).context("can not lock the folder")?;
+    let built = folder.join("sealane");
+    if built.exists() {
+        return Ok(());
+    }
+    let begun = Instant::now();
+    log_uncaptured(&format!("building the former version, {commit} (once)"));
+    let [source, target, charts] = ["source", "target", "charts"].map(|name| folder.join(name));
+    for unfinished in [&source, &target, &charts] {
+        remove(unfinished)?;
+    }
+    unpack(commit, &source)?;
+    copy_profiles(&source)?;
+    cargo(&source, &target)?;
+    let move_to = |from: PathBuf, to: &Path| {
+        std::fs::rename(&from, to).with_context(|| format!("can not move {}", from.display()))
+    };
+    move_to(source.join("charts"), &charts)?;
+    move_to(target.join("debug/sealane"), &built)?;
+    remove(&source)?;
+    remove(&target)?;
+    log_uncaptured(&format!("building the former version: done, {} s", begun.elapsed().as_secs()));
+    Ok(())
+}
+
+fn remove(folder: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("can not remove {}", folder.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Extracts a commit's sources.
+pub(crate) fn unpack(commit: &str, source: &Path) -> Result<()> {
+    std::fs::create_dir_all(source).with_context(|| format!("can not make {}", source.display()))?;
+    let mut archive =
+        git().args(["archive", commit]).stdout(Stdio::piped()).spawn().context("can not run git")?;
+    let bytes = archive.stdout.take().context("git has no output")?;
+    // Set mtimes to now, because Cargo assumes that a file older than an artifact is unchanged.
+    let unpacked = Command::new("tar").args(["-x", "-m", "-C"]).arg(source).stdin(bytes).status();
+    let archived = archive.wait().context("git was not waited for")?;
+    let unpacked = unpacked.context("can not run tar")?;
+    ensure!(archived.success() && unpacked.success(), "git archive: {archived}, tar: {unpacked}");
+    Ok(())
+}
+
+/// Copies today's Cargo profiles into the old sources, so that dependencies need no rebuild.
+fn copy_profiles(source: &Path) -> Result<()> {
+    let profiles = "\n[profile.";
+    let read = |folder: &Path| {
+        let path = folder.join("Cargo.toml");
+        std::fs::read_to_string(&path).with_context(|| format!("can not read {}", path.display()))
+    };
+    let (previous, today) = (read(source)?, read(&charts::root())?);
+    let (what, _) = previous.split_once(profiles).context("the former Cargo.toml ends with no profiles")?;
+    let (_, how) = today.split_once(profiles).context("Cargo.toml ends with no profiles")?;
+    std::fs::write(source.join("Cargo.toml"), format!("{what}{profiles}{how}"))
+        .context("can not write Cargo.toml")
+}
+
+/// Builds `sealane` with the artifacts of this build's dependencies, which takes a minute or two instead of many.
+///
+/// Cargo identifies workspace packages by their relative path, so old and current crates would overwrite each other's
+/// artifacts. A debug-info setting keeps them apart: it applies only to workspace crates, and no other build uses that
+/// value.
+fn cargo(source: &Path, target: &Path) -> Result<()> {
+    let mut cargo = binary::cargo();
+    cargo.current_dir(source);
+    // Cargo sets features only for the dependencies of the packages that are named.
+    cargo.args(["build", "--locked", "-p", "sealane", "-p", "sealane-trust", "--bin", "sealane"]);
+    cargo.args(["--features", FEATURES]);
+    cargo.env("CARGO_PROFILE_DEV_DEBUG", "line-directives-only").env("CARGO_INCREMENTAL", "0");
+    // Put the binaries in a separate target directory, but share the intermediate artifacts.
+    cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", binary::build_folder()?);
+    let status = cargo.status().context("can not run cargo")?;
+    ensure!(status.success(), "`cargo build` failed ({status})");
+    Ok(())
+}
+
+/// Prints directly to stderr, bypassing the test's output capture, so that a waiting user sees progress.
+fn log_uncaptured(what: &str) {
+    let _nobody_reads = writeln!(std::io::stderr(), "{what}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_commit_is_detected() {
+        assert_eq!(commit(ReleaseChoice::Latest).unwrap().len(), 40);
+        let (nobody, why) = ("0".repeat(40), is_known(&"0".repeat(40)).unwrap_err());
+        let said = absent(&nobody, &why);
+        assert!(said.contains(&nobody) && said.contains("git fetch --unshallow"), "{said}");
+    }
+}

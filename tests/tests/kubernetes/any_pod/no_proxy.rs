@@ -1,0 +1,136 @@
+//! Pods without a proxy call ClusterSetIP and headless Services. No other client can use their identity, and their traffic
+//! between clusters is encrypted.
+
+use super::NAME;
+use crate::clusters::{POD_START_TIMEOUT, exec};
+use crate::first_call::node;
+use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::wait::until_true;
+use sealane_tests::charts::NAMESPACE;
+use sealane_tests::clusters::{Environment, ISOLATION_NAMESPACE, PLAINTEXT_NODE_PORT, export, shop};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+const HEADLESS: &str = "nodes.shop.svc.clusterset.local.";
+/// The prefix of both clusters' Service addresses, which no pod has.
+const SERVICE_IP_PREFIX: &str = "10.120.";
+
+pub(super) async fn pods_without_a_proxy_call(
+    environment: &Environment,
+    pods: &BTreeSet<String>,
+) -> Result<()> {
+    called(environment, pods).await?;
+    headless(environment, pods).await?;
+    refused(environment).await?;
+    traffic_is_encrypted(environment).await
+}
+
+/// A command that opens one connection and reads the server's greeting.
+fn call(address: &str, port: u16) -> String {
+    format!("nc -w 3 {address} {port} </dev/null")
+}
+
+/// The pod that answers one call from `east`.
+async fn responding_pod(environment: &Environment, address: &str, port: u16) -> Result<String> {
+    let said = environment.shell("east", &call(address, port)).await?;
+    let name = said.trim().strip_prefix("here is ").with_context(|| format!("{address} says {said:?}"))?;
+    Ok(name.to_owned())
+}
+
+/// Checks that all exported pods respond, and no others.
+async fn called(environment: &Environment, pods: &BTreeSet<String>) -> Result<()> {
+    let mut answered = BTreeSet::new();
+    until_true(&format!("{pods:?} answer"), POD_START_TIMEOUT, async || {
+        let name = responding_pod(environment, NAME, 80).await?;
+        answered.insert(name);
+        ensure!(answered.is_subset(pods), "{answered:?} do");
+        Ok(answered == *pods)
+    })
+    .await
+    .map(drop)
+}
+
+/// A headless name never resolves to a remote pod's address. Eventually it has one address per pod, which forwards to that
+/// pod.
+async fn headless(environment: &Environment, pods: &BTreeSet<String>) -> Result<()> {
+    environment.apply("west", &export("nodes").to_string()).await?;
+    let mut addresses = BTreeSet::new();
+    until_true(&format!("{HEADLESS} has an address for each pod"), POD_START_TIMEOUT, async || {
+        let said = environment.shell("east", &format!("dig +short {HEADLESS} A")).await?;
+        addresses.extend(said.lines().map(str::to_owned));
+        Ok(said.lines().count() == pods.len())
+    })
+    .await?;
+    let foreign: Vec<&String> =
+        addresses.iter().filter(|address| !address.starts_with(SERVICE_IP_PREFIX)).collect();
+    ensure!(foreign.is_empty(), "{HEADLESS} had {foreign:?}");
+    until_true(&format!("{addresses:?} lead to {pods:?}"), POD_START_TIMEOUT, async || {
+        let mut answered = BTreeSet::new();
+        for address in &addresses {
+            let name = responding_pod(environment, address, 8080).await?;
+            answered.insert(name);
+        }
+        ensure!(answered == *pods && addresses.len() == pods.len(), "they lead to {answered:?}");
+        Ok(true)
+    })
+    .await
+    .map(drop)
+}
+
+/// A host-network pod has the node's address, which does not identify it, so its calls are refused while others succeed. An
+/// Event says why.
+async fn refused(environment: &Environment) -> Result<()> {
+    let mut pod = shop("another")["items"][2].clone();
+    pod["metadata"]["name"] = json!("host");
+    pod["spec"]["hostNetwork"] = json!(true);
+    environment.apply("east", &pod.to_string()).await?;
+    let wait =
+        ["wait", "--namespace=shop", "--for=condition=Ready", "pod/host", "pod/client", "--timeout=55s"];
+    environment.kubectl("east", &wait).await?;
+    let address = ["get", "--namespace=shop", "serviceimport/echo", "--output=jsonpath={.spec.ips[0]}"];
+    let address = environment.kubectl("east", &address).await?;
+    let ask = format!("{}; echo asked", call(&address, 80));
+    for _ in 0..5 {
+        let host = ["exec", "--namespace=shop", "host", "--", "sh", "-c", &ask];
+        let said = environment.kubectl("east", &host).await?;
+        ensure!(said == "asked\n", "a pod on the network of its node is answered {said:?}");
+        let said = exec(environment, "east", &["sh", "-c", &ask]).await?;
+        ensure!(said.starts_with("here is "), "another pod is answered {said:?}");
+    }
+    let messages = "--output=jsonpath={.items[?(@.reason=='CallRefused')].message}";
+    until_true("an Event says why", POD_START_TIMEOUT, async || {
+        let said =
+            environment.kubectl("east", &["get", "events", "--namespace", NAMESPACE, messages]).await?;
+        ensure!(said.contains("to shop/echo: its address belongs to no pod"), "the Events say {said:?}");
+        Ok(true)
+    })
+    .await
+    .map(drop)
+}
+
+/// A packet capture between the clusters shows neither request nor response. Without the gateways it shows both.
+async fn traffic_is_encrypted(environment: &Environment) -> Result<()> {
+    let mut letters = export(ISOLATION_NAMESPACE);
+    letters["metadata"]["namespace"] = json!(ISOLATION_NAMESPACE);
+    environment.apply("west", &letters.to_string()).await?;
+    let texts = ["is-anybody-there", "here is west"];
+    let read = async |address: &str, port: u16| {
+        let ask = format!("echo {} | nc -w 3 {address} {port}", texts[0]);
+        let asked = async || {
+            until_true(&format!("{address} answers"), POD_START_TIMEOUT, async || {
+                let said = environment.shell("east", &ask).await?;
+                ensure!(said.trim() == texts[1], "it says {said:?}");
+                Ok(true)
+            })
+            .await
+            .map(drop)
+        };
+        environment.overheard(&texts, asked).await
+    };
+    let heard =
+        read(&format!("{ISOLATION_NAMESPACE}.{ISOLATION_NAMESPACE}.svc.clusterset.local."), 42).await?;
+    ensure!(heard.is_empty(), "{heard:?} can be read between the clusters");
+    let heard = read(&node(environment, "west")?, PLAINTEXT_NODE_PORT).await?;
+    ensure!(heard.len() == texts.len(), "of what is not encrypted only {heard:?} was heard");
+    Ok(())
+}

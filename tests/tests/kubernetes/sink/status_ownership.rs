@@ -1,0 +1,128 @@
+//! Ownership of a ServiceExport's status: the sink leaves another controller's status alone, and still writes everything
+//! else.
+
+use super::*;
+use sealane_agent_model::catalog::ExportShard;
+use sealane_core::model::service::{Export, InvalidExportReason};
+use sealane_core::time::Millis;
+
+/// Sets the export `shop/web` to be invalid for this reason.
+fn exported(fixture: &mut SinkFixture, reason: InvalidExportReason) {
+    fixture.set_imports(&[import("cart", &["10.2.0.3"])]);
+    let export = Export { spec: Err(reason), importers: None, created: Millis(1) };
+    let shard = ExportShard {
+        without_sessions: false,
+        export,
+        backends: BTreeMap::new(),
+        notes: Vec::new(),
+        generation: Some(1),
+    };
+    fixture.common.send_modify(|common| {
+        let common = Arc::make_mut(common.as_mut().expect("it was just made"));
+        let mut catalog = LocalCatalog::clone(&common.catalog);
+        catalog.shards.insert(ServiceKey::parse("shop/web").unwrap(), Arc::new(shard));
+        common.catalog = Arc::new(catalog);
+    });
+}
+
+/// Writes the condition `Valid` as another field manager.
+pub(super) async fn write_status(plane: &ControlPlane, what: &str, who: &str, message: &str) -> Result<()> {
+    let condition = json!({"type": "Valid", "status": "True", "reason": "Valid", "message": message,
+        "lastTransitionTime": "2026-01-02T03:04:05Z"});
+    let status = json!({"status": {"conditions": [condition]}}).to_string();
+    let manager = format!("--field-manager={who}");
+    let words =
+        ["patch", what, "--namespace=shop", "--subresource=status", "--type=merge", &manager, "--patch"];
+    plane.kubectl(&[&words[..], &[&status]].concat()).await.map(drop)
+}
+
+async fn wait_for_message(fixture: &SinkFixture, message: &str) -> Result<()> {
+    until_true(&format!("the export says {message:?}"), WAIT_TIMEOUT, async || {
+        let export = fixture.get("serviceexport/web").await?;
+        let said = export["status"]["conditions"][0]["message"].clone();
+        ensure!(said == message, "it says {said}; {:?}", fixture.output_error());
+        Ok(true)
+    })
+    .await
+    .map(drop)
+}
+
+/// The arguments of the kubectl command that the report on an export suggests.
+fn suggested_kubectl_args(told: &str) -> Vec<String> {
+    let (_, words) = told.split_once("kubectl ").unwrap_or_default();
+    let (words, patch) = words.split_once(" --patch ").unwrap_or_default();
+    let mut words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
+    words.push(format!("--patch={}", patch.trim_matches('\'')));
+    words
+}
+
+#[test]
+fn export_of_another_controller_is_left_alone_and_blocks_nothing() {
+    let name = "export_of_another_controller_is_left_alone_and_blocks_nothing";
+    with_plane(name, async |lab| {
+        let mut fixture = SinkFixture::new(lab, 20).await?;
+        let web = ServiceKey::parse("shop/web")?;
+        // The API server tracks field managers only on objects that already have managed fields.
+        for (metadata, who) in [
+            (json!({"name": "web", "namespace": "shop", "labels": {"team": "a"}}), "lighthouse-agent"),
+            (json!({"name": "web", "namespace": "shop"}), "somebody unnamed"),
+        ] {
+            fixture.stop().await?;
+            let export = json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport",
+                "metadata": metadata});
+            fixture.plane.apply(&export.to_string()).await?;
+            write_status(&fixture.plane, "serviceexport/web", "lighthouse-agent", "theirs").await?;
+            let before = fixture.get("serviceexport/web").await?;
+            fixture.start().await?;
+            exported(&mut fixture, InvalidExportReason::NoService);
+            fixture.ready("cart").await?;
+            let mut troubles = fixture.import_errors.subscribe();
+            let told = troubles.wait_for(|told| told.contains_key(&web)).await?[&web].clone();
+            ensure!(
+                told.starts_with(&format!("{who} writes the status of ServiceExport shop/web")),
+                "{told}"
+            );
+            assert_eq!(fixture.get("serviceexport/web").await?, before);
+
+            let words = suggested_kubectl_args(&told);
+            fixture.plane.kubectl(&words.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            wait_for_message(&fixture, "there is no Service shop/web").await?;
+            troubles.wait_for(|told| !told.contains_key(&web)).await?;
+            fixture.plane.kubectl(&["delete", "serviceexport/web", "--namespace=shop"]).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn export_status_stays_managed_after_managed_fields_reset_or_manual_edit() {
+    let name = "export_status_stays_managed_after_managed_fields_reset_or_manual_edit";
+    with_plane(name, async |lab| {
+        let mut fixture = SinkFixture::new(lab, 21).await?;
+        let export = r#"{"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport",
+            "metadata": {"name": "web", "namespace": "shop"}}"#;
+        fixture.plane.apply(export).await?;
+        exported(&mut fixture, InvalidExportReason::NoService);
+        wait_for_message(&fixture, "there is no Service shop/web").await?;
+
+        fixture.stop().await?;
+        let bare = r#"{"metadata": {"managedFields": [{}]}}"#;
+        let words = ["patch", "serviceexport/web", "--namespace=shop", "--type=merge", "--patch", bare];
+        fixture.plane.kubectl(&words).await?;
+        fixture.start().await?;
+        exported(&mut fixture, InvalidExportReason::InvalidServiceType);
+        let message = "Service shop/web is of a type that can not be exported";
+        wait_for_message(&fixture, message).await?;
+
+        // A manual edit of the `Ready` condition, which the sink owns.
+        let patch = r#"[{"op": "replace", "path": "/status/conditions/1/message", "value": "never"}]"#;
+        let words = ["patch", "serviceexport/web", "--namespace=shop", "--subresource=status", "--type=json"];
+        fixture.plane.kubectl(&[&words[..], &["--patch", patch]].concat()).await?;
+        until_true("Ready says what it said", WAIT_TIMEOUT, async || {
+            let export = fixture.get("serviceexport/web").await?;
+            Ok(export["status"]["conditions"][1]["message"] == "the export is not valid")
+        })
+        .await?;
+        Ok(())
+    });
+}
