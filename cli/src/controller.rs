@@ -22,7 +22,6 @@ pub use reconciler::{AttendArgs, attend};
 
 use crate::backup::{CredentialArgs, Place};
 use clap::{Args, Subcommand};
-use sealane_agent_k8s::REQUEST;
 use sealane_core::name::TrustDomain;
 use std::path::PathBuf;
 

@@ -10,7 +10,6 @@ pub use summary::{Besides, sum_up};
 pub use window::Window;
 
 use crate::dns::DnsMetrics;
-use crate::monotonic::now_ms;
 use sealane_agent_model::index::Index;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::Held;
@@ -19,6 +18,7 @@ use sealane_core::diagnostics::summary::{Experience, Failure, Side, SidecarFault
 use sealane_core::name::{Namespace, NetworkName, PodKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
+use sealane_runtime::monotonic_clock::now_ms;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;

@@ -9,7 +9,6 @@ pub mod args;
 pub mod connection_stats;
 pub mod dns;
 pub mod health;
-mod monotonic;
 pub mod proxy_api;
 pub mod status;
 pub mod uplink;

@@ -1,7 +1,7 @@
 //! The sink of a Kubernetes cluster: ServiceImports, derived Services, EndpointSlices and conditions, by server-side
 //! apply.
 //!
-//! What decides is pure: [`plan`] holds what should be against what was [`seen`], for one service at a time. Laws: only
+//! What decides is pure: [`plan`] holds what should be against what was seen ([`cache`]), for one service at a time. Laws: only
 //! the holder of the Lease writes; nothing is written before everything was read once, and nothing of others is
 //! touched; what was written at a higher revision stays; an object is removed only if it has our label and our entry in
 //! its `managedFields`. All replicas watch, so that the next holder need not read first.

@@ -7,8 +7,8 @@
 use super::message::{MAX_REQUEST, Transport, respond};
 use super::metrics::DnsMetrics;
 use super::zone::Zone;
-use crate::monotonic::now_ms;
 use sealane_runtime::acceptor;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};

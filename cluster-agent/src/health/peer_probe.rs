@@ -2,7 +2,7 @@
 //!
 //! In one flat network clusters need no gateways, and then nobody would bear witness on a cluster that lost its power. So the
 //! agent asks a few endpoints of each such cluster once a second whether somebody is there, without harm to any application:
-//! [`offer`] says whom it may ask, [`witness`] how and how often, and what the answers prove, and [`ask`] connects. What answered is
+//! [`targets`] says whom it may ask, [`state`] how and how often, and what the answers prove, and [`connect`] connects. What answered is
 //! remembered, on disk too, while the cluster is a peer: a cluster that is withdrawn shows no endpoints any more, and would
 //! never be seen to come back.
 //!

@@ -1,6 +1,6 @@
 //! AccessPolicies (`sealane.dev/v1alpha1`): who may call which pods, and whether callers have to encrypt.
 //!
-//! Law: an invalid policy admits nobody, and rejects plaintext callers. `written` parses the spec, and `header` checks the rest.
+//! Law: an invalid policy admits nobody, and rejects plaintext callers. `raw` parses the spec, and `header` checks the rest.
 
 mod header;
 mod raw;

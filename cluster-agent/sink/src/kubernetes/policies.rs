@@ -1,6 +1,6 @@
 //! What AccessPolicies say of themselves: conditions, and [`events`] where callers are refused.
 //!
-//! What they should say is pure ([`say`]). Laws: only the holder of the Lease writes, at the version that it read; a policy is read
+//! What they should say is pure ([`conditions`]). Laws: only the holder of the Lease writes, at the version that it read; a policy is read
 //! only where it should say something else than what was written last.
 
 mod conditions;
