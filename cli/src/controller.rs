@@ -22,7 +22,6 @@ pub use reconciler::{AttendArgs, attend};
 
 use crate::backup::{BackupLocation, CredentialArgs};
 use clap::{Args, Subcommand};
-use sealane_agent_k8s::API_REQUEST_TIMEOUT;
 use sealane_core::name::TrustDomain;
 use std::path::PathBuf;
 

@@ -10,7 +10,6 @@ pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
 
 use crate::dns::DnsMetrics;
-use crate::monotonic::now_ms;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
@@ -22,6 +21,7 @@ use sealane_core::diagnostics::summary::{
 use sealane_core::name::{Namespace, NetworkName, PodKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
+use sealane_runtime::monotonic_clock::now_ms;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;

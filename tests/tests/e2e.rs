@@ -19,8 +19,6 @@ mod completion;
 mod demo;
 #[path = "e2e/dns.rs"]
 mod dns;
-#[path = "e2e/gateway_ports.rs"]
-mod gateway_ports;
 #[path = "e2e/durability.rs"]
 mod durability;
 #[path = "e2e/explain.rs"]
@@ -31,6 +29,8 @@ mod export_stream;
 mod failures;
 #[path = "e2e/forward_proxy.rs"]
 mod forward_proxy;
+#[path = "e2e/gateway_ports.rs"]
+mod gateway_ports;
 #[path = "e2e/guides.rs"]
 mod guides;
 #[path = "e2e/hostile.rs"]
@@ -53,12 +53,14 @@ mod packages;
 mod pages;
 #[path = "e2e/peers.rs"]
 mod peers;
-#[path = "e2e/released.rs"]
-mod released;
 #[path = "e2e/rejoin.rs"]
 mod rejoin;
+#[path = "e2e/released.rs"]
+mod released;
 #[path = "e2e/roots.rs"]
 mod roots;
+#[path = "e2e/routing.rs"]
+mod routing;
 #[path = "e2e/sessions.rs"]
 mod sessions;
 #[path = "e2e/store.rs"]
@@ -69,5 +71,3 @@ mod traffic;
 mod upgrade;
 #[path = "e2e/user_input.rs"]
 mod user_input;
-#[path = "e2e/routing.rs"]
-mod routing;

@@ -1,7 +1,7 @@
 //! The sink of a Kubernetes cluster. It writes ServiceImports, derived Services, EndpointSlices and conditions with
 //! server-side apply.
 //!
-//! The decisions are pure: [`plan`] compares the desired state with what was [`seen`], one service at a time. Invariants:
+//! The decisions are pure: [`plan`] compares the desired state with what was observed ([`cache`]), one service at a time. Invariants:
 //! only the leader writes; nothing is written before the initial sync; unmanaged objects are not touched; an object written
 //! at a higher revision stays; an object is deleted only if it has the agent's label and its entry in `managedFields`. All
 //! replicas watch, so a new leader need not list first.

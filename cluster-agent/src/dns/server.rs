@@ -7,8 +7,8 @@
 use super::message::{DnsTransport, MAX_REQUEST_BYTES, respond};
 use super::metrics::DnsMetrics;
 use super::zone::DnsZone;
-use crate::monotonic::now_ms;
 use sealane_runtime::acceptor;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};

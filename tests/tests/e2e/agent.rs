@@ -1,8 +1,10 @@
 //! Agents that start while the servers are down, restart, or run twice.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalLab, LocalPodSpec, ChildProcess, LabCluster, TrafficGenerator, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, LEASE_TTL, benchmark, call, in_lab};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LocalLab, LocalPodSpec, TrafficGenerator, inspect, wait,
+};
+use sealane_tests::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, benchmark, call, in_lab};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -20,13 +22,15 @@ fn an_agent_restarts_with_the_store_away() {
         .await?;
         pair.east.kill_agent();
         pair.east.start_agent().await?;
-        let late = LocalPodSpec::client("late", "late", lab.address(8, 20), 15_008).calling("echo", 80, 18_001);
+        let late =
+            LocalPodSpec::client("late", "late", lab.address(8, 20), 15_008).calling("echo", 80, 18_001);
         pair.east.start_pod(late).await?;
         let road = pair.east.pod("late")?.calls("shop/echo:80")?;
         let answer: sealane_demo::echo_app::Greeting =
             sealane_demo::harness::http::get_with_marker(road, "late", WAIT_TIMEOUT).await?.json()?;
         ensure!(answer.name == "west/echo-1", "{answer:?}");
-        wait::until_true("traffic goes on", WAIT_TIMEOUT, async || Ok(traffic.so_far().answered() > 50)).await?;
+        wait::until_true("traffic goes on", WAIT_TIMEOUT, async || Ok(traffic.so_far().answered() > 50))
+            .await?;
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0, "{tally:?}");
         reconnects(&mut pair).await

@@ -3,9 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
 use sealane_demo::harness::{LocalPod, LocalPodSpec, inspect, wait};
-use sealane_tests::applications::{InteractiveClient, ApplicationPrograms, SERVICES, run_client, end_database};
+use sealane_tests::applications::{
+    ApplicationPrograms, InteractiveClient, SERVICES, end_database, run_client,
+};
 use sealane_tests::debian::DebianProgram;
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab, skip};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab, skip};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
@@ -47,8 +49,10 @@ fn third_party_applications_work_through_sessions() {
         orders.send_line("LISTEN orders;").await?;
         orders.expect_output("LISTEN").await?;
         let (address, port) = clients.address_of("cache")?;
-        let mut news =
-            InteractiveClient::start(&clients.redis_cli, &["-h", &address, "-p", &port, "SUBSCRIBE", "news"])?;
+        let mut news = InteractiveClient::start(
+            &clients.redis_cli,
+            &["-h", &address, "-p", &port, "SUBSCRIBE", "news"],
+        )?;
         news.expect_output("news").await?;
         tokio::try_join!(
             clients.read_slowly(),
@@ -270,13 +274,19 @@ impl<'a> ApplicationClients<'a> {
         }
         let letters = std::fs::read_to_string(self.file("letters"))?.replace('\r', "");
         let (arrived, sent) = (letters.matches("for west@example.org\n").count(), long_mail("\n"));
-        ensure!(arrived > MAIL_COUNT && letters.matches(&sent).count() == arrived, "{arrived} letters arrived");
+        ensure!(
+            arrived > MAIL_COUNT && letters.matches(&sent).count() == arrived,
+            "{arrived} letters arrived"
+        );
         Ok(())
     }
 
     async fn sum(&self) -> Result<()> {
         let output = self.sum_of("items").await?;
-        ensure!(output == sum(&std::fs::read(self.file("items"))?).as_bytes(), "the server got something else");
+        ensure!(
+            output == sum(&std::fs::read(self.file("items"))?).as_bytes(),
+            "the server got something else"
+        );
         Ok(())
     }
 }

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use sealane_client::rest::is_synced;
 use sealane_demo::harness::federation::LocalServer;
-use sealane_demo::harness::{LocalLab, LabCluster, LabClusterSpec, TrafficGenerator, http, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalLab, TrafficGenerator, http, inspect, wait};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -29,7 +29,12 @@ async fn keeps(site: &LabCluster, services: &[&str]) -> Result<()> {
 }
 
 /// Restores one of the lost servers at its previous location.
-pub(crate) async fn restore(lab: &LocalLab, server: &LocalServer, backup: &Path, root_key: &Path) -> Result<()> {
+pub(crate) async fn restore(
+    lab: &LocalLab,
+    server: &LocalServer,
+    backup: &Path,
+    root_key: &Path,
+) -> Result<()> {
     restore_to(lab, server, backup, root_key, &lab.path().join("restored-admin")).await.map(drop)
 }
 
@@ -96,8 +101,10 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
         pair.federation.start(0).await?;
 
         let ClusterPair { federation, east, .. } = &pair;
-        let moved =
-            wait::until_true("every cluster has the views of the restored servers", WAIT_TIMEOUT, async || {
+        let moved = wait::until_true(
+            "every cluster has the views of the restored servers",
+            WAIT_TIMEOUT,
+            async || {
                 let client = federation.client()?;
                 let clusters = client.clusters().await?;
                 let now = generation(&clusters.freshness.revision).context("a revision has a generation")?;
@@ -106,7 +113,8 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
                     is_synced(cluster) && view == Some(now)
                 });
                 Ok(follows.count() == 2)
-            });
+            },
+        );
         tokio::select! {
             moved = moved => {
                 moved?;
@@ -135,12 +143,14 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
     in_lab(async |lab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
         let mut north =
-            LabCluster::enrol(&pair.federation, lab, LabClusterSpec::new("north", 5).without_gateway()).await?;
+            LabCluster::enrol(&pair.federation, lab, LabClusterSpec::new("north", 5).without_gateway())
+                .await?;
         north.start_agent().await?;
         let members = async |pair: &ClusterPair| -> Result<Vec<String>> {
             Ok(pair.federation.client()?.clusters().await?.clusters.into_iter().map(|c| c.name).collect())
         };
-        wait::until_true("north has joined", WAIT_TIMEOUT, async || Ok(members(&pair).await?.len() == 3)).await?;
+        wait::until_true("north has joined", WAIT_TIMEOUT, async || Ok(members(&pair).await?.len() == 3))
+            .await?;
         north.kill_agent();
         let (backup, root_key) = (lab.path().join("federation.backup"), lab.path().join("root.key"));
         pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;

@@ -1,7 +1,9 @@
 //! Tests transparent capture with the real proxy and the kernel's redirect, in a user and network namespace.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, LabCluster, LabClusterSpec, http, inspect, wait};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, http, inspect, wait,
+};
 use sealane_tests::{WAIT_TIMEOUT, beside_others, in_lab, namespace};
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -118,8 +120,9 @@ fn inside_the_namespace() {
         east.start_pod(client).await?;
         let admin = east.pod("client")?.admin;
         wait::until_true("an import is carried", WAIT_TIMEOUT, async || {
-            let answer =
-                http::get_with_marker(import, "captured", WAIT_TIMEOUT).await?.json::<sealane_demo::echo_app::Greeting>()?;
+            let answer = http::get_with_marker(import, "captured", WAIT_TIMEOUT)
+                .await?
+                .json::<sealane_demo::echo_app::Greeting>()?;
             Ok(answer.name == "west/echo-1")
         })
         .await?;

@@ -1,7 +1,7 @@
 //! Tests of `sealane check` and `sealane diagnose`.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalLab, LabClusterSpec};
+use sealane_demo::harness::{LabClusterSpec, LocalLab};
 use sealane_tests::{ClusterPair, in_lab};
 use serde_json::Value;
 
@@ -24,7 +24,8 @@ fn last(said: &Value) -> Option<(&str, bool)> {
 #[test]
 fn check_reports_each_hop_and_diagnose_collects_all_logs() {
     in_lab(async |lab| {
-        let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new("west", 3)).await?;
+        let mut pair =
+            ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new("west", 3)).await?;
         let (ok, said) = check(lab, &pair, &[]).await?;
         ensure!(ok && last(&said) == Some(("application", false)), "{said:#}");
         let (ok, said) = check(lab, &pair, &["--to", "west", "--http", "/?token=s3cret"]).await?;

@@ -1,7 +1,7 @@
 //! `sealane completion`: real shells load the scripts, and offer commands and the names of clusters.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LabCluster, LabClusterSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, wait};
 use sealane_runtime::egress;
 use sealane_tests::debian::{self, DebianProgram};
 use sealane_tests::{WAIT_TIMEOUT, binary, in_lab, skip};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane_demo::harness::{ProcessLauncher, ChildProcess, wait};
+use sealane_demo::harness::{ChildProcess, ProcessLauncher, wait};
 use sealane_tests::{WAIT_TIMEOUT, beside_others, binary};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -48,7 +48,11 @@ fn the_demo_proves_what_it_claims_and_leaves_nothing() {
             if let Some(status) = demo.exit_status() {
                 break status;
             }
-            assert!(start.elapsed() < Duration::from_secs(180), "the demo does not end:\n{}", demo.log_text());
+            assert!(
+                start.elapsed() < Duration::from_secs(180),
+                "the demo does not end:\n{}",
+                demo.log_text()
+            );
             tokio::time::sleep(wait::POLL_INTERVAL).await;
         };
         let said = demo.log_text();

@@ -4,8 +4,10 @@ use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rustix::process::Signal;
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, LabCluster, LabClusterSpec, http, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, http, inspect, wait,
+};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -71,7 +73,12 @@ async fn stream(server: SocketAddr, packet: &[u8]) -> Result<Message> {
 }
 
 /// Waits until a name has this answer. Returns how long that took.
-async fn wait_for_answer(server: SocketAddr, name: &str, code: ResponseCode, records: &[&str]) -> Result<Duration> {
+async fn wait_for_answer(
+    server: SocketAddr,
+    name: &str,
+    code: ResponseCode,
+    records: &[&str],
+) -> Result<Duration> {
     let what = format!("{name} is answered {code} {records:?}");
     wait::until_true(&what, WAIT_TIMEOUT, async || {
         let said = query(server, name, RecordType::A).await?;
@@ -113,7 +120,9 @@ fn a_name_comes_and_goes_with_its_export() {
         pair.east.start_pod(by_name).await?;
         wait::until_true("the name leads to the service", WAIT_TIMEOUT, async || {
             let answer: sealane_demo::echo_app::Greeting =
-                http::get_with_marker(SocketAddr::new(address, 80), "by name", QUERY_TIMEOUT).await?.json()?;
+                http::get_with_marker(SocketAddr::new(address, 80), "by name", QUERY_TIMEOUT)
+                    .await?
+                    .json()?;
             Ok(answer.name == "west/echo-1")
         })
         .await?;
@@ -224,13 +233,19 @@ fn headless_name_resolves_only_directly_reachable_endpoints() {
             &[("10.3.0.1", Some("pet-0"), true), ("10.3.0.2", None, true), ("10.3.0.3", None, false)],
         )?;
         pets(&east, &[("10.1.0.1", Some("pet-0"), true)])?;
-        wait_for_answer(dns, "pets.shop.svc", ResponseCode::NoError, &["5 10.1.0.1", "5 10.3.0.1", "5 10.3.0.2"])
-            .await?;
+        wait_for_answer(
+            dns,
+            "pets.shop.svc",
+            ResponseCode::NoError,
+            &["5 10.1.0.1", "5 10.3.0.1", "5 10.3.0.2"],
+        )
+        .await?;
         for (name, address) in
             [("pet-0.east", "10.1.0.1"), ("pet-0.north", "10.3.0.1"), ("10-3-0-2.north", "10.3.0.2")]
         {
             let address = format!("5 {address}");
-            wait_for_answer(dns, &format!("{name}.pets.shop.svc"), ResponseCode::NoError, &[&address]).await?;
+            wait_for_answer(dns, &format!("{name}.pets.shop.svc"), ResponseCode::NoError, &[&address])
+                .await?;
         }
         let (_, srv) = query(dns, "_http._tcp.pets.shop.svc", RecordType::SRV).await?;
         let target = |name: &str| format!("5 0 100 8080 {name}.pets.shop.svc.clusterset.local.");

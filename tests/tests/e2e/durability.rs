@@ -1,11 +1,12 @@
 //! Power cuts and lost files: acknowledged writes survive, or the server refuses to start.
 
 use crate::export_stream::{
-    AcknowledgedExports, ExportStream, resume, resume_both, wait_for_progress, lost, nothing_is_lost, stop_and_freeze, stop_and_freeze_both, sites,
+    AcknowledgedExports, ExportStream, lost, nothing_is_lost, resume, resume_both, sites, stop_and_freeze,
+    stop_and_freeze_both, wait_for_progress,
 };
 use anyhow::{Context, Result, ensure};
 use sealane_api::LeaseState;
-use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
 use sealane_tests::power::{self, BrokenFsync, UnsyncedDataLoss, environment};
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
@@ -21,7 +22,9 @@ fn cut_all(federation: &mut LocalFederation) -> Result<()> {
 
 /// Creates three servers that lose power right after `init` and right after `join`, before their first run.
 async fn three(lab: &LocalLab, library: &Path) -> Result<LocalFederation> {
-    let mut federation = LocalFederation::init(lab, &SMALL_FILE_OPTIONS, environment(library, UnsyncedDataLoss::All, None)).await?;
+    let mut federation =
+        LocalFederation::init(lab, &SMALL_FILE_OPTIONS, environment(library, UnsyncedDataLoss::All, None))
+            .await?;
     power::cut(&federation.servers[0].directory).context("after init")?;
     federation.start(0).await?;
     federation.leader().await?;
@@ -88,10 +91,14 @@ fn unsynced_writes_become_durable_when_a_killed_server_restarts() {
         let [stream] = streams;
         let (exported, mut site) = stream.stop().await?;
         site.kill_agent();
-        wait::until_true("the agent's lease lapsed, and nothing is written any more", WAIT_TIMEOUT, async || {
-            let clusters = federation.client()?.clusters().await?.clusters;
-            Ok(clusters.iter().all(|c| c.lease.state == LeaseState::Lapsed))
-        })
+        wait::until_true(
+            "the agent's lease lapsed, and nothing is written any more",
+            WAIT_TIMEOUT,
+            async || {
+                let clusters = federation.client()?.clusters().await?.clusters;
+                Ok(clusters.iter().all(|c| c.lease.state == LeaseState::Lapsed))
+            },
+        )
         .await?;
         federation.environment = honest;
         restart_each(&mut federation, &others).await?;
@@ -314,7 +321,8 @@ fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     in_lab_with("full", "a_server_whose_disk_is_full_answers", async |lab, library| {
         let flag = lab.path().join("full");
         let environment = full_while(library, &flag);
-        let SingleServerFixture { mut federation, exported } = SingleServerFixture::new(lab, environment.clone(), environment).await?;
+        let SingleServerFixture { mut federation, exported } =
+            SingleServerFixture::new(lab, environment.clone(), environment).await?;
         let streams = [resume(exported)?];
         wait_for_progress(&streams, 5).await?;
         std::fs::write(&flag, "")?;
@@ -336,7 +344,8 @@ fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
 fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     in_lab_with("full", "a_leader_whose_disk_is_full_is_replaced", async |lab, library| {
         let flags = [1, 2, 3].map(|number| lab.path().join(format!("full-{number}")));
-        let mut federation = LocalFederation::init(lab, &SMALL_FILE_OPTIONS, full_while(library, &flags[0])).await?;
+        let mut federation =
+            LocalFederation::init(lab, &SMALL_FILE_OPTIONS, full_while(library, &flags[0])).await?;
         federation.start(0).await?;
         federation.leader().await?;
         for flag in &flags[1..] {

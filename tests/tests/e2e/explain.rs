@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use sealane_api::{CandidatePath, DecisionOutcome, Explanation};
 use sealane_client::rest::StatusClient;
 use sealane_demo::console::DemoConsole;
-use sealane_demo::harness::{LocalPod, LabCluster, inspect, wait};
+use sealane_demo::harness::{LabCluster, LocalPod, inspect, wait};
 use sealane_demo::steps::enrollment;
 use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};

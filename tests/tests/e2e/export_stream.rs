@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::Signal;
 use sealane_client::rest::StatusClient;
-use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, inspect, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, inspect, wait};
 use sealane_tests::WAIT_TIMEOUT;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -77,7 +77,9 @@ pub(crate) async fn stop_and_freeze(stream: ExportStream) -> Result<Acknowledged
 }
 
 /// Stops both export streams and both agents.
-pub(crate) async fn stop_and_freeze_both([first, second]: [ExportStream; 2]) -> Result<[AcknowledgedExports; 2]> {
+pub(crate) async fn stop_and_freeze_both(
+    [first, second]: [ExportStream; 2],
+) -> Result<[AcknowledgedExports; 2]> {
     Ok([stop_and_freeze(first).await?, stop_and_freeze(second).await?])
 }
 
@@ -87,7 +89,10 @@ pub(crate) fn resume_both([first, second]: [AcknowledgedExports; 2]) -> Result<[
 }
 
 /// Checks that the running servers have all acknowledged exports of the frozen clusters. Returns their number.
-pub(crate) async fn nothing_is_lost(federation: &LocalFederation, exported: &[AcknowledgedExports; 2]) -> Result<usize> {
+pub(crate) async fn nothing_is_lost(
+    federation: &LocalFederation,
+    exported: &[AcknowledgedExports; 2],
+) -> Result<usize> {
     let acknowledged: Vec<String> = exported.iter().flat_map(|(services, _)| services.clone()).collect();
     let lost = lost(federation, &acknowledged).await?;
     ensure!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), acknowledged.len());
@@ -136,7 +141,8 @@ pub(crate) async fn lost(federation: &LocalFederation, services: &[String]) -> R
         let client = federation.client_of(at)?.consistent(true);
         let what = format!("{} answers for the federation", server.name);
         let (missing, _) =
-            wait::until(&what, WAIT_TIMEOUT, async || Ok(Some(unknown_services(&client, services).await?))).await?;
+            wait::until(&what, WAIT_TIMEOUT, async || Ok(Some(unknown_services(&client, services).await?)))
+                .await?;
         lost.extend(missing);
     }
     Ok(lost)

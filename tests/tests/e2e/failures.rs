@@ -3,12 +3,13 @@
 //! All happen in one federation. Failures of one application, manifest, certificate or clock come first, concurrently. Those
 //! that cut off a gateway, cluster or server follow one at a time.
 
-#[path = "failures/problem_checks.rs"]
-mod problem_checks;
 #[path = "failures/fixture.rs"]
 mod fixture;
+#[path = "failures/problem_checks.rs"]
+mod problem_checks;
 
 use anyhow::{Context, Result, ensure};
+use fixture::FailureFixture;
 use rustix::process::Signal;
 use sealane_core::diagnostics::problem::Code;
 use sealane_core::identity::{ServerId, SpiffeId};
@@ -20,7 +21,6 @@ use sealane_trust::clock;
 use sealane_trust::issue::{LeafParams, Validity};
 use std::path::Path;
 use std::time::Duration;
-use fixture::FailureFixture;
 
 #[test]
 fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
@@ -49,7 +49,8 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
 /// Temporarily gives the admin context a certificate with ten days left.
 async fn administrators_context_ends_soon(world: &FailureFixture) -> Result<()> {
     let federation = &world.federation;
-    let issuer = ServerPki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
+    let issuer =
+        ServerPki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
     let spiffe_id = SpiffeId::admin(issuer.trust_domain(), &ServiceAccount::parse("ada")?);
     let validity = Validity::starting(clock::now(), Duration::from_secs(10 * 24 * 3600));
     let key = key_file::read(&federation.context.join("identity.key"))?;
@@ -82,9 +83,16 @@ async fn single_parts(world: &mut FailureFixture) -> Result<()> {
         .federation
         .sealane(&["token", "create", "--cluster", "south", "--ttl", "1s", "--out", &late])
         .await?;
-    let (full, ahead) = (world.server(FailureFixture::FULL_DISK_SERVER).await?, world.server(FailureFixture::SKEWED_CLOCK_SERVER).await?);
+    let (full, ahead) = (
+        world.server(FailureFixture::FULL_DISK_SERVER).await?,
+        world.server(FailureFixture::SKEWED_CLOCK_SERVER).await?,
+    );
     world.fill_the_disk().await?;
-    world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER].process.as_ref().context("no server")?.signal(Signal::USR1)?;
+    world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER]
+        .process
+        .as_ref()
+        .context("no server")?
+        .signal(Signal::USR1)?;
     world.north.agent.as_ref().context("no agent")?.signal(Signal::USR1)?;
 
     let expected: [(Code, &str, &str); 14] = [
@@ -146,7 +154,11 @@ async fn clusters(world: &mut FailureFixture) -> Result<()> {
 async fn servers(world: &mut FailureFixture) -> Result<()> {
     let frozen = world.server(FailureFixture::SKEWED_CLOCK_SERVER).await?;
     // The other servers continue, and the command does not wait for the frozen one.
-    world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER].process.as_ref().context("no server")?.signal(Signal::STOP)?;
+    world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER]
+        .process
+        .as_ref()
+        .context("no server")?
+        .signal(Signal::STOP)?;
     world.shown_everywhere(Code::ServerUnreachable, &frozen, "does not answer").await?;
     world.federation.kill(FailureFixture::FULL_DISK_SERVER);
     world.shown_everywhere(Code::NoMajority, "federation", "there is no leader").await

@@ -1,10 +1,10 @@
 //! Tests in a network whose only egress is an HTTP proxy.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalLab, LabClusterSpec, inspect, wait};
-use sealane_tests::kubernetes::pki::{ClusterPki, CertificateSubject};
+use sealane_demo::harness::{LabClusterSpec, LocalLab, inspect, wait};
 use sealane_tests::forward_proxy::TestForwardProxy;
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
+use sealane_tests::kubernetes::pki::{CertificateSubject, ClusterPki};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::path::PathBuf;
 
 /// An agent joins, exports and imports through the proxy, and admin commands use it too. Data path traffic and `NO_PROXY`

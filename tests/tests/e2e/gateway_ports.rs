@@ -1,7 +1,7 @@
 //! Gateway ports, at which a gateway accepts calls from pods without a proxy. Only agents on Kubernetes configure them, so a
 //! fake agent makes a real gateway of `east` open one. It forwards to `west`, where everything is real.
 
-#[path = "doors/agent.rs"]
+#[path = "gateway_ports/agent.rs"]
 mod agent;
 
 use anyhow::{Result, ensure};
@@ -11,14 +11,14 @@ use sealane_core::model::service::{
     InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Tier,
 };
 use sealane_core::name::{ClusterName, PortName};
-use sealane_core::view::{Candidate, Import, CandidateRoute};
-use sealane_demo::harness::{LocalLab, ChildProcess, LabCluster, http, inspect, wait};
+use sealane_core::view::{Candidate, CandidateRoute, Import};
+use sealane_demo::harness::{ChildProcess, LabCluster, LocalLab, http, inspect, wait};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::types::v1 as types;
 use sealane_tests::flood::{self, ConnectionOutcome};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, forge, in_lab};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, forge, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -45,7 +45,8 @@ fn gateway_port_accepts_only_pods() {
         };
         let authority = forge::authority(&pair.east)?;
         let _agent = agent::serve(lab.socket(GATEWAY_NETWORK, 2, 15_000), "east", authority, delta).await?;
-        let [inbound, admin, door] = [15_443, 15_100, GATEWAY_PORT].map(|port| lab.socket(GATEWAY_NETWORK, 1, port));
+        let [inbound, admin, door] =
+            [15_443, 15_100, GATEWAY_PORT].map(|port| lab.socket(GATEWAY_NETWORK, 1, port));
         let _gateway = gateway(lab, &pair.east, inbound, admin).await?;
 
         let said = async |from: Ipv4Addr, to: SocketAddr, bytes: &[u8]| {
@@ -67,7 +68,10 @@ fn gateway_port_accepts_only_pods() {
         let hello = flood::client_hello("p80.echo.shop.svc.clusterset.local")?;
         for from in [pod, stranger] {
             let heard = said(from, inbound, &hello).await?;
-            ensure!(heard == ConnectionOutcome::Closed(ALERT), "the gateway relays to another cluster: {heard:?}");
+            ensure!(
+                heard == ConnectionOutcome::Closed(ALERT),
+                "the gateway relays to another cluster: {heard:?}"
+            );
         }
         called_once(&pair.west).await
     });
@@ -84,7 +88,12 @@ async fn called_once(west: &LabCluster) -> Result<()> {
 }
 
 /// Starts a gateway with only a ServiceAccount token, as on Kubernetes. Its gateway ports are open once it is ready.
-async fn gateway(lab: &LocalLab, east: &LabCluster, inbound: SocketAddr, admin: SocketAddr) -> Result<ChildProcess> {
+async fn gateway(
+    lab: &LocalLab,
+    east: &LabCluster,
+    inbound: SocketAddr,
+    admin: SocketAddr,
+) -> Result<ChildProcess> {
     let token = lab.path().join("gateway.token");
     std::fs::write(&token, "a token")?;
     let (token, root) = (token.display().to_string(), east.state().join("ca/root.pem").display().to_string());

@@ -105,7 +105,8 @@ fn guide(name: &str) -> Result<String> {
 
 /// The commands in a text that need only this machine.
 fn local_commands(text: &str) -> Vec<ConsoleEntry> {
-    let mut all = entries(&PLACEHOLDERS.iter().fold(text.to_owned(), |text, (name, own)| text.replace(name, own)));
+    let mut all =
+        entries(&PLACEHOLDERS.iter().fold(text.to_owned(), |text, (name, own)| text.replace(name, own)));
     all.retain(|entry| {
         let mut words = entry.text.split(|c: char| !c.is_ascii_alphanumeric());
         !words.any(|word| NON_LOCAL_WORDS.contains(&word)) && !entry.text.contains("s3://")
@@ -143,7 +144,8 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
         entry.text.starts_with("sealane ") && run.iter().all(|other| other.text != entry.text)
     };
     // The pages in `docs/kubernetes` run in the kind lab: see tests/kind/pages.sh.
-    let is_guide = |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(HTTP_PROXY_PAGE);
+    let is_guide =
+        |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(HTTP_PROXY_PAGE);
     for path in pages()?.into_iter().filter(is_guide) {
         let left: Vec<ConsoleEntry> = local_commands(&page(&path)?).into_iter().filter(is_left_out).collect();
         ensure!(left.is_empty(), "add {} to FURTHER: {left:?}", path.display());
@@ -210,8 +212,9 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
             .env_remove("SEALANE_CONTEXT")
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output =
-            timeout(GUIDES_TIMEOUT, command.output()).await.context("the guides do not come to their end")??;
+        let output = timeout(GUIDES_TIMEOUT, command.output())
+            .await
+            .context("the guides do not come to their end")??;
         let said = String::from_utf8_lossy(&output.stderr);
         // unshare exits with 1 if the kernel refuses the namespace.
         if matches!(output.status.code(), Some(1 | UNSUPPORTED_EXIT_CODE)) {

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use sealane_demo::harness::{LocalLab, ChildProcess, TrafficGenerator};
+use sealane_demo::harness::{ChildProcess, LocalLab, TrafficGenerator};
 use sealane_tests::flood::{self, ConnectionOutcome};
 use sealane_tests::{ClusterPair, in_lab};
 use std::net::{IpAddr, SocketAddr};
@@ -46,7 +46,11 @@ pub(crate) fn plain_ports(pair: &ClusterPair) -> Result<Vec<ExposedPort<'_>>> {
     Ok(vec![
         ExposedPort { name: "the server's metrics", address: server.metrics, process: running },
         ExposedPort { name: "the agent's admin port", address: pair.west.agent_admin(), process: agent },
-        ExposedPort { name: "the gateway's admin port", address: pair.west.gateway_admin(), process: gateway },
+        ExposedPort {
+            name: "the gateway's admin port",
+            address: pair.west.gateway_admin(),
+            process: gateway,
+        },
     ])
 }
 
@@ -119,7 +123,8 @@ fn every_proxy_drops_a_client_that_stalls_mid_record() {
         let half = [&hello[..], &[23, 3, 3, 0x10, 0], &[7; 200]].concat();
         let proxies = [pair.west.gateway_listen(), pair.west.pod("echo-1")?.inbound()];
         for address in proxies {
-            let ending = flood::send_and_wait(source_address(lab, 0), address, &half, REJECTION_TIMEOUT).await?;
+            let ending =
+                flood::send_and_wait(source_address(lab, 0), address, &half, REJECTION_TIMEOUT).await?;
             ensure!(matches!(ending, ConnectionOutcome::Closed(1..)), "{address}: {ending:?}");
         }
         pair.wait_for_answer("west/echo-1").await?;

@@ -4,11 +4,11 @@
 mod catalog;
 #[path = "identity/expiry.rs"]
 mod expiry;
-#[path = "identity/sni.rs"]
-mod sni;
 #[path = "identity/impersonation.rs"]
 mod impersonation;
 #[path = "identity/renewal.rs"]
 mod renewal;
+#[path = "identity/sni.rs"]
+mod sni;
 #[path = "identity/tokens.rs"]
 mod tokens;

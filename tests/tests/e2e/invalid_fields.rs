@@ -1,7 +1,7 @@
 //! An invalid field does not block the rest of an export, and its error appears in every interface that the owner uses.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LabCluster, LabClusterSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, wait};
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::collections::BTreeSet;
 

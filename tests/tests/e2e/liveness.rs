@@ -2,32 +2,32 @@
 
 #[path = "liveness/database.rs"]
 mod database;
-#[path = "liveness/gateway.rs"]
-mod gateway;
 #[path = "liveness/false_witness.rs"]
 mod false_witness;
-#[path = "liveness/packet_loss.rs"]
-mod packet_loss;
-#[path = "liveness/frozen_server.rs"]
-mod frozen_server;
 #[path = "liveness/fixture.rs"]
 mod fixture;
+#[path = "liveness/frozen_server.rs"]
+mod frozen_server;
+#[path = "liveness/gateway.rs"]
+mod gateway;
+#[path = "liveness/packet_loss.rs"]
+mod packet_loss;
 
 use anyhow::{Context, Result, ensure};
+use fixture::LivenessFixture;
 use packet_loss::PacketDropper;
 use rustix::process::Signal;
 use sealane_api::{Standing, WitnessSays};
 use sealane_client::rest::{is_live, is_synced};
 use sealane_core::state::LaneVerdict;
 use sealane_demo::console::DemoConsole;
-use sealane_demo::harness::{LocalLab, ChildProcess, LabCluster, wait};
+use sealane_demo::harness::{ChildProcess, LabCluster, LocalLab, wait};
 use sealane_demo::steps::{enrollment, liveness};
 use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::shim::in_lab_with;
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, LEASE_TTL, beside_others, call, in_lab, namespace};
+use sealane_tests::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, beside_others, call, in_lab, namespace};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use fixture::LivenessFixture;
 
 #[test]
 fn a_dead_agent_withdraws_nothing_and_a_dead_cluster_is_withdrawn() {
@@ -205,7 +205,9 @@ async fn all_fall_silent(trio: &LivenessFixture, server: usize) -> Result<()> {
     let client = trio.federation.client_of(server)?;
     let signal = |signal| {
         let agents = [&trio.east, &trio.edge, &trio.west].map(|site| site.agent.as_ref());
-        agents.into_iter().try_for_each(|agent: Option<&ChildProcess>| agent.context("no agent")?.signal(signal))
+        agents
+            .into_iter()
+            .try_for_each(|agent: Option<&ChildProcess>| agent.context("no agent")?.signal(signal))
     };
     signal(Signal::STOP)?;
     wait::until_true("the servers suspect themselves", WAIT_TIMEOUT, async || {

@@ -4,11 +4,14 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use sealane_client::admin;
 use sealane_client::credentials::Context;
-use sealane_demo::harness::mtls_client::{DirectCaller, DialRefusal};
-use sealane_demo::harness::{LocalFederation, LocalLab, RecordingRelay, LabCluster, LabClusterSpec, TrafficGenerator, http, inspect, wait};
+use sealane_demo::harness::mtls_client::{DialRefusal, DirectCaller};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, RecordingRelay, TrafficGenerator, http, inspect,
+    wait,
+};
 use sealane_proto::federation::v1::RemoveClusterRequest;
 use sealane_tests::shim::in_lab_with;
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, LEASE_TTL, call, in_lab};
+use sealane_tests::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, call, in_lab};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use tonic::Code;
@@ -20,8 +23,9 @@ fn a_cluster_is_removed_under_traffic() {
         let mut pair = ClusterPair::new(lab, 1).await?;
         let caller = DirectCaller::enrol(&pair.west, "shop", "echo").await?;
         pair.east.serve("shop", "cart", 80)?;
-        let cart = sealane_demo::harness::LocalPodSpec::server("cart-1", "cart", lab.address(8, 30), 8080, 15_008)
-            .of("cart");
+        let cart =
+            sealane_demo::harness::LocalPodSpec::server("cart-1", "cart", lab.address(8, 30), 8080, 15_008)
+                .of("cart");
         pair.east.start_pod(cart).await?;
         pair.east.export("shop", "cart")?;
         wait::until_true("cart answers", WAIT_TIMEOUT, async || {
@@ -42,8 +46,10 @@ fn a_cluster_is_removed_under_traffic() {
         })
         .await?;
         let before = own.so_far().answered();
-        wait::until_true("own traffic goes on", WAIT_TIMEOUT, async || Ok(own.so_far().answered() > before + 50))
-            .await?;
+        wait::until_true("own traffic goes on", WAIT_TIMEOUT, async || {
+            Ok(own.so_far().answered() > before + 50)
+        })
+        .await?;
         let tally = own.stop().await;
         ensure!(tally.failed == 0, "{tally:?}");
         stays_out(&mut pair, &caller).await
@@ -55,7 +61,10 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
     let east = DirectCaller::enrol(&pair.east, "shop", "client").await?.bundle;
     let inbound = pair.east.pod("cart-1")?.inbound();
     let answer = caller.dial(inbound, "p80.cart.shop.svc.clusterset.local", &east).await?;
-    ensure!(matches!(answer, Err(DialRefusal::Alert(_))), "a removed cluster's workload is served: {answer:?}");
+    ensure!(
+        matches!(answer, Err(DialRefusal::Alert(_))),
+        "a removed cluster's workload is served: {answer:?}"
+    );
     wait::until_true("west's agent says why it was sent away", WAIT_TIMEOUT, async || {
         let said = pair.west.agent.as_ref().context("no agent")?.log_text();
         let lines: Vec<&str> = said.lines().filter(|l| l.contains("uplink")).collect();
@@ -120,7 +129,8 @@ fn a_server_that_runs_is_taken_out_and_ends() {
 fn agents_and_contexts_learn_of_added_servers() {
     in_lab(async |lab| {
         let mut federation = LocalFederation::create(lab, &[]).await?;
-        let mut west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
+        let mut west =
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
         let file = federation.context.join("context.json");
         let founding = std::fs::read_to_string(&file)?;
         federation.join().await?;

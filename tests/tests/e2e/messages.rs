@@ -31,7 +31,12 @@ async fn assert_error_message(lab: &LocalLab, arguments: &[&str], expected: &[&s
 }
 
 /// A copy of the admin context with some text replaced.
-fn changed(lab: &LocalLab, federation: &LocalFederation, name: &str, changes: &[(String, String)]) -> Result<String> {
+fn changed(
+    lab: &LocalLab,
+    federation: &LocalFederation,
+    name: &str,
+    changes: &[(String, String)],
+) -> Result<String> {
     let copy = lab.directory(name)?;
     for entry in std::fs::read_dir(&federation.context)? {
         let from = entry?.path();
@@ -65,7 +70,12 @@ fn errors_name_the_address_and_the_cause() {
         let swap = [(status.clone(), between()), (grpc.clone(), status.clone()), (between(), grpc.clone())];
         let swapped = changed(lab, &federation, "swapped", &swap)?;
         let token = ["token", "create", "--cluster", "west"];
-        assert_error_message(lab, &["--context", &swapped, "status"], &[&grpc, "check the address and the port"]).await?;
+        assert_error_message(
+            lab,
+            &["--context", &swapped, "status"],
+            &[&grpc, "check the address and the port"],
+        )
+        .await?;
         let asked = [&["--context", &swapped][..], &token].concat();
         assert_error_message(lab, &asked, &[&status, "check the address and the port"]).await?;
 

@@ -158,7 +158,10 @@ fn alerts_fire_for_what_they_are_about() -> Result<()> {
 
 #[test]
 fn an_expression_is_taken_apart_at_its_outermost_comparisons() {
-    assert_eq!(comparison_operands("sum(sealane_a > 0) - time() < 21 * 86400"), ["sum(sealane_a > 0) - time()"]);
+    assert_eq!(
+        comparison_operands("sum(sealane_a > 0) - time() < 21 * 86400"),
+        ["sum(sealane_a > 0) - time()"]
+    );
     assert_eq!(
         comparison_operands("min by (c) (sealane_a{b=\"(\"}) == 0 or sealane_b"),
         ["min by (c) (sealane_a{b=\"(\"})", "sealane_b"]

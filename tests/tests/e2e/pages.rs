@@ -74,7 +74,9 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         let (_ui, link) = pages(&world).await?;
         let mut browser = HeadlessBrowser::start(&program, lab).await?;
         browser.open(&link).await?;
-        browser.until("location.pathname === '/ui/' && document.readyState === 'complete'", WAIT_TIMEOUT).await?;
+        browser
+            .until("location.pathname === '/ui/' && document.readyState === 'complete'", WAIT_TIMEOUT)
+            .await?;
         // The link's own URL is not a page and has no icon, so discard that error.
         drop(browser.errors());
         let root = link.split("/open").next().context("it has no address")?;
@@ -92,7 +94,10 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         for (name, path) in PAGES {
             browser.open(&format!("{root}{path}")).await?;
             if PAGES_WITH_PROBLEM.contains(&name) {
-                browser.until(&shows(ESCAPED_FILE_NAME), WAIT_TIMEOUT).await.with_context(|| path.to_owned())?;
+                browser
+                    .until(&shows(ESCAPED_FILE_NAME), WAIT_TIMEOUT)
+                    .await
+                    .with_context(|| path.to_owned())?;
             }
             is_sound(&mut browser, path).await?;
         }
@@ -148,7 +153,12 @@ async fn is_sound(browser: &mut HeadlessBrowser, path: &str) -> Result<()> {
 }
 
 /// Takes a screenshot of each page, in light and dark mode, while east calls west.
-async fn take_screenshots(world: &DemoEnvironment, browser: &mut HeadlessBrowser, root: &str, folder: &Path) -> Result<()> {
+async fn take_screenshots(
+    world: &DemoEnvironment,
+    browser: &mut HeadlessBrowser,
+    root: &str,
+    folder: &Path,
+) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     wait::until_true("shop/echo is called", WAIT_TIMEOUT, async || {
         DemoEnvironment::call(&world.east, "echo").await?;

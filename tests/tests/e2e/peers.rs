@@ -1,7 +1,7 @@
 //! Dead peer detection: peers that die with data in flight, and live peers that do not read.
 
 use anyhow::{Context, Result, ensure};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, beside_others, in_lab, namespace};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, beside_others, in_lab, namespace};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -6,7 +6,9 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use sealane_client::rest::is_synced;
 use sealane_demo::harness::process::ProcessLauncher;
-use sealane_demo::harness::{LocalFederation, LocalLab, ChildProcess, LabCluster, LabClusterSpec, http, inspect, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, http, inspect, wait,
+};
 use sealane_runtime::file::{self, FileAccess};
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
@@ -44,7 +46,8 @@ impl ManualAgent {
         let manifests = text(&self.home.join("manifests"));
         let (listen, admin) = (self.listen.to_string(), self.admin.to_string());
         let arguments = ["agent", "run", "--dir", &state, "--manifests", &manifests, "--out", &out];
-        let arguments = [&arguments[..], &["--listen", &listen, "--admin-listen", &admin], join_args].concat();
+        let arguments =
+            [&arguments[..], &["--listen", &listen, "--admin-listen", &admin], join_args].concat();
         launcher.start("by-hand-agent", &arguments)
     }
 
@@ -111,7 +114,8 @@ struct ExpiredClusterFixture {
 impl ExpiredClusterFixture {
     async fn start(lab: &LocalLab, library: &Path, days: u64) -> Result<Self> {
         let mut federation = LocalFederation::create(lab, &[]).await?;
-        let mut west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 1).without_gateway()).await?;
+        let mut west =
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 1).without_gateway()).await?;
         west.serve("shop", "echo", 80)?;
         west.export("shop", "echo")?;
         wait::until_true("west exports", WAIT_TIMEOUT, async || {
@@ -179,7 +183,11 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_a_new_token_in_its_direct
         for said in
             ["the certificate of cluster west's agent expired on ", "`sealane token create --cluster west`"]
         {
-            ensure!(status.contains(said) && process.log_text().contains(said), "{status}\n{}", process.log_text());
+            ensure!(
+                status.contains(said) && process.log_text().contains(said),
+                "{status}\n{}",
+                process.log_text()
+            );
         }
         ensure!(!process.log_text().contains("canceled"), "{}", process.log_text());
         // Another cluster's token does not change this one's identity, and is not consumed.
@@ -214,7 +222,8 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_its_issuers_token() {
         issue(later.now_s - 40 * DAY_S - 7200)?;
         let path = text(&projected);
         let join_args = ["--join-token-projected", &path, "--join-cluster", "west", "--join-root", &root];
-        let join_args = [&join_args[..], &["--join-federation", &federation, "--join-server", server]].concat();
+        let join_args =
+            [&join_args[..], &["--join-federation", &federation, "--join-server", server]].concat();
         let process = later.agent.start(&later.launcher, &join_args)?;
         later.agent.waits_for("the token expired 40 days ago").await?;
         issue(later.now_s)?;

@@ -2,7 +2,7 @@
 //! still exist.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
 use sealane_tests::interfaces::{self, Interfaces};
 use sealane_tests::released::{self, ReleaseFixture};
 use sealane_tests::{WAIT_TIMEOUT, binary, call, charts, in_lab, shim::in_lab_with};
@@ -72,7 +72,8 @@ async fn check_release(released: &ReleaseFixture, library: &Path) -> Result<()> 
 }
 
 async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
-    let (mut east, mut west) = (LabCluster::stopped(lab, released::east()), LabCluster::stopped(lab, released::west()));
+    let (mut east, mut west) =
+        (LabCluster::stopped(lab, released::east()), LabCluster::stopped(lab, released::west()));
     // Proxies start from their saved state alone.
     east.resume_gateway().await?;
     west.resume_gateway().await?;
@@ -85,7 +86,8 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
         lab.directory(&format!("{}/out", site.name()))?;
         site.start_agent().await?;
     }
-    let all_written = || anyhow::Ok(released::agent_output(&east)?.into_iter().chain(released::agent_output(&west)?));
+    let all_written =
+        || anyhow::Ok(released::agent_output(&east)?.into_iter().chain(released::agent_output(&west)?));
     let imports: AnswersByQuery = then.clone().into_iter().filter(|(what, _)| is_of_imports(what)).collect();
     ensure!(imports.len() > 6, "{imports:?}");
     wait::until_true("agents write what they wrote", WAIT_TIMEOUT, async || {
@@ -140,7 +142,8 @@ async fn restore(lab: &LocalLab, federation: &mut LocalFederation, backup: &Path
 
 async fn answered(east: &LabCluster) -> Result<()> {
     let what = "east's call is answered";
-    wait::until_true(what, WAIT_TIMEOUT, async || Ok(call(east, "echo").await?.name == "west/echo-1")).await?;
+    wait::until_true(what, WAIT_TIMEOUT, async || Ok(call(east, "echo").await?.name == "west/echo-1"))
+        .await?;
     Ok(())
 }
 
@@ -158,7 +161,12 @@ fn is_of_imports(what: &str) -> bool {
 }
 
 /// Whether the current answers contain all recorded ones, except the corrected ones. Additional fields are allowed.
-fn contains_recorded_answers(then: &AnswersByQuery, now: &AnswersByQuery, corrected: &BTreeMap<String, String>, ignored: &[&str]) -> Result<bool> {
+fn contains_recorded_answers(
+    then: &AnswersByQuery,
+    now: &AnswersByQuery,
+    corrected: &BTreeMap<String, String>,
+    ignored: &[&str],
+) -> Result<bool> {
     let mut lost = Vec::new();
     for (what, then) in then {
         compare(what, then, now.get(what).unwrap_or(&Value::Null), &mut lost);

@@ -1,15 +1,20 @@
 //! Rotation of a cluster's root certificate under inbound and outbound traffic.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalPodSpec, LabCluster, LabClusterSpec, TrafficGenerator, http, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, in_lab};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalPodSpec, TrafficGenerator, http, inspect, wait,
+};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 use serde_json::Value;
 
 /// The TTL of the proxies' certificates. An agent restart takes less than half of it.
 const CERTIFICATE_TTL: &str = "16s";
 
 fn short(name: &str, block: u8) -> LabClusterSpec {
-    LabClusterSpec { agent: ["--svid-ttl", CERTIFICATE_TTL].map(str::to_owned).to_vec(), ..LabClusterSpec::new(name, block) }
+    LabClusterSpec {
+        agent: ["--svid-ttl", CERTIFICATE_TTL].map(str::to_owned).to_vec(),
+        ..LabClusterSpec::new(name, block)
+    }
 }
 
 async fn rotate(site: &LabCluster, more: &[&str]) -> Result<String> {
@@ -54,8 +59,10 @@ fn root_rotates_under_traffic_and_survives_an_agent_restart() {
         wait_for_previous_root_trust(&pair.west, true).await?;
         let again = rotate(&pair.west, &[]).await?;
         ensure!(again.starts_with("the root certificate is being rotated already"), "{again}");
-        wait::until_true("east has both roots of west", WAIT_TIMEOUT, async || Ok(trusted_roots(&pair).await?.0 == 2))
-            .await?;
+        wait::until_true("east has both roots of west", WAIT_TIMEOUT, async || {
+            Ok(trusted_roots(&pair).await?.0 == 2)
+        })
+        .await?;
         wait_for_previous_root_trust(&pair.west, false).await?;
         wait_for_previous_root_trust(&pair.east, false).await?;
         wait::until_true("east has the new root of west alone", WAIT_TIMEOUT, async || {

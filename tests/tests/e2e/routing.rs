@@ -2,8 +2,10 @@
 //! traffic policy.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, LabCluster, LabClusterSpec, inspect, manifests, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, in_lab};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, inspect, manifests, wait,
+};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The lab network of the pods.
@@ -14,7 +16,8 @@ const CALLS: usize = 60;
 /// Creates the Service `shop/SERVICE` and a pod that serves it.
 async fn serve(site: &mut LabCluster, lab: &LocalLab, service: &str, host: u8) -> Result<()> {
     site.serve("shop", service, 80)?;
-    let pod = LocalPodSpec::server(&format!("{service}-1"), service, lab.address(POD_NETWORK, host), 8080, 15_008);
+    let pod =
+        LocalPodSpec::server(&format!("{service}-1"), service, lab.address(POD_NETWORK, host), 8080, 15_008);
     site.start_pod(pod.of(service)).await
 }
 

@@ -3,21 +3,21 @@
 //! All phases share one federation, because its start takes longer than most of them. The proxy's own tests cover single
 //! streams, and `applications` covers third-party programs.
 
+#[path = "sessions/churn.rs"]
+mod churn;
+#[path = "sessions/fixture.rs"]
+mod fixture;
 #[path = "sessions/load.rs"]
 mod load;
 #[path = "sessions/toggle.rs"]
 mod toggle;
-#[path = "sessions/churn.rs"]
-mod churn;
 #[path = "sessions/versions.rs"]
 mod versions;
-#[path = "sessions/fixture.rs"]
-mod fixture;
 
 use anyhow::Context;
+use fixture::SessionFixture;
 use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{in_lab_alone, skip};
-use fixture::SessionFixture;
 
 #[test]
 fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_while_all_changes() {
@@ -27,7 +27,8 @@ fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_whi
     }
     // This test's two dozen busy processes would starve other tests.
     in_lab_alone(async |lab| {
-        let released = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??.binary;
+        let released =
+            tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??.binary;
         let (world, mut gateways) = SessionFixture::start(lab, released).await?;
         versions::work_together(&world, &gateways).await.context("proxies of both versions")?;
         toggle::and_on_again(&world).await.context("the annotation sealane.dev/sessions")?;

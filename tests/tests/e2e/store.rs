@@ -1,10 +1,12 @@
 //! The store's guarantee: an acknowledged write survives the crash of any server.
 
-use crate::export_stream::{ExportStream, resume_both, wait_for_progress, nothing_is_lost, stop_and_freeze_both, sites};
+use crate::export_stream::{
+    ExportStream, nothing_is_lost, resume_both, sites, stop_and_freeze_both, wait_for_progress,
+};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_api::LeaseState;
-use sealane_demo::harness::{LocalFederation, LabCluster, LabClusterSpec, inspect, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, inspect, wait};
 use sealane_federation::lease::HEARTBEAT_INTERVAL;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::time::{Duration, Instant};
@@ -102,7 +104,12 @@ async fn lease(federation: &LocalFederation, at: usize) -> Result<LeaseState> {
 }
 
 /// Checks that the lease keeps this state for a period.
-async fn assert_lease_stays(federation: &LocalFederation, at: usize, state: LeaseState, span: Duration) -> Result<()> {
+async fn assert_lease_stays(
+    federation: &LocalFederation,
+    at: usize,
+    state: LeaseState,
+    span: Duration,
+) -> Result<()> {
     let start = Instant::now();
     while start.elapsed() < span {
         let now = lease(federation, at).await?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::console::DemoConsole;
 use sealane_demo::echo_app::Greeting;
-use sealane_demo::harness::{LocalLab, LocalPodSpec, LabClusterSpec, http, inspect, wait};
+use sealane_demo::harness::{LabClusterSpec, LocalLab, LocalPodSpec, http, inspect, wait};
 use sealane_demo::steps::{cross_cluster, enrollment, failover, networks, unexport};
 use sealane_tests::{ClusterPair, call, in_lab};
 use std::collections::BTreeMap;
@@ -30,7 +30,8 @@ fn the_steps_of_traffic() {
 fn a_pod_that_drains_is_called_while_no_other_is_ready() {
     in_lab(async |lab| {
         let west = format!("{}-west", "x".repeat(58));
-        let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new(&west, 3)).await?;
+        let mut pair =
+            ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new(&west, 3)).await?;
         let slice = std::fs::read_to_string(pair.west.root().join("manifests/shop.echo.echo-1.slice.yaml"))?;
         let ending = slice.replace("ready: true", "{ready: false, serving: true, terminating: true}");
         let ending = ending.replace("conditions:\n    {", "conditions: {");
@@ -116,10 +117,14 @@ fn a_refused_export_is_explained() {
             pair.west.root().join("manifests/slip.yaml"),
             "metadata: {name: vault namespace: bank}\n",
         )?;
-        wait::until_true("a manifest that can not be read is told", sealane_tests::WAIT_TIMEOUT, async || {
-            let troubles = client.explain("bank/vault", "east").await?.troubles;
-            Ok(troubles.iter().any(|t| t.message.starts_with("slip.yaml: ")))
-        })
+        wait::until_true(
+            "a manifest that can not be read is told",
+            sealane_tests::WAIT_TIMEOUT,
+            async || {
+                let troubles = client.explain("bank/vault", "east").await?.troubles;
+                Ok(troubles.iter().any(|t| t.message.starts_with("slip.yaml: ")))
+            },
+        )
         .await?;
         Ok(())
     });
@@ -174,7 +179,8 @@ async fn lasting_connections_by_pod(pair: &ClusterPair, count: usize) -> Result<
     let (mut open, mut by_pod) = (Vec::new(), BTreeMap::new());
     for _ in 0..count {
         let mut connection = http::KeepAliveConnection::open(entry).await?;
-        *by_pod.entry(connection.get_with_marker("lasting").await?.json::<Greeting>()?.name).or_default() += 1;
+        *by_pod.entry(connection.get_with_marker("lasting").await?.json::<Greeting>()?.name).or_default() +=
+            1;
         open.push(connection);
     }
     Ok(by_pod)
@@ -185,8 +191,13 @@ fn long_lived_connections_reach_all_pods_and_skip_a_frozen_sidecar() {
     in_lab(async |lab: &LocalLab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
         for number in 2..=6 {
-            let pod =
-                LocalPodSpec::server(&format!("echo-{number}"), "echo", lab.address(9, 9 + number), 8080, 15_008);
+            let pod = LocalPodSpec::server(
+                &format!("echo-{number}"),
+                "echo",
+                lab.address(9, 9 + number),
+                8080,
+                15_008,
+            );
             pair.west.start_pod(pod.of("echo")).await?;
         }
         let spread = "60 connections are spread evenly over six pods";
@@ -215,7 +226,8 @@ fn long_lived_connections_reach_all_pods_and_skip_a_frozen_sidecar() {
 fn a_proxy_that_is_asked_to_stop_lets_its_application_call_until_it_is_done() {
     in_lab(async |lab: &LocalLab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
-        let mut work = http::KeepAliveConnection::open(pair.east.pod("client")?.calls("shop/echo:80")?).await?;
+        let mut work =
+            http::KeepAliveConnection::open(pair.east.pod("client")?.calls("shop/echo:80")?).await?;
         work.get_with_marker("first").await?;
         let sidecar = pair.east.pod("client")?.sidecar.as_ref().context("no sidecar")?;
         sidecar.signal(Signal::TERM)?;

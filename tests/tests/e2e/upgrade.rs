@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait;
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use serde_json::{Value, json};
 
 async fn asked(pair: &ClusterPair) -> Result<Value> {

@@ -2,7 +2,7 @@
 //! working.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, manifests, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, manifests, wait};
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -86,7 +86,8 @@ fn files_saved_on_windows_are_read() {
 fn a_file_name_is_shown_as_text_and_never_as_a_command() {
     in_lab(async |lab| {
         let federation = LocalFederation::of(lab, 1).await?;
-        let west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
+        let west =
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
         west.apply(FILE_NAME, "kind: [")?;
 
         let context = federation.context.to_str().unwrap();

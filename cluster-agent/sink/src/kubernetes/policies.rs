@@ -1,6 +1,6 @@
 //! Writes the status conditions of AccessPolicies, and [`events`] about denied callers.
 //!
-//! The desired conditions are computed by pure code ([`say`]). Invariants: only the leader writes, at the resource version
+//! The desired conditions are computed by pure code ([`conditions`]). Invariants: only the leader writes, at the resource version
 //! it read; a policy is read only if its conditions differ from the last written ones.
 
 mod conditions;

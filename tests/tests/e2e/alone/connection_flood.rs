@@ -3,7 +3,7 @@
 use crate::hostile::{plain_ports, ports, source_address};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{ChildProcess, TrafficGenerator, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, flood, in_lab_alone};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, flood, in_lab_alone};
 use std::time::Duration;
 
 /// The number of idle connections opened to each port in turn.
@@ -73,8 +73,10 @@ async fn with_peak_memory<T>(process: &ChildProcess, work: impl Future<Output = 
 
 async fn changes_still_arrive(pair: &ClusterPair) -> Result<()> {
     pair.west.unexport("shop", "echo")?;
-    wait::until_true("the un-export arrives", WAIT_TIMEOUT, async || Ok(call(&pair.east, "echo").await.is_err()))
-        .await?;
+    wait::until_true("the un-export arrives", WAIT_TIMEOUT, async || {
+        Ok(call(&pair.east, "echo").await.is_err())
+    })
+    .await?;
     pair.west.export("shop", "echo")?;
     pair.wait_for_answer("west/echo-1").await?;
     Ok(())

@@ -8,9 +8,9 @@ use sealane_demo::harness::{LabCluster, LabClusterSpec, TrafficGenerator, wait};
 use sealane_proto::federation::v1 as pb;
 use sealane_tests::forge;
 use sealane_tests::uplink::{RawCatalogSession, dial};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, in_lab_alone};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab_alone};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::tls::{ALPN_H2, TrustDomainPolicy, TlsIdentity, client_config};
+use sealane_trust::tls::{ALPN_H2, TlsIdentity, TrustDomainPolicy, client_config};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -160,7 +160,9 @@ fn stalled_watcher_uses_bounded_memory_and_blocks_nobody() {
         edge.kill_agent();
         let (server, roots) = (pair.federation.servers[0].grpc, forge::roots(&pair.east)?);
         let writer = forge::agent(&edge)?;
-        let opened = async || Ok(Some(RawCatalogSession::open(dial(server, &writer, &roots)?, [9; 16], [9; 16]).await?));
+        let opened = async || {
+            Ok(Some(RawCatalogSession::open(dial(server, &writer, &roots)?, [9; 16], [9; 16]).await?))
+        };
         let (mut uplink, _) = wait::until("a session opens", WAIT_TIMEOUT, opened).await?;
         let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         // First run the same load without the stalled watcher, so that the server's normal growth is not counted.
@@ -175,10 +177,19 @@ fn stalled_watcher_uses_bounded_memory_and_blocks_nobody() {
         flap(&mut uplink, "second").await?;
         reaches(&pair.east, &mut uplink, "second").await?;
         let after = process.resident()?;
-        println!("the server: {} -> {} KiB; {} bytes were taken", before / 1024, after / 1024, mute.bytes_received());
+        println!(
+            "the server: {} -> {} KiB; {} bytes were taken",
+            before / 1024,
+            after / 1024,
+            mute.bytes_received()
+        );
         ensure!(after < before + MAX_MEMORY_GROWTH, "the server grew from {before} to {after} bytes");
         ensure!(!mute.task.is_finished(), "its streams were ended: {:?}", mute.task.await);
-        ensure!(mute.bytes_received() <= STREAMS * WINDOW as usize, "{} bytes were taken", mute.bytes_received());
+        ensure!(
+            mute.bytes_received() <= STREAMS * WINDOW as usize,
+            "{} bytes were taken",
+            mute.bytes_received()
+        );
         mute.task.abort();
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0 && tally.answered() > 50, "{tally:?}");

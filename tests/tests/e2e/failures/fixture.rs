@@ -6,7 +6,10 @@ use crate::dns;
 use anyhow::{Context, Result};
 use hickory_proto::rr::RecordType;
 use rustix::process::Signal;
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, LabCluster, LabClusterSpec, http, manifests, wait};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, http, manifests,
+    wait,
+};
 use sealane_tests::prometheus::{PrometheusServer, promtool};
 use sealane_tests::{shim, skip};
 use std::net::SocketAddr;
@@ -80,8 +83,10 @@ impl FailureFixture {
         caller.environment = vec![("LD_PRELOAD".into(), text(&route)), ("SEALANE_ROADS".into(), roads)];
         let mut other = LabClusterSpec::new("north", 5);
         other.environment = ahead;
-        let (mut east, north) =
-            tokio::try_join!(LabCluster::enrol(&federation, lab, caller), LabCluster::enrol(&federation, lab, other))?;
+        let (mut east, north) = tokio::try_join!(
+            LabCluster::enrol(&federation, lab, caller),
+            LabCluster::enrol(&federation, lab, other)
+        )?;
         serve(lab, &mut west).await?;
         call(lab, &mut east).await?;
         let prometheus = match promtool() {

@@ -66,7 +66,13 @@ impl FailureFixture {
     /// The problems page of the first server, which runs throughout the test.
     async fn page(&self) -> Result<String> {
         let tls = AdminContext::load(&self.federation.context)?.tls(&[ALPN_HTTP1]);
-        let client = HttpsClient { tls, egress: Egress::default(), connect_timeout: PAGE_TIMEOUT, response_timeout: PAGE_TIMEOUT, max_response_bytes: MAX_PAGE_BYTES };
+        let client = HttpsClient {
+            tls,
+            egress: Egress::default(),
+            connect_timeout: PAGE_TIMEOUT,
+            response_timeout: PAGE_TIMEOUT,
+            max_response_bytes: MAX_PAGE_BYTES,
+        };
         let server = self.federation.servers.first().context("there is no server")?;
         let (status, page) = client.get(&format!("https://{}/ui/problems", server.status)).await?;
         let page = String::from_utf8_lossy(&page).into_owned();

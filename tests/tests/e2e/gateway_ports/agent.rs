@@ -9,7 +9,7 @@ use sealane_proto::agent::v1::identity_server::{Identity, IdentityServer};
 use sealane_proto::agent::v1::proxy_reply::Kind;
 use sealane_proto::hello;
 use sealane_runtime::acceptor::revocation::Revocations;
-use sealane_runtime::acceptor::{BoundedAcceptor, AcceptorLimits};
+use sealane_runtime::acceptor::{AcceptorLimits, BoundedAcceptor};
 use sealane_tests::forge;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::clock;
@@ -56,7 +56,8 @@ pub(super) async fn serve(
         revocations: Revocations::default(),
         shutdown: stop.clone(),
     };
-    let service = FakeAgentService(Arc::new(FakeAgent { authority, domain, cluster: cluster.to_owned(), delta }));
+    let service =
+        FakeAgentService(Arc::new(FakeAgent { authority, domain, cluster: cluster.to_owned(), delta }));
     let routes = Routes::new(IdentityServer::new(service.clone())).add_service(ConfigServer::new(service));
     tokio::spawn(sealane_runtime::grpc::serve(acceptor, routes));
     Ok(stop.drop_guard())

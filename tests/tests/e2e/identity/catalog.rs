@@ -10,7 +10,7 @@ use sealane_demo::harness::{LocalFederation, http, wait};
 use sealane_proto::federation::v1::RenewRequest;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_tests::uplink::{RawCatalogSession, dial};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, forge, in_lab};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, forge, in_lab};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::TlsIdentity;
@@ -87,8 +87,9 @@ fn a_cluster_can_not_write_anothers_catalog() {
         let roots = forge::roots(&pair.east)?;
         let session = session_of(pair.west.agent_admin()).await?;
         // Even with west's session id: a session belongs to its cluster.
-        let opened =
-            async || Ok(Some(RawCatalogSession::open(dial(server, &identity, &roots)?, session, [1; 16]).await?));
+        let opened = async || {
+            Ok(Some(RawCatalogSession::open(dial(server, &identity, &roots)?, session, [1; 16]).await?))
+        };
         // Wait until the killed agent's session is found dead.
         let (mut uplink, _) = wait::until("a session opens", WAIT_TIMEOUT, opened).await?;
         let west = forge::authority(&pair.west)?;

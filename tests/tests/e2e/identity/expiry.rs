@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::{LabClusterSpec, http, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, in_lab};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 use std::net::SocketAddr;
 
 /// The lifetime of the proxies' certificates.

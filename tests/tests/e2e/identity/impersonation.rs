@@ -2,8 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_core::identity::SpiffeId;
-use sealane_demo::harness::mtls_client::{ALPN, DirectCaller, DialRefusal};
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, LabCluster, LabClusterSpec, http, inspect, wait};
+use sealane_demo::harness::mtls_client::{ALPN, DialRefusal, DirectCaller};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, http, inspect, wait,
+};
 use sealane_tests::impostor::ImpostorServer;
 use sealane_tests::{WAIT_TIMEOUT, forge, in_lab};
 use sealane_trust::tls::TlsIdentity;
@@ -80,13 +82,21 @@ async fn cases(owner: &LabCluster, other_cluster: &LabCluster, name: &str) -> Re
             DirectCaller::enrol(other_cluster, "shop", name).await?.identity,
             WRONG_DOMAIN,
         ),
-        case("the thief's gateway", DirectCaller::enrol_as(other_cluster, &["--gateway"]).await?.identity, WRONG_DOMAIN),
+        case(
+            "the thief's gateway",
+            DirectCaller::enrol_as(other_cluster, &["--gateway"]).await?.identity,
+            WRONG_DOMAIN,
+        ),
         case(
             "another account of the owner",
             DirectCaller::enrol(owner, "shop", "other").await?.identity,
             NOT_ACCEPTED,
         ),
-        case("the owner's gateway", DirectCaller::enrol_as(owner, &["--gateway"]).await?.identity, NOT_ACCEPTED),
+        case(
+            "the owner's gateway",
+            DirectCaller::enrol_as(owner, &["--gateway"]).await?.identity,
+            NOT_ACCEPTED,
+        ),
         case("the owner's identity by the thief's authority", forge::identity(&own, &id, &[])?, UNKNOWN),
         case("the same, with the owner's root behind it", forge::identity(&own, &id, true_root)?, UNKNOWN),
         case("what the owner was", forge::expired(&theirs, &SpiffeId::parse(&id)?)?, EXPIRED),
@@ -113,7 +123,13 @@ async fn calls_are_refused(three: &ThreeClusters, service: &str, case: &Impostor
 }
 
 /// Runs all impostor cases at one address, and then the legitimate identity.
-async fn stand_in(three: &ThreeClusters, place: SocketAddr, service: &str, cases: &[ImpostorCase], own: &LabCluster) -> Result<()> {
+async fn stand_in(
+    three: &ThreeClusters,
+    place: SocketAddr,
+    service: &str,
+    cases: &[ImpostorCase],
+    own: &LabCluster,
+) -> Result<()> {
     let impostor = ImpostorServer::bind(place, &cases[0].identity, &[ALPN]).await?;
     for case in cases {
         impostor.present(&case.identity);

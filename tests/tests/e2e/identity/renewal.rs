@@ -2,7 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::echo_app::Greeting;
-use sealane_demo::harness::{LocalFederation, LocalLab, ChildProcess, LabClusterSpec, TrafficGenerator, http, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabClusterSpec, LocalFederation, LocalLab, TrafficGenerator, http, wait,
+};
 use sealane_tests::{ClusterPair, call, in_lab};
 use std::time::Duration;
 
@@ -25,7 +27,8 @@ async fn pair(lab: &LocalLab) -> Result<ClusterPair> {
 
 /// Every process that has a certificate.
 fn holders(pair: &ClusterPair) -> Result<Vec<&ChildProcess>> {
-    let mut all: Vec<Option<&ChildProcess>> = pair.federation.servers.iter().map(|s| s.process.as_ref()).collect();
+    let mut all: Vec<Option<&ChildProcess>> =
+        pair.federation.servers.iter().map(|s| s.process.as_ref()).collect();
     for site in [&pair.east, &pair.west] {
         all.extend([site.agent.as_ref(), site.gateway.as_ref()]);
         all.extend(site.pods.values().map(|pod| pod.sidecar.as_ref()));
@@ -71,8 +74,10 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         }
         // The control plane still works: a change propagates.
         pair.west.unexport("shop", "echo")?;
-        wait::until_true("the un-export arrives", RENEWAL_TIMEOUT, async || Ok(call(&pair.east, "echo").await.is_err()))
-            .await?;
+        wait::until_true("the un-export arrives", RENEWAL_TIMEOUT, async || {
+            Ok(call(&pair.east, "echo").await.is_err())
+        })
+        .await?;
         // With no exports left, the open connection still works.
         open.get_with_marker("after").await.context("the open connection ended with the last export")?;
         Ok(())

@@ -1,9 +1,9 @@
 //! Which TLS server names (SNI) are routed and which are rejected.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane_demo::harness::mtls_client::{ALPN, DirectCaller, DialRefusal};
-use sealane_demo::harness::{LocalPodSpec, LabClusterSpec, http, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, in_lab};
+use sealane_demo::harness::mtls_client::{ALPN, DialRefusal, DirectCaller};
+use sealane_demo::harness::{LabClusterSpec, LocalPodSpec, http, inspect, wait};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 use sealane_trust::tls::{self, TrustDomainPolicy};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,7 +53,11 @@ async fn anonymous_handshake(address: SocketAddr, sni: &str, caller: &DirectCall
 }
 
 /// Starts the two clusters. `west` also runs `shop/ledger` without exporting it, and `east` exports `shop/cart`.
-async fn with_a_ledger(lab: &sealane_demo::harness::LocalLab, east: LabClusterSpec, west: LabClusterSpec) -> Result<ClusterPair> {
+async fn with_a_ledger(
+    lab: &sealane_demo::harness::LocalLab,
+    east: LabClusterSpec,
+    west: LabClusterSpec,
+) -> Result<ClusterPair> {
     let mut pair = ClusterPair::with(lab, 1, east, west).await?;
     pair.west.serve("shop", "ledger", 80)?;
     let ledger = LocalPodSpec::server("ledger-1", "ledger", lab.address(9, 20), 8080, 15_008).of("ledger");
@@ -82,8 +86,9 @@ fn gateway_routes_only_to_its_own_clusters_exports() {
                     let alert = matches!(&answer, Err(DialRefusal::Alert(alert)) if alert == UNRECOGNIZED);
                     ensure!(alert, "{name} at {place}: {answer:?}");
                 }
-                let alert =
-                    anonymous_handshake(place, name, &west).await.with_context(|| format!("{name} at {place}"))?;
+                let alert = anonymous_handshake(place, name, &west)
+                    .await
+                    .with_context(|| format!("{name} at {place}"))?;
                 ensure!(alert == UNRECOGNIZED, "{name} at {place}: {alert}");
             }
         }
@@ -136,8 +141,10 @@ fn what_is_not_exported_is_refused_in_a_flat_network_too() {
         })
         .await?;
         ensure!(refused(ledger, LEDGER, &east).await? && refused(echo, ECHO, &west).await?);
-        wait::until_true("east's call fails", WAIT_TIMEOUT, async || Ok(call(&pair.east, "echo").await.is_err()))
-            .await?;
+        wait::until_true("east's call fails", WAIT_TIMEOUT, async || {
+            Ok(call(&pair.east, "echo").await.is_err())
+        })
+        .await?;
         // Open connections survive the unexport, and new ones work again after a re-export.
         open.get_with_marker("after").await.context("an open connection was cut by an un-export")?;
         pair.west.export("shop", "echo")?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_core::name::TrustDomain;
-use sealane_demo::harness::{LocalFederation, LocalLab, ChildProcess, LabCluster, LabClusterSpec, wait};
+use sealane_demo::harness::{ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
 use sealane_runtime::file::{self, FileAccess};
 use sealane_tests::impostor::{CapturedTraffic, ImpostorServer};
 use sealane_tests::{WAIT_TIMEOUT, binary, forge, in_lab};
@@ -98,7 +98,10 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
 
 /// The chains that an impostor can build from the real root certificate, which is public, without its key. The last one uses
 /// a member agent's key.
-fn chains(real: &[CertificateDer<'static>], member: &LabCluster) -> Result<Vec<sealane_trust::tls::TlsIdentity>> {
+fn chains(
+    real: &[CertificateDer<'static>],
+    member: &LabCluster,
+) -> Result<Vec<sealane_trust::tls::TlsIdentity>> {
     let domain = TrustDomain::parse("sealane.local")?;
     let server = "spiffe://sealane.local/server/1";
     let fake = forge::intermediate(&domain)?;
@@ -147,7 +150,10 @@ fn impostor_server_with_the_real_root_appended_gets_no_secret() {
             }
             let heard = impostor.captured();
             ensure!(heard.refused >= before + 4, "{number}: it was not even asked by all four: {heard:?}");
-            ensure!(heard == CapturedTraffic { refused: heard.refused, ..CapturedTraffic::default() }, "{number}: {heard:?}");
+            ensure!(
+                heard == CapturedTraffic { refused: heard.refused, ..CapturedTraffic::default() },
+                "{number}: {heard:?}"
+            );
         }
         // Control: with the real issuer's key, the same server does receive the secret.
         let true_one = forge::identity(&issuer, "spiffe://sealane.local/server/1", &[])?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use sealane_core::command::CatalogChange;
 use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::state::LaneVerdict;
-use sealane_demo::harness::{LocalFederation, LocalLab, LabCluster, LabClusterSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
 use sealane_tests::uplink::{RawCatalogSession, dial};
 use sealane_tests::{WAIT_TIMEOUT, forge};
 use std::collections::BTreeSet;

@@ -1,8 +1,11 @@
 //! Two importers of one exporter, each in its own network, with a separate relay to each peer that it dials.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, LabCluster, LabClusterSpec, RequestTally, TrafficGenerator, inspect, wait};
-use sealane_tests::{WAIT_TIMEOUT, LEASE_TTL, call};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, RequestTally,
+    TrafficGenerator, inspect, wait,
+};
+use sealane_tests::{LEASE_TTL, WAIT_TIMEOUT, call};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -59,7 +62,8 @@ impl LivenessFixture {
             west.serve("shop", service, 80)?;
             west.export("shop", service)?;
         }
-        let echo = LocalPodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo").of("cart");
+        let echo =
+            LocalPodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo").of("cart");
         tokio::try_join!(client(&mut east, lab, 10), client(&mut edge, lab, 11), west.start_pod(echo))?;
         let trio = LivenessFixture { federation, east, edge, west, to_servers, east_to_west, edge_to_west };
         trio.wait_until_healthy().await?;
@@ -95,7 +99,8 @@ impl LivenessFixture {
     /// view is read from `server`.
     pub(super) async fn nothing_is_withdrawn(&self, server: usize, callers: &[&LabCluster]) -> Result<()> {
         let relays = callers.iter().map(|site| site.pod("client")?.calls("shop/echo:80"));
-        let traffic: Vec<TrafficGenerator> = relays.map(|road| Ok(TrafficGenerator::start(road?))).collect::<Result<_>>()?;
+        let traffic: Vec<TrafficGenerator> =
+            relays.map(|road| Ok(TrafficGenerator::start(road?))).collect::<Result<_>>()?;
         let start = Instant::now();
         while start.elapsed() < 3 * LEASE_TTL {
             for site in self.importers() {

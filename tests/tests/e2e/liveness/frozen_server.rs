@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use sealane_client::rest::is_live;
 use sealane_demo::harness::{LocalFederation, inspect, wait};
 use sealane_tests::shim::in_lab_with;
-use sealane_tests::{WAIT_TIMEOUT, LEASE_TTL};
+use sealane_tests::{LEASE_TTL, WAIT_TIMEOUT};
 use std::time::Instant;
 
 /// How often agents may reconnect until a follower has some. Each attempt succeeds about one time in three.

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::{LabClusterSpec, TrafficGenerator, http, wait};
-use sealane_tests::{WAIT_TIMEOUT, ClusterPair, call, in_lab};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 
 #[test]
 fn a_dead_gateway_is_not_ready_until_it_is_back() {
@@ -16,7 +16,8 @@ fn a_dead_gateway_is_not_ready_until_it_is_back() {
         };
         ensure!(is_ready().await?, "a gateway that lives is not ready");
         pair.west.gateway.take().context("west has no gateway")?.kill();
-        wait::until_true("the dead gateway is not ready", WAIT_TIMEOUT, async || Ok(!is_ready().await?)).await?;
+        wait::until_true("the dead gateway is not ready", WAIT_TIMEOUT, async || Ok(!is_ready().await?))
+            .await?;
         pair.west.resume_gateway().await?;
         wait::until_true("the gateway is ready again", WAIT_TIMEOUT, async || is_ready().await).await?;
         pair.wait_for_answer("west/echo-1").await?;
@@ -28,7 +29,8 @@ fn a_dead_gateway_is_not_ready_until_it_is_back() {
 fn the_second_gateway_of_one_pod_takes_over_while_the_servers_are_down() {
     in_lab(async |lab| {
         let second = lab.socket(3, 20, 15_443).to_string();
-        let west = LabClusterSpec { agent: vec![format!("--gateway={second}")], ..LabClusterSpec::new("west", 3) };
+        let west =
+            LabClusterSpec { agent: vec![format!("--gateway={second}")], ..LabClusterSpec::new("west", 3) };
         let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), west).await?;
         let token = pair.west.workload_token("second", &["--gateway"]).await?;
         let arguments =
@@ -47,7 +49,8 @@ fn the_second_gateway_of_one_pod_takes_over_while_the_servers_are_down() {
 #[test]
 fn the_only_gateway_is_reported_as_draining_and_serves_while_it_lingers() {
     in_lab(async |lab| {
-        let west = LabClusterSpec { proxies: vec!["--linger=600s".to_owned()], ..LabClusterSpec::new("west", 3) };
+        let west =
+            LabClusterSpec { proxies: vec!["--linger=600s".to_owned()], ..LabClusterSpec::new("west", 3) };
         let mut pair = ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), west).await?;
         let (admin, entry) =
             (pair.east.pod("client")?.admin, pair.east.pod("client")?.calls("shop/echo:80")?);
@@ -73,7 +76,8 @@ fn the_only_gateway_is_reported_as_draining_and_serves_while_it_lingers() {
 
         pair.west.gateway.take().context("west has no gateway")?.kill();
         pair.west.resume_gateway().await?;
-        wait::until_true("its successor is ready", WAIT_TIMEOUT, async || Ok(!is_last_resort().await?)).await?;
+        wait::until_true("its successor is ready", WAIT_TIMEOUT, async || Ok(!is_last_resort().await?))
+            .await?;
         pair.wait_for_answer("west/echo-1").await.map(drop)
     });
 }

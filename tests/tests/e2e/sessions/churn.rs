@@ -2,8 +2,10 @@
 //!
 //! The load continues until each of these has been observed, so a busy machine makes the test longer but not weaker.
 
+use super::fixture::{
+    CallRoute, ProxyVersion, SERVICES, SessionFixture, TestGateway, TestGateways, config, each, eventually,
+};
 use super::load;
-use super::fixture::{TestGateway, TestGateways, CallRoute, SERVICES, ProxyVersion, SessionFixture, config, each, eventually};
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use rustix::process::Signal;
@@ -64,7 +66,10 @@ pub(super) async fn fails_no_request(world: &SessionFixture, gateways: &mut Test
 /// Gives a cluster one gateway of each version, while there is no traffic.
 async fn mix(world: &SessionFixture, site: &LabCluster, [_, second]: &mut [TestGateway; 2]) -> Result<()> {
     second.process.signal(Signal::KILL)?;
-    wait::until_true("the gateway is gone", WAIT_TIMEOUT, async || Ok(second.process.exit_status().is_some())).await?;
+    wait::until_true("the gateway is gone", WAIT_TIMEOUT, async || {
+        Ok(second.process.exit_status().is_some())
+    })
+    .await?;
     *second = world.gateway(site, second.address, second.version.other()).await?;
     Ok(())
 }
@@ -74,8 +79,10 @@ async fn roll(world: &SessionFixture, site: &LabCluster, gateways: &mut [TestGat
     for gateway in gateways {
         let name = gateway.process.name().to_owned();
         gateway.process.signal(Signal::TERM)?;
-        let (status, took) =
-            wait::until(&format!("{name} has ended"), WAIT_TIMEOUT, async || Ok(gateway.process.exit_status())).await?;
+        let (status, took) = wait::until(&format!("{name} has ended"), WAIT_TIMEOUT, async || {
+            Ok(gateway.process.exit_status())
+        })
+        .await?;
         let said = gateway.process.log_text();
         ensure!(status.success() && !said.contains("did not end in time"), "{name}, {status}:\n{said}");
         eprintln!("sessions: {name} drained in {took:.1?}");
@@ -126,7 +133,8 @@ async fn sessions_age_out(world: &SessionFixture, gateway: SocketAddr) -> Result
     eventually(&format!("a session from {route} has made way for its successor"), async || {
         let sessions = route.sessions(gateway).await?;
         let ages = || sessions.iter().filter_map(|session| session["age_ms"].as_u64());
-        let (old, young) = (ages().any(|age| age >= SESSION_RENEWAL_AGE_MS), ages().any(|age| age < SESSION_RENEWAL_AGE_MS));
+        let (old, young) =
+            (ages().any(|age| age >= SESSION_RENEWAL_AGE_MS), ages().any(|age| age < SESSION_RENEWAL_AGE_MS));
         ensure!(std::mem::replace(&mut had_both, old && young) && young && !old, "{sessions:?}");
         Ok(())
     })

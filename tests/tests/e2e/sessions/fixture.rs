@@ -4,7 +4,9 @@
 //! either side's certificate, so only those from `east` to `north` age out.
 
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{LocalFederation, LocalLab, LocalPodSpec, ChildProcess, LabCluster, LabClusterSpec, http, inspect, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, http, inspect, wait,
+};
 use sealane_tests::WAIT_TIMEOUT;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -243,11 +245,16 @@ fn called(lab: &LocalLab, name: &str, block: u8) -> LabClusterSpec {
     LabClusterSpec { agent: gateways.to_vec(), ..LabClusterSpec::new(name, block).without_gateway() }
 }
 
-async fn serve(lab: &LocalLab, site: &mut LabCluster, binary: impl Fn(ProxyVersion) -> Option<PathBuf>) -> Result<()> {
+async fn serve(
+    lab: &LocalLab,
+    site: &mut LabCluster,
+    binary: impl Fn(ProxyVersion) -> Option<PathBuf>,
+) -> Result<()> {
     let pods = ProxyVersion::BOTH.into_iter().flat_map(|version| [(version, 1), (version, 2)]);
     for (host, (version, number)) in (100..).zip(pods) {
         let name = format!("{}-{number}", version.name());
-        let mut pod = LocalPodSpec::server(&name, "server", lab.address(site.spec().block, host), 8080, 15_008);
+        let mut pod =
+            LocalPodSpec::server(&name, "server", lab.address(site.spec().block, host), 8080, 15_008);
         for (kind, _) in SERVICES.iter().filter(|(_, pods)| pods.contains(&name.as_str())) {
             pod = pod.of(&format!("{}-{kind}", site.name()));
         }

@@ -4,7 +4,7 @@ use super::fixture::CallRoute;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use sealane_demo::echo_app::Greeting;
-use sealane_demo::harness::http::{self, PlainHttpResponse, KeepAliveConnection};
+use sealane_demo::harness::http::{self, KeepAliveConnection, PlainHttpResponse};
 use sealane_demo::harness::inspect;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -30,13 +30,16 @@ pub(super) struct LoadCounts {
 /// Sends one request on a new connection. Returns the responding pod.
 pub(super) async fn ask(route: &CallRoute) -> Result<String> {
     let marker = marker();
-    check_response(route, &marker, http::get_with_marker(route.entry, &marker, http::REQUEST_TIMEOUT).await).await
+    check_response(route, &marker, http::get_with_marker(route.entry, &marker, http::REQUEST_TIMEOUT).await)
+        .await
 }
 
 /// Sends one request on a persistent connection. Returns the responding pod.
 pub(super) async fn ask_on(route: &CallRoute, connection: &mut KeepAliveConnection) -> Result<String> {
     let marker = marker();
-    check_response(route, &marker, connection.get_with_marker(&marker).await).await.context("on a kept connection")
+    check_response(route, &marker, connection.get_with_marker(&marker).await)
+        .await
+        .context("on a kept connection")
 }
 
 fn marker() -> String {
@@ -44,7 +47,11 @@ fn marker() -> String {
     NEXT.fetch_add(1, Ordering::Relaxed).to_string()
 }
 
-async fn check_response(route: &CallRoute, marker: &str, answer: Result<PlainHttpResponse>) -> Result<String> {
+async fn check_response(
+    route: &CallRoute,
+    marker: &str,
+    answer: Result<PlainHttpResponse>,
+) -> Result<String> {
     let greeting = match answer.and_then(|answer| answer.json::<Greeting>()) {
         Ok(greeting) => greeting,
         Err(error) => {
@@ -60,8 +67,12 @@ async fn check_response(route: &CallRoute, marker: &str, answer: Result<PlainHtt
 
 /// Sends load on all routes until stopped. By then every pod must have responded on each of its routes.
 pub(super) async fn run_load(routes: &[CallRoute], is_over: &Cell<bool>) -> Result<LoadCounts> {
-    let both =
-        routes.iter().map(async |route| tokio::try_join!(run_on_new_connections(route, is_over), run_on_persistent_connections(route, is_over)));
+    let both = routes.iter().map(async |route| {
+        tokio::try_join!(
+            run_on_new_connections(route, is_over),
+            run_on_persistent_connections(route, is_over)
+        )
+    });
     let counts = try_join_all(both).await?;
     Ok(LoadCounts { single: counts.iter().map(|c| c.0).sum(), persistent: counts.iter().map(|c| c.1).sum() })
 }

@@ -1,7 +1,7 @@
 //! Toggles `sealane.dev/sessions` on a ServiceExport while sessions exist, and checks the proxies' status.
 
-use super::load::ask_on;
 use super::fixture::{CallRoute, ProxyVersion, SessionFixture, config, eventually, without_failure};
+use super::load::ask_on;
 use anyhow::{Result, ensure};
 use sealane_demo::harness::http::KeepAliveConnection;
 use sealane_demo::harness::{inspect, manifests};
@@ -59,7 +59,11 @@ impl SessionCaller {
             }
             let mut next = KeepAliveConnection::open(self.route.entry).await?;
             let (pod, after) = (ask_on(&self.route, &mut next).await?, begun.elapsed().as_millis());
-            let carried = if self.streams().await? == 1 { ConnectionMode::Dedicated } else { ConnectionMode::InSession };
+            let carried = if self.streams().await? == 1 {
+                ConnectionMode::Dedicated
+            } else {
+                ConnectionMode::InSession
+            };
             if carried == wanted {
                 pods.entry(pod).or_insert(after);
             }

@@ -1,7 +1,9 @@
 //! Tests all eight version combinations of calling sidecar, gateway and called sidecar, with two endpoints each.
 
+use super::fixture::{
+    CallRoute, ProxyVersion, SessionFixture, TestGateway, TestGateways, eventually, without_failure,
+};
 use super::load::ask;
-use super::fixture::{TestGateway, TestGateways, CallRoute, ProxyVersion, SessionFixture, eventually, without_failure};
 use anyhow::{Result, ensure};
 use sealane_demo::harness::{LabCluster, inspect};
 use serde_json::json;
@@ -19,7 +21,9 @@ pub(super) async fn work_together(world: &SessionFixture, gateways: &TestGateway
                 reaches_all_pods(&route).await?;
                 match (caller, gateways[0].version, called) {
                     (ProxyVersion::Released, ..) => {}
-                    (ProxyVersion::New, ProxyVersion::New, ProxyVersion::New) => keeps_slots(&route, gateways).await?,
+                    (ProxyVersion::New, ProxyVersion::New, ProxyVersion::New) => {
+                        keeps_slots(&route, gateways).await?
+                    }
                     (ProxyVersion::New, ProxyVersion::New, ProxyVersion::Released) => {
                         asked_again(&route, &sidecars(site, &route)?).await?;
                     }
