@@ -50,7 +50,7 @@ pub(super) fn find<'a>(
             subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
             since: impact.since,
             affects: impact.describe(),
-            message: format!("the sidecar before {service} does not answer at {at} in {cluster}"),
+            message: format!("the sidecar of {service} is not responding at {at} in {cluster}"),
             next_step: "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that \
                         blocks this port"
                 .to_owned(),

@@ -269,7 +269,7 @@ fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
         Some(BEGAN),
         [
             "4 calls from east failed in the last minute",
-            "the sidecar before shop/cart does not answer at 10.0.0.1:15008 (pod shop/cart-1) in west",
+            "the sidecar of shop/cart is not responding at 10.0.0.1:15008 (pod shop/cart-1) in west",
             "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that blocks \
              this port",
         ],
