@@ -123,7 +123,7 @@ struct PlannedRelease {
     #[serde(skip_serializing_if = "Option::is_none")]
     admission: Option<Value>,
     /// The labels that the namespace needs.
-    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    #[serde(skip_serializing_if = "MetadataMap::is_empty")]
     namespace_labels: MetadataMap,
     /// The values as YAML, for text output.
     #[serde(skip)]

@@ -48,7 +48,6 @@ use sealane_agent_model::desired::ConfirmedExports;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::ip_allocator::AddressAllocator;
 use sealane_agent_model::view::{self, CachedView};
-use sealane_agent_sink;
 use sealane_agent_sink::files::OutputWriter;
 use sealane_agent_sink::kubernetes::ImportAddresses;
 use sealane_agent_source::EVENT_QUEUE_CAPACITY;

@@ -181,11 +181,8 @@ pub(crate) async fn terminate(
     let verified = |_| service.verifier.cluster_of(&tls::server::peer(&stream)?).cloned();
     let Some(peer) = identify(context, &stream, &connection).and_then(verified) else {
         let why = "the peer's cluster was removed during the handshake";
-        connection.fail(
-            ConnectionResult::Refused,
-            why,
-            &[ConnectFailure::new(CallFailureReason::NotAllowed, why)],
-        );
+        let failure = ConnectFailure::new(CallFailureReason::NotAllowed, why);
+        connection.fail(ConnectionResult::Refused, why, &[failure]);
         return None;
     };
     let dialled = match (dialled, authorizer) {

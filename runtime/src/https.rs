@@ -227,7 +227,7 @@ mod tests {
 
     /// Returns a client and the address of a test server that echoes the request path or never responds.
     async fn start_server() -> (HttpsClient, String) {
-        let federation = TestPki::new();
+        let federation = TestPki::generate();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let tls = server_config(&federation.identity("server/1"), ClientAuth::None, &[ALPN_HTTP1]);

@@ -32,7 +32,7 @@ pub struct TestPki {
 }
 
 impl TestPki {
-    pub fn new() -> Self {
+    pub fn generate() -> Self {
         TestPki::of(&domain())
     }
 

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn verify_expired_accepts_a_long_expired_signer() {
-        let (federation, now) = (TestPki::new(), clock::now());
+        let (federation, now) = (TestPki::generate(), clock::now());
         let signed =
             SignedStatement::new(&federation.identity("agent/west"), "test 1", b"so".to_vec()).unwrap();
         let later = now.plus(3 * 365 * 86_400_000);
@@ -111,7 +111,7 @@ mod tests {
         assert!(matches!(expired, Err(StatementError::Chain(VerifyError::Expired { .. }))), "{expired:?}");
         let verified = signed.verify_expired(&federation.bundle(), "test 1", later).unwrap();
         assert_eq!(verified.spiffe_id.to_string(), "spiffe://fed.example/agent/west");
-        let stranger = signed.verify_expired(&TestPki::new().bundle(), "test 1", later);
+        let stranger = signed.verify_expired(&TestPki::generate().bundle(), "test 1", later);
         assert_eq!(stranger, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
         let changed = SignedStatement { statement: b"otherwise".to_vec(), ..signed };
         let refused = changed.verify_expired(&federation.bundle(), "test 1", later);
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn signature_binds_signer_purpose_and_content() {
-        let (federation, now) = (TestPki::new(), clock::now());
+        let (federation, now) = (TestPki::generate(), clock::now());
         let signed =
             SignedStatement::new(&federation.identity("server/1"), "test 1", b"so".to_vec()).unwrap();
         let verified = signed.verify(&federation.bundle(), "test 1", now).unwrap();
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(signed.verify(&federation.bundle(), "test 2", now), signature);
         let taken = SignedStatement { chain: federation.identity("server/2").chain(), ..signed.clone() };
         assert_eq!(taken.verify(&federation.bundle(), "test 1", now), signature);
-        let stranger = signed.verify(&TestPki::new().bundle(), "test 1", now);
+        let stranger = signed.verify(&TestPki::generate().bundle(), "test 1", now);
         assert_eq!(stranger, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
         let unsigned = SignedStatement { signature: Vec::new(), ..signed };
         assert_eq!(unsigned.verify(&federation.bundle(), "test 1", now), signature);

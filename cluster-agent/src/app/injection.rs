@@ -5,7 +5,6 @@ use super::tasks::TaskSupervisor;
 use super::{Agent, bind};
 use crate::health::sidecar_audit::SidecarAudit;
 use anyhow::ensure;
-use sealane_agent_inject;
 use sealane_agent_inject::InjectionWebhook;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::index::ClusterIndex;

@@ -201,12 +201,8 @@ impl ViewWatchLoop {
         loop {
             if ack_pending && Instant::now() >= next {
                 // If the queue is full, retry next time.
-                ack_pending = term.is_some()
-                    && !try_send_applied(
-                        &sender,
-                        self.cached_view.borrow().revision,
-                        service_errors.render(),
-                    );
+                let revision = self.cached_view.borrow().revision;
+                ack_pending = term.is_some() && !try_send_applied(&sender, revision, service_errors.render());
                 next = Instant::now() + MIN_ACK_INTERVAL;
             }
             let message = tokio::select! {
@@ -229,10 +225,9 @@ impl ViewWatchLoop {
             let kind = message.kind.ok_or_else(|| UplinkError::Protocol("an empty message".to_owned()))?;
             match &kind {
                 Reply::Subscribed(theirs) => {
-                    accepts_summaries = theirs
-                        .hello
-                        .as_ref()
-                        .is_some_and(|h| hello::has_feature(h, hello::FEATURE_SUMMARIES));
+                    let hello = theirs.hello.as_ref();
+                    accepts_summaries =
+                        hello.is_some_and(|h| hello::has_feature(h, hello::FEATURE_SUMMARIES));
                 }
                 Reply::Ask(ask) => self.queries.handle(ask.clone(), answered.clone()),
                 Reply::Servers(list) => {

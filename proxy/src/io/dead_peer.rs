@@ -8,7 +8,7 @@
 #![allow(unsafe_code)]
 
 use crate::io::linger::reset_on_drop;
-use crate::io::poll_on_wake::{OnCall, poll_on_wake};
+use crate::io::poll_on_wake::{PollOnWake, poll_on_wake};
 use crate::timeouts::APP_CONNECT_TIMEOUT;
 use pin_project_lite::pin_project;
 use socket2::SockRef;
@@ -188,9 +188,9 @@ fn info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
 
 pin_project! {
     /// Detects dead peers and resets on the two sockets of a connection.
-    pub(crate) struct Watch {
+    pub(crate) struct DeadPeerDetector {
         #[pin]
-        next: OnCall<Sleep>,
+        next: PollOnWake<Sleep>,
         looking: bool,
         // Whether a socket was not being read at some time since the last check.
         is_unread: bool,
@@ -198,10 +198,10 @@ pin_project! {
     }
 }
 
-impl Watch {
+impl DeadPeerDetector {
     /// Creates an inactive detector. Checks start with the first transferred byte.
     pub(crate) fn new() -> Self {
-        Watch {
+        DeadPeerDetector {
             next: poll_on_wake(tokio::time::sleep(CHECK_INTERVAL)),
             looking: false,
             is_unread: false,

@@ -31,10 +31,10 @@ impl Wake for WakeFlag {
 
 pin_project! {
     /// A future that is polled once, and then only after its own waker fired.
-    pub(crate) struct OnCall<F> {
+    pub(crate) struct PollOnWake<F> {
         #[pin]
         future: F,
-        call: Arc<WakeFlag>,
+        flag: Arc<WakeFlag>,
         waker: Waker,
         // A copy of the task's waker in `WakeFlag`, to compare without a lock.
         task: Waker,
@@ -42,31 +42,31 @@ pin_project! {
 }
 
 /// Wraps a future so that wakeups of other futures in its task do not poll it.
-pub(crate) fn poll_on_wake<F: Future>(future: F) -> OnCall<F> {
+pub(crate) fn poll_on_wake<F: Future>(future: F) -> PollOnWake<F> {
     let task = Waker::noop().clone();
-    let call = Arc::new(WakeFlag { woken: AtomicBool::new(true), task: Mutex::new(task.clone()) });
-    OnCall { future, waker: Waker::from(Arc::clone(&call)), call, task }
+    let flag = Arc::new(WakeFlag { woken: AtomicBool::new(true), task: Mutex::new(task.clone()) });
+    PollOnWake { future, waker: Waker::from(Arc::clone(&flag)), flag, task }
 }
 
-impl OnCall<Sleep> {
+impl PollOnWake<Sleep> {
     /// Restarts the timer from now. Poll it afterwards.
     pub(crate) fn restart(self: Pin<&mut Self>, duration: Duration) {
         let this = self.project();
         this.future.reset(Instant::now() + duration);
-        this.call.woken.store(true, Ordering::Release);
+        this.flag.woken.store(true, Ordering::Release);
     }
 }
 
-impl<F: Future> Future for OnCall<F> {
+impl<F: Future> Future for PollOnWake<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         if !this.task.will_wake(cx.waker()) {
             this.task.clone_from(cx.waker());
-            this.call.task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
+            this.flag.task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
         }
-        if !this.call.woken.load(Ordering::Relaxed) || !this.call.woken.swap(false, Ordering::Acquire) {
+        if !this.flag.woken.load(Ordering::Relaxed) || !this.flag.woken.swap(false, Ordering::Acquire) {
             return Poll::Pending;
         }
         this.future.poll(&mut Context::from_waker(this.waker))
@@ -75,27 +75,27 @@ impl<F: Future> Future for OnCall<F> {
 
 pin_project! {
     /// A future that ends early when a cancellation future completes.
-    pub(crate) struct Until<W, E> {
+    pub(crate) struct UntilCancelled<W, E> {
         #[pin]
         work: W,
         #[pin]
-        word: OnCall<E>,
+        cancel: PollOnWake<E>,
     }
 }
 
 /// Runs `work`. If the cancellation future completes first, returns its output as the error.
-pub(crate) fn until<W: Future, E: Future>(work: W, word: E) -> Until<W, E> {
-    Until { work, word: poll_on_wake(word) }
+pub(crate) fn until<W: Future, E: Future>(work: W, cancel: E) -> UntilCancelled<W, E> {
+    UntilCancelled { work, cancel: poll_on_wake(cancel) }
 }
 
-impl<W: Future, E: Future> Future for Until<W, E> {
+impl<W: Future, E: Future> Future for UntilCancelled<W, E> {
     type Output = Result<W::Output, E::Output>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         match this.work.poll(cx) {
             Poll::Ready(done) => Poll::Ready(Ok(done)),
-            Poll::Pending => this.word.poll(cx).map(Err),
+            Poll::Pending => this.cancel.poll(cx).map(Err),
         }
     }
 }
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn cancellation_is_immediate_and_polled_only_when_woken() {
         let (token, message, asked) = (CancellationToken::new(), Notify::new(), Cell::new(0));
-        let word = async {
+        let cancel = async {
             let mut cancelled = pin!(token.cancelled());
             std::future::poll_fn(|cx| {
                 asked.set(asked.get() + 1);
@@ -132,7 +132,7 @@ mod tests {
             assert_eq!(asked.get(), 1);
             token.cancel();
         };
-        let ended: (Result<(), ()>, ()) = tokio::join!(until(work, word), talk);
+        let ended: (Result<(), ()>, ()) = tokio::join!(until(work, cancel), talk);
         assert_eq!((ended.0, asked.get()), (Err(()), 2));
     }
 

@@ -12,7 +12,7 @@ pub(crate) mod keepalive;
 mod teardown;
 
 use crate::io::byte_count::ByteCounters;
-use crate::io::dead_peer::{SocketFault, Watch};
+use crate::io::dead_peer::{DeadPeerDetector, SocketFault};
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::tcp_stream::{FilledBuffer, MAX_PLAINTEXT_CHUNK, PeerStream, PooledBuffer, poll_read_pooled};
 use crate::timeouts::CLIENT_RESET_DELAY;
@@ -132,7 +132,7 @@ where
     reset_on_drop(plain);
     let (mut up, mut down) = (replay.initial_state(), DownloadState::Reading);
     let mut on_accepted = Some(on_accepted);
-    let mut dead_peer = pin!(Watch::new());
+    let mut dead_peer = pin!(DeadPeerDetector::new());
     let (mut keepalive, mut is_gone) = (None::<Box<Keepalive>>, false);
     let relayed = poll_fn(|cx| {
         // Poll the download first: its last bytes may let the application close, and a refusal must be seen before any data

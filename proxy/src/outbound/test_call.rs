@@ -246,14 +246,10 @@ async fn try_candidates(
                     None if is_cert_rejection(&error) => FailureCause::CertRejected,
                     None => FailureCause::Peer,
                 };
+                let reason = tls::error_text(&error);
                 let message = match cause {
-                    FailureCause::CertRejected => {
-                        format!("{address} refuses this caller: {}", tls::error_text(&error))
-                    }
-                    _ => format!(
-                        "{address} ended the connection after the handshake: {}",
-                        tls::error_text(&error)
-                    ),
+                    FailureCause::CertRejected => format!("{address} refuses this caller: {reason}"),
+                    _ => format!("{address} ended the connection after the handshake: {reason}"),
                 };
                 let decision = decide_retry(cause, taken);
                 if decision == RetryDecision::RetrySameEndpoint {

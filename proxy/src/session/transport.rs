@@ -9,7 +9,7 @@
 use super::frames::FrameScanner;
 use super::pacing::Pacer;
 use super::write_batch::WriteBatch;
-use crate::io::dead_peer::Watch;
+use crate::io::dead_peer::DeadPeerDetector;
 use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::recv_lowat::grow_recv_buffer;
 use crate::io::tcp_stream::{MAX_PLAINTEXT_CHUNK, PeerStream};
@@ -103,7 +103,7 @@ pub(crate) struct SessionTransport<S> {
     /// write is blocked.
     is_reading: bool,
     state: Arc<TransportState>,
-    dead_peer: Pin<Box<Watch>>,
+    dead_peer: Pin<Box<DeadPeerDetector>>,
     /// Bytes written so far, without pings: a short outage must not end an idle session.
     written: u64,
     /// Bytes read since the last yield.
@@ -126,7 +126,7 @@ impl<S: PeerStream> SessionTransport<S> {
             let _ = grow_recv_buffer(&socket, MIN_RECV_BUFFER_SIZE);
         }
         state.record_recv();
-        let dead_peer = Box::pin(Watch::new());
+        let dead_peer = Box::pin(DeadPeerDetector::new());
         SessionTransport {
             stream,
             batch: WriteBatch::default(),

@@ -28,7 +28,7 @@ struct TestAcceptor {
 
 /// Starts a server that sends the peer's identity, then holds the connection until drain or until the peer closes.
 async fn serve(limits: AcceptorLimits) -> TestAcceptor {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let policy =
         TrustDomainPolicy::matching(federation.bundle(), |_| true).with_expiry(ExpiryPolicy::Grace(30 * DAY));
     let tls =

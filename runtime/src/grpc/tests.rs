@@ -79,7 +79,7 @@ async fn start_server(
     versions: HttpVersions,
     server: impl FnOnce(&TestPki) -> TlsIdentity,
 ) -> TestGrpcServer {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let policy = Arc::new(TrustDomainPolicy::matching(federation.bundle(), |_| true));
     let alpn: &[&[u8]] = if versions == HttpVersions::Http2 { &[ALPN_H2] } else { &[ALPN_H2, ALPN_HTTP1] };
     let tls = server_config(&server(&federation), ClientAuth::Optional(policy), alpn);
@@ -181,7 +181,7 @@ async fn a_refused_server_is_named_in_the_causes() {
 #[tokio::test]
 async fn a_server_that_refuses_this_sides_certificate_is_named_with_the_reason() {
     let served = grpc_server(AcceptorLimits::default()).await;
-    let stranger = TestPki::new().identity("agent/west");
+    let stranger = TestPki::generate().identity("agent/west");
     let refused = call(&mut served.channel_of(&stranger), "/").await.unwrap_err();
     let address = &served.addresses[0];
     let expected = format!("cannot connect to {address} (the peer refuses this side's certificate: ");

@@ -10,7 +10,7 @@ fn leaf(validity: Validity) -> LeafParams {
 
 #[test]
 fn ca_round_trips_through_pem() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let authority = &federation.issuing;
     let loaded =
         CertificateAuthority::load(authority.chain_pem().as_bytes(), authority.key().to_pem().as_bytes())
@@ -30,7 +30,7 @@ fn ca_round_trips_through_pem() {
 
 #[test]
 fn backdating_leaves_time_until_half_life() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     for (seconds, ahead) in [(4, 1), (10, 4), (60, 26), (600, 270), (86_400, 43_170)] {
         let (issued, _) = federation.leaf("agent/west", Duration::from_secs(seconds));
         let left = Svid::parse(&issued.chain[0]).unwrap().half_life().since(crate::clock::now()) / 1000;
@@ -41,7 +41,7 @@ fn backdating_leaves_time_until_half_life() {
 
 #[test]
 fn mismatched_key_or_non_ca_certificate_is_rejected() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let load = |chain: &[CertificateDer<'static>], key: &PrivateKey| {
         CertificateAuthority::new(chain.to_vec(), key.clone())
     };
@@ -56,7 +56,7 @@ fn mismatched_key_or_non_ca_certificate_is_rejected() {
 
 #[test]
 fn an_intermediate_signs_leaves_only() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let refused = federation.issuing.intermediate(
         PrivateKey::generate().unwrap(),
         "below",
@@ -67,7 +67,7 @@ fn an_intermediate_signs_leaves_only() {
 
 #[test]
 fn ca_rejects_another_trust_domain() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let foreign = LeafParams {
         spiffe_id: SpiffeId::parse("spiffe://other.example/server/1").unwrap(),
         ..leaf(Validity::starting(federation.now, DAY))
@@ -78,7 +78,7 @@ fn ca_rejects_another_trust_domain() {
 
 #[test]
 fn certificate_never_outlives_its_issuer() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let key = PrivateKey::generate().unwrap();
     let long = federation
         .issuing
@@ -106,7 +106,7 @@ fn an_empty_or_endless_validity_is_refused() {
 
 #[test]
 fn a_certificate_states_the_generation_of_its_clusters_keys() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let key = PrivateKey::generate().unwrap();
     let leaf = leaf(Validity::starting(federation.now, DAY));
     for generation in [0, 1, u32::MAX] {
@@ -117,7 +117,7 @@ fn a_certificate_states_the_generation_of_its_clusters_keys() {
 
 #[test]
 fn a_certificate_states_the_pod_that_it_was_issued_for() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let key = PrivateKey::generate().unwrap();
     let leaf = leaf(Validity::starting(federation.now, DAY));
     let pod = PodUid::parse("0b6f2d1e-1c55-4f0a-9a3e-2f3c8f6f1a77").unwrap();
@@ -132,7 +132,7 @@ fn a_certificate_states_the_pod_that_it_was_issued_for() {
 
 #[test]
 fn roots_of_one_cluster_name_their_trust_domain_themselves() {
-    let (here, there) = (TestPki::new(), TestPki::of(&"other.example".parse().unwrap()));
+    let (here, there) = (TestPki::generate(), TestPki::of(&"other.example".parse().unwrap()));
     let root = |federation: &TestPki| federation.root.root_certificate().clone();
     assert_eq!(Bundle::from_roots(vec![root(&here)]), Ok(here.bundle()));
     assert_eq!(Bundle::from_roots(vec![root(&here), root(&there)]), Err(BundleError::NotOneDomain));

@@ -56,7 +56,7 @@ fn pinned(federation: &TestPki) -> PinnedRoot {
 
 #[test]
 fn a_server_under_the_pinned_root_is_accepted_and_gives_the_bundle() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let policy = pinned(&federation);
     let (issued, _) = federation.leaf("server/1", DAY);
     assert_eq!(policy.bundle(), None);
@@ -66,7 +66,7 @@ fn a_server_under_the_pinned_root_is_accepted_and_gives_the_bundle() {
 
 #[test]
 fn impostor_that_appends_the_pinned_root_is_rejected() {
-    let (federation, impostor) = (TestPki::new(), TestPki::new());
+    let (federation, impostor) = (TestPki::generate(), TestPki::generate());
     let (issued, _) = impostor.leaf("server/1", DAY);
     let policy = pinned(&federation);
     assert_eq!(
@@ -84,7 +84,7 @@ fn impostor_that_appends_the_pinned_root_is_rejected() {
 
 #[test]
 fn only_a_server_is_accepted() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let policy = pinned(&federation);
     for path in ["agent/west", "admin/root", "server/x"] {
         let (issued, _) = federation.leaf(path, DAY);
@@ -95,7 +95,7 @@ fn only_a_server_is_accepted() {
 
 #[test]
 fn pinned_root_is_not_a_leaf_and_covers_only_its_trust_domain() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let policy = pinned(&federation);
     let refused = policy.check(federation.root.chain(), clock::now(), CertificateUsage::Server);
     assert_eq!(refused, Err(SvidError::Signing.into()));

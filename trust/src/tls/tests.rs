@@ -37,7 +37,7 @@ fn ids(pair: &TlsStreamPair) -> (Option<SpiffeId>, Option<SpiffeId>) {
 
 #[tokio::test]
 async fn both_ends_know_each_other() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let server =
         server_config(&federation.identity("server/1"), ClientAuth::Required(peers(&federation)), &[ALPN_H2]);
     let client = client_config(Some(&federation.identity("agent/west")), peers(&federation), &[ALPN_H2]);
@@ -49,7 +49,7 @@ async fn both_ends_know_each_other() {
 
 #[tokio::test]
 async fn anonymous_client_is_accepted_only_where_optional() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let identity = federation.identity("server/1");
     let anonymous = client_config(None, peers(&federation), &[]);
     let optional = server_config(&identity, ClientAuth::Optional(peers(&federation)), &[]);
@@ -61,7 +61,7 @@ async fn anonymous_client_is_accepted_only_where_optional() {
 
 #[tokio::test]
 async fn untrusted_peers_are_rejected_on_either_side() {
-    let (federation, other) = (TestPki::new(), TestPki::new());
+    let (federation, other) = (TestPki::generate(), TestPki::generate());
     let server = |of: &TestPki, trusts: &TestPki| {
         server_config(&of.identity("server/1"), ClientAuth::Optional(peers(trusts)), &[])
     };
@@ -75,7 +75,7 @@ async fn untrusted_peers_are_rejected_on_either_side() {
 
 #[tokio::test]
 async fn unauthorized_identity_is_rejected_by_name() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let server = server_config(&federation.identity("agent/west"), ClientAuth::None, &[]);
     let bundle = || federation.bundle();
     for policy in
@@ -91,7 +91,7 @@ async fn unauthorized_identity_is_rejected_by_name() {
 
 #[tokio::test]
 async fn identity_rotates_without_closing_connections() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let identity = federation.identity("server/1");
     let server = server_config(&identity, ClientAuth::None, &[]);
     let client = client_config(None, peers(&federation), &[]);
@@ -118,7 +118,7 @@ async fn identity_rotates_without_closing_connections() {
 
 #[tokio::test]
 async fn replaced_roots_apply_to_new_handshakes() {
-    let (federation, other) = (TestPki::new(), TestPki::new());
+    let (federation, other) = (TestPki::generate(), TestPki::generate());
     let policy = Arc::new(TrustDomainPolicy::servers(federation.bundle()));
     let server = server_config(&other.identity("server/1"), ClientAuth::None, &[]);
     let client = client_config(None, Arc::clone(&policy) as Arc<dyn PeerPolicy>, &[]);
@@ -131,7 +131,7 @@ async fn replaced_roots_apply_to_new_handshakes() {
 
 #[tokio::test]
 async fn no_session_is_resumed() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let server = server_config(&federation.identity("server/1"), ClientAuth::None, &[]);
     let client = client_config(None, peers(&federation), &[]);
     for _ in 0..2 {

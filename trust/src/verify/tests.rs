@@ -9,7 +9,7 @@ fn check(federation: &TestPki, chain: &[CertificateDer<'_>]) -> Result<VerifiedS
 
 #[test]
 fn a_leaf_under_an_intermediate_is_verified_whole() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let (issued, key) = federation.leaf("agent/west", DAY);
     for usage in [CertificateUsage::Client, CertificateUsage::Server] {
         let verified =
@@ -31,7 +31,7 @@ fn a_leaf_under_an_intermediate_is_verified_whole() {
 
 #[test]
 fn the_root_need_not_be_presented() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let (issued, _) = federation.leaf("server/1", DAY);
     assert!(check(&federation, &issued.chain[..2]).is_ok());
     assert_eq!(check(&federation, &issued.chain[..1]), Err(VerifyError::UnknownIssuer));
@@ -40,7 +40,7 @@ fn the_root_need_not_be_presented() {
 
 #[test]
 fn impostor_root_with_same_name_is_rejected_even_with_real_root_appended() {
-    let (federation, impostor) = (TestPki::new(), TestPki::new());
+    let (federation, impostor) = (TestPki::generate(), TestPki::generate());
     let (issued, _) = impostor.leaf("server/1", DAY);
     assert_eq!(check(&federation, &issued.chain), Err(VerifyError::UnknownIssuer));
     let mut appended = issued.chain.clone();
@@ -54,7 +54,7 @@ fn impostor_root_with_same_name_is_rejected_even_with_real_root_appended() {
 
 #[test]
 fn a_leaf_has_one_uri_and_it_is_a_spiffe_id() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let refused = |change: fn(&mut rcgen::CertificateParams)| check(&federation, &federation.forged(change));
     assert!(refused(|_| ()).is_ok(), "the unchanged one is good");
     let two = refused(|p| p.subject_alt_names.push(uri("spiffe://fed.example/server/2")));
@@ -74,7 +74,7 @@ fn a_leaf_has_one_uri_and_it_is_a_spiffe_id() {
 
 #[test]
 fn a_signing_certificate_is_no_leaf() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let refused = |change: fn(&mut rcgen::CertificateParams)| check(&federation, &federation.forged(change));
     assert_eq!(refused(signing), Err(SvidError::Signing.into()));
     let cert_sign = refused(|p| p.key_usages.push(rcgen::KeyUsagePurpose::KeyCertSign));
@@ -86,7 +86,7 @@ fn a_signing_certificate_is_no_leaf() {
 
 #[test]
 fn a_leaf_can_not_issue() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let (issued, key) = federation.leaf("server/1", DAY);
     let mut params = rcgen::CertificateParams::default();
     params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
@@ -100,7 +100,7 @@ fn a_leaf_can_not_issue() {
 
 #[test]
 fn the_usage_is_checked() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let chain =
         federation.forged(|p| p.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
     assert_eq!(check(&federation, &chain), Err(VerifyError::WrongUsage));
@@ -118,7 +118,7 @@ fn the_usage_is_checked() {
 
 #[test]
 fn a_foreign_trust_domain_is_refused_whoever_signed() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let foreign = federation.forged(|p| p.subject_alt_names = vec![uri("spiffe://other.example/server/1")]);
     let found = TrustDomain::parse("other.example").unwrap();
     assert_eq!(
@@ -126,7 +126,7 @@ fn a_foreign_trust_domain_is_refused_whoever_signed() {
         Err(VerifyError::WrongTrustDomain { expected: domain(), found: found.clone() })
     );
     // This trust domain's root is not valid for another trust domain either.
-    let theirs = Bundle::new(found, vec![TestPki::new().root.root_certificate().clone()]).unwrap();
+    let theirs = Bundle::new(found, vec![TestPki::generate().root.root_certificate().clone()]).unwrap();
     let refused =
         verify_chain(&theirs, &foreign, federation.now, CertificateUsage::Client, ExpiryPolicy::Strict);
     assert_eq!(refused, Err(VerifyError::UnknownIssuer));
@@ -134,7 +134,7 @@ fn a_foreign_trust_domain_is_refused_whoever_signed() {
 
 #[test]
 fn validity_and_grace_period_are_enforced() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let now = federation.now;
     let (issued, _) = federation.leaf("agent/west", DAY);
     let at = |time: Millis, expiry| {
@@ -157,7 +157,7 @@ fn validity_and_grace_period_are_enforced() {
 
 #[test]
 fn grace_accepts_no_other_fault() {
-    let (federation, impostor) = (TestPki::new(), TestPki::new());
+    let (federation, impostor) = (TestPki::generate(), TestPki::generate());
     let past = Validity {
         not_before: Millis(federation.now.0 - 1_000_000),
         not_after: Millis(federation.now.0 - 500_000),
@@ -175,7 +175,7 @@ fn grace_accepts_no_other_fault() {
 
 #[test]
 fn size_is_bounded() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let (issued, _) = federation.leaf("server/1", DAY);
     let long: Vec<_> = issued.chain.iter().cycle().take(MAX_CHAIN + 1).cloned().collect();
     assert_eq!(check(&federation, &long), Err(VerifyError::TooLarge));
@@ -187,7 +187,7 @@ fn size_is_bounded() {
 
 #[test]
 fn cluster_id_must_be_canonical() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let with = |text: &'static str| {
         check(
             &federation,
@@ -204,7 +204,7 @@ fn cluster_id_must_be_canonical() {
 
 #[test]
 fn ignored_expiry_accepts_any_clock_skew() {
-    let federation = TestPki::new();
+    let federation = TestPki::generate();
     let (issued, _) = federation.leaf("server/1", DAY);
     let far = [Millis(federation.now.0 - 40 * 86_400_000), federation.now.plus(400 * 86_400_000)];
     for now in far {
@@ -213,7 +213,7 @@ fn ignored_expiry_accepts_any_clock_skew() {
         assert!(check(ExpiryPolicy::Strict).is_err());
         assert!(check(ExpiryPolicy::Ignored).is_ok(), "{now:?}");
     }
-    let (foreign, _) = TestPki::new().leaf("server/1", DAY);
+    let (foreign, _) = TestPki::generate().leaf("server/1", DAY);
     let check = verify_chain(
         &federation.bundle(),
         &foreign.chain,

@@ -52,6 +52,24 @@ impl Drop for ConfigServiceFixture {
     }
 }
 
+fn cart_pod() -> PodInfo {
+    PodInfo {
+        uid: None,
+        account: Some(name("cart")),
+        ips: vec![],
+        host_network: false,
+        ready: true,
+        node: Some("n1".to_owned()),
+        inbound_port: None,
+        bypass: Default::default(),
+        injection: Default::default(),
+        network: None,
+        labels: Default::default(),
+        started: sealane_core::time::Millis(0),
+        notes: vec![],
+    }
+}
+
 impl ConfigServiceFixture {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -63,22 +81,7 @@ impl ConfigServiceFixture {
         let agent = vec![address.clone()];
         state.set_serving(&ServingInfo { agent, trust_domain, root, api_server: None }).unwrap();
         let mut index = ClusterIndex::default();
-        let cart = PodInfo {
-            uid: None,
-            account: Some(name("cart")),
-            ips: vec![],
-            host_network: false,
-            ready: true,
-            node: Some("n1".to_owned()),
-            inbound_port: None,
-            bypass: Default::default(),
-            injection: Default::default(),
-            network: None,
-            labels: Default::default(),
-            started: sealane_core::time::Millis(0),
-            notes: vec![],
-        };
-        index.apply(IndexChange::Put(IndexedObject::Pod(pod("cart-0"), cart)));
+        index.apply(IndexChange::Put(IndexedObject::Pod(pod("cart-0"), cart_pod())));
         let mut world = ConfigTestState::new(
             held(1, vec![exported("shop/cart", &["west"])]),
             catalog(&[("shop/cart", shard(&["cart-0"]))]),

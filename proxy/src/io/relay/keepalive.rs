@@ -4,7 +4,7 @@
 //! connection after more than 32 of them without data in between, so the pings stop before that.
 
 use crate::io::dead_peer::{self, SendQueue};
-use crate::io::poll_on_wake::{OnCall, poll_on_wake};
+use crate::io::poll_on_wake::{PollOnWake, poll_on_wake};
 use crate::io::tcp_stream::{PING_INTERVAL, PeerStream};
 use std::io;
 use std::pin::Pin;
@@ -63,7 +63,7 @@ impl IdleState {
 /// The keepalive of one connection.
 pub(super) struct Keepalive {
     state: IdleState,
-    timer: Pin<Box<OnCall<Sleep>>>,
+    timer: Pin<Box<PollOnWake<Sleep>>>,
     is_stopped: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use super::sockets::SpliceSource;
 use crate::io::byte_count::ByteCounters;
-use crate::io::dead_peer::{self, SocketFault, Watch};
+use crate::io::dead_peer::{self, DeadPeerDetector, SocketFault};
 use crate::io::linger::end_on_drop;
 use crate::io::relay::final_flush::{CloseKind, FinalFlush, follows_fin};
 use std::future::poll_fn;
@@ -56,7 +56,7 @@ impl<'a> SpliceHalf<'a> {
 /// # Errors
 /// Fails if a socket broke and data was lost.
 pub(super) async fn run(mut halves: [SpliceHalf<'_>; 2], traffic: &ByteCounters) -> io::Result<()> {
-    let mut dead_peer = pin!(Watch::new());
+    let mut dead_peer = pin!(DeadPeerDetector::new());
     let dead = poll_fn(|cx| {
         for (from, to) in [(0, 1), (1, 0)] {
             match halves[from].poll_end(cx) {
