@@ -70,7 +70,7 @@ pub struct Hop {
     /// The step's name: `view`, `identity`, `place`, `connection`, `encryption`, `application` or `answer`. Newer proxies
     /// may report others.
     pub name: String,
-    /// What the step reached: an address, an identity or a cluster.
+    /// The target that the step reached: an address, an identity or a cluster.
     pub at: String,
     /// The step's duration in microseconds.
     pub took_us: u64,

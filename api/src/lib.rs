@@ -225,7 +225,7 @@ pub struct Cluster {
     pub uid: Option<String>,
     /// The cluster's standing: the servers' verdict on whether it is alive.
     pub standing: Standing,
-    /// Its agent's liveness lease.
+    /// The cluster's agent's liveness lease.
     pub lease: Lease,
     /// How long ago its last heartbeat arrived, by the receiving server's clock; `null` if unknown.
     pub last_heard_ms: Option<u64>,
@@ -240,7 +240,7 @@ pub struct Cluster {
     pub session: Option<Session>,
     /// The default network of the cluster's endpoints.
     pub network: String,
-    /// Its pod CIDRs in that network; empty if its agent does not know them.
+    /// The cluster's pod CIDRs in that network; empty if its agent does not know them.
     #[serde(default)]
     pub pod_ranges: Vec<String>,
     /// The cluster's default region and zone.
@@ -257,11 +257,11 @@ pub struct Cluster {
     pub exports: u32,
     /// The number of services that the cluster imports.
     pub imports: u32,
-    /// Its reports on whether it reaches other clusters.
+    /// The cluster's reports on whether it reaches other clusters.
     pub lanes: Vec<Lane>,
     /// The clusters that could be its witnesses.
     pub witnesses: Vec<Witness>,
-    /// Its agent's last report on its view; `null` if there is none.
+    /// The cluster's agent's last report on its view; `null` if there is none.
     pub view: Option<AppliedView>,
 }
 
@@ -273,9 +273,9 @@ pub enum Standing {
     Joining,
     /// The cluster's lease is live.
     Live,
-    /// Its lease expired, but the witnesses do not confirm that it is down. It stays in use.
+    /// The cluster's lease expired, but the witnesses do not confirm that it is down. It stays in use.
     Suspect,
-    /// Its lease expired and more witnesses report down than up. Other clusters stop using it.
+    /// The cluster's lease expired and more witnesses report down than up. Other clusters stop using it.
     Withdrawn,
 }
 
@@ -342,7 +342,7 @@ pub struct Session {
 pub struct Fenced {
     /// The id of the rejected agent instance.
     pub instance: String,
-    /// When it was fenced or refused.
+    /// The time of the fencing or refusal.
     pub at: String,
 }
 
@@ -362,9 +362,9 @@ pub struct Gateway {
     pub address: String,
     /// The network that the gateway gives access to.
     pub network: String,
-    /// Its region and zone.
+    /// The gateway's region and zone.
     pub locality: Locality,
-    /// Its load-balancing weight.
+    /// The gateway's load-balancing weight.
     pub weight: u32,
     /// Whether it accepts new connections: its cluster reports it ready and is not withdrawn, and another cluster reaches it
     /// or fewer than two fail to.
@@ -408,7 +408,7 @@ pub enum LaneVerdict {
 pub struct Witness {
     /// The witness's name.
     pub cluster: String,
-    /// Its report.
+    /// The witness's report.
     pub says: WitnessSays,
     /// Since when the report holds, if it counts.
     pub since: Option<String>,
@@ -507,7 +507,7 @@ pub struct Export {
     pub valid: bool,
     /// The standard reason if it is invalid.
     pub reason: Option<String>,
-    /// Its rank in the order of first observation: smaller is older.
+    /// The export's rank in the order of first observation: smaller is older.
     pub observed: u64,
     /// The number of endpoints.
     pub endpoints: u32,
@@ -564,7 +564,7 @@ pub struct Candidate {
     pub endpoint: Option<String>,
     /// Target ports (direct) or weights (gateway) by port name.
     pub ports: BTreeMap<String, u32>,
-    /// Its region and zone.
+    /// The candidate's region and zone.
     pub locality: Locality,
     /// The SPIFFE IDs that the candidate may present.
     pub identities: Vec<String>,
@@ -708,7 +708,7 @@ pub struct Decision {
     pub address: String,
     /// The endpoint's id.
     pub endpoint: Option<String>,
-    /// Its region and zone.
+    /// The region and zone of the endpoint or gateway.
     pub locality: Locality,
     /// The endpoint's SPIFFE ID.
     pub spiffe_id: Option<String>,

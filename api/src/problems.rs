@@ -68,7 +68,7 @@ pub struct ProblemSubject {
     /// The subject's kind: `federation`, `server`, `cluster`, `service`, `pod` or `administrator`. Newer servers may report
     /// others.
     pub kind: String,
-    /// Its name: `NAMESPACE/NAME` for a service or pod, the id for a server, and empty for the federation.
+    /// The subject's name: `NAMESPACE/NAME` for a service or pod, the id for a server, and empty for the federation.
     pub name: String,
     /// The pod's cluster, or the exporting cluster if the problem concerns only one export of the service.
     pub cluster: Option<String>,

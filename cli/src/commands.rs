@@ -1,4 +1,4 @@
-//! The operator commands, one per file.
+//! The operator commands, one per module.
 
 pub mod check;
 pub mod clusters;

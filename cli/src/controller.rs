@@ -4,9 +4,9 @@
 //! its disk. `attend` is the controller that runs next to the server. `crds` installs CustomResourceDefinitions when Helm
 //! has no cluster access.
 //!
-//! Law of `enter`: a federation is founded once. Which one it is stands in a Secret, written by the server that founded it at the
-//! version that it had read; where one is recorded, an empty disk only joins, and another federation's disk is refused.
-//! The decision ([`bootstrap_plan`]) is a function of what disk and Secret say.
+//! Invariant of `enter`: a federation is created once. A Secret records which one it is; the creating server writes it
+//! with the resourceVersion that it read. Once one is recorded, an empty disk can only join, and another federation's
+//! disk is refused. The decision is a pure function of the disk and the Secret.
 
 mod bootstrap;
 mod bootstrap_plan;

@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 /// Runs the command.
 ///
 /// # Errors
-/// When it fails; [`sealane_client::exit::code`] gives the exit code.
+/// Returns the command's error; [`sealane_client::exit::code`] maps it to the exit code.
 pub fn run(args: Args) -> Result<ExitCode> {
     let Args { global, command } = args;
     if !command.asks_servers() {
@@ -124,7 +124,7 @@ fn federation(args: FederationArgs) -> Result<()> {
     }
 }
 
-/// Whether the command line has --credentials, and not only the environment.
+/// Whether --credentials was given on the command line, not only by the environment.
 fn has_context_flag(global: &GlobalArgs) -> bool {
     global
         .context

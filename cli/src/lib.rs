@@ -1,4 +1,4 @@
-//! The operator CLI, and the composition root of the demo.
+//! The operator CLI: commands, installation, backups, and the controller that runs next to a server on Kubernetes.
 //!
 //! Invariant: it shows what the servers respond, and makes changes only through their admin API. It decides nothing about
 //! the federation itself. It has only the entry points of the components.

@@ -1,8 +1,9 @@
 //! The cluster agent: exports the catalog of its cluster, receives its view, serves its proxies.
 //!
-//! What decides is pure (`index`, `catalog`, `proxy_config`, `desired`, the diffs of `sink`, `lanes`, the state machines of
-//! `uplink` and `view`); what acts is in loops around it, wired in `app`. The agent dials the store and never the other way round,
-//! and with the store away it goes on from the last view, restarts included.
+//! The decision logic is pure: the index, the catalog, the proxy configuration, the desired objects and their diffs,
+//! lane health, and the state machines of the uplink and the view. Most of it is in [`sealane_agent_model`]. Loops
+//! around it do the I/O, and `app` wires them together. The agent always dials the federation servers, never the
+//! reverse. While they are unreachable it keeps serving the last view, even across restarts.
 
 mod app;
 pub mod args;

@@ -1,4 +1,4 @@
-//! Commands: the only way that the state changes.
+//! Commands of the replicated log. Only commands change the state.
 
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId};
 use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
@@ -160,7 +160,7 @@ pub enum Action {
     Catalog {
         /// The cluster whose catalog is written.
         cluster: ClusterId,
-        /// The writing session. Any session but the current one gets [`CatalogError::Fenced`].
+        /// The writing session. Any session but the current one gets [`crate::reply::CatalogError::Fenced`].
         session: SessionId,
         /// The previous sequence number plus 1. Repeating the last number returns the cached result without effect.
         sequence: u64,
@@ -321,7 +321,7 @@ pub enum AdminAction {
     CreateToken {
         /// The SHA-256 of the token's secret.
         hash: Hash,
-        /// What the token admits. `apply` assigns a server id if it is 0.
+        /// The member that the token admits. `apply` assigns a server id if it is 0.
         scope: TokenScope,
         /// The token's expiry.
         expires: Millis,

@@ -28,7 +28,7 @@ pub enum Reply {
 pub enum JoinOutcome {
     /// A member cluster.
     Cluster {
-        /// Its id.
+        /// The cluster id.
         id: ClusterId,
         /// The pod's name.
         name: ClusterName,
@@ -39,7 +39,7 @@ pub enum JoinOutcome {
     },
     /// A federation server joined.
     Server {
-        /// Its raft id.
+        /// The server's raft id.
         id: ServerId,
     },
 }

@@ -85,8 +85,8 @@ pub struct FederationMeta {
     pub next_observed: u64,
     /// The log time: the latest timestamp of any command.
     pub now: Millis,
-    /// Administrators' commands issued before are answered [`crate::reply::RefusalCode::Forgotten`]: a result of
-    /// that age was evicted.
+    /// Admin commands issued before this time get [`crate::reply::RefusalCode::Forgotten`], because a result of that
+    /// age was evicted.
     pub admin_floor: Millis,
     /// Per-cluster catalog limits.
     pub limits: CatalogLimits,
@@ -140,7 +140,7 @@ pub struct ServerRecord {
 pub struct JoinTokenRecord {
     /// The SHA-256 hash of the token's secret.
     pub hash: Hash,
-    /// What the token admits.
+    /// The member that the token admits.
     pub scope: TokenScope,
     /// The token's expiry.
     pub expires: Millis,

@@ -137,7 +137,7 @@ pub enum CandidateRoute {
         milli_weights: BTreeMap<PortName, u32>,
         /// The identities that may appear behind the gateway: those that its endpoints publish.
         identities: BTreeSet<SpiffeId>,
-        /// Who terminates TLS for each Service port name, if the gateway has endpoints both with and without a sidecar.
+        /// The TLS terminator for each Service port name, if the gateway has endpoints both with and without a sidecar.
         answered: BTreeMap<PortName, TlsTerminationCounts>,
         /// The endpoints that a caller can request by name, with their hostnames. Set for headless imports and imports with
         /// session affinity.
@@ -254,7 +254,7 @@ impl Peer {
     }
 }
 
-/// The store's verdict on a cluster; see [`crate::compute::liveness`].
+/// The servers' verdict on whether a cluster is alive; see [`crate::compute::liveness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
     /// The cluster's lease is live.

@@ -48,7 +48,7 @@ pub struct VerifiedBackup {
     pub taken: Millis,
 }
 
-/// Why a backup can not be used.
+/// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// Reading failed.

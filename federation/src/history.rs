@@ -4,8 +4,9 @@
 //! bounded queue; a task turns them into entries and writes them. Missing changes get a gap entry, so a gap never looks like
 //! inactivity. A full disk or damaged files interrupt the history, never the server.
 //!
-//! `replication::change_queue` is the queue, `entry_builder` makes entries of notes, `segments` has the files, and `recorder` joins the three. `context::history_query` asks
-//! other servers, which may remember more. `server_events` has what no command says: which servers run, and which of them leads.
+//! `NoteQueue` is the queue, `HistoryLedger` turns notes into entries, `HistorySegments` has the files, and
+//! `HistoryWriter` connects the three. Queries also go to other servers, whose history may be longer. Server starts,
+//! losses and leaders come from observation, not from commands.
 
 mod entry_builder;
 mod recorder;

@@ -1,14 +1,16 @@
 //! The federation server: a raft-replicated store of catalogs, and the streams that serve it.
 //!
-//! - [`sealane_federation_consensus`] replicates one state machine over several servers; its `store` is what rests on the disk.
+//! - [`sealane_federation_consensus`] replicates one state machine over several servers; its `store` module is the disk
+//!   storage.
 //! - [`replication::state_machine`] is that state machine: the domain's `State`, as bytes.
-//! - [`replication::writer`] is the way of every write, [`publish`] the way of every view, [`lease`] the clusters' proof of life.
-//! - [`summaries`] is what agents say of their clusters, and how the servers fare: in memory only.
-//! - [`rpc`] answers agents, administrators and other servers; [`rest`] answers people and their programs.
-//! - [`history`] is what changed, when, and by whom.
-//! - [`sealane_federation_ui`] shows people the same as pages, and [`web`] serves both to teams that sign in.
-//! - [`backup`] is everything that was agreed on, in one signed file.
-//! - [`app`] wires it all together, and is the only place that does.
+//! - [`replication::writer`] is the write path, [`publish`] computes and streams views, and [`lease`] tracks cluster
+//!   liveness.
+//! - [`summaries`] holds agent summaries and server health, in memory only.
+//! - [`rpc`] serves agents, administrators and other servers; [`rest`] serves users and their programs.
+//! - [`history`] records what changed, when, and by whom.
+//! - [`sealane_federation_ui`] renders the web pages, and [`web`] serves pages and API to users who sign in.
+//! - [`backup`] writes the replicated state to one signed file.
+//! - [`app`] is the only module that wires them together.
 
 pub mod app;
 pub mod args;

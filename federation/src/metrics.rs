@@ -269,7 +269,7 @@ impl ServerMetrics {
         self.federation.refresh(Instant::now());
         self.count_leases(state);
         let mut text = String::new();
-        // Writing to a String can not fail.
+        // Writing to a String cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);
         text
     }

@@ -91,7 +91,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_shard_digest_is_of_export_and_endpoints_only(
+        fn shard_digest_covers_only_export_and_endpoints(
             record in strategies::shard(),
             observed in any::<u64>(),
             other in strategies::endpoint(),
@@ -108,7 +108,7 @@ mod tests {
         }
 
         #[test]
-        fn a_digest_survives_the_wire(item in strategies::view_item()) {
+        fn digest_is_stable_across_encoding(item in strategies::view_item()) {
             let back = ViewItem::decode(&item.encode()).unwrap();
             prop_assert_eq!(view_item(&back), view_item(&item));
         }

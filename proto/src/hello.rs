@@ -16,7 +16,8 @@ pub const FEATURE_LONG_NAMES: &str = "cluster-names-63";
 pub const FEATURE_CHECKPOINTS: &str = "checkpoints";
 /// Feature: a gateway listens on gateway ports for pods without a proxy, or an agent configures such ports.
 pub const FEATURE_GATEWAY_PORTS: &str = "gateway-ports";
-/// Feature: the proxy enforces access policies. A proxy without it is told to deny all callers where a policy is enforced.
+/// Feature: the proxy enforces access policies. A proxy without it is configured to deny all callers where a policy is
+/// enforced.
 pub const FEATURE_ACCESS_POLICIES: &str = "access-policies";
 /// Feature: accepts connection stats summaries, or answers diagnostic requests.
 pub const FEATURE_SUMMARIES: &str = "summaries";

@@ -78,17 +78,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_sort_as_keys_do(a in strategies::record_key(), b in strategies::record_key()) {
+        fn encoding_preserves_key_order(a in strategies::record_key(), b in strategies::record_key()) {
             prop_assert_eq!(encode(&a).cmp(&encode(&b)), a.cmp(&b));
         }
 
         #[test]
-        fn a_key_comes_back(key in strategies::record_key()) {
+        fn key_round_trips(key in strategies::record_key()) {
             prop_assert_eq!(decode(&encode(&key)), Ok(key));
         }
 
         #[test]
-        fn garbage_is_a_key_only_if_it_encodes_to_itself(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn only_canonical_bytes_decode(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             if let Ok(key) = decode(&bytes) {
                 prop_assert_eq!(encode(&key), bytes);
             }

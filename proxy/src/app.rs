@@ -93,7 +93,7 @@ async fn run_until_signal(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps accepting connections for `time`, so that load balancers can notice the shutdown.
+/// Keeps accepting connections for `time`, so that load balancers cannotice the shutdown.
 async fn linger(drain: &Drain, time: Duration, signal: impl Future<Output = ()>) {
     if time.is_zero() {
         return;

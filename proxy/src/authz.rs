@@ -1,7 +1,7 @@
 //! Inbound authorization: a pure function of the service, the known peers and the caller's verified identity.
 //!
-//! The access policies of a pod may keep out some of them: `policy` decides that, `inbound::handshake_authz` asks it within
-//! a handshake, and `audit` counts what came of it.
+//! A pod's access policies can deny further callers. They are evaluated during the TLS handshake, and denials are
+//! counted for the agent.
 
 pub(crate) mod audit;
 pub(crate) mod peer;

@@ -1,9 +1,9 @@
 //! The proxy: the data plane for sidecars and gateways, with end-to-end mTLS.
 //!
-//! Law: plain text never leaves the host; nothing is decided by what a peer claims, only by what its certificate
-//! proves; the configuration in use changes at once and drops no connection (but those of a removed cluster, those that an
-//! access policy refuses, and after a while those that it would not let in any more). What decides (`inbound::route`,
-//! `balance::picker`, `authz`) is pure; what acts is the life of a connection, written down in `outbound`, `inbound` and `role`.
+//! Invariants: plaintext never leaves the host. Decisions rely on what a peer's certificate proves, never on what it
+//! claims. A config change applies atomically and drops no connection, except those of a removed cluster, those that an
+//! access policy denies, and after a delay those that are no longer authorized. Routing, load balancing and
+//! authorization are pure functions; `outbound`, `inbound` and `role` run each connection.
 
 mod app;
 mod authz;

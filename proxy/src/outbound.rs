@@ -350,7 +350,7 @@ type CandidateAttempt<'a> = HedgedAttempt<(DialCandidate<'a>, AttemptKind)>;
 impl<'a> ConnectAttempts<'a> {
     fn new(call: &'a OutboundCall<'a>) -> Self {
         let choices = call.choices;
-        // A candidate that can not be dialled counts as tried.
+        // A candidate that cannot be dialled counts as tried.
         let tried: Vec<bool> = choices.iter().map(|c| c.dial.is_err()).collect();
         let mut reasons = String::new();
         for choice in choices {

@@ -4,8 +4,8 @@
 //! The called proxy authorizes each stream separately. A slow stream delays no other: each has its own flow control window,
 //! and the connection window has room for all of them. On a slow link, a stream with much to send is paced.
 //!
-//! What decides is pure: [`selection`], [`slots`], [`proxy_status`], [`rapid_reset`], [`frames`], the state of [`migration`] and
-//! the limits of [`memory_budget`].
+//! The decisions are pure functions: session and slot selection, refusals, rapid reset detection, frame scanning,
+//! migration states and the memory budget.
 
 pub(crate) mod flow_control;
 pub(crate) mod frames;

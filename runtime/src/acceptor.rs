@@ -39,7 +39,7 @@ use tokio_util::task::TaskTracker;
 pub struct BoundedAcceptor {
     /// The listening socket.
     pub listener: TcpListener,
-    /// Made by [`sealane_trust::tls::server_config`].
+    /// The TLS configuration, from [`sealane_trust::tls::server_config`].
     pub tls: Arc<ServerConfig>,
     /// The connection limits and timeouts.
     pub limits: AcceptorLimits,

@@ -1,7 +1,7 @@
 //! Outbound connections: direct, or through the forward proxy (HTTP or SOCKS) that the environment variables name.
 //!
-//! Which connection takes which way is decided by `proxy_env`, over plain text. What is spoken to a proxy is in `tunnel`:
-//! it is asked for a tunnel and sees nothing of what goes through it, because TLS begins behind it.
+//! `proxy_env` selects the proxy for a connection, without I/O. `tunnel` does the proxy handshake. The proxy cannot
+//! read the traffic, because TLS runs inside the tunnel.
 
 mod dns_cache;
 mod forward_proxy;

@@ -1,7 +1,8 @@
 //! Serves gRPC and HTTP on the [`BoundedAcceptor`], and creates client channels to such servers.
 //!
-//! Every request carries these extensions: [`Peer`](crate::acceptor::Peer), [`RemoteAddr`], [`LastReadTime`] and tonic's
-//! `TcpConnectInfo`. The client enforces call deadlines: it resets the stream, which drops the handler.
+//! Every request carries these extensions: [`PeerIdentity`](crate::acceptor::PeerIdentity), [`RemoteAddr`],
+//! [`LastReadTime`] and tonic's `TcpConnectInfo`. The client enforces call deadlines: it resets the stream, which drops
+//! the handler.
 
 mod channel;
 mod last_read;

@@ -1,5 +1,5 @@
-//! What every Sealane program needs to run: TLS listeners and their limits, gRPC and HTTPS clients, egress through forward
-//! proxies, backoff, rate limiters, files and error texts.
+//! Runtime support for all Sealane programs: TLS listeners and their limits, gRPC and HTTPS clients, egress through
+//! forward proxies, backoff, rate limiters, files and error texts.
 //!
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 

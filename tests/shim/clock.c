@@ -1,7 +1,7 @@
-/* A clock that is set wrong: a library to preload.
+/* An LD_PRELOAD library that skews the wall clock.
  *
  * From SIGUSR1 on the wall clock is SEALANE_CLOCK_AHEAD seconds ahead; with SEALANE_CLOCK_SHIFT it is that many seconds ahead, or
- * behind, from the start. The monotonic clocks go on as always. */
+ * behind, from the start. The monotonic clocks are unaffected. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <signal.h>

@@ -1,6 +1,6 @@
-/* A full disk for one process: a library to preload.
+/* An LD_PRELOAD library that simulates a full disk for one process.
  *
- * While the file SEALANE_FULL exists, no file grows: a write beyond its end fails with ENOSPC. What has its space keeps it, so
+ * While the file SEALANE_FULL exists, no file grows: a write beyond its end fails with ENOSPC. Allocated space stays usable, so
  * a write before the end works. */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,4 +1,4 @@
-/* A power cut for one process: a library to preload.
+/* An LD_PRELOAD library that simulates a power cut for one process.
  *
  * What a process writes goes to its files as always, as if into the page cache. Beside its directory (that of its
  * option --dir) this library keeps what would be on the platter, in DIR.disk:
@@ -7,10 +7,10 @@
  *   DIR.disk/d/INODE   the names that an fsync of the directory made durable: lines of "f|d INODE MODE NAME"
  *   DIR.disk/root      the directory's own inode
  *
- * Whoever kills the process and then replaces DIR by what DIR.disk says (sealane_tests::power) has cut the power. The
+ * To cut the power, kill the process and replace DIR with the state in DIR.disk (sealane_tests::power). The
  * page cache outlives a process, so the next one under this library goes on with the same disk.
  *
- * Law: nothing is durable but by a call that promises it. Content needs fsync or fdatasync of the file; a name (of a
+ * Invariant: only an explicit sync makes data durable. Content needs fsync or fdatasync of the file; a name (of a
  * new file, a renamed or a removed one) needs fsync of its directory; sync_file_range promises nothing. What this
  * library does not see (a raw system call, a shared mapping) is not durable either, so it can only fail a test that
  * should pass, never pass one that should fail. One concession, as every journalling file system makes it: a rename
@@ -19,10 +19,10 @@
  *   SEALANE_POWER=drop          a cut loses everything that is not durable
  *   SEALANE_POWER=tear:SEED     of what is not durable, about half of the pages and names is written early, in any
  *                               order, as the kernel may; with an odd seed every name, as a journal soon does
- *   SEALANE_POWER_BROKEN=fsync  fsync and fdatasync do nothing: whoever relies on them must be seen to fail
+ *   SEALANE_POWER_BROKEN=fsync  fsync and fdatasync do nothing: a test that relies on them must fail
  *   SEALANE_POWER_BROKEN=names  fsync of directories does nothing
  *
- * It is inert but in `federation init`, `join`, `run` and `recover`. */
+ * It is active only in `federation init`, `join`, `run` and `recover`. */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
@@ -90,7 +90,7 @@ REAL(int, unlinkat, int, const char *, int)
 REAL(int, mkdir, const char *, mode_t)
 REAL(int, rmdir, const char *)
 
-/* The test must not go on with a disk that it can not believe. */
+/* The test must not continue with an unreliable simulated disk. */
 static void die(const char *what) {
   fprintf(stderr, "power shim: can not %s: %s\n", what, strerror(errno));
   abort();
@@ -269,7 +269,7 @@ static void set_root(ino_t inode) {
 
 static int fresh_disk;
 
-/* What is there at the start is on the disk, if the disk is new; else it may be in the page cache only. */
+/* On a new disk, existing files count as durable. Otherwise they may be in the page cache only. */
 static int found(const char *path, const struct stat *s, int type, struct FTW *w) {
   (void)w;
   if (type != FTW_F && type != FTW_D) return 0;
@@ -328,7 +328,7 @@ __attribute__((constructor(102))) static void start(int argc, char **argv, char 
   active = 1;
 }
 
-/* ---- what the process calls ---- */
+/* ---- intercepted calls ---- */
 
 static int opened(int fd, int at, const char *path, int flags, int existed) {
   if (!active || fd < 0) return fd;

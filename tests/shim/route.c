@@ -1,9 +1,9 @@
-/* Roads of one process: a library to preload.
+/* An LD_PRELOAD library that redirects the connections of one process.
  *
- *   SEALANE_ROADS=HOST:PORT>HOST:PORT,...   IPv4; who connects to the first is connected to the second
+ *   SEALANE_ROADS=HOST:PORT>HOST:PORT,...   IPv4; a connect to the first address goes to the second
  *
- * A relay at the second address is then the road of this process alone, and can be blocked without touching anybody
- * else's. Raw system calls are not seen. */
+ * A relay at the second address then carries only this process's traffic, and can be blocked without affecting other
+ * processes. Raw system calls are not seen. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <dlfcn.h>

@@ -2,7 +2,7 @@
 //! pods, is ready in about three seconds, and stops on drop.
 //!
 //! ```no_run
-//! # async fn f(lab: &sealane_demo::harness::Lab) -> anyhow::Result<()> {
+//! # async fn f(lab: &sealane_demo::harness::LocalLab) -> anyhow::Result<()> {
 //! use sealane_tests::control_plane::{ControlPlane, Shape};
 //! let east = ControlPlane::start(lab, Shape::new("east", 1)).await?;
 //! east.kubectl(&["create", "namespace", "shop"]).await?;

@@ -16,7 +16,7 @@ const MAX_CAPTURED_BYTES: usize = 4 * 1024 * 1024;
 /// How long one connection is recorded.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What clients sent to an impostor server.
+/// The data that clients sent to an impostor server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CapturedTraffic {
     /// The handshakes that clients completed, accepting the certificate.

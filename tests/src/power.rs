@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// What a power cut does to unsynced data.
+/// The effect of a power cut on unsynced data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsyncedDataLoss {
     /// All of it is lost.

@@ -1,4 +1,4 @@
-//! A test fixture: a federation with a root, an issuing server and leaves.
+//! Test fixture: a federation's root CA, a server's intermediate CA, and leaf certificates.
 
 #![allow(missing_docs, clippy::unwrap_used)] // only tests use it
 

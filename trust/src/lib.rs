@@ -1,8 +1,8 @@
 //! Keys, certificates and SPIFFE verification, and the TLS configurations made of them. No I/O.
 //!
-//! Law: identity is a SPIFFE ID in a certificate that verifies to the roots of its own trust domain, never a host
-//! name; every key is P-256, every channel TLS 1.3 without resumption.
-//! Who may do what is not decided here: a [`tls::PeerPolicy`] or the caller does that.
+//! Invariants: an identity is a SPIFFE ID in a certificate that chains to its own trust domain's roots, never a host
+//! name. Every key is P-256. Every channel is TLS 1.3 without resumption. Authorization is left to a
+//! [`tls::PeerPolicy`] or the caller.
 
 pub mod bundle;
 pub mod clock;

@@ -85,7 +85,7 @@ impl fmt::Debug for SerialNumber {
     }
 }
 
-/// The unverified claims of a leaf certificate. Only [`crate::verify::Verified`] proves them.
+/// The unverified claims of a leaf certificate. Only [`crate::verify::VerifiedSvid`] proves them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Svid {
     /// The subject's identity.

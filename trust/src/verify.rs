@@ -47,8 +47,8 @@ pub enum ExpiryPolicy {
     /// Reject it.
     #[default]
     Strict,
-    /// It is accepted for this long after, as it would have been at its last instant. Only for renewal:
-    /// see `sealane_runtime::acceptor::Peer::Expired`.
+    /// Accept it for this long after expiry, verifying it as of its last valid instant. Only for renewal: see
+    /// `sealane_runtime::acceptor::PeerIdentity::Expired`.
     Grace(Duration),
     /// Ignore the local clock and verify it as of its last valid instant. Only for fetching the peer's time: with large
     /// clock skew, each side finds the other's certificates out of date.

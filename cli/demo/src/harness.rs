@@ -1,8 +1,9 @@
 //! A whole federation on this machine: real processes of the real binary, on its own loopback addresses.
 //!
-//! Law: everything is done by commands that an operator could type, and everything is read from what the processes
-//! themselves say. No process and no file outlives the one who started it: children die with their parent
-//! (`PR_SET_PDEATHSIG`), the directory is removed with the [`LocalLab`], and by its [`cleanup`] when the run is killed. Not here: what is claimed or proved with it (`demo`, and the end-to-end tests).
+//! Invariant: every action is a command that an operator could type, and all state is read from the processes
+//! themselves. No process or file outlives its creator: children die with their parent (`PR_SET_PDEATHSIG`), and the
+//! directory is removed with the lab, or by a guard process if the run is killed. The assertions are in the demo and
+//! the end-to-end tests.
 
 pub mod cleanup;
 pub mod cluster;

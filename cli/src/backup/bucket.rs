@@ -1,4 +1,4 @@
-//! Backups in the buckets of clouds. Only this file and `env_config.rs` know the library that speaks with them.
+//! Backups in cloud object storage. Only this module and `env_config` use the `object_store` library.
 
 use super::location::{BucketUrl, StorageProvider};
 use super::{credentials, env_config, retention};

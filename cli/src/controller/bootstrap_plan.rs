@@ -47,7 +47,7 @@ pub(super) enum BootstrapAction {
     Ready,
 }
 
-/// What the Secret records.
+/// The state recorded in the Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretState {
     /// It records this federation.

@@ -66,7 +66,7 @@ impl DnsCluster {
     /// Plans [`DnsCluster::undo`] without changing anything.
     ///
     /// # Errors
-    /// Fails if the API server refuses a read, or somebody changed the part to remove.
+    /// Fails if the API server refuses a read, or another writer changed the part to remove.
     pub async fn plan_undo(&self) -> Result<DnsPlan> {
         Ok(plan::undo(&self.observe().await?)?)
     }

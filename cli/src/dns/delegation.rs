@@ -1,7 +1,7 @@
 //! Adds and removes the Corefile server block that delegates `clusterset.local`.
 //!
-//! Invariant: a marker comment identifies our block. All other bytes are preserved, and a block that somebody else changed
-//! is no longer managed.
+//! Invariant: a marker comment identifies our block. All other bytes are preserved, and a block that another writer
+//! changed is no longer managed.
 
 use super::corefile::{Corefile, CorefileError, ServerBlock};
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ pub(super) struct CorefileListener {
 pub(super) enum TextEdit {
     /// The new text. If it equals the old one, there is nothing to do.
     Text(String),
-    /// No edit: somebody else configured the zone, or changed our block.
+    /// No edit: another writer configured the zone, or changed our block.
     Unmanaged,
 }
 
@@ -307,7 +307,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn to_apply_twice_is_to_apply_once_and_undo_gives_back_every_byte(
+        fn apply_is_idempotent_and_undo_restores_every_byte(
             text in prop_oneof![corefile(), token_soup()], plugin in any::<bool>(),
         ) {
             check_round_trip(&text, if plugin { ZoneDelegation::Plugin } else { stub() })?;

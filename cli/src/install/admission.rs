@@ -1,8 +1,8 @@
 //! The Admission object of a cluster that `sealane cluster add` installs. Terraform and GitOps admit clusters with the same
 //! object. It lives in the servers' namespace, and they reconcile it from then on.
 //!
-//! Invariant: an object that somebody else wrote is never changed. The servers admit the cluster before the object exists,
-//! so a user who may not write one is not blocked.
+//! Invariant: an object that another writer created is never changed. The servers admit the cluster before the object
+//! exists, so a user who may not write one is not blocked.
 
 use super::lanes::{FIELD_MANAGER, is_managed};
 use super::membership::get_optional;

@@ -1,5 +1,5 @@
 //! DNS setup for `clusterset.local` in a cluster that joined. Self-managed DNS servers, as with kubeadm and kind, are
-//! configured automatically. Otherwise the user is told which command to run.
+//! configured automatically. Otherwise the command to run is printed.
 
 use super::print_progress;
 use crate::dns::{Distribution, DnsCluster as Dns, DnsPlan};

@@ -41,9 +41,9 @@ struct ExternalProgram {
 #[error("{program}: {stderr}")]
 pub(crate) struct ProgramFailure {
     pub(crate) program: &'static str,
-    /// Its exit code; `None` if a signal ended it.
+    /// The program's exit code; `None` if a signal ended it.
     pub(crate) code: Option<i32>,
-    /// Its standard error, on one line.
+    /// The program's standard error, on one line.
     pub(crate) stderr: String,
 }
 

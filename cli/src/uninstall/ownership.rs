@@ -7,7 +7,7 @@ use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 /// The labels that the chart gives the agents and their pods.
 pub(super) const AGENT_SELECTOR: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=agent";
 
-/// What an object must have to count as ours.
+/// The evidence required to treat an object as managed by Sealane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OwnershipCheck {
     /// Our label, and our entry in `managedFields`.

@@ -42,7 +42,7 @@ pub enum CaError {
     /// The CA's files could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Its key could not be generated or parsed.
+    /// The CA's key could not be generated or parsed.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// A key file could not be read or written.

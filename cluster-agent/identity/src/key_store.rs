@@ -43,7 +43,7 @@ pub struct RootUpdates {
 /// The key store could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentKeyStoreError {
-    /// The state directory can not be used.
+    /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
     /// A file could not be read or written.
@@ -58,7 +58,7 @@ pub enum AgentKeyStoreError {
     /// The cluster's root certificate or key is unusable.
     #[error(transparent)]
     Ca(#[from] CaError),
-    /// A Secret can not be used.
+    /// A Secret cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
 }

@@ -21,7 +21,7 @@ pub(crate) enum GoodbyeError {
     /// It cannot be decoded.
     #[error("it cannot be read: {0}")]
     Malformed(String),
-    /// Its signature does not verify against the federation's roots.
+    /// The notice's signature does not verify against the federation's roots.
     #[error(transparent)]
     Statement(#[from] StatementError),
     /// The signer is not a server.

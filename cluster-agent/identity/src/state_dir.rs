@@ -361,7 +361,7 @@ fn remedy(path: &Path) -> &'static str {
 /// Reads a JSON file of the state directory; `None` if it does not exist.
 ///
 /// # Errors
-/// When the file is unreadable or damaged.
+/// Fails if the file is unreadable or damaged.
 pub fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, StateError> {
     let Some(bytes) = file::read_if_exists(path, MAX_SMALL_FILE_BYTES)? else { return Ok(None) };
     let parsed = serde_json::from_slice(&bytes);
@@ -371,7 +371,7 @@ pub fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>,
 /// Replaces a JSON file of the state directory atomically.
 ///
 /// # Errors
-/// When the file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StateError> {
     let text = serde_json::to_vec_pretty(value)
         .map_err(|e| StateError::Damaged { path: path.to_owned(), reason: e.to_string() })?;

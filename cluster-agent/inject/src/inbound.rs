@@ -28,7 +28,7 @@ const MAX_PROBE_BYTES: usize = 16 * 1024;
 /// A probe that is rewritten to go through the sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct RewrittenProbe {
-    /// Its JSON pointer in the pod.
+    /// The probe's JSON pointer in the pod.
     path: String,
     /// The rewritten probe.
     probe: Value,

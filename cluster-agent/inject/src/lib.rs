@@ -1,9 +1,9 @@
 //! Automatic sidecar injection: a mutating admission webhook adds a sidecar to each pod that requests one.
 //!
-//! `options` reads what a pod and its namespace ask for, `sizing` and `uid` fit the sidecar to them, `inbound` plans inbound capture, `plan`
-//! chooses the variant, and `patch` builds it. `reinvocation` handles reinvocation, and `strip` the sidecar of a saved pod. All these are pure.
-//! `injector` drives them with the API server's answers from `dry_run`. `server` is the HTTPS server, `webhook_config` publishes its certificate,
-//! and `namespaces` says which namespaces need the cluster's roots.
+//! The pure steps read the options of the pod and its namespace, choose resources and a UID, plan inbound capture,
+//! choose the variant and build the patch. They also handle reinvocation and the sidecar of a saved pod. The injector
+//! drives them with dry runs against the API server. Around it are the HTTPS server, the publishing of its certificate,
+//! and the list of namespaces that need the cluster's roots.
 //!
 //! Invariant: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted unchanged, with the
 //! reason in an annotation. A pod is rejected only with the `failurePolicy` `Fail`, and only while the agent cannot decide.

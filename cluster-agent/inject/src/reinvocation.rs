@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 /// An injected init container.
 struct InjectedContainer {
-    /// Its index among the init containers.
+    /// The container's index among the init containers.
     index: usize,
     args: Vec<String>,
 }

@@ -48,7 +48,7 @@ pub struct Kubernetes {
 /// No API client could be created.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeClientError {
-    /// The kubeconfig can not be used.
+    /// The kubeconfig cannot be used.
     #[error("--kubeconfig {path}: {}", error_text::describe_kubeconfig_error(.source), path = .path.display())]
     Kubeconfig {
         /// The path of the kubeconfig file.
@@ -56,7 +56,7 @@ pub enum KubeClientError {
         /// The cause.
         source: KubeconfigError,
     },
-    /// The kubeconfig's proxy can not be used.
+    /// The kubeconfig's proxy cannot be used.
     #[error("--kubeconfig {path}: {source}", path = .path.display())]
     Proxy {
         /// The path of the kubeconfig file.

@@ -1,6 +1,6 @@
 //! The proxy configuration: derived from the view, the catalog and the lanes, and sent as deltas.
 //!
-//! Pure. [`SharedProxyConfig`] is what all proxies share; a proxy's own part is in [`per_proxy`].
+//! Pure. All proxies share [`SharedProxyConfig`]; each proxy's own part is in [`per_proxy`].
 
 pub mod authz;
 mod gateway_ports;

@@ -45,7 +45,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_changed_is_what_differs(
+        fn reported_changes_match_the_diff(
             first in proptest::collection::btree_map(0u16..400, 0u8..4, 0..300),
             steps in proptest::collection::vec((0u16..400, proptest::option::of(0u8..4)), 0..60),
         ) {

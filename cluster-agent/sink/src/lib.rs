@@ -1,6 +1,6 @@
 //! The sinks that write the desired state: to a directory of files, or to the cluster's API server.
 //!
-//! Both sinks take what [`sealane_agent_model::desired`] says and differ in how it is shaped and written.
+//! Both take the objects from [`sealane_agent_model::desired`], and differ in how they shape and write them.
 
 pub mod files;
 pub mod kubernetes;

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 pub struct ZoneEntry {
     /// The service's named ports. Unnamed ports have no SRV record.
     pub ports: Vec<NamedPort>,
-    /// What the import's names resolve to.
+    /// The target of the import's names.
     pub targets: DnsTargets,
 }
 
@@ -30,7 +30,7 @@ pub struct NamedPort {
     pub port: u16,
 }
 
-/// What the names of an import resolve to.
+/// The target that the names of an import resolve to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DnsTargets {
     /// The import's virtual addresses; empty until assigned.

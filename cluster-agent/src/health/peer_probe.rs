@@ -1,10 +1,10 @@
 //! The agent's own liveness probes of other clusters, used unless gateways on both sides probe.
 //!
-//! Clusters in one flat network need no gateways, so no witness would notice a cluster that lost power. The agent therefore
-//! probes a few endpoints of each such cluster once a second, without harming any application. [`set_targets`] selects the
-//! eligible endpoints, [`witness`] schedules the probes and evaluates the results, and [`next_probes`] connects. Endpoints that
-//! answered are remembered, also on disk, while the cluster is a peer. A withdrawn cluster has no endpoints in the view, so
-//! its recovery would otherwise go unnoticed.
+//! Clusters in one flat network need no gateways, so no witness would notice a cluster that lost power. The agent
+//! therefore probes a few endpoints of each such cluster once a second, without harming any application. [`targets`]
+//! selects the eligible endpoints, [`state`] schedules the probes and evaluates the results, and [`connect`] connects.
+//! Endpoints that answered are remembered, also on disk, while the cluster is a peer. A withdrawn cluster has no
+//! endpoints in the view, so its recovery would otherwise go unnoticed.
 //!
 //! This proves less than a gateway's probe: it tests an address, not an identity. The result is an ordinary lane verdict: it
 //! keeps a cluster in use, confirms an expired lease, or makes this cluster prefer others.

@@ -83,7 +83,7 @@ impl AccessReporter {
 struct DeniedCaller {
     /// Whether it was allowed in audit mode. Denied callers sort first.
     audited: bool,
-    /// Its SPIFFE ID, or the address of a plaintext caller.
+    /// The caller's SPIFFE ID, or the address of a plaintext caller.
     name: String,
 }
 

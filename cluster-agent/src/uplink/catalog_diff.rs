@@ -214,7 +214,7 @@ pub(super) fn removes_endpoints_of(change: &CatalogChange) -> Option<&ServiceKey
     }
 }
 
-/// What a catalog change applies to.
+/// The target of a catalog change.
 #[derive(Debug, Clone)]
 pub(super) enum ChangeSubject {
     Service(ServiceKey),

@@ -52,7 +52,7 @@ pub(super) struct CatalogUploadSession {
     sequence: u64,
     queue: VecDeque<CatalogChange>,
     in_flight: Option<InFlightWrite>,
-    /// What the servers have once the queue is empty and nothing is in flight.
+    /// The servers' catalog once the queue is empty and nothing is in flight.
     sent: CatalogUpload,
     synced: bool,
     /// The servers' revision at the last acknowledged write.

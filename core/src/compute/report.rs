@@ -92,7 +92,7 @@ pub enum DecisionSubject {
         id: EndpointId,
         /// The endpoint's IP address.
         address: IpAddr,
-        /// Its region and zone.
+        /// The region and zone.
         locality: Locality,
         /// The endpoint's SPIFFE ID.
         spiffe_id: Option<SpiffeId>,
@@ -103,7 +103,7 @@ pub enum DecisionSubject {
     Gateway {
         /// The gateway's address, as `host:port`.
         address: String,
-        /// Its region and zone.
+        /// The region and zone.
         locality: Locality,
     },
 }

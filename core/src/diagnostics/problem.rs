@@ -62,8 +62,8 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Resolves the backticks of quoted text (see [`formatting::told`]). Plain text gets them back. In markup they are escaped, so
-    /// that quoted text never opens or closes a code span.
+    /// Resolves the backticks of quoted text (see [`formatting::quote_untrusted`]). Plain-text fields get them back. In
+    /// markup they are escaped, so that quoted text never opens or closes a code span.
     fn resolve_quoted_backticks(&mut self) {
         let subject = match &mut self.subject {
             AffectedObject::Pod(_, name) | AffectedObject::Administrator(name) => Some(name),
@@ -291,7 +291,7 @@ pub struct ServerHealthReport {
     pub disk_free: u64,
     /// The disk size in bytes.
     pub disk_size: u64,
-    /// What the server is waiting for while its disk is full.
+    /// The operation that the server is waiting for while its disk is full.
     pub disk_full: Option<String>,
     /// The expiry of the server's certificate.
     pub certificate: Millis,
@@ -306,7 +306,7 @@ pub struct ServerHealthReport {
     pub ui_error: Option<String>,
 }
 
-/// What the servers observe of a cluster outside the replicated state.
+/// The servers' observations of a cluster, outside the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterObservation {
     /// Milliseconds since the agent was last seen.

@@ -170,7 +170,7 @@ impl InvalidExportReason {
 pub struct ExportSpec {
     /// Whether the service is headless.
     pub service_type: ServiceType,
-    /// The ports, in the Service's order; at most [`crate::state::Limits::ports`].
+    /// The ports, in the Service's order; at most [`crate::state::CatalogLimits::ports`].
     pub ports: Vec<Port>,
     /// The Service's `sessionAffinity`.
     pub session_affinity: SessionAffinity,

@@ -168,7 +168,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merged_ranges_have_the_same_addresses_and_each_only_once(all in near()) {
+        fn merged_ranges_are_equivalent_and_disjoint(all in near()) {
             let merged = merge(all.clone());
             for address in addresses() {
                 let times = merged.iter().filter(|range| range.contains(address)).count();
@@ -178,7 +178,7 @@ mod tests {
         }
 
         #[test]
-        fn two_lists_share_a_range_whichever_comes_first_if_they_share_an_address(one in near(), other in near()) {
+        fn overlap_is_symmetric_and_matches_shared_addresses(one in near(), other in near()) {
             let (one, other) = (merge(one), merge(other));
             let found = first_overlap(&one, &other);
             prop_assert_eq!(found, first_overlap(&other, &one));

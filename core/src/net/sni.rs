@@ -255,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(
+        fn sni_round_trips(
             port in 1u16..,
             name in "[a-z0-9]{1,20}",
             namespace in "[a-z0-9]{1,20}",
@@ -270,12 +270,12 @@ mod tests {
         }
 
         #[test]
-        fn no_text_is_parsed_to_what_is_written_otherwise(text in "(e-[a-z2-7]{13}\\.|s[0-9]{1,2}-[0-9]{1,2}\\.)?[p.]{1,2}[0-9]{1,3}\\.[a-z.-]{1,8}\\.(svc\\.clusterset\\.local|sealane\\.internal)") {
+        fn only_canonical_text_parses(text in "(e-[a-z2-7]{13}\\.|s[0-9]{1,2}-[0-9]{1,2}\\.)?[p.]{1,2}[0-9]{1,3}\\.[a-z.-]{1,8}\\.(svc\\.clusterset\\.local|sealane\\.internal)") {
             check(&text);
         }
 
         #[test]
-        fn a_name_that_is_nearly_right_is_refused_or_means_what_it_says(
+        fn mutated_sni_is_rejected_or_round_trips(
             name in prop::sample::select(vec![
                 "p443.cart.shop.svc.clusterset.local",
                 "e-abcdefghij234.p443.cart.shop.svc.clusterset.local",

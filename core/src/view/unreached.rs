@@ -20,8 +20,8 @@ pub enum UnreachableReason {
     NoAddress,
     /// The endpoints have no sidecar, and their cluster has no gateway that could terminate TLS for them.
     NoProxy,
-    /// They have addresses to which proxies do not connect: see [`crate::compute::report::Rejection::Stray`] and
-    /// [`crate::compute::report::Rejection::OwnMachine`].
+    /// Proxies do not connect to the endpoints' addresses: see [`crate::compute::report::RejectionReason::Stray`] and
+    /// [`crate::compute::report::RejectionReason::OwnMachine`].
     NotAllowed,
     /// The endpoints are in another network, the client has no sidecar, and its cluster has no gateway that calls for it.
     NoSidecar,

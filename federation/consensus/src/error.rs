@@ -51,7 +51,7 @@ pub enum MembershipChangeError {
     /// This server is not the leader.
     #[error("this server is not the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<ServerId>,
     },
     /// Leadership was lost. The change may or may not be applied.

@@ -1,6 +1,6 @@
 //! Raft consensus: one state machine replicated on several servers.
 //!
-//! - [`replica`] is the public API: propose, read, watch, membership. The rest of the crate uses only it.
+//! - [`replica`] is the public API: propose, read, watch, membership. The server replicates its state through it.
 //! - [`node`] is the step machine over raft, without I/O, clock or randomness: inputs in, one ordered list of effects out.
 //!   The driver and the simulator execute the effects through the same [`node::run`].
 //! - [`driver`] is the raft loop, on its own thread. Its header states the ordering invariant.

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 const RECOVERY_STAGING_DIR: &str = "recovered";
 const STORAGE_PARTS: [&str; 4] = ["marker", "log", "snapshots", "state"];
 
-/// What a recovery kept and what it lost.
+/// The outcome of a recovery: the data kept and the data lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// The index of the base state.

@@ -75,7 +75,7 @@ fn every_flipped_byte_and_every_truncation_is_refused() {
 
 proptest! {
     #[test]
-    fn whatever_else_is_changed_is_refused(
+    fn any_other_modification_is_rejected(
         at in any::<prop::sample::Index>(),
         length in 0..200usize,
         with in prop::collection::vec(any::<u8>(), 0..200),

@@ -62,7 +62,7 @@ struct JwksCacheEntry {
     in_flight: Option<JwksFetchFuture>,
 }
 
-/// What the cache does for a token.
+/// The cache's action for a token.
 enum JwksCacheAction {
     Use(IssuerKeySet),
     Wait(JwksFetchFuture),

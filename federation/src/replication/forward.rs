@@ -1,4 +1,4 @@
-//! Forwards commands from a follower to the leader, with one stream per current or former leader.
+//! Forwards commands from a follower to the leader, with one stream per current or previous leader.
 //!
 //! Invariant: commands keep their order up to the leader's log, because a session's writes are numbered and reordered ones
 //! are refused. Errors distinguish a command that was never sent from one that may still be applied.

@@ -1,6 +1,7 @@
 //! `/problems`: the federation's current problems, from the state and all servers' observations.
 //!
-//! What is a problem is decided in [`sealane_core::diagnostics::problem`]. Here are its facts, and since when it was seen.
+//! [`sealane_core::diagnostics::problem`] decides what is a problem. This module gathers its input and tracks when each
+//! problem began.
 
 mod gauges;
 

@@ -58,7 +58,7 @@ pub(super) async fn down(
     run_what_if(reading, WhatIfRequest { down, ..WhatIfRequest::default() }).await
 }
 
-/// What would happen under the assumptions in the body, given as YAML or JSON.
+/// Simulates the assumptions in the body, given as YAML or JSON.
 #[utoipa::path(post, path = "/api/v1/what-if", params(ClusterDownQuery, ObjectClusterQuery, super::openapi::ConsistentParam),
     request_body(content = api::Supposition, content_type = "application/yaml",
                  description = "The assumptions, or Services and ServiceExports of the cluster that the parameter names"),

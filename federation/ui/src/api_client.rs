@@ -57,7 +57,7 @@ impl PageError {
     }
 }
 
-/// What the `Authenticator` returned for a request.
+/// The `Authenticator`'s result for a request.
 #[derive(Clone)]
 pub(super) struct CallerIdentity(pub(super) Extensions);
 

@@ -1,8 +1,8 @@
 //! The web UI: HTML pages rendered on the server from status API responses.
 //!
-//! Law: it only reads; a change is a command that a page shows for copying. Every view has a URL, and needs no script: one script
-//! fetches a page again when something changed. Nothing comes from elsewhere. What users wrote stays text: the templates escape it,
-//! and `api_client` made it visible before.
+//! Invariant: the UI is read-only; for a change, a page shows a command to copy. Every view has a URL and works without
+//! JavaScript; one script reloads a page when the state changes. No external resources are loaded. User input stays
+//! text: control characters in API responses are escaped first, and the templates escape HTML.
 
 mod api_client;
 mod assets;

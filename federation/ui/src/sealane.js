@@ -1,9 +1,9 @@
 // Fetches the page again when the federation changed, and offers to copy commands. Without this script everything works, too.
 "use strict";
 (() => {
-  const PAUSE = 5000; // between two fetches, however much changes
-  const SETTLE = 1200; // servers give an answer for a second before they make it anew
-  const BLIND = 30000; // between two fetches where there is no stream of events
+  const PAUSE = 5000; // minimum interval between fetches
+  const SETTLE = 1200; // servers cache a response for a second
+  const BLIND = 30000; // poll interval without an event stream
   const live = document.getElementById("live");
   const main = document.getElementById("main");
   const showsTraffic = /^\/ui\/($|clusters\/|services\/)/.test(location.pathname); // the map, one cluster, one service
@@ -16,7 +16,7 @@
     if (live.textContent !== text) live.textContent = text;
   };
 
-  // Nobody's typing or selecting is disturbed.
+  // A refresh must not interrupt typing or a text selection.
   const isInUse = () => {
     const focused = document.activeElement;
     const selection = window.getSelection();
@@ -38,7 +38,7 @@
     }
   };
 
-  // What has the focus, in words that find it on the new page.
+  // A key that identifies the focused element on the new page.
   const key = (element) => element.getAttribute("href") || element.getAttribute("aria-label") || element.textContent;
 
   const replace = (fresh) => {

@@ -14,45 +14,45 @@ fn assert_round_trip<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
 
 proptest! {
     #[test]
-    fn the_first_release_takes_nothing_that_drains_for_ready(import in strategies::import()) {
+    fn first_release_never_reads_draining_as_ready(import in strategies::import()) {
         let ready = import.candidates.iter().filter(|candidate| !candidate.draining).count();
         prop_assert_eq!(import.to_wire().candidates.len(), ready);
     }
 
     #[test]
-    fn a_command_comes_back(value in strategies::command()) { assert_round_trip(&value); }
+    fn command_round_trips(value in strategies::command()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_change_comes_back(value in strategies::catalog_change()) { assert_round_trip(&value); }
+    fn change_round_trips(value in strategies::catalog_change()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_reply_comes_back(value in strategies::reply()) { assert_round_trip(&value); }
+    fn reply_round_trips(value in strategies::reply()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_record_comes_back(value in strategies::record()) { assert_round_trip(&value); }
+    fn record_round_trips(value in strategies::record()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_record_key_comes_back(value in strategies::record_key()) { assert_round_trip(&value); }
+    fn record_key_round_trips(value in strategies::record_key()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_view_item_comes_back(value in strategies::view_item()) { assert_round_trip(&value); }
+    fn view_item_round_trips(value in strategies::view_item()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_view_key_comes_back(value in strategies::view_key()) { assert_round_trip(&value); }
+    fn view_key_round_trips(value in strategies::view_key()) { assert_round_trip(&value); }
 
     #[test]
-    fn a_summary_comes_back(value in strategies::summary()) { assert_round_trip(&value); }
+    fn summary_round_trips(value in strategies::summary()) { assert_round_trip(&value); }
 
     #[test]
-    fn what_a_proxy_experiences_comes_back(value in strategies::experience()) { assert_round_trip(&value); }
+    fn connection_stats_round_trip(value in strategies::experience()) { assert_round_trip(&value); }
 
     #[test]
-    fn garbage_is_refused_or_is_a_value(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
+    fn arbitrary_bytes_are_rejected_or_decode(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
         check_arbitrary_bytes(&bytes);
     }
 
     #[test]
-    fn a_damaged_message_is_refused_or_is_a_value(
+    fn corrupt_message_is_rejected_or_decodes(
         command in strategies::command(),
         record in strategies::record(),
         item in strategies::view_item(),
@@ -188,7 +188,7 @@ fn data_from_a_newer_version_asks_for_an_upgrade() {
 
 proptest! {
     #[test]
-    fn what_says_nothing_new_is_read_by_older_builds(value in strategies::record()) {
+    fn older_builds_read_values_without_new_features(value in strategies::record()) {
         let needs = match &value {
             Record::Cluster(cluster) if cluster.generation > 0 => 3,
             Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,

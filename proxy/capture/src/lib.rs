@@ -1,7 +1,8 @@
 //! `sealane capture`: installs the nftables rules that redirect a pod's connections to its sidecar.
 //!
-//! It runs once, as the pod's first init container, and is the only part of a sidecar with a right (CAP_NET_ADMIN, in the network of
-//! the pod alone). What the rules say is `rules`, how the kernel is told is `nfnetlink`: both are pure. This file has the socket.
+//! It runs once, as the pod's first init container. It is the only privileged part of a sidecar (CAP_NET_ADMIN, in the
+//! pod's network namespace only). Building the rules and encoding the messages are pure; this file has the netlink
+//! socket.
 //!
 //! Invariant: the rules are applied atomically. A second run replaces them.
 

@@ -8,7 +8,7 @@ use sealane_core::name::ClusterName;
 use sealane_proto::agent::v1 as wire;
 use std::sync::Arc;
 
-/// What a policy does with callers that it does not match.
+/// A policy's action for callers that it does not match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PolicyMode {
     /// Deny them.

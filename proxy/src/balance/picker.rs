@@ -15,7 +15,7 @@ pub(crate) struct CandidateState {
     pub(crate) state: EjectionState,
     /// Whether this connection has already tried the candidate.
     pub(crate) tried: bool,
-    /// Its hash for session affinity: see [`stable_hash`].
+    /// The candidate's hash for session affinity: see [`stable_hash`].
     pub(crate) affinity_hash: u64,
 }
 
@@ -194,7 +194,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_place_that_fails_moves_its_own_clients_alone(
+        fn endpoint_failure_remaps_only_its_clients(
             weights in proptest::collection::vec(1u32..100, 2..9),
             lost in 0usize..9,
             from in any::<u32>(),

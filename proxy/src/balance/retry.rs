@@ -37,7 +37,7 @@ pub(crate) enum ReplayState {
     Unreplayable,
 }
 
-/// What to do after a connection failure.
+/// The next action after a connection failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryDecision {
     /// Eject the endpoint, and retry on another one.

@@ -89,7 +89,7 @@ pub(crate) struct PeerItem {
     pub(crate) name: ClusterName,
     /// The peer cluster's trust domain.
     pub(crate) trust_domain: TrustDomain,
-    /// Its root certificates.
+    /// The peer's root certificates.
     pub(crate) bundle: Option<Bundle>,
     /// Whether this cluster imports from the peer.
     pub(crate) exports_to_us: bool,

@@ -149,10 +149,10 @@ pub(crate) struct DialConfig {
     pub(crate) pool: Arc<SessionPool>,
 }
 
-/// Why a candidate can not be dialled.
+/// Why a candidate cannot be dialled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UndialableReason {
-    /// Its cluster is not in the configuration.
+    /// The candidate's cluster is not in the configuration.
     #[error("its cluster is not among the trusted peers")]
     UnknownCluster,
     /// The cluster has published no roots.
@@ -359,6 +359,6 @@ pub(crate) struct GatewayPortStatus {
 pub(crate) struct ImportPort {
     /// The service.
     pub(crate) service: ServiceKey,
-    /// Its port.
+    /// The service port.
     pub(crate) port: u16,
 }

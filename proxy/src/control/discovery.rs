@@ -1,7 +1,7 @@
 //! The config stream from the agent. Deltas come down; applied versions and probe results go up.
 //!
-//! Lost, it is opened again after a pause of full jitter; meanwhile the last configuration stays in use. An agent that
-//! is away takes nothing from anyone, but for its word on whom addresses belong to: see [`crate::config::workload_index`].
+//! A lost stream is reopened after a backoff with full jitter, and the last configuration stays in use. An agent outage
+//! affects only the mapping of source addresses to workloads.
 
 use crate::config::builder::SnapshotBuilder;
 use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems};

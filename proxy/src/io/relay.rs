@@ -1,8 +1,8 @@
 //! The relay between an application's plain stream and the TLS stream of its peer.
 //!
-//! Each direction closes separately: EOF on the plain stream becomes close_notify, and the reverse. A stream that breaks (no
-//! close_notify) resets the other one, so that a truncated response is never mistaken for a complete one. The reset follows
-//! the [final flush](flush) of the data that it had sent. The same holds for a session stream.
+//! Each direction closes separately: EOF on the plain stream becomes close_notify, and the reverse. A stream that
+//! breaks (no close_notify) resets the other one, so that a truncated response is never mistaken for a complete one.
+//! The reset follows the [final flush](final_flush) of the data that it had sent. The same holds for a session stream.
 //!
 //! An idle direction holds no buffer. Small messages are forwarded as they arrive. In a bulk transfer several records go
 //! into one write, which costs less than waking the receiver for each.

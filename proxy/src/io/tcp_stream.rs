@@ -123,7 +123,7 @@ pub(crate) fn poll_read_pooled(
 /// Sets `TCP_NODELAY` and TCP keepalive. Idle connections have no timeout, so keepalive must detect a vanished peer, after
 /// about two minutes.
 ///
-/// Where something was on its way to that peer, [`crate::io::dead_peer`] notices it within seconds.
+/// With data in flight, dead peer detection notices it within seconds.
 ///
 /// # Errors
 /// Fails if the socket is already closed.
@@ -202,7 +202,7 @@ pub(crate) trait PeerStream: AsyncBufRead + AsyncWrite + Unpin + Send {
         Poll::Ready(())
     }
 
-    /// Queues a [keepalive](crate::io::relay::keepalive) ping for the next flush, and says whether it did. Only a caller does.
+    /// Queues a keepalive ping for the next flush, and returns whether it did. Only the calling side pings.
     fn ping(&mut self) -> bool {
         false
     }

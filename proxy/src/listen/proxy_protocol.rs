@@ -199,7 +199,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_client_is_read_as_it_was_written(
+        fn client_address_round_trips(
             address: IpAddr,
             port: u16,
             more in prop::collection::vec(any::<u8>(), 0..9),

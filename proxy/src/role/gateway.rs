@@ -183,7 +183,7 @@ fn slot_owner(slot: EndpointSlot, backends: &[Arc<Backend>]) -> Option<usize> {
 struct SidecarConnection {
     far: TcpStream,
     to: SocketAddr,
-    /// Its first response bytes; `None` if the caller sent more before they arrived.
+    /// The sidecar's first response bytes; `None` if the caller sent more before they arrived.
     answer: Option<(PooledBuffer, usize)>,
     _load: LoadGuard,
 }
@@ -329,7 +329,7 @@ async fn first_answer(far: &TcpStream) -> io::Result<(PooledBuffer, usize)> {
     }
 }
 
-/// What an inbound proxy's first bytes mean for its endpoint.
+/// The verdict on an endpoint, from its inbound proxy's first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SidecarResponse {
     /// The handshake continues: the application answered, or the caller must authenticate first.

@@ -71,7 +71,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_are_found_however_their_bytes_come(
+        fn frame_scan_is_independent_of_chunking(
             how: [u8; 2],
             lengths in proptest::collection::vec(0usize..300, 0..40),
             rest in proptest::collection::vec(any::<u8>(), 0..40),

@@ -19,7 +19,7 @@ pub(crate) enum StreamRefusal {
     Denied,
     /// The requested service is not served there.
     Unknown,
-    /// Its connection limit is reached.
+    /// The called proxy's connection limit is reached.
     Full,
     /// The proxy does not support this kind of request.
     Request,

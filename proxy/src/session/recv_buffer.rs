@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stocked_comes_out_in_order_and_in_few_pieces(
+        fn buffered_data_is_read_in_order_in_few_chunks(
             lengths in proptest::collection::vec(prop_oneof![1usize..9, LARGE_CHUNK_BYTES - 1..LARGE_CHUNK_BYTES + 2], 0..60),
         ) {
             let mut stock = RecvBuffer::default();

@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_stream_goes_where_it_may_not(
+        fn only_eligible_sessions_are_selected(
             seen in proptest::collection::vec((0..MAX_STREAMS + 8, 0u64..20, 0u32..9_999, any::<bool>(), any::<bool>()), 0..9),
             is_opening: bool,
         ) {

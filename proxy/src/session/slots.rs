@@ -173,7 +173,7 @@ mod tests {
         }
 
         #[test]
-        fn every_gateway_assigns_the_same_in_whatever_order_it_knows_them(
+        fn slot_assignment_is_independent_of_endpoint_order(
             endpoints in 1u16..30, number in 0u16..60, turn in 0usize..30, seed: u32
         ) {
             let marks = marks(endpoints, seed);
@@ -184,7 +184,7 @@ mod tests {
         }
 
         #[test]
-        fn lasting_connections_spread_evenly(
+        fn long_lived_connections_spread_evenly(
             endpoints in 2..=MAX_ACTIVE_SLOTS,
             steps in proptest::collection::vec((any::<usize>(), 0u32..9_999, 0u8..20), 1..200),
         ) {

@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_taken_arrives_in_its_order(
+        fn accepted_writes_arrive_in_order(
             steps in proptest::collection::vec((prop_oneof![1usize..2_000, MAX_BATCH_SIZE - 2..MAX_BATCH_SIZE + 3], 0..2 * MAX_BATCH_SIZE, any::<bool>()), 0..30),
         ) {
             let cx = &mut Context::from_waker(Waker::noop());

@@ -12,7 +12,7 @@ const ALPN_BY_PROXY: &[u8] = b"sealane-by-proxy";
 /// The gateway itself is expected to terminate TLS.
 const ALPN_BY_GATEWAY: &[u8] = b"sealane-by-gateway";
 
-/// What should terminate the caller's TLS.
+/// The peer that should terminate the caller's TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TlsTerminator {
     /// The proxy or the gateway, depending on the chosen endpoint.

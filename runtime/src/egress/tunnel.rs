@@ -306,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_answer_does_harm(
+        fn arbitrary_responses_are_handled_safely(
             good in prop::sample::select(vec![
                 &b""[..],
                 b"HTTP/1.1 200 OK\r\nVia: a\r\n\r\n",

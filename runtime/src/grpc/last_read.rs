@@ -21,7 +21,7 @@ impl LastReadTime {
     }
 
     /// The time since the last received byte. A live client answers a ping every
-    /// [`Limits::keepalive`](crate::acceptor::Limits).
+    /// [`AcceptorLimits::keepalive`](crate::acceptor::AcceptorLimits).
     #[must_use]
     pub fn idle_time(&self) -> Duration {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()

@@ -1,11 +1,11 @@
 //! Measures the latency from a change in one Kubernetes cluster to the EndpointSlices and a proxy of another.
 //!
-//! The setup has two real API servers on loopback, one agent each, three federation servers and a flat network. There are no
-//! nodes or pods, so kubelets add no load. One cluster only exports and the other imports. The clock starts before the
-//! request that changes the endpoint count of one exported Service. It stops when a plain watch in the other cluster sees a
-//! slice with that count, and when this process, acting as a proxy (see [`crate::listener_token`]), receives the delta. A plain
-//! watch in the first cluster gives the baseline ("floor"). The benchmark never waits for the system to go idle. A failed
-//! measurement is reported as such and does not affect the others.
+//! The setup has two real API servers on loopback, one agent each, three federation servers and a flat network. There
+//! are no nodes or pods, so kubelets add no load. One cluster only exports and the other imports. The clock starts
+//! before the request that changes the endpoint count of one exported Service. It stops when a plain watch in the other
+//! cluster sees a slice with that count, and when this process, acting as a proxy (see [`crate::simulated_proxy`]),
+//! receives the delta. A plain watch in the first cluster gives the baseline ("floor"). The benchmark never waits for
+//! the system to go idle. A failed measurement is reported as such and does not affect the others.
 
 mod arrivals;
 mod failures;

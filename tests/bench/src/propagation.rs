@@ -1,10 +1,10 @@
 //! Measures the latency from an endpoint change in one cluster to its arrival at a proxy in another.
 //!
-//! Uses the demo's topology with the real binary. `west` exports many services through its gateway. Each change rewrites one
-//! service's EndpointSlice with a different number of ready endpoints, which changes the gateway's weight in `east`. The
-//! clock starts before the file is written. It stops when this process, acting as a proxy of `east` (see [`listener`]),
-//! receives the delta with that weight. A plain file watch on the same directory gives the baseline ("floor"). The benchmark
-//! never waits for the system to go idle: background changes continue throughout.
+//! Uses the demo's topology with the real binary. `west` exports many services through its gateway. Each change
+//! rewrites one service's EndpointSlice with a different number of ready endpoints, which changes the gateway's weight
+//! in `east`. The clock starts before the file is written. It stops when this process, acting as a proxy of `east` (see
+//! [`crate::simulated_proxy`]), receives the delta with that weight. A plain file watch on the same directory gives the
+//! baseline ("floor"). The benchmark never waits for the system to go idle: background changes continue throughout.
 
 mod load;
 mod manifests;

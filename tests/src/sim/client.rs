@@ -49,7 +49,7 @@ pub(super) enum ServerReply {
     Unknown,
 }
 
-/// What a client does with a reply.
+/// A client's reaction to a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ClientReaction {
     /// The request succeeded at this index.

@@ -61,7 +61,7 @@ pub(super) struct SimServer {
     /// The duration of an fsync, in microseconds.
     pub(super) sync_latency: u64,
     pub(super) wake_at: Option<u64>,
-    /// Its last observed role, term and leader.
+    /// The server's last observed role, term and leader.
     pub(super) last_status: (bool, u64, Option<u64>),
     waiting: Vec<(RequestTicket, ProposalReceiver<sealane_core::reply::Reply>)>,
     reading: Vec<(RequestTicket, ReadIndexReceiver)>,

@@ -27,7 +27,7 @@ const INTERNAL_LB_ANNOTATIONS: [(&str, &str); 3] = [
     ("service.beta.kubernetes.io/azure-load-balancer-internal", "true"),
 ];
 
-/// What may be reachable from the internet.
+/// The exposure to the internet that is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkExposure {
     /// Nothing.

@@ -1,5 +1,5 @@
-//! Sealane in two clusters, installed by its charts as its documentation says: it comes up, a Service of one cluster is
-//! reached from pods of the other, and an uninstall leaves the clusters as they were. Then the program installs it there.
+//! Installs Sealane in two clusters with its charts, as documented. Checks that it starts, that pods of one cluster
+//! reach a Service of the other, and that an uninstall leaves the clusters unchanged. Then installs it with the CLI.
 
 use crate::clusters::{POD_START_TIMEOUT, answers, deploy_apps, exec};
 use crate::first_call::four_commands;
@@ -20,8 +20,8 @@ use std::time::Duration;
 /// CoreDNS discovers new resource kinds only periodically.
 const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What remains after `helm uninstall`, as docs/kubernetes/uninstall.md says: user-created objects and the federation's
-/// state.
+/// The objects that remain after `helm uninstall`, as docs/kubernetes/uninstall.md says: user-created objects and the
+/// federation's state.
 const KEPT: [&str; 3] = [
     "Secret sealane-system sealane-join-token",
     "Secret sealane-system sealane-federation",

@@ -28,8 +28,8 @@ pub enum IdentityError {
     Key(String),
 }
 
-/// A certificate chain with its private key, shared between clones. After [`replace`](Identity::replace), new handshakes
-/// present the new chain, and existing connections stay open.
+/// A certificate chain with its private key, shared between clones. After [`replace`](TlsIdentity::replace), new
+/// handshakes present the new chain, and existing connections stay open.
 #[derive(Clone)]
 pub struct TlsIdentity(Arc<ArcSwap<CurrentCertificate>>);
 

@@ -17,9 +17,9 @@ const NETWORK: u8 = 0;
 /// One server: its addresses, its directory, and its process while it runs.
 #[derive(Debug)]
 pub struct LocalServer {
-    /// Its position in the order of joining, from 1.
+    /// The server's position in the order of joining, from 1.
     pub number: u8,
-    /// Its name in logs.
+    /// The server's name in logs.
     pub name: String,
     /// The gRPC address for peers, agents and administrators.
     pub grpc: SocketAddr,
@@ -27,7 +27,7 @@ pub struct LocalServer {
     pub status: SocketAddr,
     /// The address of the metrics.
     pub metrics: SocketAddr,
-    /// Its storage directory.
+    /// The server's storage directory.
     pub directory: PathBuf,
     /// The server's process, while it runs.
     pub process: Option<ChildProcess>,

@@ -45,7 +45,7 @@ pub struct InspectedCandidate {
     pub cluster: String,
     /// The candidate's tier: local, remote or avoided.
     pub tier: String,
-    /// Its weight in the tier.
+    /// The candidate's weight in the tier.
     pub weight: u32,
     /// The path to the candidate: direct, gateway, gateway-itself or gateway-for-endpoint.
     pub path: String,

@@ -20,7 +20,7 @@ pub struct LocalPodSpec {
     pub name: String,
     /// The pod's ServiceAccount.
     pub account: String,
-    /// Its address, which a pod of another cluster may have too.
+    /// The pod's address, which a pod of another cluster may have too.
     pub address: Ipv4Addr,
     /// The port of the pod's application, if it has one.
     pub app: Option<u16>,

@@ -192,7 +192,7 @@ impl ChildProcess {
         &self.log
     }
 
-    /// Its exit status, if it has exited.
+    /// The child's exit status, if it has exited.
     #[must_use]
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()

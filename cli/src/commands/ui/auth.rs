@@ -40,7 +40,7 @@ impl UiSecret {
     }
 }
 
-/// What an authorized request may do.
+/// The permitted action of an authorized request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UiAccess {
     /// Log in: set this cookie, and redirect to the pages.

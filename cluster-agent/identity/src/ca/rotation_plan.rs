@@ -152,7 +152,7 @@ pub fn next_rotation_step(facts: &RotationInputs<'_>) -> RotationStep {
 }
 
 impl RotationInputs<'_> {
-    /// What to wait for until all live clusters have the published roots.
+    /// The condition to wait for until all live clusters have the published roots.
     fn blocker(&self) -> Option<RotationBlocker> {
         match self.holders.filter(|holders| holders.sequence == self.sequence) {
             None => Some(RotationBlocker::Servers),

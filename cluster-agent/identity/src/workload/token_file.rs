@@ -42,7 +42,7 @@ pub enum TokenFileError {
     /// The output file already exists.
     #[error("{path} already exists: refusing to overwrite it with a token", path = .0.display())]
     Exists(PathBuf),
-    /// The state directory can not be used.
+    /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
     /// A file could not be read or written.
@@ -57,7 +57,7 @@ pub enum TokenFileError {
     /// No client could be created for the agent's API server.
     #[error(transparent)]
     Client(#[from] KubeClientError),
-    /// The Secrets that the replicas share can not be used.
+    /// The Secrets that the replicas share cannot be used.
     #[error(transparent)]
     KeyStore(#[from] AgentKeyStoreError),
     /// The agent's state contains an invalid name.

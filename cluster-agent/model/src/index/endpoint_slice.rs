@@ -58,7 +58,7 @@ pub struct SlicePort {
 /// One endpoint of a slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SliceEndpoint {
-    /// Its first valid address. The API says that further ones are not to be used.
+    /// The endpoint's first valid address. The API says that further ones are not to be used.
     pub address: IpAddr,
     /// Whether it is ready. Unset counts as ready, as the API specifies.
     pub ready: bool,

@@ -21,7 +21,7 @@ pub struct NodeInfo {
     pub unreachable_since: Option<Millis>,
     /// The addresses that other clusters dial: its external IPs if any, else its internal IPs.
     pub addresses: Vec<IpAddr>,
-    /// Its pod CIDRs.
+    /// The node's pod CIDRs.
     pub pod_cidrs: Vec<Cidr>,
 }
 

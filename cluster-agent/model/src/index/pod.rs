@@ -54,9 +54,9 @@ impl SidecarBypass {
 /// The fields of a pod that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodInfo {
-    /// Its UID. User-written manifests often have none.
+    /// The pod's UID. User-written manifests often have none.
     pub uid: Option<String>,
-    /// Its ServiceAccount; `None` if the name is too long for an identity.
+    /// The pod's ServiceAccount; `None` if the name is too long for an identity.
     pub account: Option<ServiceAccount>,
     /// The pod's IP addresses.
     pub ips: Vec<IpAddr>,
@@ -76,7 +76,7 @@ pub struct PodInfo {
     pub network: Option<NetworkName>,
     /// The pod's labels, which policy selectors match.
     pub labels: PodLabels,
-    /// Its start time, if known. A reused address belongs to the newest pod.
+    /// The pod's start time, if known. A reused address belongs to the newest pod.
     pub started: Millis,
     /// Messages about invalid fields, for the owners of its services.
     pub notes: Vec<String>,

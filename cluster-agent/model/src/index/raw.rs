@@ -26,10 +26,10 @@ pub struct NodeObject {
     /// The Node's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The node's spec.
     #[serde(default, deserialize_with = "fields")]
     pub spec: Option<NodeSpec>,
-    /// Its status.
+    /// The node's status.
     #[serde(default, deserialize_with = "fields")]
     pub status: Option<NodeStatus>,
 }
@@ -47,7 +47,7 @@ pub struct NodeSpec {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
-    /// Its conditions, including `Ready`.
+    /// The node's conditions, including `Ready`.
     pub conditions: Option<Vec<core_v1::NodeCondition>>,
     /// The node's addresses.
     pub addresses: Option<Vec<core_v1::NodeAddress>>,
@@ -57,19 +57,19 @@ pub struct NodeStatus {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodObject {
-    /// Its API version; empty if omitted, as in a list.
+    /// The object's API version; empty if omitted, as in a list.
     #[serde(default)]
     pub api_version: String,
-    /// Its kind, which may be something other than Pod; empty if omitted.
+    /// The object's kind, which may be something other than Pod; empty if omitted.
     #[serde(default)]
     pub kind: String,
     /// The Pod's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     #[serde(default, deserialize_with = "fields")]
     pub spec: Option<PodSpec>,
-    /// Its status.
+    /// The object's status.
     #[serde(default, deserialize_with = "fields")]
     pub status: Option<PodStatus>,
 }
@@ -80,7 +80,7 @@ pub struct PodObject {
 pub struct PodSpec {
     /// The name of the pod's node.
     pub node_name: Option<String>,
-    /// Its ServiceAccount.
+    /// The pod's ServiceAccount.
     pub service_account_name: Option<String>,
     /// The deprecated alias of `serviceAccountName`.
     pub service_account: Option<String>,
@@ -94,11 +94,11 @@ pub struct PodSpec {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodStatus {
-    /// Its phase. `Succeeded` and `Failed` are terminal.
+    /// The pod's phase. `Succeeded` and `Failed` are terminal.
     pub phase: Option<String>,
     /// When the kubelet accepted it.
     pub start_time: Option<Time>,
-    /// Its conditions, including `Ready`.
+    /// The pod's conditions, including `Ready`.
     pub conditions: Option<Vec<core_v1::PodCondition>>,
     /// The pod's primary IP address.
     #[serde(rename = "podIP")]

@@ -302,7 +302,7 @@ proptest! {
     /// `ConfigTestState::build` compares incremental and full builds. This also compares the proxies' state, including slow
     /// proxies that skip versions.
     #[test]
-    fn whatever_changes_every_proxy_ends_up_with_its_whole_part(
+    fn deltas_converge_to_each_proxys_full_config(
         steps in proptest::collection::vec((step(), any::<bool>()), 1..24),
     ) {
         let roles = [ProxyConfigRole::Gateway, ProxyConfigRole::Sidecar(None), ProxyConfigRole::Sidecar(Some(pod("cart-1")))];

@@ -60,7 +60,7 @@ pub enum SinkPreflightError {
     Property {
         /// The property's name.
         name: &'static str,
-        /// Its current value.
+        /// The property's current value.
         found: String,
         /// The value that Sealane needs.
         wanted: String,
@@ -248,7 +248,7 @@ async fn missing_properties<'a>(
 /// Fails if the ClusterProperties name another ClusterSet, or a different cluster name than `cluster`, if that is known.
 ///
 /// # Errors
-/// When the cluster is claimed, or its ClusterProperties cannot be read.
+/// Fails if the cluster is claimed, or its ClusterProperties cannot be read.
 pub async fn check_unclaimed(
     client: &Client,
     cluster: Option<&str>,

@@ -40,7 +40,7 @@ struct ManifestFileState {
     /// The number of the document (from 1) that describes each object.
     documents: BTreeMap<IndexedObjectKey, usize>,
     problems: Vec<SourceProblem>,
-    /// Its last text without errors, if it has an AccessPolicy. Used to detect truncation.
+    /// The file's last text without errors, if it has an AccessPolicy. Used to detect truncation.
     policy_text: Option<String>,
     /// Whether the whole file was rejected.
     is_refused: bool,

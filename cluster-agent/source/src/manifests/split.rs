@@ -19,7 +19,7 @@ pub(super) struct ObjectText<'a> {
     pub(super) document: usize,
     /// The number of lines in the file before the object.
     pub(super) lines: usize,
-    /// Its path within its document if that is a List, such as `items[0]`.
+    /// The object's path within its document if that is a List, such as `items[0]`.
     pub(super) list_path: String,
 }
 

@@ -77,7 +77,7 @@ fn entries(zone: &DnsZone) -> Vec<Option<ZoneEntry>> {
 
 proptest! {
     #[test]
-    fn a_zone_that_follows_is_the_one_made_anew(
+    fn incremental_zone_matches_full_rebuild(
         steps in proptest::collection::vec((step(), any::<bool>()), 0..60)
     ) {
         let mut world = ZoneTestState::default();

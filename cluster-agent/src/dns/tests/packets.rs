@@ -196,13 +196,13 @@ fn mutated_packet() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn no_packet_does_harm(packet in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn arbitrary_packets_are_handled_safely(packet in proptest::collection::vec(any::<u8>(), 0..600)) {
         check(Some(&shop()), &packet);
         check(None, &packet);
     }
 
     #[test]
-    fn no_packet_that_is_nearly_right_does_harm(packet in mutated_packet()) {
+    fn mutated_packets_are_handled_safely(packet in mutated_packet()) {
         check(Some(&shop()), &packet);
         check(None, &packet);
     }

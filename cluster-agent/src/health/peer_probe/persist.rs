@@ -7,7 +7,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// What is kept of a cluster that the agent asks itstate.
+/// The stored probe history of one cluster.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum ProbeHistoryFile {
@@ -28,7 +28,7 @@ impl From<ProbeHistoryFile> for ProbeHistory {
 /// The probe histories of the clusters that the agent probes itself; `None` before the first probe.
 ///
 /// # Errors
-/// When the file is there and can not be read.
+/// Fails if the file exists but cannot be read.
 pub(super) fn answered(state: &StateDir) -> Result<Option<ProbeHistories>, StateError> {
     let path = state.probe_history_path();
     let Some(file) = read_json::<BTreeMap<String, ProbeHistoryFile>>(&path)? else { return Ok(None) };
@@ -41,7 +41,7 @@ pub(super) fn answered(state: &StateDir) -> Result<Option<ProbeHistories>, State
 /// Stores the probe histories.
 ///
 /// # Errors
-/// When it can not be written.
+/// Fails if the file cannot be written.
 pub(super) fn set_answered(state: &StateDir, known: &ProbeHistories) -> Result<(), StateError> {
     let file: BTreeMap<&str, &ProbeHistory> =
         known.iter().map(|(name, known)| (name.as_str(), known)).collect();

@@ -110,12 +110,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_held_is_what_a_full_computation_gives(steps in steps(), batch in 1usize..4) {
+    fn incremental_views_match_full_computation(steps in steps(), batch in 1usize..4) {
         check_history(&steps, batch)?;
     }
 
     #[test]
-    fn the_same_history_gives_the_same_state(steps in steps()) {
+    fn replay_is_deterministic(steps in steps()) {
         let (mut world, mut last) = (TestFederation::busy(), None);
         for step in &steps {
             if let Some(command) = world.next(step, last.as_ref()) {

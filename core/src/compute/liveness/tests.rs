@@ -1,7 +1,7 @@
 use super::*;
 use crate::testing::{TestFederation, http, interest, lanes, name, put};
 
-/// What a witness reports.
+/// A witness's report.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum WitnessReport {
     Up,

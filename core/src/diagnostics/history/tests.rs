@@ -170,7 +170,7 @@ proptest! {
 
     /// Incrementally rechecked standings match those of the whole state, and a repeated command yields no entry.
     #[test]
-    fn nothing_is_missed_and_nothing_is_told_twice(steps in steps()) {
+    fn every_change_is_recorded_exactly_once(steps in steps()) {
         let (mut world, mut last): (_, Option<Command>) = (TestFederation::busy(), None);
         let mut withdrawn = WithdrawnClusters::of(&world.state);
         for step in &steps {

@@ -129,7 +129,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_supposed_changes_nothing_and_no_change_is_missed(steps in steps(), down in 0usize..4, gateways in 0usize..4) {
+    fn empty_assumptions_are_a_noop_and_all_changes_are_reported(steps in steps(), down in 0usize..4, gateways in 0usize..4) {
         let (mut world, mut last) = (TestFederation::busy(), None);
         for step in &steps {
             if let Some(command) = world.next(step, last.as_ref()) {

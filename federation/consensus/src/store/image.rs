@@ -1,11 +1,11 @@
 //! The restart image: the applied state in sled, so that a restart need not read a snapshot and replay.
 //!
-//! Law: an image is whole or it is not used. How far it has come rides in the same batch as what it holds. It is not
-//! synced for its own sake: after a power cut it may be older than the log's end, and raft applies the rest again;
-//! older than the log's beginning, or unreadable, it is moved aside and made anew. Newer than the log's end means that
-//! the log lost what it had promised, and the server does not start. While a server runs its image is written by
-//! [`write_behind`], behind the machine. A server goes on without an image that it can not write, and gives its image up first
-//! when the disk is full.
+//! Invariant: an image is used only if complete. Its applied index is written in the same batch as its records. It is
+//! not synced for its own sake: after a power cut it may be behind the log's end, and raft replays the rest. If it is
+//! older than the log's start or unreadable, it is moved aside and rebuilt. If it is ahead of the log's end, the log
+//! lost acknowledged entries and the server does not start. At runtime a background thread writes the image behind the
+//! state machine. A server continues without an image that it cannot write, and discards the image first when the disk
+//! is full.
 
 use crate::state_machine::KeyValueRecord;
 use crate::store::durable;

@@ -70,7 +70,7 @@ impl StorageMarker {
             self.federation, self.server
         );
         for byte in self.storage {
-            // Writing to a String can not fail.
+            // Writing to a String cannot fail.
             let _ = write!(text, "{byte:02x}");
         }
         let sum = crc32c::crc32c(text.as_bytes());

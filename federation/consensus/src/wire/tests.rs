@@ -132,7 +132,7 @@ fn a_change_of_membership_is_laid_out_as_raft_reads_it() {
 
 proptest! {
     #[test]
-    fn a_damaged_message_is_refused_or_travels_on_as_it_is(
+    fn corrupt_message_is_rejected_or_round_trips(
         kind in 0i32..14,
         has_entries: bool,
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),

@@ -248,7 +248,7 @@ async fn a_server_that_was_away_during_its_removal_learns_of_it_from_the_others(
     }
     let request = pb::RemoveServerRequest { key: vec![5; 16], id: gone };
     bench.admin(leader).remove_server(request).await.unwrap();
-    // Its own log still lists it as a voter, and it receives no messages.
+    // The server's own log still lists it as a voter, and it receives no messages.
     let home = bench.dir.path().join(gone.to_string());
     bench.restart(gone, home).await;
     learns_of_its_removal(&mut bench, gone).await;

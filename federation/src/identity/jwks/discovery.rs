@@ -22,7 +22,7 @@ pub(super) enum JwksFetchError {
     /// No usable CA certificates are available to verify the issuer.
     #[error("the issuer's certificate cannot be verified (add the cluster again with --oidc-ca): {0}")]
     Roots(String),
-    /// The forward proxy can not be used.
+    /// The forward proxy cannot be used.
     #[error(transparent)]
     Proxy(ProxyUrlError),
     /// The forward proxy uses TLS, and the issuer has its own CAs.

@@ -124,19 +124,19 @@ fn policies() -> impl Strategy<Value = Vec<Arc<AccessPolicy>>> {
 
 proptest! {
     #[test]
-    fn a_pattern_matches_what_it_means(pattern in "[ab*]{0,6}", text in "[ab]{0,8}") {
+    fn pattern_matching_agrees_with_the_model(pattern in "[ab*]{0,6}", text in "[ab]{0,8}") {
         prop_assert_eq!(matches(&pattern, &text), reference_match(pattern.as_bytes(), text.as_bytes()));
     }
 
     #[test]
-    fn a_policy_that_is_tried_refuses_nobody_and_admits_nobody(policies in policies()) {
+    fn audit_policy_never_changes_the_decision(policies in policies()) {
         let enforced: Vec<_> = policies.iter().filter(|p| p.mode == PolicyMode::Enforce).cloned().collect();
         let is_refused = |policies: &[Arc<AccessPolicy>]| matches!(evaluate(policies, &web(), 8080), AccessDecision::Denied(_));
         prop_assert_eq!(is_refused(&policies), is_refused(&enforced));
     }
 
     #[test]
-    fn another_rule_never_keeps_out_whom_a_policy_names(policies in policies(), more in rule()) {
+    fn adding_a_rule_never_denies_an_allowed_caller(policies in policies(), more in rule()) {
         prop_assume!(!policies.is_empty());
         let mut wider = policies.clone();
         Arc::make_mut(&mut wider[0]).rules.push(more);

@@ -79,7 +79,7 @@ fn summarize(snapshot: &ConfigSnapshot) -> SnapshotSummary {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn what_follows_is_what_is_made_anew(steps in proptest::collection::vec(step(), 1..24)) {
+    fn incremental_snapshot_matches_full_rebuild(steps in proptest::collection::vec(step(), 1..24)) {
         let mut following = builder();
         let mut items: BTreeMap<ConfigKey, ConfigItem> = BTreeMap::new();
         for step in steps {

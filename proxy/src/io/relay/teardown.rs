@@ -1,4 +1,4 @@
-//! The end of a relay of which one side broke: the [final flush](super::final_flush) towards the other side.
+//! The end of a relay with one broken side: the final flush towards the other side.
 
 use super::final_flush::{CloseKind, FinalFlush, follows_fin};
 use super::{DownloadState, PlainEof, RelayError, RelaySide, ReplayBuffer, UploadState};

@@ -1,4 +1,4 @@
-//! How the two directions of a passthrough end, each by itself. After one socket died, the [final flush](crate::io::relay::final_flush) follows.
+//! Half-close handling for the two directions of a passthrough. After one socket dies, a final flush follows.
 
 use super::sockets::SpliceSource;
 use crate::io::byte_count::ByteCounters;

@@ -113,7 +113,7 @@ fn cluster_with_many_identities_cannot_starve_another() {
 
 proptest! {
     #[test]
-    fn what_is_left_is_within_the_bounds(holding in proptest::collection::vec((0usize..5, 0..9 * MIB), 0..60)) {
+    fn remaining_usage_is_within_budget(holding in proptest::collection::vec((0usize..5, 0..9 * MIB), 0..60)) {
         let names = ["a", "b", "c", "d", "e"];
         let holding: Vec<(&str, usize)> = holding.iter().map(|(at, bytes)| (names[*at], *bytes)).collect();
         let over = streams_to_evict(&holding, |_| true);

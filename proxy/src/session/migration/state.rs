@@ -108,7 +108,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_that_is_said_is_heard_once_and_in_order_whenever_the_ends_move(
+        fn migration_delivers_all_bytes_once_and_in_order(
             steps in proptest::collection::vec((0u8..8, any::<bool>()), 0..200),
         ) {
             let (mut caller, mut called) = (ModelEnd::default(), ModelEnd::default());

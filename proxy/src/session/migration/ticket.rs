@@ -60,7 +60,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(token: u128) {
+        fn ticket_round_trips(token: u128) {
             let ticket = MigrationTicket { endpoint: EndpointId::parse("e-aaaaaaaaaaaaa").unwrap(), token };
             let mut headers = HeaderMap::new();
             ticket.write(&mut headers);

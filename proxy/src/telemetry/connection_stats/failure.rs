@@ -24,7 +24,7 @@ pub(crate) struct ConnectFailure {
     pub(crate) message: String,
 }
 
-/// What a proxy of the called cluster connects to.
+/// The target that a proxy of the called cluster connects to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TargetKind {
     /// The connection target is the application.

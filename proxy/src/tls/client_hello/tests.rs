@@ -86,7 +86,7 @@ fn an_alert_is_a_fatal_record_in_the_clear() {
 
 proptest! {
     #[test]
-    fn any_cut_into_records_reads_the_same(sizes in proptest::collection::vec(12usize..400, 1..8), part in 0.0f64..1.0) {
+    fn parsing_is_independent_of_record_boundaries(sizes in proptest::collection::vec(12usize..400, 1..8), part in 0.0f64..1.0) {
         let bytes = recut(&real(NAME), &sizes);
         prop_assert_eq!(parse(&bytes), Ok(Some(expected(NAME))));
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
@@ -96,13 +96,13 @@ proptest! {
     }
 
     #[test]
-    fn garbage_never_panics_nor_waits_for_ever(bytes in proptest::collection::vec(any::<u8>(), 0..64), tail in any::<u8>()) {
+    fn arbitrary_bytes_never_panic_or_stall(bytes in proptest::collection::vec(any::<u8>(), 0..64), tail in any::<u8>()) {
         check::check(&bytes);
         check::check(&[&bytes[..], &vec![tail; MAX_HELLO_SIZE]].concat());
     }
 
     #[test]
-    fn a_damaged_hello_is_refused_or_read_as_the_tls_library_reads_it(
+    fn corrupt_hello_is_rejected_or_parsed_like_rustls(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         sizes in proptest::collection::vec(12usize..400, 1..4),
     ) {

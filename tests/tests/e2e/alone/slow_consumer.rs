@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Its number of streams. With its agent's own, that is the limit per cluster.
+/// The slow consumer's number of streams. With its agent's own, that is the limit per cluster.
 const STREAMS: usize = 3;
 /// The flow-control window of each stream.
 const WINDOW: u32 = 64;

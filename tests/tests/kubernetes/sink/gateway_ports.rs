@@ -36,7 +36,7 @@ fn remote_imports_route_through_gateways_and_survive_a_sink_restart() {
         let open: BTreeSet<u16> = told.values().copied().collect();
         let listening = Arc::new(OpenGatewayPorts::from([(GATEWAY.parse()?, open)]));
         fixture.listening.send_replace(listening.clone());
-        // Its name resolves to the address of a local Service, which routes to the gateway.
+        // The name resolves to the address of a local Service, which routes to the gateway.
         let found = fixture.ready("pets").await?;
         assert_eq!(found["spec"]["ips"], Value::Null);
         let slices = async |label: &str| -> Result<Vec<Value>> {

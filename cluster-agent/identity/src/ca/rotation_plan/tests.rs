@@ -244,7 +244,7 @@ fn event() -> impl Strategy<Value = RotationEvent> {
 
 proptest! {
     #[test]
-    fn no_valid_certificate_is_refused_whenever_roots_change(events in prop::collection::vec(event(), 0..60)) {
+    fn root_rotation_never_rejects_a_valid_certificate(events in prop::collection::vec(event(), 0..60)) {
         let mut model = RotationModel::new();
         for event in &events {
             model.apply(event);

@@ -1,8 +1,8 @@
 //! Kubernetes objects, reduced to what the sink compares and caches.
 //!
-//! What is compared is what we own: the fields that the object's `managedFields` give to our server-side applies, and what is
-//! [ours as a whole](super::owned_fields). So what others add to the rest of our objects is no difference, and what they take from us
-//! is one. Of these fields only a digest is kept.
+//! Only owned fields are compared: those that `managedFields` assigns to the agent's server-side applies, and the
+//! [exclusively owned ones](super::owned_fields). So a field that another writer adds elsewhere is no difference, but
+//! one that it takes over is. Only a digest of these fields is cached.
 
 use super::owned_fields::exclusive_fields;
 use crate::kubernetes::objects::derived;
@@ -109,7 +109,7 @@ pub enum ObjectPart {
     Status,
 }
 
-/// Who owns an object.
+/// The owner of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObjectOwnership {
     /// The agent applied it, and it has the agent's label.
@@ -125,11 +125,11 @@ pub enum ObjectOwnership {
 pub struct ObservedObject {
     /// The object's UID.
     pub uid: String,
-    /// Its resource version, for conditional updates.
+    /// The object's resource version, for conditional updates.
     pub resource_version: String,
     /// The generation of the object's spec.
     pub generation: Option<i64>,
-    /// Who owns it.
+    /// The object's owner.
     pub owner: ObjectOwnership,
     /// The view revision at which the agent last changed it.
     pub revision: Revision,

@@ -62,7 +62,7 @@ fn pick(item: &Value, names: &[&str]) -> Value {
 }
 
 impl ExclusiveFields {
-    /// The exclusive fields that an object has, whoever wrote them.
+    /// The exclusive fields that an object has, regardless of their field manager.
     pub(crate) fn present_in<'a>(
         &self,
         object: &'a Value,

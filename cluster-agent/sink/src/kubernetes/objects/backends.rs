@@ -1,10 +1,10 @@
 //! The backends of an import for clients without a proxy, and the subset that kube-proxy may use.
 //!
-//! kube-proxy spreads evenly over everything that it sees and knows no priority. So for each port and family those of one turn
-//! are chosen. Where callers go to their own cluster first, these are its own endpoints while there are any, else the others',
-//! else what drains, else those behind a lane that is down. To whom their own zone comes first, hints say which endpoints are there.
-//! What is not chosen is published all the same, for DNS and for people. What is in [another network](super::remote_networks) has the places of
-//! the gateways that lead there.
+//! kube-proxy balances evenly over all endpoints it sees and has no priorities. So for each port and IP family only the
+//! best priority is selected. With the `local` traffic policy the order is: this cluster's endpoints, other clusters',
+//! draining ones, those behind a down lane. With zone preference, hints mark the endpoints of each zone. Unselected
+//! backends are still published, for DNS and for operators. For [another network](super::remote_networks), the backends
+//! are the local gateways that lead there.
 
 use super::remote_networks::RemoteClusterRoute;
 use sealane_agent_model::desired::{DesiredInputs, family_of};
@@ -37,7 +37,7 @@ pub struct SliceBackend {
     pub in_local_zone: bool,
     /// The backend's hostname.
     pub hostname: Option<Hostname>,
-    /// Its node, for local endpoints only.
+    /// The backend's node, for local endpoints only.
     pub node: Option<String>,
     /// Whether it is a local gateway, whose gateway ports lead to `cluster`.
     pub is_gateway: bool,

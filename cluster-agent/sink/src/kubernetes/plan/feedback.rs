@@ -1,4 +1,4 @@
-//! What API responses revealed about one service that its objects do not show.
+//! Feedback from API responses about one service, which its objects do not show.
 
 use super::super::effect::{WriteTarget, describe_target};
 use super::foreign_object_message;

@@ -22,7 +22,7 @@ use std::net::IpAddr;
 struct InstanceRoute<'a> {
     id: &'a EndpointId,
     instance: RemoteInstance<'a>,
-    /// Its gateway ports, by the import's port names.
+    /// The instance's gateway ports, by the import's port names.
     gateway_ports: BTreeMap<PortName, u16>,
     /// The gateways that listen on all of those ports.
     gateways: BTreeSet<IpAddr>,

@@ -217,7 +217,7 @@ proptest! {
     #![proptest_config(Config { cases: 128, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn a_mutated_policy_admits_no_new_caller_unless_it_is_valid_and_says_so(edited in mutation()) {
+    fn mutated_policy_admits_new_callers_only_if_valid_and_explicit(edited in mutation()) {
         let (problems, is_wider) = edit(POLICY, &edited);
         prop_assert!(!is_wider || (problems.is_empty() && is_valid(&edited)), "{edited}\n{problems:?}");
     }

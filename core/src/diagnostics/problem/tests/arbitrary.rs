@@ -148,7 +148,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_is_said_gives_the_same_problems_in_the_same_order(
+    fn problems_are_deterministic_for_arbitrary_reports(
         steps in steps(),
         seen in prop::collection::vec(any_seen(), 5),
         servers in prop::collection::vec(any_server(), 0..5),

@@ -81,7 +81,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_does_not_matter_which_of_two_clusters_has_which_addresses(
+    fn address_overlap_is_symmetric(
         one in prop::collection::vec(0u8..12, 0..4),
         other in prop::collection::vec(0u8..12, 0..4),
     ) {

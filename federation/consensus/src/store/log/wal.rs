@@ -1,9 +1,9 @@
 //! The write-ahead log (WAL) on a real disk: append-only segments, with one frame and one fdatasync per batch.
 //!
-//! Law: at most the last frame was not synced, because a frame is synced before the next is written. So at open
-//! a broken frame with nothing whole after it is the tail that a crash tore, was never acknowledged, and is cut; a
-//! broken frame with a whole one after it is damage, and refused. (A last frame that rots after its sync looks like a
-//! torn tail. What it held is caught only if the restart image had applied it: see [`crate::store::image`].)
+//! Invariant: at most the last frame is unsynced, because each frame is synced before the next is written. So at open,
+//! a broken frame with no intact frame after it is a torn tail that was never acknowledged, and is removed. A broken
+//! frame followed by an intact one is damage, and the log is refused. A last frame corrupted after its sync looks like
+//! a torn tail; that loss is detected only if the restart image had applied it.
 
 use crate::store::durable;
 use crate::store::log::frame::{self, FrameBuilder, FrameRecord};

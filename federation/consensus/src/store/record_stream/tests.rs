@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 proptest! {
     #[test]
-    fn records_are_read_back_and_a_changed_byte_is_noticed(
+    fn records_round_trip_and_corruption_is_detected(
         lengths in prop::collection::vec((0usize..20, prop_oneof![20 => 0usize..200, 1 => Just(CHUNK_BYTES)]), 0..8),
         at: prop::sample::Index,
         bit in 0..8u8,
@@ -19,7 +19,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_do_harm(
+    fn arbitrary_bytes_are_handled_safely(
         pieces in prop::collection::vec((0u32..9, 0u32..9, prop::collection::vec(any::<u8>(), 0..18)), 0..9),
     ) {
         let mut bytes = Vec::new();

@@ -21,7 +21,7 @@ fn batch() -> impl Strategy<Value = LogBatch> {
 
 proptest! {
     #[test]
-    fn a_batch_is_read_back_and_a_damaged_one_does_no_harm(
+    fn batch_round_trips_and_corruption_is_handled_safely(
         batch in batch(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
