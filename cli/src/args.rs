@@ -411,8 +411,8 @@ mod tests {
             assert!(matches!(command, Command::Cluster(ClusterCommand::ExpireLeases)), "{name}");
         }
         let help = Args::try_parse_from(["sealane", "cluster", "--help"]).unwrap_err().to_string();
-        for shown in ["--credentials", "SEALANE_CREDENTIALS", "expire-leases"] {
-            assert!(help.contains(shown), "{shown}: {help}");
+        for expected in ["--credentials", "SEALANE_CREDENTIALS", "expire-leases"] {
+            assert!(help.contains(expected), "{expected}: {help}");
         }
         for hidden in ["--context", "SEALANE_CONTEXT", "confirm-lapses"] {
             assert!(!help.contains(hidden), "{hidden}: {help}");
@@ -460,8 +460,8 @@ mod tests {
             path.iter().fold(&command, |c, name| c.find_subcommand(name).expect("there is one of the name"))
         };
         let globals = |path: &[&str]| {
-            let shown = at(path).get_arguments().filter(|a| !a.is_hide_set()).map(|a| a.get_id().as_str());
-            shown.filter(|id| ["context", "output", "consistent"].contains(id)).count()
+            let visible = at(path).get_arguments().filter(|a| !a.is_hide_set()).map(|a| a.get_id().as_str());
+            visible.filter(|id| ["context", "output", "consistent"].contains(id)).count()
         };
         assert_eq!((globals(&["status"]), globals(&["cluster", "add"])), (3, 3));
         // `federation install` has its own --output option.

@@ -22,7 +22,7 @@ pub mod what_if;
 /// The text of an API enum value, from its JSON name.
 fn enum_label<T: serde::Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(word)) => word.replace('_', " "),
+        Ok(serde_json::Value::String(name)) => name.replace('_', " "),
         _ => "?".to_owned(),
     }
 }

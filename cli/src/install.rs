@@ -101,8 +101,8 @@ async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T>
 /// Creates the namespace if it is missing.
 async fn ensure_namespace(cluster: &KubectlCluster) -> Result<()> {
     let namespace = format!("namespace/{NAMESPACE}");
-    let words = ["get", &namespace, "--ignore-not-found", "--output=name"];
-    if !cluster.kubectl(&words, b"").await?.is_empty() {
+    let kubectl_args = ["get", &namespace, "--ignore-not-found", "--output=name"];
+    if !cluster.kubectl(&kubectl_args, b"").await?.is_empty() {
         return Ok(());
     }
     let already_exists = |refused: &ProgramFailure| refused.stderr.contains("(AlreadyExists)");

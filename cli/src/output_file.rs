@@ -48,8 +48,8 @@ mod tests {
             (dangling, "cannot follow the symbolic link"),
             (folder.join("none/new"), "there is no such folder"),
         ] {
-            let said = file(&bad).unwrap_err().to_string();
-            assert!(said.contains(why), "{said}");
+            let message = file(&bad).unwrap_err().to_string();
+            assert!(message.contains(why), "{message}");
         }
     }
 }

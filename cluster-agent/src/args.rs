@@ -368,8 +368,8 @@ impl RunArgs {
     #[must_use]
     pub fn locality(&self) -> Locality {
         // An unset environment variable arrives as an empty string.
-        let given = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
-        Locality { region: given(&self.region), zone: given(&self.zone) }
+        let non_empty = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
+        Locality { region: non_empty(&self.region), zone: non_empty(&self.zone) }
     }
 }
 
@@ -544,9 +544,9 @@ mod tests {
             (&["--source", "kubernetes", "--recursive"], "--recursive is not for --source kubernetes"),
             (&["--source", "kubernetes", "--manifests", "m"], "--manifests is not for --source kubernetes"),
         ];
-        for (given, said) in refused {
-            let error = source(given).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{error}");
+        for (args, expected) in refused {
+            let error = source(args).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 
@@ -588,25 +588,25 @@ mod tests {
 
     #[test]
     fn reserved_service_labels_and_annotations_are_rejected() {
-        let told = |parsed: Result<(String, String), String>| parsed.unwrap_err();
+        let error_of = |parsed: Result<(String, String), String>| parsed.unwrap_err();
         for key in
             ["sealane.dev/x", "multicluster.kubernetes.io/service-name", "service.kubernetes.io/headless"]
         {
             assert_eq!(
-                told(parse_label(&format!("{key}=x"))),
+                error_of(parse_label(&format!("{key}=x"))),
                 format!("{key} is reserved: give another one")
             );
             assert_eq!(
-                told(parse_annotation(&format!("{key}=x"))),
+                error_of(parse_annotation(&format!("{key}=x"))),
                 format!("{key} is reserved: give another one")
             );
         }
         for key in ["app.kubernetes.io/managed-by", "argocd.argoproj.io/instance"] {
-            assert!(told(parse_label(&format!("{key}=x"))).contains("is an ownership marker of a tool"));
+            assert!(error_of(parse_label(&format!("{key}=x"))).contains("is an ownership marker of a tool"));
         }
-        assert_eq!(told(parse_label("owner")), "\"owner\" has no value: write KEY=VALUE");
+        assert_eq!(error_of(parse_label("owner")), "\"owner\" has no value: write KEY=VALUE");
         assert_eq!(
-            told(parse_label("owner=a b")),
+            error_of(parse_label("owner=a b")),
             "owner has a value that is not valid for a label: give another one"
         );
         assert!(parse_label("app.kubernetes.io/part-of=shop").is_ok());

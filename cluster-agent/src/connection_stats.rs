@@ -142,7 +142,7 @@ impl SummarySources {
         let unread = if is_leader { self.sync_state.borrow().unread() } else { Vec::new() };
         let mut unknown = self.dns.unknown_services.report(now);
         // Skip existing imports: one may have appeared since, and a headless one without endpoints has no name.
-        unknown.retain(|asked| cached_view.import(&asked.service).is_none());
+        unknown.retain(|lookup| cached_view.import(&lookup.service).is_none());
         let pod_ranges = self.index.read().unwrap_or_else(PoisonError::into_inner).pod_ranges(&self.network);
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();

@@ -93,8 +93,8 @@ impl From<tonic::Status> for UplinkError {
         match (status.code(), status.message().split_once(": ")) {
             (tonic::Code::FailedPrecondition, Some(("held", by))) => UplinkError::SessionHeld(by.to_owned()),
             (tonic::Code::FailedPrecondition, Some(("fenced", by))) => UplinkError::Fenced(by.to_owned()),
-            (tonic::Code::FailedPrecondition, Some(("other-cluster", said))) => {
-                UplinkError::OtherCluster(said.to_owned())
+            (tonic::Code::FailedPrecondition, Some(("other-cluster", message))) => {
+                UplinkError::OtherCluster(message.to_owned())
             }
             (tonic::Code::PermissionDenied, _) if is_removal(status.message()) => {
                 UplinkError::Removed { said: status.message().to_owned(), goodbye: status.details().to_vec() }

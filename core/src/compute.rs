@@ -166,8 +166,8 @@ impl<'a> ViewComputation<'a> {
     /// A cluster's standing, cached for this computation.
     #[must_use]
     pub fn standing(&self, cluster: ClusterId) -> Standing {
-        if let Some(known) = self.standings.borrow().get(&cluster) {
-            return *known;
+        if let Some(cached) = self.standings.borrow().get(&cluster) {
+            return *cached;
         }
         let standing = liveness::standing(self.state, cluster);
         self.standings.borrow_mut().insert(cluster, standing);
@@ -177,8 +177,8 @@ impl<'a> ViewComputation<'a> {
     /// Whether one cluster imports anything from another.
     pub(crate) fn imports_from(&self, importer: &Cluster, exporter: ClusterId) -> bool {
         let pair = (importer.id, exporter);
-        if let Some(known) = self.relations.borrow().get(&pair) {
-            return *known;
+        if let Some(cached) = self.relations.borrow().get(&pair) {
+            return *cached;
         }
         let related = imports_from(self.state, importer, exporter);
         self.relations.borrow_mut().insert(pair, related);

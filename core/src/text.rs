@@ -28,8 +28,8 @@ pub fn is_likely_typo(one: &str, other: &str) -> bool {
     for (row, letter) in one.bytes().enumerate() {
         let (mut corner, mut left) = (row, row + 1);
         let mut now = vec![left];
-        for (above, kept) in before.iter().skip(1).zip(other.bytes().map(|other| other == letter)) {
-            let least = (corner + usize::from(!kept)).min(above + 1).min(left + 1);
+        for (above, is_match) in before.iter().skip(1).zip(other.bytes().map(|other| other == letter)) {
+            let least = (corner + usize::from(!is_match)).min(above + 1).min(left + 1);
             (corner, left) = (*above, least);
             now.push(least);
         }

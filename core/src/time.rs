@@ -104,8 +104,8 @@ mod tests {
 
     #[test]
     fn duration_is_formatted_in_largest_fitting_unit() {
-        let said = [0, 119, 120, 7_199, 7_200, 40 * 86_400].map(humanize_seconds);
-        assert_eq!(said, ["0 s", "119 s", "2 minutes", "119 minutes", "2 hours", "40 days"]);
+        let formatted = [0, 119, 120, 7_199, 7_200, 40 * 86_400].map(humanize_seconds);
+        assert_eq!(formatted, ["0 s", "119 s", "2 minutes", "119 minutes", "2 hours", "40 days"]);
     }
 
     #[test]

@@ -97,23 +97,23 @@ impl From<RecordStreamError> for BackupError {
 pub(crate) fn write(
     machine: &FederationMachine,
     pki: &ServerPki,
-    taken: Millis,
+    created_at: Millis,
     out: impl Write,
 ) -> io::Result<()> {
-    write_signed(machine, pki.roots(), &pki.identity, taken, out)
+    write_signed(machine, pki.roots(), &pki.identity, created_at, out)
 }
 
 fn write_signed(
     machine: &FederationMachine,
     roots: Vec<Vec<u8>>,
     identity: &TlsIdentity,
-    taken: Millis,
+    created_at: Millis,
     out: impl Write,
 ) -> io::Result<()> {
     let head = BackupHead {
         format: BACKUP_FORMAT_VERSION,
         min_version: machine.min_version(),
-        taken_ms: taken.0,
+        taken_ms: created_at.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         roots,
     };

@@ -99,8 +99,8 @@ impl LeaseEntry {
 
     /// Whether the lease is due to be revived. If so, marks the revival as proposed.
     fn revival(&mut self, now: MonotonicTime) -> bool {
-        let heard = self.last_heartbeat.is_some_and(|at| now < at + LEASE_TTL);
-        let due = !self.live && heard && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY);
+        let is_recent = self.last_heartbeat.is_some_and(|at| now < at + LEASE_TTL);
+        let due = !self.live && is_recent && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY);
         if due {
             self.proposed = Some(now);
         }

@@ -452,10 +452,10 @@ impl ViewSubscription {
     ///
     /// # Errors
     /// Fails if the cluster was removed.
-    pub fn restart(&mut self, held: BTreeMap<ViewKey, ViewItemDigest>) -> Result<(), NotMemberError> {
+    pub fn restart(&mut self, digests: BTreeMap<ViewKey, ViewItemDigest>) -> Result<(), NotMemberError> {
         let inner = self.publisher.lock();
         let entry = inner.channels.get(&self.cluster).ok_or(NotMemberError)?;
-        self.cursor = Some(ViewCursor::full(&entry.channel, held));
+        self.cursor = Some(ViewCursor::full(&entry.channel, digests));
         Ok(())
     }
 

@@ -103,8 +103,9 @@ pub(crate) struct ApiJson<T>(pub(crate) T);
 impl<T: Serialize> IntoResponse for ApiJson<T> {
     fn into_response(self) -> Response {
         let answer = |text: String| {
-            let kept = [(ETAG, etag::of(&text)), (CACHE_CONTROL, etag::CACHE_CONTROL_VALUE.to_owned())];
-            (kept, [(CONTENT_TYPE, JSON_CONTENT_TYPE)], text).into_response()
+            let cache_headers =
+                [(ETAG, etag::of(&text)), (CACHE_CONTROL, etag::CACHE_CONTROL_VALUE.to_owned())];
+            (cache_headers, [(CONTENT_TYPE, JSON_CONTENT_TYPE)], text).into_response()
         };
         encoded(&self.0).map_or_else(IntoResponse::into_response, answer)
     }
@@ -203,9 +204,9 @@ impl ReadContext {
     /// Waits for a read permit, then snapshots the state. Read any request body first, or a slow sender would hold the
     /// permit.
     async fn begin(serving: &ServerContext, uri: &Uri) -> Result<Self, ApiErrorResponse> {
-        let Query(asked) = Query::<ConsistencyQuery>::try_from_uri(uri)
+        let Query(query) = Query::<ConsistencyQuery>::try_from_uri(uri)
             .map_err(|_| ApiErrorResponse::invalid("consistent: must be true or false"))?;
-        if asked.consistent {
+        if query.consistent {
             serving.replica.read_index(Instant::now() + CONSISTENT_READ_TIMEOUT).await.map_err(|e| {
                 ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, e.to_string())
             })?;

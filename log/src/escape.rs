@@ -53,9 +53,9 @@ mod tests {
         let log = tracing_subscriber::fmt().fmt_fields(EscapedFields).with_ansi(true);
         let log = log.with_writer(move || writer.try_clone().unwrap()).finish();
         tracing::subscriber::with_default(log, log_warning);
-        let mut said = String::new();
-        reader.read_to_string(&mut said).unwrap();
-        assert!(said.ends_with("a mistake url=\"https://(removed)@a.test/b?(removed)\" file=a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\n"), "{said:?}");
+        let mut output = String::new();
+        reader.read_to_string(&mut output).unwrap();
+        assert!(output.ends_with("a mistake url=\"https://(removed)@a.test/b?(removed)\" file=a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\n"), "{output:?}");
     }
 
     #[test]
@@ -64,9 +64,9 @@ mod tests {
         let log = tracing_subscriber::fmt().json().flatten_event(true);
         let log = log.with_writer(move || EscapedJsonWriter(writer.try_clone().unwrap())).finish();
         tracing::subscriber::with_default(log, log_warning);
-        let mut said = String::new();
-        reader.read_to_string(&mut said).unwrap();
-        assert!(said.contains("\"url\":\"https://(removed)@a.test/b?(removed)\","), "{said:?}");
-        assert!(said.contains("\"file\":\"a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\""), "{said:?}");
+        let mut output = String::new();
+        reader.read_to_string(&mut output).unwrap();
+        assert!(output.contains("\"url\":\"https://(removed)@a.test/b?(removed)\","), "{output:?}");
+        assert!(output.contains("\"file\":\"a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\""), "{output:?}");
     }
 }

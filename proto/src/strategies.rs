@@ -103,13 +103,13 @@ pub fn locality() -> impl Strategy<Value = Locality> {
 
 /// Generates an arbitrary endpoint.
 pub fn endpoint() -> impl Strategy<Value = Endpoint> {
-    let place = (locality(), option::of(label()), option::of(label()));
+    let location = (locality(), option::of(label()), option::of(label()));
     (
         named("e-[a-z2-7]{13}"),
         any::<IpAddr>(),
         btree_map(label(), port_number(), 0..3),
         any::<(bool, bool, bool)>(),
-        place,
+        location,
         option::of(spiffe_id()),
         option::of(port_number()),
     )
@@ -532,9 +532,9 @@ fn cluster() -> impl Strategy<Value = Cluster> {
     });
     let identity = (cluster_id(), label(), label(), grant(), grant(), option::of(label()));
     let life = (millis(), hash(), millis(), option::of(session()), lease, any::<u32>());
-    let place = (label(), locality(), vec(gateway(), 0..3), vec(gateway_address(), 0..3));
+    let location = (label(), locality(), vec(gateway(), 0..3), vec(gateway_address(), 0..3));
     let rest = (option::of(bundle()), btree_set(label(), 0..3), btree_map(cluster_id(), lane, 0..3));
-    (identity, life, place, rest).prop_map(|(identity, life, place, rest)| Cluster {
+    (identity, life, location, rest).prop_map(|(identity, life, location, rest)| Cluster {
         id: identity.0,
         name: identity.1,
         trust_domain: identity.2,
@@ -546,10 +546,10 @@ fn cluster() -> impl Strategy<Value = Cluster> {
         session: life.3,
         lease: life.4,
         generation: life.5,
-        network: place.0,
-        locality: place.1,
-        gateways: Arc::new(place.2),
-        probes: Arc::new(place.3),
+        network: location.0,
+        locality: location.1,
+        gateways: Arc::new(location.2),
+        probes: Arc::new(location.3),
         bundle: rest.0.map(Arc::new),
         interest: Arc::new(rest.1),
         lanes: rest.2,
@@ -671,31 +671,32 @@ fn export_status() -> impl Strategy<Value = ExportStatus> {
 
 fn peer() -> impl Strategy<Value = Peer> {
     let standing = select(vec![Standing::Live, Standing::Suspect, Standing::Withdrawn]);
-    let place = (label(), vec(gateway(), 0..3), vec(gateway_address(), 0..3));
-    (cluster_id(), label(), label(), option::of(bundle()), place, any::<(bool, bool)>(), standing).prop_map(
-        |(
-            id,
-            name,
-            trust_domain,
-            bundle,
-            (network, gateways, probes),
-            (exports_to_us, imports_from_us),
-            standing,
-        )| {
-            Peer {
+    let location = (label(), vec(gateway(), 0..3), vec(gateway_address(), 0..3));
+    (cluster_id(), label(), label(), option::of(bundle()), location, any::<(bool, bool)>(), standing)
+        .prop_map(
+            |(
                 id,
                 name,
                 trust_domain,
-                bundle: bundle.map(Arc::new),
-                network,
-                gateways: Arc::new(gateways),
-                probes: Arc::new(probes),
-                exports_to_us,
-                imports_from_us,
+                bundle,
+                (network, gateways, probes),
+                (exports_to_us, imports_from_us),
                 standing,
-            }
-        },
-    )
+            )| {
+                Peer {
+                    id,
+                    name,
+                    trust_domain,
+                    bundle: bundle.map(Arc::new),
+                    network,
+                    gateways: Arc::new(gateways),
+                    probes: Arc::new(probes),
+                    exports_to_us,
+                    imports_from_us,
+                    standing,
+                }
+            },
+        )
 }
 
 /// Generates an arbitrary view item.

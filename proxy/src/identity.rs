@@ -216,13 +216,13 @@ impl IdentityManager {
     async fn from_workload_token(sources: IdentitySources) -> Result<Self, ProxyIdentityError> {
         let IdentitySources { token, wait, directory, agent: addresses, mark, wait_reason, pod: _ } = sources;
         let saved = directory.as_deref().and_then(load_saved);
-        let known = directory.as_deref().and_then(AgentContact::load);
-        if let Some(token) = token.as_deref().filter(|_| wait && (saved.is_none() || known.is_none())) {
+        let contact = directory.as_deref().and_then(AgentContact::load);
+        if let Some(token) = token.as_deref().filter(|_| wait && (saved.is_none() || contact.is_none())) {
             wait_for_token_file(token, &wait_reason).await;
         }
         let token = token.as_deref().map_or(Err(WorkloadTokenError::Absent), token_file::ProxyToken::read);
         let has_expired = |identity: &TlsIdentity| identity.current().is_expired(clock::now());
-        let (saved, known) = match (&token, saved, directory.as_deref()) {
+        let (saved, contact) = match (&token, saved, directory.as_deref()) {
             // Prefer a new token to an expired identity.
             (Ok(token), Some(saved), Some(directory)) if has_expired(&saved) && token.is_new(directory) => {
                 (None, None)
@@ -234,18 +234,20 @@ impl IdentityManager {
                     Err(error) => {
                         let spiffe_id = saved.current().spiffe_id;
                         tracing::warn!(error, %spiffe_id, "cannot get an identity with the new token; the proxy keeps its current identity");
-                        (Some(saved), known)
+                        (Some(saved), contact)
                     }
                 }
             }
-            (_, saved, _) => (saved, known),
+            (_, saved, _) => (saved, contact),
         };
-        let (agent, token) = match (token, known) {
-            (Ok(token), Some(known)) if saved.is_some() && known.trust_domain == token.agent.trust_domain => {
-                (known, Ok(token))
+        let (agent, token) = match (token, contact) {
+            (Ok(token), Some(contact))
+                if saved.is_some() && contact.trust_domain == token.agent.trust_domain =>
+            {
+                (contact, Ok(token))
             }
             (Ok(token), _) => (token.agent.clone(), Ok(token)),
-            (Err(error), Some(known)) => (known, Err(error)),
+            (Err(error), Some(contact)) => (contact, Err(error)),
             (Err(error), None) => return Err(error.into()),
         };
         let agent = agent.with_addresses(addresses);

@@ -224,8 +224,8 @@ async fn relay_upstream(
 ) -> Result<(), RelayFailure> {
     let traffic = connection.traffic();
     let migration = upstream.migration_requests(context);
-    let taken = || record_success(choice, connection);
-    let relaying = relay(client, &mut upstream, traffic, opening, taken);
+    let on_accepted = || record_success(choice, connection);
+    let relaying = relay(client, &mut upstream, traffic, opening, on_accepted);
     let over = async {
         tokio::select! {
             why = call.wait_revoked(dial, connection) => why,
@@ -248,19 +248,19 @@ async fn relay_upstream(
     };
     let Err(broken) = result else { return Ok(()) };
     let ours = call.identity(context).current();
-    let taken = match broken.has_read_data {
+    let on_accepted = match broken.has_read_data {
         false => ReplayState::NothingRead,
         true if opening.can_replay(traffic) => ReplayState::Buffered,
         true => ReplayState::Unreplayable,
     };
     let cause = match (broken.side, UnacceptedStream::of(&broken.source)) {
         (RelaySide::Plain, _) => FailureCause::Application,
-        (RelaySide::Tls, Some(ending)) => ending.failure_cause(taken),
+        (RelaySide::Tls, Some(ending)) => ending.failure_cause(on_accepted),
         (RelaySide::Tls, None) if !tls::is_cert_rejection(&broken.source) => FailureCause::Peer,
         (RelaySide::Tls, None) if ours.is_expired(clock::now()) => FailureCause::CertExpired,
         (RelaySide::Tls, None) => FailureCause::CertRejected,
     };
-    let decision = decide_retry(cause, taken);
+    let decision = decide_retry(cause, on_accepted);
     let reason = match cause {
         FailureCause::Application => None,
         FailureCause::CertExpired => Some(CallFailureReason::Certificate),
@@ -406,13 +406,13 @@ impl<'a> ConnectAttempts<'a> {
         &mut self,
         context: &ProxyContext,
         connection: &ConnectionGuard,
-        given: Option<(DialCandidate<'a>, PoolPolicy)>,
+        preselected: Option<(DialCandidate<'a>, PoolPolicy)>,
     ) -> Option<(DialCandidate<'a>, PreparedAttempt)> {
         if self.count >= MAX_ATTEMPTS || Instant::now() >= self.deadline {
             return None;
         }
         let policy = if self.needs_new_session { PoolPolicy::Bypass(None) } else { PoolPolicy::Reuse };
-        let (candidate, policy) = given.or_else(|| Some((self.choose()?, policy)))?;
+        let (candidate, policy) = preselected.or_else(|| Some((self.choose()?, policy)))?;
         self.count += 1;
         let prepared =
             upstream::prepare(context, self.call, connection, (candidate.choice, candidate.dial), policy)

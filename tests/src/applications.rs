@@ -91,7 +91,7 @@ impl ApplicationPrograms {
     pub async fn serve(&self, lab: &LocalLab, site: &mut LabCluster, folder: &Path) -> Result<()> {
         for (host, (service, port)) in (30..).zip(SERVICES) {
             let listen = lab.socket(9, host, port);
-            let (program, words) = match service {
+            let (program, args) = match service {
                 "web" => (&self.lighttpd, web(&self.lighttpd, listen, folder)?),
                 DATABASE => (&self.postgres, database(lab, &self.postgres, listen, folder).await?),
                 "cache" => (&self.redis, cache(listen, folder)),
@@ -104,7 +104,7 @@ impl ApplicationPrograms {
             // Replace the demo application, which has no callers yet.
             site.pod_mut(service)?.kill_app()?;
             let name = format!("{service}-app");
-            let mut process = launcher(lab, program).start(&name, &arguments(program, &words))?;
+            let mut process = launcher(lab, program).start(&name, &arguments(program, &args))?;
             wait::until_true(&format!("{service} listens"), WAIT_TIMEOUT, async || {
                 ensure!(process.exit_status().is_none(), "it ended:\n{}", process.log_text());
                 Ok(TcpStream::connect(listen).await.is_ok())
@@ -137,18 +137,18 @@ fn launcher(lab: &LocalLab, program: &DebianProgram) -> ProcessLauncher {
     ProcessLauncher::new("unshare".into(), lab.launcher().logs().to_owned(), "off").with(&variables)
 }
 
-fn arguments(program: &DebianProgram, words: &[String]) -> Vec<String> {
+fn arguments(program: &DebianProgram, args: &[String]) -> Vec<String> {
     let own = AS_USER.map(str::to_owned).into_iter().chain([program.binary.display().to_string()]);
-    own.chain(words.iter().cloned()).collect()
+    own.chain(args.iter().cloned()).collect()
 }
 
 fn web(program: &DebianProgram, listen: SocketAddr, folder: &Path) -> Result<Vec<String>> {
     std::fs::write(folder.join("sum.cgi"), SUM_SCRIPT)?;
     std::fs::write(folder.join("stream.cgi"), STREAM_SCRIPT)?;
-    let (configuration, place) = (folder.join("lighttpd.conf"), folder.display());
+    let (configuration, directory) = (folder.join("lighttpd.conf"), folder.display());
     let text = format!(
-        "server.bind = \"{}\"\nserver.port = {}\nserver.document-root = \"{place}\"\n\
-         server.upload-dirs = (\"{place}\")\nserver.modules = (\"mod_cgi\")\ncgi.assign = (\".cgi\" => \"/bin/sh\")\n\
+        "server.bind = \"{}\"\nserver.port = {}\nserver.document-root = \"{directory}\"\n\
+         server.upload-dirs = (\"{directory}\")\nserver.modules = (\"mod_cgi\")\ncgi.assign = (\".cgi\" => \"/bin/sh\")\n\
          server.stream-response-body = 2\nserver.feature-flags = (\"server.h2c\" => \"enable\")\n",
         listen.ip(),
         listen.port()
@@ -168,12 +168,12 @@ async fn database(
 ) -> Result<Vec<String>> {
     let data = folder.join("database").display().to_string();
     let create = program.sibling("initdb")?;
-    let words = ["-D", &data, "-U", "shop", "--auth", "trust", "--locale", "C", "-E", "UTF8", "--no-sync"];
-    launcher(lab, &create).run(&arguments(&create, &words.map(str::to_owned))).await?;
+    let args = ["-D", &data, "-U", "shop", "--auth", "trust", "--locale", "C", "-E", "UTF8", "--no-sync"];
+    launcher(lab, &create).run(&arguments(&create, &args.map(str::to_owned))).await?;
     let (address, port) = (listen.ip().to_string(), listen.port().to_string());
     // No Unix socket, and no fsync.
-    let words = ["-D", &data, "-h", &address, "-p", &port, "-k", "", "-c", "fsync=off"];
-    Ok(words.map(str::to_owned).to_vec())
+    let args = ["-D", &data, "-h", &address, "-p", &port, "-k", "", "-c", "fsync=off"];
+    Ok(args.map(str::to_owned).to_vec())
 }
 
 fn cache(listen: SocketAddr, folder: &Path) -> Vec<String> {

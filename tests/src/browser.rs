@@ -126,8 +126,8 @@ impl HeadlessBrowser {
     /// # Errors
     /// Fails if the expression throws.
     pub async fn evaluate(&mut self, expression: &str) -> Result<Value> {
-        let asked = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let mut answer = self.send_command("Runtime.evaluate", asked).await?;
+        let params = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let mut answer = self.send_command("Runtime.evaluate", params).await?;
         ensure!(answer["exceptionDetails"].is_null(), "{expression}: {}", answer["exceptionDetails"]);
         Ok(answer["result"]["value"].take())
     }

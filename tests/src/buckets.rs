@@ -101,13 +101,13 @@ impl BucketEmulators {
         let folder = tempfile::tempdir().context("no temporary folder")?;
         let key = data_encoding::BASE64.encode(b"everybody may know this key");
         let accounts = format!("{AZURITE_ACCOUNT}:{key}");
-        let begin = |name: &str, words: &[&str]| -> Result<Child> {
+        let begin = |name: &str, args: &[&str]| -> Result<Child> {
             let log = File::create(folder.path().join(name)).context("no log")?;
             // Kill the emulators when this process exits for any reason.
             let mut command = environment.command("setpriv")?;
             command
                 .args(["--pdeathsig", "KILL", "--"])
-                .args(words)
+                .args(args)
                 .current_dir(folder.path())
                 .env("PYTHONPATH", installed.join("python"))
                 .env("AWS_EC2_METADATA_DISABLED", "true")

@@ -67,16 +67,16 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if clusters already run, a requirement is missing, or a component does not become ready.
-    pub async fn up(place: Place, plans: &[Plan]) -> Result<Self> {
-        Self::begin(place, plans, None, ProgressLog::begin()).await
+    pub async fn up(env_dir: Place, plans: &[Plan]) -> Result<Self> {
+        Self::begin(env_dir, plans, None, ProgressLog::begin()).await
     }
 
     /// Starts clusters ready for installing Sealane: with its image, namespace and CRDs, which CoreDNS looks for at startup.
     ///
     /// # Errors
     /// Fails in the same cases as [`Environment::up`].
-    pub async fn prepared(place: Place, plans: &[Plan], product: &Product) -> Result<Self> {
-        Self::begin(place, plans, Some(product), ProgressLog::begin()).await
+    pub async fn prepared(env_dir: Place, plans: &[Plan], product: &Product) -> Result<Self> {
+        Self::begin(env_dir, plans, Some(product), ProgressLog::begin()).await
     }
 
     /// Starts clusters and installs Sealane. If the installation fails, the clusters keep running for inspection: call
@@ -84,45 +84,45 @@ impl Environment {
     ///
     /// # Errors
     /// Fails like [`Environment::up`], and if Sealane does not become ready.
-    pub async fn up_with(place: Place, plans: &[Plan], product: &Product) -> Result<Self> {
+    pub async fn up_with(env_dir: Place, plans: &[Plan], product: &Product) -> Result<Self> {
         let progress = ProgressLog::begin();
         // Hold the lock, so that `status` shows the start as unfinished.
-        let _lock = reserve(&place, progress).await?;
-        let environment = Self::up_locked(place, plans, Some(product), progress).await?;
+        let _lock = reserve(&env_dir, progress).await?;
+        let environment = Self::up_locked(env_dir, plans, Some(product), progress).await?;
         environment.install(product).await.context("the clusters run, Sealane in them does not")?;
         Ok(environment)
     }
 
     async fn begin(
-        place: Place,
+        env_dir: Place,
         plans: &[Plan],
         product: Option<&Product>,
         progress: ProgressLog,
     ) -> Result<Self> {
-        let _lock = reserve(&place, progress).await?;
-        Self::up_locked(place, plans, product, progress).await
+        let _lock = reserve(&env_dir, progress).await?;
+        Self::up_locked(env_dir, plans, product, progress).await
     }
 
     /// Starts the clusters. The caller holds the lock.
     async fn up_locked(
-        place: Place,
+        env_dir: Place,
         plans: &[Plan],
         product: Option<&Product>,
         progress: ProgressLog,
     ) -> Result<Self> {
-        let groups = EnvironmentCgroups::of(&place.group())?;
-        if let Some(record) = place.record()? {
+        let groups = EnvironmentCgroups::of(&env_dir.group())?;
+        if let Some(record) = env_dir.record()? {
             ensure!(
                 !record.is_alive(),
                 "clusters run already, in {}: take them down first",
-                place.path().display()
+                env_dir.path().display()
             );
         }
-        clear(&place, &groups).await.context("what an earlier run left can not be removed")?;
-        let order = up::StartRequest { place: &place, groups: &groups, plans, product, progress };
+        clear(&env_dir, &groups).await.context("what an earlier run left can not be removed")?;
+        let order = up::StartRequest { place: &env_dir, groups: &groups, plans, product, progress };
         let proven = async {
             let record = up::up(&order).await?;
-            let environment = Environment { place: place.clone(), record, progress };
+            let environment = Environment { place: env_dir.clone(), record, progress };
             environment.verify_isolation().await.context("the clusters run, their networks are not apart")?;
             anyhow::Ok(environment)
         };
@@ -130,9 +130,9 @@ impl Environment {
             Ok(environment) => Ok(environment),
             Err(error) => {
                 progress.log("failed; removing what was started");
-                let kept = keep_logs(&place);
-                clear(&place, &groups).await.with_context(|| format!("after {error:#}"))?;
-                Err(error.context(kept))
+                let saved_logs = keep_logs(&env_dir);
+                clear(&env_dir, &groups).await.with_context(|| format!("after {error:#}"))?;
+                Err(error.context(saved_logs))
             }
         }
     }
@@ -141,8 +141,8 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if there is none, or a node is dead.
-    pub fn running(place: Place) -> Result<Self> {
-        let environment = Self::existing(place)?;
+    pub fn running(env_dir: Place) -> Result<Self> {
+        let environment = Self::existing(env_dir)?;
         if let Some(node) = environment.dead_nodes().next() {
             anyhow::bail!("{}", dead_node_message(&node.name()));
         }
@@ -223,14 +223,14 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if there is no such node.
-    pub fn node_command(&self, node: &str, words: &[String]) -> Result<Command> {
+    pub fn node_command(&self, node: &str, args: &[String]) -> Result<Command> {
         let found = self.record.nodes().find(|(plan, _)| plan.name() == node);
         let (_, init) = found.with_context(|| {
             let names: Vec<String> = self.record.nodes().map(|(plan, _)| plan.name()).collect();
             format!("there is no node {node}; there are {}", names.join(", "))
         })?;
         ensure!(init.alive(), "{}", dead_node_message(node));
-        let mut command = node::enter(init, words).into_std();
+        let mut command = node::enter(init, args).into_std();
         command.env("CONTAINERD_ADDRESS", config::CONTAINERD_SOCKET).env("CONTAINERD_NAMESPACE", "k8s.io");
         command.stdin(std::process::Stdio::inherit());
         Ok(command)
@@ -240,9 +240,9 @@ impl Environment {
     ///
     /// # Errors
     /// Fails with the command's error output.
-    pub async fn node(&self, node: &str, words: &[&str]) -> Result<String> {
-        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        let mut command = self.node_command(node, &words)?;
+    pub async fn node(&self, node: &str, args: &[&str]) -> Result<String> {
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        let mut command = self.node_command(node, &args)?;
         command.stdin(std::process::Stdio::null());
         run(&mut command.into(), COMMAND_TIMEOUT).await
     }
@@ -319,9 +319,9 @@ pub async fn make_images() -> Result<()> {
 }
 
 /// Checks the machine's requirements and takes the environment's lock.
-async fn reserve(place: &Place, progress: ProgressLog) -> Result<File> {
+async fn reserve(env_dir: &Place, progress: ProgressLog) -> Result<File> {
     requirements::ensure_all(&|what| progress.log(what)).await?;
-    place.lock()
+    env_dir.lock()
 }
 
 /// The message for a dead node.
@@ -334,22 +334,22 @@ pub fn dead_node_message(node: &str) -> String {
 ///
 /// # Errors
 /// Fails if another command holds the lock, or something cannot be removed.
-pub async fn down(place: &Place) -> Result<()> {
-    let _lock = place.lock()?;
-    let groups = EnvironmentCgroups::of(&place.group())?;
-    clear(place, &groups).await?;
-    std::fs::remove_dir_all(place.path())
-        .with_context(|| format!("can not remove {}", place.path().display()))
+pub async fn down(env_dir: &Place) -> Result<()> {
+    let _lock = env_dir.lock()?;
+    let groups = EnvironmentCgroups::of(&env_dir.group())?;
+    clear(env_dir, &groups).await?;
+    std::fs::remove_dir_all(env_dir.path())
+        .with_context(|| format!("can not remove {}", env_dir.path().display()))
 }
 
 /// Removes all of an environment except its directory and lock file.
-async fn clear(place: &Place, groups: &EnvironmentCgroups) -> Result<()> {
+async fn clear(env_dir: &Place, groups: &EnvironmentCgroups) -> Result<()> {
     groups.clear().await?;
-    netns::unmount(place.path()).await?;
-    for entry in std::fs::read_dir(place.path())? {
+    netns::unmount(env_dir.path()).await?;
+    for entry in std::fs::read_dir(env_dir.path())? {
         let path = entry?.path();
-        let kept = path.file_name().is_some_and(|name| name == state::MARKER_FILE || name == "failed");
-        if !kept {
+        let keep = path.file_name().is_some_and(|name| name == state::MARKER_FILE || name == "failed");
+        if !keep {
             let removed =
                 if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
             removed.with_context(|| format!("can not remove {}", path.display()))?;
@@ -359,10 +359,10 @@ async fn clear(place: &Place, groups: &EnvironmentCgroups) -> Result<()> {
 }
 
 /// Moves the logs of a failed start to a folder that survives cleanup. Returns a message that names it.
-fn keep_logs(place: &Place) -> String {
-    let failed = place.path().join("failed");
+fn keep_logs(env_dir: &Place) -> String {
+    let failed = env_dir.path().join("failed");
     let _none_before = std::fs::remove_dir_all(&failed);
-    for entry in std::fs::read_dir(place.path()).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(env_dir.path()).into_iter().flatten().flatten() {
         let logs = entry.path().join("logs");
         if logs.is_dir() {
             let _best_effort = std::fs::create_dir_all(&failed)

@@ -150,16 +150,16 @@ impl ControlPlane {
             &[KubeconfigEntry { name: &shape.name, server, pki: pki.folder(), client: "admin" }],
         )?;
         let logs = lab.launcher().logs();
-        let program = |tool: &tools::GoTool, binary: PathBuf, words: Vec<String>| {
-            RestartableProgram::new(logs, format!("{}-{}", shape.name, tool.name()), binary, words)
+        let program = |tool: &tools::GoTool, binary: PathBuf, args: Vec<String>| {
+            RestartableProgram::new(logs, format!("{}-{}", shape.name, tool.name()), binary, args)
         };
         let mut etcd =
             program(&tools::ETCD, tools::ETCD.ready().await?, arguments::etcd(&folder.join("etcd"), address));
-        let words = server_arguments(&shape, address, pki.folder());
-        let mut server = program(&tools::API_SERVER, tools::API_SERVER.ready().await?, words);
-        let words = arguments::controllers(pki.folder(), &kubeconfig, address, &[]);
+        let args = server_arguments(&shape, address, pki.folder());
+        let mut server = program(&tools::API_SERVER, tools::API_SERVER.ready().await?, args);
+        let args = arguments::controllers(pki.folder(), &kubeconfig, address, &[]);
         let controllers = if shape.controllers {
-            Some(program(&tools::CONTROLLERS, tools::CONTROLLERS.ready().await?, words))
+            Some(program(&tools::CONTROLLERS, tools::CONTROLLERS.ready().await?, args))
         } else {
             None
         };

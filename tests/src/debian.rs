@@ -100,8 +100,8 @@ fn missing(package: &str) -> Result<Vec<String>> {
 }
 
 /// Parses the packages to install from the output of `apt-get --simulate`.
-fn to_install(said: &str) -> Vec<String> {
-    let lines = said.lines().filter_map(|line| line.strip_prefix("Inst "));
+fn to_install(output: &str) -> Vec<String> {
+    let lines = output.lines().filter_map(|line| line.strip_prefix("Inst "));
     lines.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
@@ -146,8 +146,8 @@ fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String
 fn run(command: &mut Command) -> Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot run {program}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{program}: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program}: {}", stderr.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -177,10 +177,10 @@ mod tests {
 
     #[test]
     fn what_apt_would_install_is_read_from_its_simulation() {
-        let said = "NOTE: This is only a simulation!\n\
+        let output = "NOTE: This is only a simulation!\n\
                     Inst libogg0 (1.3.5-3 Debian:12.11/stable [amd64])\n\
                     Inst libnss3 [2:3.87] (2:3.87.1 Debian-Security:12/stable [amd64])\n\
                     Conf libogg0 (1.3.5-3 Debian:12.11/stable [amd64])\n";
-        assert_eq!(to_install(said), ["libogg0", "libnss3"]);
+        assert_eq!(to_install(output), ["libogg0", "libnss3"]);
     }
 }

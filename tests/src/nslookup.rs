@@ -39,8 +39,8 @@ fn answer(text: &str) -> impl Iterator<Item = &str> {
 /// Parses a line of the form `NAME service = PRIORITY WEIGHT PORT TARGET.`
 fn service(line: &str) -> Option<SrvRecord> {
     let (_, record) = line.split_once("service = ")?;
-    let words: Vec<&str> = record.split_whitespace().collect();
-    let [_, _, port, target] = words[..] else { return None };
+    let fields: Vec<&str> = record.split_whitespace().collect();
+    let [_, _, port, target] = fields[..] else { return None };
     Some(SrvRecord { port: port.parse().ok()?, target: target.trim_end_matches('.').to_owned() })
 }
 

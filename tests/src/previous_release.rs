@@ -104,9 +104,9 @@ fn commit(release: ReleaseChoice) -> Result<String> {
 /// # Errors
 /// Fails with Git's message if it is not.
 pub fn is_known(commit: &str) -> Result<()> {
-    let asked = git().args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
-    let asked = asked.context("can not run git")?;
-    ensure!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr).trim());
+    let output = git().args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
+    let output = output.context("can not run git")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }
 
@@ -215,7 +215,7 @@ mod tests {
     fn missing_commit_is_detected() {
         assert_eq!(commit(ReleaseChoice::Latest).unwrap().len(), 40);
         let (nobody, why) = ("0".repeat(40), is_known(&"0".repeat(40)).unwrap_err());
-        let said = absent(&nobody, &why);
-        assert!(said.contains(&nobody) && said.contains("git fetch --unshallow"), "{said}");
+        let message = absent(&nobody, &why);
+        assert!(message.contains(&nobody) && message.contains("git fetch --unshallow"), "{message}");
     }
 }

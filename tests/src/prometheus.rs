@@ -94,7 +94,7 @@ impl PrometheusServer {
         std::fs::write(&config, serde_json::to_vec_pretty(&configuration(jobs))?)?;
         // Third-party programs do not exit with their parent, so `setpriv` (from util-linux) sets a parent-death signal.
         let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().to_owned(), "off");
-        let words = [
+        let args = [
             "--pdeathsig".to_owned(),
             "KILL".to_owned(),
             "--".to_owned(),
@@ -104,7 +104,7 @@ impl PrometheusServer {
             format!("--web.listen-address={address}"),
             "--log.level=warn".to_owned(),
         ];
-        let mut prometheus = PrometheusServer { address, process: launcher.start("prometheus", &words)? };
+        let mut prometheus = PrometheusServer { address, process: launcher.start("prometheus", &args)? };
         let targets: usize = jobs.iter().map(|(_, addresses)| addresses.len()).sum();
         wait::until_true("Prometheus reads every process", WAIT_TIMEOUT, async || {
             let ended = prometheus.process.exit_status();

@@ -175,10 +175,10 @@ pub fn east() -> LabClusterSpec {
 /// The spec of the serving cluster. It may not export from `bank`.
 #[must_use]
 pub fn west() -> LabClusterSpec {
-    let words = |text: &str| text.split(' ').map(str::to_owned).collect();
+    let split_args = |text: &str| text.split(' ').map(str::to_owned).collect();
     LabClusterSpec {
-        grants: words("--exports shop"),
-        agent: words("--region r1 --zone r1-c"),
+        grants: split_args("--exports shop"),
+        agent: split_args("--region r1 --zone r1-c"),
         ..LabClusterSpec::new("west", 3)
     }
 }
@@ -202,8 +202,8 @@ pub fn echo(lab: &LocalLab) -> LocalPodSpec {
 pub async fn run_queries(federation: &LocalFederation) -> Result<BTreeMap<String, Value>> {
     let mut answers = BTreeMap::new();
     for question in QUERY_COMMANDS {
-        let words: Vec<&str> = question.split(' ').chain(["--output", "json"]).collect();
-        let answer = federation.sealane(&words).await?;
+        let args: Vec<&str> = question.split(' ').chain(["--output", "json"]).collect();
+        let answer = federation.sealane(&args).await?;
         answers.insert(question.to_owned(), serde_json::from_str(&answer).context(question)?);
     }
     Ok(answers)

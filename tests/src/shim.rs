@@ -24,8 +24,8 @@ pub fn build(lab: &LocalLab, name: &str) -> Result<Option<PathBuf>> {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("can not run {compiler}")),
             Ok(output) => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                ensure!(output.status.success(), "{compiler} refused {}:\n{said}", source.display());
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                ensure!(output.status.success(), "{compiler} refused {}:\n{stderr}", source.display());
                 return Ok(Some(library));
             }
         }

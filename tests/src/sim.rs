@@ -125,7 +125,7 @@ impl SimOutcome {
 /// Looks up a defect by its command-line name.
 #[must_use]
 pub fn fault(name: &str) -> Option<InjectedFault> {
-    InjectedFault::ALL.iter().find(|(known, ..)| *known == name).map(|(_, fault, _)| *fault)
+    InjectedFault::ALL.iter().find(|(fault_name, ..)| *fault_name == name).map(|(_, fault, _)| *fault)
 }
 
 /// Runs the history of a seed. Any panic counts as a violation.

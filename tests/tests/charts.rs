@@ -79,7 +79,7 @@ fn every_values_file_renders_as_recorded() -> Result<()> {
     if !helm_available("every_values_file_renders_as_recorded") {
         return Ok(());
     }
-    let mut kept = BTreeSet::new();
+    let mut golden_files = BTreeSet::new();
     for golden in GoldenRender::all()? {
         let file = golden.path();
         let recorded = std::fs::read_to_string(&file).unwrap_or_default();
@@ -89,12 +89,12 @@ fn every_values_file_renders_as_recorded() -> Result<()> {
              difference",
             file.display()
         );
-        kept.insert(file.canonicalize()?);
+        golden_files.insert(file.canonicalize()?);
     }
     for chart in CHARTS {
         for entry in std::fs::read_dir(root().join("tests/golden").join(chart))? {
             let file = entry?.path().canonicalize()?;
-            assert!(kept.contains(&file), "{} belongs to no values file", file.display());
+            assert!(golden_files.contains(&file), "{} belongs to no values file", file.display());
         }
     }
     Ok(())
@@ -329,7 +329,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
 
 /// One table row for each resource in an object's RBAC rules.
 fn rules(object: &Value) -> Vec<String> {
-    let words = |value: &Value| {
+    let strings = |value: &Value| {
         value
             .as_array()
             .into_iter()
@@ -340,11 +340,11 @@ fn rules(object: &Value) -> Vec<String> {
     };
     let mut rows = Vec::new();
     for rule in object["rules"].as_array().into_iter().flatten() {
-        for group in words(&rule["apiGroups"]) {
-            for resource in words(&rule["resources"]) {
+        for group in strings(&rule["apiGroups"]) {
+            for resource in strings(&rule["resources"]) {
                 let resource = if group.is_empty() { resource } else { format!("{resource}.{group}") };
                 let (names, verbs) =
-                    (words(&rule["resourceNames"]).join(", "), words(&rule["verbs"]).join(", "));
+                    (strings(&rule["resourceNames"]).join(", "), strings(&rule["verbs"]).join(", "));
                 let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
                 let owner = format!("{} {}", kind.as_str().unwrap_or("?"), name.as_str().unwrap_or("?"));
                 rows.push(format!("{owner} | {resource} | {names} | {verbs}"));

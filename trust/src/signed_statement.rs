@@ -111,8 +111,8 @@ mod tests {
         assert!(matches!(expired, Err(StatementError::Chain(VerifyError::Expired { .. }))), "{expired:?}");
         let verified = signed.verify_expired(&federation.bundle(), "test 1", later).unwrap();
         assert_eq!(verified.spiffe_id.to_string(), "spiffe://fed.example/agent/west");
-        let stranger = signed.verify_expired(&TestPki::generate().bundle(), "test 1", later);
-        assert_eq!(stranger, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
+        let untrusted = signed.verify_expired(&TestPki::generate().bundle(), "test 1", later);
+        assert_eq!(untrusted, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
         let changed = SignedStatement { statement: b"otherwise".to_vec(), ..signed };
         let refused = changed.verify_expired(&federation.bundle(), "test 1", later);
         assert_eq!(refused, Err(StatementError::Signature));
@@ -129,10 +129,10 @@ mod tests {
         let changed = SignedStatement { statement: b"otherwise".to_vec(), ..signed.clone() };
         assert_eq!(changed.verify(&federation.bundle(), "test 1", now), signature);
         assert_eq!(signed.verify(&federation.bundle(), "test 2", now), signature);
-        let taken = SignedStatement { chain: federation.identity("server/2").chain(), ..signed.clone() };
-        assert_eq!(taken.verify(&federation.bundle(), "test 1", now), signature);
-        let stranger = signed.verify(&TestPki::generate().bundle(), "test 1", now);
-        assert_eq!(stranger, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
+        let swapped = SignedStatement { chain: federation.identity("server/2").chain(), ..signed.clone() };
+        assert_eq!(swapped.verify(&federation.bundle(), "test 1", now), signature);
+        let untrusted = signed.verify(&TestPki::generate().bundle(), "test 1", now);
+        assert_eq!(untrusted, Err(StatementError::Chain(VerifyError::UnknownIssuer)));
         let unsigned = SignedStatement { signature: Vec::new(), ..signed };
         assert_eq!(unsigned.verify(&federation.bundle(), "test 1", now), signature);
     }

@@ -375,14 +375,14 @@ mod tests {
     #[test]
     fn missing_context_error_says_how_to_get_one() {
         let directory = tempfile::tempdir().unwrap();
-        for place in [directory.path().join("none"), directory.path().to_owned()] {
-            let said = Context::load(&place).unwrap_err().to_string();
+        for path in [directory.path().join("none"), directory.path().to_owned()] {
+            let message = Context::load(&path).unwrap_err().to_string();
             assert!(
-                said.starts_with("there is no administrator's context in /")
-                    && said.contains("SEALANE_CREDENTIALS"),
-                "{said}"
+                message.starts_with("there is no administrator's context in /")
+                    && message.contains("SEALANE_CREDENTIALS"),
+                "{message}"
             );
-            assert!(said.ends_with("their cluster with --federation-context"), "{said}");
+            assert!(message.ends_with("their cluster with --federation-context"), "{message}");
         }
     }
 }

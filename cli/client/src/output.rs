@@ -53,7 +53,7 @@ pub async fn capture<T>(work: impl Future<Output = T>) -> (T, String) {
 /// Fails on a write error.
 pub fn line(text: &str) -> Result<()> {
     let text = format!("{}\n", escape_control(text.trim_end().to_owned()));
-    if HELD.try_with(|held| held.borrow_mut().push_str(&text)).is_ok() {
+    if HELD.try_with(|buffer| buffer.borrow_mut().push_str(&text)).is_ok() {
         return Ok(());
     }
     write(&text).map(drop)
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     fn durations_use_one_unit() {
-        let said: Vec<String> =
+        let formatted: Vec<String> =
             [5, 119, 120, 7199, 7200, 200_000].map(|s| ago(Duration::from_secs(s))).into();
-        assert_eq!(said, ["5s", "119s", "2m", "119m", "2h", "2d"]);
+        assert_eq!(formatted, ["5s", "119s", "2m", "119m", "2h", "2d"]);
     }
 }

@@ -403,8 +403,8 @@ fn sequential<'a, F: Future>(
     ask: impl Fn(&'a ServerAddress) -> F,
 ) -> impl Stream<Item = (&'a ServerAddress, F::Output)> {
     stream::iter(servers).then(move |server| {
-        let asked = ask(server);
-        async move { (server, asked.await) }
+        let request = ask(server);
+        async move { (server, request.await) }
     })
 }
 

@@ -163,21 +163,24 @@ mod tests {
 
     #[test]
     fn another_terminal_finds_the_program_also_in_a_folder_with_spaces() {
-        let said = exports(Path::new("/my work/target/demo/sealane"), Path::new("/tmp/demo/admin"));
-        assert_eq!(said, r#"export PATH='/my work/target/demo':"$PATH" SEALANE_CREDENTIALS=/tmp/demo/admin"#);
+        let script = exports(Path::new("/my work/target/demo/sealane"), Path::new("/tmp/demo/admin"));
+        assert_eq!(
+            script,
+            r#"export PATH='/my work/target/demo':"$PATH" SEALANE_CREDENTIALS=/tmp/demo/admin"#
+        );
     }
 
     #[tokio::test]
     async fn timeout_error_advises_a_retry() {
         let waited = wait::until_true("it is so", Duration::ZERO, async || Ok(false)).await;
-        let said = with_advice(waited.context("a step").unwrap_err()).to_string();
+        let message = with_advice(waited.context("a step").unwrap_err()).to_string();
         assert_eq!(
-            said,
+            message,
             "a step: timed out after 0ns waiting until it is so\nThe machine may be too busy: try again."
         );
         let answer = tokio::time::timeout(Duration::ZERO, std::future::pending::<()>()).await;
-        let said = with_advice(answer.context("no answer").unwrap_err()).to_string();
-        assert!(said.ends_with("try again."), "{said}");
+        let message = with_advice(answer.context("no answer").unwrap_err()).to_string();
+        assert!(message.ends_with("try again."), "{message}");
         assert_eq!(with_advice(anyhow!("west answered")).to_string(), "west answered");
     }
 }

@@ -205,11 +205,11 @@ mod tests {
         for (path, leaf) in found {
             let help = leaf.get_after_help().map(ToString::to_string).unwrap_or_default();
             let examples = examples(&help);
-            let own = examples.iter().any(|words| words.join(" ").starts_with(&path));
+            let own = examples.iter().any(|args| args.join(" ").starts_with(&path));
             assert!(own, "{path}: no example in {help:?}");
-            for words in examples {
-                let parsed = Args::try_parse_from(&words);
-                assert!(parsed.is_ok(), "{path}: {words:?}: {}", parsed.unwrap_err());
+            for args in examples {
+                let parsed = Args::try_parse_from(&args);
+                assert!(parsed.is_ok(), "{path}: {args:?}: {}", parsed.unwrap_err());
             }
         }
     }

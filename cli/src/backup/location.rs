@@ -98,22 +98,22 @@ mod tests {
 
     #[test]
     fn location_parses_as_file_stream_or_bucket() {
-        let place = |text: &str| text.parse::<BackupLocation>();
+        let parse = |text: &str| text.parse::<BackupLocation>();
         let bucket = |cloud, account: &str, name: &str, path: &str| {
             let (account, name, path) = (account.to_owned(), name.to_owned(), path.to_owned());
             Ok(BackupLocation::BucketUrl(BucketUrl { cloud, account, name, path }))
         };
-        assert_eq!(place("-"), Ok(BackupLocation::Stdio));
-        assert_eq!(place("a/b.backup"), Ok(BackupLocation::File("a/b.backup".into())));
-        assert_eq!(place("s3://safe"), bucket(StorageProvider::Aws, "", "safe", ""));
-        assert_eq!(place("s3://safe/a/b/"), bucket(StorageProvider::Aws, "", "safe", "a/b"));
-        assert_eq!(place("gs://safe/a"), bucket(StorageProvider::Google, "", "safe", "a"));
-        assert_eq!(place("azblob://acme/safe/a"), bucket(StorageProvider::Azure, "acme", "safe", "a"));
+        assert_eq!(parse("-"), Ok(BackupLocation::Stdio));
+        assert_eq!(parse("a/b.backup"), Ok(BackupLocation::File("a/b.backup".into())));
+        assert_eq!(parse("s3://safe"), bucket(StorageProvider::Aws, "", "safe", ""));
+        assert_eq!(parse("s3://safe/a/b/"), bucket(StorageProvider::Aws, "", "safe", "a/b"));
+        assert_eq!(parse("gs://safe/a"), bucket(StorageProvider::Google, "", "safe", "a"));
+        assert_eq!(parse("azblob://acme/safe/a"), bucket(StorageProvider::Azure, "acme", "safe", "a"));
         for text in ["-", "a/b.backup", "s3://safe", "gs://safe/a/b", "azblob://acme/safe/a"] {
-            assert_eq!(place(text).unwrap().to_string(), text);
+            assert_eq!(parse(text).unwrap().to_string(), text);
         }
         for bad in ["", "s3://", "azblob://acme", "ftp://host/a", "s3://safe//a", "gs://safe/../a"] {
-            assert!(place(bad).is_err(), "{bad}");
+            assert!(parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -13,8 +13,8 @@ const TIMESTAMP_LEN: usize = 16;
 const CLOCK_SKEW_WINDOW_MS: u64 = 15 * 60 * 1000;
 
 /// The name of a backup of this federation.
-pub(super) fn name(federation: &str, taken: Millis) -> String {
-    format!("{NAME_PREFIX}{federation}-{}{NAME_SUFFIX}", timestamp(taken))
+pub(super) fn name(federation: &str, created_at: Millis) -> String {
+    format!("{NAME_PREFIX}{federation}-{}{NAME_SUFFIX}", timestamp(created_at))
 }
 
 /// Formats a time for a name, so that names sort by time.
@@ -33,17 +33,17 @@ fn parse_name(name: &str) -> Option<(&str, &str)> {
 ///
 /// # Errors
 /// Fails if the backup was made at a different time than its name says.
-pub(super) fn check(name: &str, taken: Millis) -> Result<(), String> {
+pub(super) fn check(name: &str, created_at: Millis) -> Result<(), String> {
     let (first, last) = (
-        timestamp(Millis(taken.0.saturating_sub(CLOCK_SKEW_WINDOW_MS))),
-        timestamp(taken.plus(CLOCK_SKEW_WINDOW_MS)),
+        timestamp(Millis(created_at.0.saturating_sub(CLOCK_SKEW_WINDOW_MS))),
+        timestamp(created_at.plus(CLOCK_SKEW_WINDOW_MS)),
     );
     match parse_name(name) {
         Some((_, time)) if first.as_str() <= time && time <= last.as_str() => Ok(()),
         _ => Err(format!(
             "{name} has the name of the newest backup, but it was made at {}: somebody renamed it. Choose \
              a backup, and append its name to the folder",
-            clock::rfc3339(taken)
+            clock::rfc3339(created_at)
         )),
     }
 }

@@ -216,7 +216,7 @@ pub(super) mod tests {
 
     #[test]
     fn clusters_that_do_not_reach_a_gateway_are_listed() {
-        let shown = |unreached: &[&str]| {
+        let render = |unreached: &[&str]| {
             let gateway = Gateway {
                 address: "192.0.2.1:15443".to_owned(),
                 network: "west".to_owned(),
@@ -235,7 +235,7 @@ pub(super) mod tests {
             (&["east"], "weight 1, ready; east does not reach it\n"),
             (&["east", "north"], "weight 1, ready; east, north do not reach it\n"),
         ] {
-            assert!(shown(unreached).contains(end), "{}", shown(unreached));
+            assert!(render(unreached).contains(end), "{}", render(unreached));
         }
     }
 }

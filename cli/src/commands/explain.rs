@@ -75,8 +75,8 @@ fn text(e: &Explanation) -> String {
     if !e.troubles.is_empty() {
         text.push_str("\nproblems reported by the agents of these clusters\n");
     }
-    for trouble in &e.troubles {
-        text.push_str(&format!("  {}: {}\n", trouble.cluster, one_line(trouble.message.clone())));
+    for error in &e.troubles {
+        text.push_str(&format!("  {}: {}\n", error.cluster, one_line(error.message.clone())));
     }
     if !e.access.is_empty() {
         text.push_str("\ncallers that these clusters deny, and by which AccessPolicies\n");
@@ -106,19 +106,19 @@ fn title(e: &Explanation) -> String {
     let revision = super::status::freshness(&e.freshness);
     let service = format!("{}/{}", e.namespace, e.name);
     match &e.held {
-        Some(held) if held.current != Some(true) => {
-            let message = one_line(held.message.clone());
+        Some(applied) if applied.current != Some(true) => {
+            let message = one_line(applied.message.clone());
             format!(
                 "{service}, as the servers computed it for cluster {} at revision {revision}\nwarning: {message}\n",
                 e.from
             )
         }
-        held => {
-            let held = held.as_ref().map(|held| format!("{}\n", one_line(held.message.clone())));
+        applied => {
+            let applied = applied.as_ref().map(|applied| format!("{}\n", one_line(applied.message.clone())));
             format!(
                 "{service}, as cluster {} sees it at revision {revision}\n{}",
                 e.from,
-                held.unwrap_or_default()
+                applied.unwrap_or_default()
             )
         }
     }

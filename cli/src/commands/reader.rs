@@ -101,9 +101,9 @@ pub(crate) async fn write(servers: ServerAccess<'_>, who: &ReaderIdentityArgs, o
         ServerAccess::Direct(context) => request_certificate(context, who, csr.der().to_vec()).await?,
         ServerAccess::Kubernetes(hub) => {
             let ttl = format!("--ttl={}s", who.ttl.as_secs());
-            let words = ["--output=json", "reader", "sign", who.name.as_str(), &ttl].map(str::to_owned);
+            let args = ["--output=json", "reader", "sign", who.name.as_str(), &ttl].map(str::to_owned);
             let request = pem::encode("CERTIFICATE REQUEST", csr.der());
-            serde_json::from_str(&hub.sealane(&words, request.as_bytes()).await?)
+            serde_json::from_str(&hub.sealane(&args, request.as_bytes()).await?)
                 .context(OTHER_VERSION_MESSAGE)?
         }
     };

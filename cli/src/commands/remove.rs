@@ -20,10 +20,10 @@ pub async fn confirm(servers: ServerAccess<'_>, name: &ClusterName) -> Result<()
     if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
         return Ok(());
     }
-    let known = servers.clusters().await.context(
+    let clusters = servers.clusters().await.context(
         "nothing was removed, because no server reported whether the cluster is live (--yes skips this check)",
     )?;
-    let cluster = known.clusters.iter().find(|cluster| cluster.name == name.as_str());
+    let cluster = clusters.clusters.iter().find(|cluster| cluster.name == name.as_str());
     let Some(question) = cluster.and_then(question) else { return Ok(()) };
     let mut out = io::stdout();
     write!(out, "{question} ").and_then(|()| out.flush()).context("cannot print the confirmation prompt")?;
@@ -103,8 +103,8 @@ pub async fn remove_member(context: &AdminContext, id: u64) -> Result<()> {
 async fn is_running(context: &AdminContext, id: u64) -> Result<bool> {
     let client = StatusClient::new(context.clone());
     let servers = client.servers().await?.servers;
-    let known = servers.into_iter().find(|s| s.id == id);
-    let Some((Some(grpc), Some(status))) = known.map(|s| (s.address, s.status_address)) else {
+    let server = servers.into_iter().find(|s| s.id == id);
+    let Some((Some(grpc), Some(status))) = server.map(|s| (s.address, s.status_address)) else {
         return Ok(false);
     };
     // Check the id: a server that lost its disk returns at the same address under another id.
@@ -138,10 +138,10 @@ mod tests {
     #[test]
     fn only_live_cluster_prompts_and_only_yes_confirms() {
         let of = |standing, lease| question(&cluster(standing, lease, None));
-        let asked = of(Standing::Live, LeaseState::Live).unwrap();
+        let prompt = of(Standing::Live, LeaseState::Live).unwrap();
         assert!(
-            asked.starts_with("cluster west is live (exports: 0, imports: 0). If you remove it,"),
-            "{asked}"
+            prompt.starts_with("cluster west is live (exports: 0, imports: 0). If you remove it,"),
+            "{prompt}"
         );
         assert_eq!(of(Standing::Joining, LeaseState::Never), None);
         assert_eq!(of(Standing::Withdrawn, LeaseState::Lapsed), None);

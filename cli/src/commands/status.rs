@@ -112,14 +112,15 @@ impl StatusOverview {
     async fn fetch(client: &mut StatusClient, needs_problems: bool) -> Result<Self> {
         // Start with the server list, which returns at once. A status request waits half a second for frozen servers.
         let answer = client.servers().await?;
-        let (asked, took) = client.last_responder().unzip();
+        let (responder, took) = client.last_responder().unzip();
         let [min, max] = LEADER_TIMEOUT;
         let leader_timeout = (took.unwrap_or_default() * 4).clamp(min, max);
         client.update_members(&answer).await;
         let Servers { freshness, servers } = answer;
         let client = &*client;
 
-        let (has_leader, leader) = (freshness.leader.is_some(), leader_elsewhere(&servers, asked.as_ref()));
+        let (has_leader, leader) =
+            (freshness.leader.is_some(), leader_elsewhere(&servers, responder.as_ref()));
         // A partitioned server knows no leader, but another server may.
         let others = match has_leader {
             true => leader.iter().map(|(_, leader)| leader.clone()).collect(),
@@ -173,9 +174,9 @@ impl StatusOverview {
 }
 
 /// The leader with its id, unless it is the server that responded.
-fn leader_elsewhere(servers: &[Server], asked: Option<&ServerAddress>) -> Option<(u64, ServerAddress)> {
+fn leader_elsewhere(servers: &[Server], responder: Option<&ServerAddress>) -> Option<(u64, ServerAddress)> {
     let leader = servers.iter().find(|s| s.role == ServerRole::Leader)?;
-    Some((leader.id, ServerAddress::of(leader).filter(|reach| Some(reach) != asked)?))
+    Some((leader.id, ServerAddress::of(leader).filter(|reach| Some(reach) != responder)?))
 }
 
 /// The first of these servers that responds and knows a leader, with its overview.
@@ -184,7 +185,7 @@ async fn first_with_leader(
     servers: Vec<ServerAddress>,
     leader_timeout: Duration,
 ) -> Option<(StatusClient, StatusOverview)> {
-    let asked = servers.into_iter().map(|server| async move {
+    let requests = servers.into_iter().map(|server| async move {
         let client = client.clone().at(server);
         let Servers { freshness, servers } = timeout(leader_timeout, client.servers()).await.ok()?.ok()?;
         freshness.leader?;
@@ -192,8 +193,8 @@ async fn first_with_leader(
         let status = timeout(LEADER_TIMEOUT[1], client.status()).await.ok()?.ok()?;
         Some((client, StatusOverview { status, servers, found: None }))
     });
-    let mut asked: FuturesUnordered<_> = asked.collect();
-    while let Some(problems_result) = asked.next().await {
+    let mut requests: FuturesUnordered<_> = requests.collect();
+    while let Some(problems_result) = requests.next().await {
         if problems_result.is_some() {
             return problems_result;
         }

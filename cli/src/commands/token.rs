@@ -103,8 +103,8 @@ pub async fn run(context: &AdminContext, command: TokenCommand, format: OutputFo
         let _ = writeln!(std::io::stderr(), "{}", readmission_notice(name));
     }
     let Some(path) = args.out else {
-        let shown = TokenOutput { token: &text, expires_ms, member };
-        return output::print(format, &shown, |shown| shown.token.to_owned());
+        let token_output = TokenOutput { token: &text, expires_ms, member };
+        return output::print(format, &token_output, |token_output| token_output.token.to_owned());
     };
     file::write(&path, text.as_bytes(), FileAccess::Private)?;
     output::print(format, &TokenFileOutput { file: path, expires_ms, member }, |made| {
@@ -142,9 +142,9 @@ struct CreatedToken {
 async fn create(context: &AdminContext, args: &CreateTokenArgs) -> Result<CreatedToken> {
     let kind = if args.server { TokenKind::Server } else { TokenKind::Cluster };
     let root = RootHash::of(context.roots().first().context("roots.pem is empty")?);
-    let known = context.servers().iter().map(|s| s.grpc.clone()).collect();
+    let servers = context.servers().iter().map(|s| s.grpc.clone()).collect();
     let federation: FederationId = context.federation().parse().context("context.json")?;
-    let mut token = JoinToken::new(federation, kind, root, known)?;
+    let mut token = JoinToken::new(federation, kind, root, servers)?;
     let request = CreateTokenRequest {
         key: admin::idempotency_key()?,
         secret_hash: token.secret_hash().to_vec(),

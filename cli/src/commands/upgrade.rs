@@ -69,9 +69,9 @@ async fn once(servers: ServerAccess<'_>, format: OutputFormat) -> Result<()> {
 async fn server_versions(client: &StatusClient) -> Result<(Vec<ComponentVersion>, u32)> {
     let status = client.status().await?;
     let servers = client.servers().await?.servers;
-    let asked =
+    let requests =
         servers.iter().map(|one| async move { server(one.id.to_string(), version_of(client, one).await) });
-    Ok((join_all(asked).await, status.command_version))
+    Ok((join_all(requests).await, status.command_version))
 }
 
 async fn version_of(client: &StatusClient, one: &Server) -> Option<String> {
@@ -145,9 +145,10 @@ mod tests {
     fn cluster_without_live_lease_has_no_version() {
         let version = Some("0.1.0".to_owned());
         let view = Some(AppliedView { revision: "1.7".to_owned(), error: String::new(), server: 1, version });
-        let told = |state| agent(&Cluster { view: view.clone(), ..cluster(Standing::Live, state, Some(1)) });
-        assert_eq!(told(LeaseState::Live).version.as_deref(), Some("0.1.0"));
-        assert_eq!(told(LeaseState::Lapsed), server("west".to_owned(), None));
+        let agent_in =
+            |state| agent(&Cluster { view: view.clone(), ..cluster(Standing::Live, state, Some(1)) });
+        assert_eq!(agent_in(LeaseState::Live).version.as_deref(), Some("0.1.0"));
+        assert_eq!(agent_in(LeaseState::Lapsed), server("west".to_owned(), None));
     }
 
     #[test]
@@ -159,7 +160,7 @@ mod tests {
             server_cluster: None,
             command_version: 4,
         };
-        let said = text(&plan::plan(federation, &"0.2.0".parse().unwrap(), 4));
+        let output = text(&plan::plan(federation, &"0.2.0".parse().unwrap(), 4));
         let expected = "\
 PROGRAM  NAME  VERSION
 server   1     0.1.0
@@ -168,6 +169,6 @@ server   2     not known
 to upgrade to 0.2.0, in this order:
   1. the servers, one after the other: 1
 warning: no answer from 2: ";
-        assert!(said.starts_with(expected), "{said}");
+        assert!(output.starts_with(expected), "{output}");
     }
 }

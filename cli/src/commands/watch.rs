@@ -35,8 +35,8 @@ impl WatchArgs {
 async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
     let is_terminal = io::stdout().is_terminal();
     loop {
-        let (shown, mut text) = output::capture(show()).await;
-        if let Err(error) = shown {
+        let (result, mut text) = output::capture(show()).await;
+        if let Err(error) = result {
             if is_terminal {
                 // Escape the error like all other output.
                 text.push_str(&output::capture(async { output::line(&format!("{error:#}")) }).await.1);

@@ -54,12 +54,12 @@ pub async fn relay(hub: &HubCluster, args: &WhatIfArgs, format: OutputFormat) ->
         OutputFormat::Table => "table",
         OutputFormat::Json => "json",
     };
-    let mut words = vec![format!("--output={format}"), "what-if".to_owned(), "--file=-".to_owned()];
+    let mut command_args = vec![format!("--output={format}"), "what-if".to_owned(), "--file=-".to_owned()];
     if !args.cluster_down.is_empty() {
-        words.push(format!("--cluster-down={}", names(&args.cluster_down)));
+        command_args.push(format!("--cluster-down={}", names(&args.cluster_down)));
     }
-    words.extend(args.cluster.as_ref().map(|cluster| format!("--cluster={cluster}")));
-    output::line(&hub.sealane(&words, &facts).await?)
+    command_args.extend(args.cluster.as_ref().map(|cluster| format!("--cluster={cluster}")));
+    output::line(&hub.sealane(&command_args, &facts).await?)
 }
 
 fn names(clusters: &[ClusterName]) -> String {

@@ -38,7 +38,7 @@ pub(super) fn next(root: &Command, words: &[String]) -> CompletionTarget {
         Some((last, earlier)) => (last.as_str(), earlier),
         None => ("", words),
     };
-    let (mut command, mut given, mut pending_option, mut only_values) = (root, 0, None, false);
+    let (mut command, mut positionals, mut pending_option, mut only_values) = (root, 0, None, false);
     for word in earlier {
         // Bash splits `--from=east` into three words.
         if pending_option.is_some() && word == "=" {
@@ -50,11 +50,12 @@ pub(super) fn next(root: &Command, words: &[String]) -> CompletionTarget {
         if !only_values && word.starts_with('-') {
             only_values = word == "--";
             pending_option = option(command, word).filter(|option| needs_value(option));
-        } else if let Some(subcommand) = command.find_subcommand(word).filter(|_| given == 0 && !only_values)
+        } else if let Some(subcommand) =
+            command.find_subcommand(word).filter(|_| positionals == 0 && !only_values)
         {
             command = subcommand;
         } else {
-            given += 1;
+            positionals += 1;
         }
     }
     let whole = |kind| CompletionTarget { prefix: String::new(), typed: last.to_owned(), kind };
@@ -72,10 +73,10 @@ pub(super) fn next(root: &Command, words: &[String]) -> CompletionTarget {
             }
         };
     }
-    let positional = command.get_positionals().filter(|arg| !arg.is_hide_set()).nth(given).map(values);
+    let positional = command.get_positionals().filter(|arg| !arg.is_hide_set()).nth(positionals).map(values);
     match positional {
         Some(kind) => whole(kind),
-        None if given == 0 && !only_values => whole(CompletionKind::Words(commands(command))),
+        None if positionals == 0 && !only_values => whole(CompletionKind::Words(commands(command))),
         None => whole(CompletionKind::Words(Vec::new())),
     }
 }
@@ -100,13 +101,15 @@ fn needs_value(option: &Arg) -> bool {
 }
 
 fn options(command: &Command) -> Vec<(String, String)> {
-    let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
-    shown.filter_map(|arg| Some((format!("--{}", arg.get_long()?), description(arg.get_help())))).collect()
+    let visible = command.get_arguments().filter(|arg| !arg.is_hide_set());
+    visible.filter_map(|arg| Some((format!("--{}", arg.get_long()?), description(arg.get_help())))).collect()
 }
 
 fn commands(command: &Command) -> Vec<(String, String)> {
-    let shown = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-    shown.map(|subcommand| (subcommand.get_name().to_owned(), description(subcommand.get_about()))).collect()
+    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    visible
+        .map(|subcommand| (subcommand.get_name().to_owned(), description(subcommand.get_about())))
+        .collect()
 }
 
 /// The kind of value that an option or argument takes.
@@ -114,8 +117,8 @@ fn values(arg: &Arg) -> CompletionKind {
     let possible = arg.get_possible_values();
     let kind = arg.get_value_parser().type_id();
     if !possible.is_empty() {
-        let shown = possible.iter().filter(|value| !value.is_hide_set());
-        CompletionKind::Words(shown.map(|v| (v.get_name().to_owned(), description(v.get_help()))).collect())
+        let visible = possible.iter().filter(|value| !value.is_hide_set());
+        CompletionKind::Words(visible.map(|v| (v.get_name().to_owned(), description(v.get_help()))).collect())
     } else if kind == TypeId::of::<ClusterName>() {
         CompletionKind::Cluster
     } else if kind == TypeId::of::<ServiceKey>() {

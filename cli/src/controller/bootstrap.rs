@@ -82,8 +82,8 @@ impl Bootstrapper {
             let named = || format!("the Secret {}", self.args.at.secret);
             let recorded = secret_state.recorded().with_context(named)?;
             // Restore each backup only once. A server that loses its disk later joins instead.
-            let asked = self.args.restore.as_ref().map(ToString::to_string);
-            let backup = asked.filter(|from| secret_state.restored() != Some(from.as_str()));
+            let requested = self.args.restore.as_ref().map(ToString::to_string);
+            let backup = requested.filter(|from| secret_state.restored() != Some(from.as_str()));
             let bootstrap_source =
                 if backup.is_some() { BootstrapSource::Backup } else { BootstrapSource::New };
             let decided = decide(disk(&self.args.dir)?, recorded, self.ordinal, bootstrap_source);

@@ -142,15 +142,15 @@ mod tests {
     #[test]
     fn only_first_server_creates_and_only_with_an_unused_secret() {
         let (one, other) = (FederationId([1; 16]), FederationId([2; 16]));
-        let places = [ServerOrdinal::First, ServerOrdinal::Other];
+        let ordinals = [ServerOrdinal::First, ServerOrdinal::Other];
         let empty = |recorded| {
-            places.map(|ordinal| decide(ServerDiskState::NoServer, recorded, ordinal, BootstrapSource::New))
+            ordinals.map(|ordinal| decide(ServerDiskState::NoServer, recorded, ordinal, BootstrapSource::New))
         };
         assert_eq!(empty(SecretState::Unused), [Ok(BootstrapAction::Create), Ok(BootstrapAction::Wait)]);
         assert_eq!(empty(SecretState::Unmarked), [Err(BootstrapError::Unknown), Ok(BootstrapAction::Wait)]);
         assert_eq!(empty(SecretState::Lost(one)), [Err(BootstrapError::Lost(one)); 2]);
         assert_eq!(empty(SecretState::Federation(one)), [Ok(BootstrapAction::Join(one)); 2]);
-        for ordinal in places {
+        for ordinal in ordinals {
             let of_one =
                 |recorded| decide(ServerDiskState::Server(one), recorded, ordinal, BootstrapSource::New);
             assert_eq!(of_one(SecretState::Federation(one)), Ok(BootstrapAction::Ready));
@@ -178,12 +178,12 @@ mod tests {
         assert_eq!(empty(SecretState::Unused), [Ok(BootstrapAction::Wait), Ok(BootstrapAction::Wait)]);
         assert_eq!(empty(SecretState::Unmarked), [Ok(BootstrapAction::Wait), Ok(BootstrapAction::Wait)]);
         assert_eq!(empty(SecretState::Lost(one)), [Err(BootstrapError::Lost(one)); 2]);
-        let kept = decide(
+        let decision = decide(
             ServerDiskState::Server(one),
             SecretState::Federation(one),
             ServerOrdinal::First,
             BootstrapSource::Backup,
         );
-        assert_eq!(kept, Ok(BootstrapAction::Ready), "a disk knows more than a backup");
+        assert_eq!(decision, Ok(BootstrapAction::Ready), "a disk knows more than a backup");
     }
 }

@@ -62,8 +62,8 @@ pub async fn crds(args: CrdsArgs) -> Result<()> {
     let definitions = CrdApi::new(sealane_agent_k8s::client(&kubernetes).await?);
     let auto = args.auto.iter().map(|file| (file, CrdInstallMode::Auto));
     for (file, mode) in auto.chain(args.always.iter().map(|file| (file, CrdInstallMode::Always))) {
-        let given = read(file)?;
-        definitions.install(&given, mode).await.with_context(|| given.name.clone())?;
+        let desired = read(file)?;
+        definitions.install(&desired, mode).await.with_context(|| desired.name.clone())?;
     }
     Ok(())
 }
@@ -106,21 +106,21 @@ impl CrdApi {
         CrdApi(Api::all_with(client, &resource), resource)
     }
 
-    async fn install(&self, given: &CrdFile, mode: CrdInstallMode) -> Result<()> {
-        let name = &given.name;
+    async fn install(&self, desired: &CrdFile, mode: CrdInstallMode) -> Result<()> {
+        let name = &desired.name;
         for _ in 0..MAX_ATTEMPTS {
             let existing = unless_conflict("read it", self.0.get_opt(name)).await?.flatten();
-            let known = existing.as_ref().map(|object| CrdState::of(&object.metadata));
-            let step = decide(known.as_ref(), &given.crd, mode)?;
+            let current = existing.as_ref().map(|object| CrdState::of(&object.metadata));
+            let step = decide(current.as_ref(), &desired.crd, mode)?;
             let version = existing.and_then(|object| object.metadata.resource_version);
             let written = match &step {
                 CrdAction::Leave(why) => {
                     tracing::info!(name, why = %why, "left unchanged");
                     return Ok(());
                 }
-                CrdAction::Create => self.create(&given.object).await?,
-                CrdAction::Replace => self.patch(name, &replace_patch(&given.object, version)).await?,
-                CrdAction::Annotate => self.patch(name, &annotations_patch(&given.object, version)).await?,
+                CrdAction::Create => self.create(&desired.object).await?,
+                CrdAction::Replace => self.patch(name, &replace_patch(&desired.object, version)).await?,
+                CrdAction::Annotate => self.patch(name, &annotations_patch(&desired.object, version)).await?,
             };
             if written {
                 self.wait_established(name).await?;
@@ -170,11 +170,11 @@ fn is_established(conditions: &Value) -> bool {
 }
 
 /// The merge patch that replaces a CRD at the resourceVersion that was read. Other labels and annotations stay.
-fn replace_patch(given: &Value, version: Option<String>) -> Value {
-    let mut spec = given["spec"].clone();
+fn replace_patch(desired: &Value, version: Option<String>) -> Value {
+    let mut spec = desired["spec"].clone();
     // Set it to null: a merge patch would keep a field that the given CRD lacks.
     spec["conversion"].take();
-    let metadata = &given["metadata"];
+    let metadata = &desired["metadata"];
     let metadata = json!({
         "resourceVersion": version, "labels": metadata["labels"], "annotations": metadata["annotations"],
     });
@@ -182,8 +182,8 @@ fn replace_patch(given: &Value, version: Option<String>) -> Value {
 }
 
 /// The patch with only the annotations that keep tools from pruning a CRD.
-fn annotations_patch(given: &Value, version: Option<String>) -> Value {
-    json!({"metadata": {"resourceVersion": version, "annotations": given["metadata"]["annotations"]}})
+fn annotations_patch(desired: &Value, version: Option<String>) -> Value {
+    json!({"metadata": {"resourceVersion": version, "annotations": desired["metadata"]["annotations"]}})
 }
 
 #[cfg(test)]

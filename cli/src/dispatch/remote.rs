@@ -41,13 +41,13 @@ impl HubCluster {
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }
-        let words = KUBECTL_EXEC_ARGS
+        let exec_args = KUBECTL_EXEC_ARGS
             .iter()
             .chain(&SEALANE_COMMAND_ARGS)
             .map(OsString::from)
             .chain(released_spelling(command, pod_arguments(arguments)));
         let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
-        let ended = self.cluster().run_attached(words, |said| self.rewrite_stderr(said), through)?;
+        let ended = self.cluster().run_attached(exec_args, |stderr| self.rewrite_stderr(stderr), through)?;
         if let Some(backup) = backup.filter(|_| ended.success()) {
             backup.finish()?;
         }
@@ -59,25 +59,25 @@ impl HubCluster {
 /// The command line for the pod: without the program's name and `--federation-context`.
 fn pod_arguments(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let _program = arguments.next();
-    let mut words = Vec::new();
-    while let Some(word) = arguments.next() {
-        if word == OsStr::new(FEDERATION_CONTEXT_FLAG) {
+    let mut args = Vec::new();
+    while let Some(arg) = arguments.next() {
+        if arg == OsStr::new(FEDERATION_CONTEXT_FLAG) {
             let _context = arguments.next();
-        } else if !word.as_encoded_bytes().starts_with(format!("{FEDERATION_CONTEXT_FLAG}=").as_bytes()) {
-            words.push(word);
+        } else if !arg.as_encoded_bytes().starts_with(format!("{FEDERATION_CONTEXT_FLAG}=").as_bytes()) {
+            args.push(arg);
         }
     }
-    words
+    args
 }
 
 /// Replaces the name of a renamed command by its released name, because the pod may run an older version.
-fn released_spelling(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+fn released_spelling(command: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if matches!(command, Command::Cluster(ClusterCommand::ExpireLeases))
-        && let Some(name) = words.iter_mut().find(|word| *word == "expire-leases")
+        && let Some(name) = args.iter_mut().find(|arg| *arg == "expire-leases")
     {
         *name = "confirm-lapses".into();
     }
-    words
+    args
 }
 
 #[cfg(test)]
@@ -88,14 +88,14 @@ mod tests {
 
     #[test]
     fn pod_gets_all_arguments_except_federation_context() {
-        let words = |line: &str| {
+        let pod_args = |line: &str| {
             pod_arguments(line.split(' ').map(OsString::from))
                 .join(OsStr::new(" "))
                 .to_string_lossy()
                 .into_owned()
         };
-        assert_eq!(words("sealane clusters --federation-context hub east"), "clusters east");
-        assert_eq!(words("sealane --federation-context=hub -o json status"), "-o json status");
+        assert_eq!(pod_args("sealane clusters --federation-context hub east"), "clusters east");
+        assert_eq!(pod_args("sealane --federation-context=hub -o json status"), "-o json status");
     }
 
     #[test]
@@ -114,8 +114,8 @@ mod tests {
         let command = Args::try_parse_from(line).unwrap().command;
         let refused = HubCluster::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
         assert!(refused.contains("redirect standard output"), "{refused}");
-        for place in ["federation.backup", "s3://safe"] {
-            let command = Args::try_parse_from(["sealane", "backup", place]).unwrap().command;
+        for location in ["federation.backup", "s3://safe"] {
+            let command = Args::try_parse_from(["sealane", "backup", location]).unwrap().command;
             let refused = HubCluster::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
             assert!(refused.contains("give `-`"), "{refused}");
         }

@@ -49,16 +49,16 @@ struct CorefileDirective {
 
 impl Corefile {
     pub(super) fn read(text: &str) -> Result<Self, CorefileError> {
-        let words = tokenize(text)?;
+        let tokens = tokenize(text)?;
         let mut file = Corefile::default();
         let mut at = 0;
-        while at < words.len() {
-            if words[at].text == "import" && begins_line(&words, at) {
-                let end = line_end(&words, at);
-                file.imports.extend(words[at + 1..end].iter().map(|word| word.text.clone()));
+        while at < tokens.len() {
+            if tokens[at].text == "import" && begins_line(&tokens, at) {
+                let end = line_end(&tokens, at);
+                file.imports.extend(tokens[at + 1..end].iter().map(|token| token.text.clone()));
                 at = end;
             } else {
-                let (block, end) = block(&words, at)?;
+                let (block, end) = block(&tokens, at)?;
                 file.blocks.push(block);
                 at = end;
             }
@@ -71,7 +71,7 @@ impl Corefile {
         self.blocks.iter().any(|block| {
             block.port(name).is_some()
                 || ["kubernetes", "forward"].iter().any(|plugin| {
-                    block.directive(plugin).any(|words| words.iter().any(|w| normalize_zone(w) == name))
+                    block.directive(plugin).any(|args| args.iter().any(|w| normalize_zone(w) == name))
                 })
         })
     }
@@ -149,8 +149,8 @@ fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
             line += 1;
         }
         match &mut open {
-            Some(word) if quoted => {
-                (word.span.end, word.lines.1) = (end, line);
+            Some(token) if quoted => {
+                (token.span.end, token.lines.1) = (end, line);
                 if c == '\\' && !escaped {
                     escaped = true;
                     continue;
@@ -161,9 +161,9 @@ fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
                     continue;
                 }
                 if escaped && c != '"' {
-                    word.text.push('\\');
+                    token.text.push('\\');
                 }
-                word.text.push(c);
+                token.text.push(c);
                 escaped = false;
             }
             // CoreDNS skips these characters, also within a word.
@@ -174,9 +174,9 @@ fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
                 found.extend(open.take());
             }
             _ if comment || c == '#' => comment = true,
-            Some(word) => {
-                word.text.push(c);
-                word.span.end = end;
+            Some(token) => {
+                token.text.push(c);
+                token.span.end = end;
             }
             None => {
                 quoted = c == '"';
@@ -192,59 +192,61 @@ fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
     Ok(found)
 }
 
-fn begins_line(words: &[CorefileToken], at: usize) -> bool {
-    at == 0 || words[at - 1].lines.1 < words[at].lines.0
+fn begins_line(tokens: &[CorefileToken], at: usize) -> bool {
+    at == 0 || tokens[at - 1].lines.1 < tokens[at].lines.0
 }
 
 /// The index of the first token of the next line.
-fn line_end(words: &[CorefileToken], at: usize) -> usize {
-    (at + 1..words.len()).find(|next| begins_line(words, *next)).unwrap_or(words.len())
+fn line_end(tokens: &[CorefileToken], at: usize) -> usize {
+    (at + 1..tokens.len()).find(|next| begins_line(tokens, *next)).unwrap_or(tokens.len())
 }
 
 /// Parses the block that starts at this token. Also returns the index after it.
-fn block(words: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize), CorefileError> {
+fn block(tokens: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize), CorefileError> {
     let mut keys: Vec<String> = Vec::new();
     let (mut at, mut more) = (first, true);
-    while words.get(at).is_some_and(|word| word.text != "{") {
+    while tokens.get(at).is_some_and(|token| token.text != "{") {
         // After a comma the keys continue on the next line.
-        if !more && begins_line(words, at) {
-            return Err(CorefileError::NoBraces(words[first].lines.0));
+        if !more && begins_line(tokens, at) {
+            return Err(CorefileError::NoBraces(tokens[first].lines.0));
         }
-        let key = &words[at].text;
+        let key = &tokens[at].text;
         more = key.ends_with(',');
         keys.push(key.strip_suffix(',').unwrap_or(key).to_owned());
         at += 1;
     }
-    if at == words.len() {
-        return Err(CorefileError::NoBraces(words[first].lines.0));
+    if at == tokens.len() {
+        return Err(CorefileError::NoBraces(tokens[first].lines.0));
     }
     at += 1;
     let mut directives = Vec::new();
-    while words.get(at).is_some_and(|word| word.text != "}") {
-        let end = directive_end(words, at);
-        let line = words[at..end.min(line_end(words, at))].iter().map(|word| word.text.clone());
-        let line = line.take_while(|word| word != "{").collect();
-        directives
-            .push(CorefileDirective { tokenize: line, span: words[at].span.start..words[end - 1].span.end });
+    while tokens.get(at).is_some_and(|token| token.text != "}") {
+        let end = directive_end(tokens, at);
+        let line = tokens[at..end.min(line_end(tokens, at))].iter().map(|token| token.text.clone());
+        let line = line.take_while(|token| token != "{").collect();
+        directives.push(CorefileDirective {
+            tokenize: line,
+            span: tokens[at].span.start..tokens[end - 1].span.end,
+        });
         at = end;
     }
-    let close = words.get(at).ok_or(CorefileError::UnclosedBlock(words[first].lines.0))?;
-    Ok((ServerBlock { keys, directives, span: words[first].span.start..close.span.end }, at + 1))
+    let close = tokens.get(at).ok_or(CorefileError::UnclosedBlock(tokens[first].lines.0))?;
+    Ok((ServerBlock { keys, directives, span: tokens[first].span.start..close.span.end }, at + 1))
 }
 
 /// The index after a directive, which ends with its line or with the brace that closes its body.
-fn directive_end(words: &[CorefileToken], first: usize) -> usize {
+fn directive_end(tokens: &[CorefileToken], first: usize) -> usize {
     let mut depth = 0_usize;
-    for (at, word) in words.iter().enumerate().skip(first) {
-        match word.text.as_str() {
+    for (at, token) in tokens.iter().enumerate().skip(first) {
+        match token.text.as_str() {
             "{" => depth += 1,
-            _ if depth == 0 && at > first && begins_line(words, at) => return at,
+            _ if depth == 0 && at > first && begins_line(tokens, at) => return at,
             "}" if depth == 0 => return at,
             "}" => depth -= 1,
             _ => {}
         }
     }
-    words.len()
+    tokens.len()
 }
 
 #[cfg(test)]

@@ -156,7 +156,7 @@ fn is_unmodified(existing: &str) -> bool {
     let Ok(file) = Corefile::read(existing) else { return false };
     let [own] = &file.blocks[..] else { return false };
     let Some(listen) = CorefileListener::of(own, ZONE) else { return false };
-    let address = own.directive("forward").flatten().find_map(|word| word.parse().ok());
+    let address = own.directive("forward").flatten().find_map(|arg| arg.parse().ok());
     let written =
         block_with_marker(&listen, address.map_or(ZoneDelegation::Plugin, ZoneDelegation::Stub), "\n");
     existing.lines().map(str::trim).eq(written.lines().map(str::trim))

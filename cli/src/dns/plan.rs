@@ -170,16 +170,16 @@ pub(super) fn apply(observed: &ObservedDns, requested: Option<DnsMethod>) -> Res
 pub(super) fn undo(observed: &ObservedDns) -> Result<DnsPlan, DnsPlanError> {
     let mut plan = DnsPlan::of(observed);
     let mut served = false;
-    for (map, place) in [(&observed.corefile, COREDNS_CONFIG), (&observed.custom, COREDNS_CUSTOM_CONFIG)] {
-        let Some((map, text)) = map.as_ref().and_then(|map| Some((map, map.data.get(place.1)?))) else {
+    for (map, map_name) in [(&observed.corefile, COREDNS_CONFIG), (&observed.custom, COREDNS_CUSTOM_CONFIG)] {
+        let Some((map, text)) = map.as_ref().and_then(|map| Some((map, map.data.get(map_name.1)?))) else {
             continue;
         };
-        let next = delegation::undo(text).map_err(|why| malformed(place, &why))?;
-        let TextEdit::Text(next) = next else { return Err(changed(place)) };
+        let next = delegation::undo(text).map_err(|why| malformed(map_name, &why))?;
+        let TextEdit::Text(next) = next else { return Err(changed(map_name)) };
         served |= Corefile::read(&next).is_ok_and(|file| file.serves(ZONE));
         if next != *text {
             let part = ValueDiff::Removed(format!("the block of {ZONE}"));
-            plan.changes.push(write(Some(map), place, next, part, BTreeMap::new()));
+            plan.changes.push(write(Some(map), map_name, next, part, BTreeMap::new()));
         }
     }
     if let Some(map) = &observed.kube_dns
@@ -253,11 +253,13 @@ fn coredns(
     let delegation = method(observed, server, requested)?;
     let listen = CorefileListener::like(&file, "").unwrap_or_default();
     let custom = server.custom && file.imports_servers();
-    let (map, place) =
+    let (map, map_name) =
         if custom { (observed.custom.as_ref(), COREDNS_CUSTOM_CONFIG) } else { (Some(main), COREDNS_CONFIG) };
-    let before = map.and_then(|map| map.data.get(place.1)).map_or("", String::as_str);
+    let before = map.and_then(|map| map.data.get(map_name.1)).map_or("", String::as_str);
     let is_foreign = custom && (file.serves(ZONE) || observed.custom.as_ref().is_some_and(others_serve));
-    let next = match delegation::apply(before, &listen, delegation).map_err(|why| malformed(place, &why))? {
+    let next = match delegation::apply(before, &listen, delegation)
+        .map_err(|why| malformed(map_name, &why))?
+    {
         TextEdit::Text(next) if !is_foreign => next,
         _ => {
             plan.notes.push(format!(
@@ -294,7 +296,7 @@ fn coredns(
                 .to_owned()
         });
         let part = ValueDiff::Added(delegation::block(&listen, delegation));
-        plan.changes.push(write(map, place, next, part, BTreeMap::new()));
+        plan.changes.push(write(map, map_name, next, part, BTreeMap::new()));
     }
     Ok(())
 }

@@ -103,7 +103,7 @@ async fn put(hub: &KubectlCluster, name: &ClusterName, mut object: Value) -> Res
     let crd = format!("customresourcedefinition/{ADMISSION_RESOURCE}");
     let _ = hub.kubectl(&["wait", "--for=condition=Established", "--timeout=20s", &crd], b"").await;
     match get_optional(hub, &[ADMISSION_RESOURCE, name.as_str(), SHOW_MANAGED_FIELDS]).await? {
-        Some(known) if !is_managed(&known) => {
+        Some(existing) if !is_managed(&existing) => {
             print_progress(&format!(
                 "  the context {} already has an Admission {name} from another source. It is left \
                  unchanged, and the servers apply it",
@@ -112,13 +112,13 @@ async fn put(hub: &KubectlCluster, name: &ClusterName, mut object: Value) -> Res
             return Ok(());
         }
         // Recreate it: the servers refuse a cluster that was removed after its object was created.
-        Some(known) if is_refused(&known) => delete(hub, name).await?,
+        Some(existing) if is_refused(&existing) => delete(hub, name).await?,
         _ => {}
     }
     object["metadata"]["labels"] = json!({MANAGED_BY: FIELD_MANAGER});
     let manager = format!("--field-manager={FIELD_MANAGER}");
-    let words = ["apply", "--server-side", &manager, "--filename=-"];
-    hub.kubectl(&words, object.to_string().as_bytes()).await.map(drop)
+    let kubectl_args = ["apply", "--server-side", &manager, "--filename=-"];
+    hub.kubectl(&kubectl_args, object.to_string().as_bytes()).await.map(drop)
 }
 
 async fn delete(hub: &KubectlCluster, name: &ClusterName) -> Result<()> {
@@ -179,18 +179,18 @@ fn check_conflict(
 }
 
 /// The object for this command line, or the option that an Admission cannot express. Default patterns are omitted.
-fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, &'static str> {
+fn manifest(args: &AddArgs, issuer: &Issuer, clusters: &Clusters) -> Result<Value, &'static str> {
     let name = args.name.as_str();
     // An existing member keeps its trust domain.
-    if args.trust_domain.is_some() && !known.clusters.iter().any(|member| member.name == name) {
+    if args.trust_domain.is_some() && !clusters.clusters.iter().any(|member| member.name == name) {
         return Err("--trust-domain");
     }
     let mut spec = json!({"subject": args.subject.as_str()});
     match issuer {
-        Issuer::Keys(given) => {
-            spec["jwks"] = json!(String::from_utf8_lossy(&given.jwks));
-            if !given.name.is_empty() {
-                spec["issuer"] = json!(given.name);
+        Issuer::Keys(keys) => {
+            spec["jwks"] = json!(String::from_utf8_lossy(&keys.jwks));
+            if !keys.name.is_empty() {
+                spec["issuer"] = json!(keys.name);
             }
         }
         Issuer::Discovery(discovery) if discovery.authorities.is_empty() => {
@@ -198,12 +198,12 @@ fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, 
         }
         Issuer::Discovery(_) => return Err("--oidc-ca"),
     }
-    let added = known.added.iter().find(|added| added.name == name);
-    for (field, given, known, default_grant) in [
+    let added = clusters.added.iter().find(|added| added.name == name);
+    for (field, keys, clusters, default_grant) in [
         ("exports", &args.exports, added.map(|added| &added.exports), NamespaceGrant::exports()),
         ("imports", &args.imports, added.map(|added| &added.imports), NamespaceGrant::all()),
     ] {
-        let patterns = if given.is_empty() { known.unwrap_or(given) } else { given };
+        let patterns = if keys.is_empty() { clusters.unwrap_or(keys) } else { keys };
         if !patterns.is_empty() && *patterns != default_grant.namespaces {
             spec[field] = json!(patterns);
         }
@@ -280,12 +280,12 @@ mod tests {
             json!({"subject": DEFAULT_SUBJECT, "issuer": "https://a.example", "exports": ["shop"]});
         assert_eq!(fetched, expected, "a second run keeps what the first one said");
         let more = ["--exports", "cart", "--imports", "shop", "--subject", "me"];
-        let given = spec(&more, &keys("https://b.example"), &["shop"]);
+        let with_keys = spec(&more, &keys("https://b.example"), &["shop"]);
         let expected = json!({
             "subject": "me", "issuer": "https://b.example", "jwks": "{\"keys\":[]}",
             "exports": ["cart"], "imports": ["shop"],
         });
-        assert_eq!(given, expected);
+        assert_eq!(with_keys, expected);
     }
 
     #[test]

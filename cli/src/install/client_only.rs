@@ -82,13 +82,13 @@ mod tests {
             let containers = json!([{"args": ["agent", "run", more]}]);
             json!({"spec": {"template": {"spec": {"containers": containers}}}})
         };
-        let (bare, told) = (agent("--linger=10s"), agent("--gateway=gw.example.org:15443"));
+        let (bare, with_gateway) = (agent("--linger=10s"), agent("--gateway=gw.example.org:15443"));
         let usual = NamespaceGrant::exports();
         let of = |service: Value, agent: &Value| super::of(&service, agent, Some(&usual));
         assert_eq!(of(service("ClusterIP", None), &bare), Some(NotCallableReason::NoAddress));
         assert_eq!(of(service("ClusterIP", Some(" ")), &bare), Some(NotCallableReason::NoAddress));
         assert_eq!(of(service("ClusterIP", Some("gw.example.org")), &bare), None);
-        assert_eq!(of(service("ClusterIP", None), &told), None);
+        assert_eq!(of(service("ClusterIP", None), &with_gateway), None);
         // A pending load balancer address counts as callable.
         assert_eq!(of(service("LoadBalancer", None), &bare), None);
         assert_eq!(of(service("NodePort", None), &bare), None);

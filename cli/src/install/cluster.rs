@@ -54,10 +54,10 @@ pub async fn run(
     let (cluster, charts) = (KubectlCluster::new(context), UnpackedCharts::unpack()?);
     let release =
         ChartRelease { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
-    let known = step("inspect the cluster", release.values()).await?;
+    let current_values = step("inspect the cluster", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
-    platform.ensure_supported(&args.common, known.is_some())?;
-    let known = known.unwrap_or_else(|| json!({}));
+    platform.ensure_supported(&args.common, current_values.is_some())?;
+    let current_values = current_values.unwrap_or_else(|| json!({}));
     let membership = MembershipState::of(servers, &cluster);
     let membership = step("check whether the cluster is already a member", membership).await?;
     // Check outside the step, whose name would mislead in the error.
@@ -66,7 +66,7 @@ pub async fn run(
     admission::ensure_no_conflict(servers, args, &issuer).await?;
     let mut values = step(
         "determine how other clusters reach the gateways",
-        values_with_gateways(&cluster, known, args, &platform),
+        values_with_gateways(&cluster, current_values, args, &platform),
     )
     .await?;
     if let Some(network) = network(servers, release, &values, args, &issuer).await? {
@@ -187,9 +187,9 @@ async fn network(
 }
 
 /// The network of `--network`, or else the one that the release keeps from an earlier installation.
-fn stated_network(given: Option<&NetworkName>, values: &Value) -> Option<String> {
-    let kept = values["cluster"]["network"].as_str().filter(|network| !network.is_empty());
-    given.map(NetworkName::as_str).or(kept).map(str::to_owned)
+fn stated_network(requested: Option<&NetworkName>, values: &Value) -> Option<String> {
+    let current = values["cluster"]["network"].as_str().filter(|network| !network.is_empty());
+    requested.map(NetworkName::as_str).or(current).map(str::to_owned)
 }
 
 /// The agent's `--network` in rendered manifests.
@@ -216,23 +216,23 @@ async fn issuer(cluster: &KubectlCluster, args: &AddArgs, platform: &Platform) -
 /// The release's values with gateways enabled. Existing gateway settings stay unless `--expose` is given.
 async fn values_with_gateways(
     cluster: &KubectlCluster,
-    mut known: Value,
+    mut current_values: Value,
     args: &AddArgs,
     platform: &Platform,
 ) -> Result<Value> {
     let expose = match args.common.expose {
-        Some(Expose::None) => return Ok(known),
-        None if has_gateways(&known) => return Ok(known),
+        Some(Expose::None) => return Ok(current_values),
+        None if has_gateways(&current_values) => return Ok(current_values),
         Some(expose) => expose,
         None => expose::default_expose(cluster, platform).await?,
     };
     if expose == Expose::NodePort
-        && let Some(service) = known.pointer_mut("/gateway/service")
+        && let Some(service) = current_values.pointer_mut("/gateway/service")
     {
         aws::clear_load_balancer_type(service);
     }
-    merge_values(expose::gateway(expose), &mut known);
-    Ok(known)
+    merge_values(expose::gateway(expose), &mut current_values);
+    Ok(current_values)
 }
 
 /// Whether the values enable gateways, or give their addresses.
@@ -332,10 +332,10 @@ mod tests {
 
     #[test]
     fn the_network_that_the_release_keeps_counts_unless_another_is_given() {
-        let kept = |network: &str| json!({"cluster": {"network": network}});
+        let values = |network: &str| json!({"cluster": {"network": network}});
         let own = NetworkName::parse("west").unwrap();
-        assert_eq!(stated_network(None, &kept("flat")).as_deref(), Some("flat"));
-        assert_eq!(stated_network(Some(&own), &kept("flat")).as_deref(), Some("west"));
-        assert_eq!([stated_network(None, &kept("")), stated_network(None, &json!({}))], [None, None]);
+        assert_eq!(stated_network(None, &values("flat")).as_deref(), Some("flat"));
+        assert_eq!(stated_network(Some(&own), &values("flat")).as_deref(), Some("west"));
+        assert_eq!([stated_network(None, &values("")), stated_network(None, &json!({}))], [None, None]);
     }
 }

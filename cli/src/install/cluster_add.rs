@@ -142,10 +142,11 @@ async fn preview_from_status(context: &AdminContext, args: &AddArgs) -> Result<J
     let clusters = client.clusters().await?;
     let cluster = args.name.to_string();
     let member = clusters.clusters.iter().find(|c| c.name == cluster).map(|c| c.trust_domain.clone());
-    let known =
+    let existing =
         member.or_else(|| clusters.added.iter().find(|a| a.name == cluster).map(|a| a.trust_domain.clone()));
-    let given = args.trust_domain.as_ref().map(ToString::to_string);
-    let trust_domain = given.or(known).unwrap_or_else(|| format!("{cluster}.{}", context.trust_domain()));
+    let requested = args.trust_domain.as_ref().map(ToString::to_string);
+    let trust_domain =
+        requested.or(existing).unwrap_or_else(|| format!("{cluster}.{}", context.trust_domain()));
     let servers = client.servers().await?.servers.into_iter().filter_map(|server| server.address).collect();
     let root = RootHash::of(context.roots().first().context("roots.pem is empty")?).to_string();
     Ok(JoinValues { cluster, federation: context.federation().to_owned(), root, servers, trust_domain })
@@ -170,32 +171,32 @@ async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<J
 
 /// Runs the command, or its dry run, in a server's pod. Local files are passed on standard input.
 async fn add_in_pod(hub: &HubCluster, args: &AddArgs, issuer: &Issuer, dry_run: bool) -> Result<JoinValues> {
-    let (words, input) = pod_command(args, issuer, dry_run);
-    let stdout = hub.sealane(&words, &input).await?;
+    let (command, input) = pod_command(args, issuer, dry_run);
+    let stdout = hub.sealane(&command, &input).await?;
     serde_json::from_str(&stdout).context(OTHER_VERSION_MESSAGE)
 }
 
 /// The command line for a server's pod, and its standard input.
 fn pod_command(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8>) {
-    let mut words = ["--output=json", "cluster", "add"].map(str::to_owned).to_vec();
-    words.extend([args.name.to_string(), format!("--subject={}", args.subject)]);
-    words.extend(args.trust_domain.iter().map(|domain| format!("--trust-domain={domain}")));
-    words.extend(args.exports.iter().map(|pattern| format!("--exports={pattern}")));
-    words.extend(args.imports.iter().map(|pattern| format!("--imports={pattern}")));
+    let mut command = ["--output=json", "cluster", "add"].map(str::to_owned).to_vec();
+    command.extend([args.name.to_string(), format!("--subject={}", args.subject)]);
+    command.extend(args.trust_domain.iter().map(|domain| format!("--trust-domain={domain}")));
+    command.extend(args.exports.iter().map(|pattern| format!("--exports={pattern}")));
+    command.extend(args.imports.iter().map(|pattern| format!("--imports={pattern}")));
     let name = match issuer {
-        Issuer::Keys(given) => &given.name,
+        Issuer::Keys(keys) => &keys.name,
         Issuer::Discovery(discovery) => &discovery.url,
     };
-    words.extend((!name.is_empty()).then(|| format!("--oidc-issuer={name}")));
-    words.extend(dry_run.then(|| "--dry-run".to_owned()));
+    command.extend((!name.is_empty()).then(|| format!("--oidc-issuer={name}")));
+    command.extend(dry_run.then(|| "--dry-run".to_owned()));
     let input = match issuer {
-        Issuer::Keys(given) => {
-            words.push("--jwks=-".to_owned());
-            given.jwks.clone()
+        Issuer::Keys(keys) => {
+            command.push("--jwks=-".to_owned());
+            keys.jwks.clone()
         }
         Issuer::Discovery(discovery) if discovery.authorities.is_empty() => Vec::new(),
         Issuer::Discovery(discovery) => {
-            words.push("--oidc-ca=-".to_owned());
+            command.push("--oidc-ca=-".to_owned());
             discovery
                 .authorities
                 .iter()
@@ -203,7 +204,7 @@ fn pod_command(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, 
                 .collect()
         }
     };
-    (words, input)
+    (command, input)
 }
 
 /// Builds the OIDC issuer from the command-line options.
@@ -312,26 +313,27 @@ mod tests {
         let parse = |more: &[&str]| Line::try_parse_from(["add", "east"].iter().chain(more)).unwrap().args;
         let keys = Issuer::Keys(GivenKeys { name: String::new(), jwks: b"keys".to_vec() });
         let args = parse(&["--jwks", "east.json", "--exports", "!kube-*", "--trust-domain", "a.test"]);
-        let (told, input) = pod_command(&args, &keys, false);
+        let (command, input) = pod_command(&args, &keys, false);
         assert_eq!(input, b"keys");
         let subject = "--subject=system:serviceaccount:sealane-system:sealane-agent";
         let expected = ["--output=json", "cluster", "add", "east", subject, "--trust-domain=a.test"];
-        assert_eq!(told, [&expected[..], &["--exports=!kube-*", "--jwks=-"]].concat());
+        assert_eq!(command, [&expected[..], &["--exports=!kube-*", "--jwks=-"]].concat());
         // The pod's command line parses.
-        let line = std::iter::once("sealane").chain(told.iter().map(String::as_str));
+        let line = std::iter::once("sealane").chain(command.iter().map(String::as_str));
         assert!(crate::args::Args::try_parse_from(line).is_ok());
 
         let args = parse(&["--oidc-issuer", "https://a.example", "--oidc-ca", "ca.pem"]);
         let discovery = Discovery { url: "https://a.example".to_owned(), authorities: vec![vec![1, 2, 3]] };
-        let (told, input) = pod_command(&args, &Issuer::Discovery(discovery), false);
-        assert!(told.ends_with(&["--oidc-issuer=https://a.example".to_owned(), "--oidc-ca=-".to_owned()]));
+        let (command, input) = pod_command(&args, &Issuer::Discovery(discovery), false);
+        assert!(command.ends_with(&["--oidc-issuer=https://a.example".to_owned(), "--oidc-ca=-".to_owned()]));
         assert!(input.starts_with(b"-----BEGIN CERTIFICATE-----\nAQID\n"));
         assert!(pod_command(&args, &keys, true).0.contains(&"--dry-run".to_owned()));
 
         // An issuer that was detected in the cluster.
         let detected = Discovery { url: "https://b.example".to_owned(), authorities: Vec::new() };
-        let (told, _) = pod_command(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);
-        assert_eq!(told.last().unwrap(), "--oidc-issuer=https://b.example");
+        let (command, _) =
+            pod_command(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);
+        assert_eq!(command.last().unwrap(), "--oidc-issuer=https://b.example");
     }
 
     #[test]

@@ -39,8 +39,8 @@ async fn may_create(cluster: &KubectlCluster) -> bool {
         "kind": "SelfSubjectAccessReview",
         "spec": {"resourceAttributes": attributes},
     });
-    let words = ["create", "--filename=-", "--output=json"];
-    let output = cluster.kubectl(&words, review.to_string().as_bytes()).await;
+    let args = ["create", "--filename=-", "--output=json"];
+    let output = cluster.kubectl(&args, review.to_string().as_bytes()).await;
     !output.is_ok_and(|output| denies(&output))
 }
 

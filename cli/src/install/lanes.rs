@@ -88,8 +88,8 @@ async fn delete_test_export(cluster: &KubectlCluster) -> Result<()> {
         let get_args =
             ["get", &object, NAMESPACE, "--ignore-not-found", "--show-managed-fields", "--output=json"];
         if is_managed_output(&cluster.kubectl(&get_args, b"").await?)? {
-            let words = ["delete", &object, NAMESPACE, "--ignore-not-found", "--wait=false"];
-            cluster.kubectl(&words, b"").await?;
+            let args = ["delete", &object, NAMESPACE, "--ignore-not-found", "--wait=false"];
+            cluster.kubectl(&args, b"").await?;
         }
     }
     Ok(())
@@ -180,8 +180,8 @@ async fn create_test_export(cluster: &KubectlCluster) -> Result<()> {
         {"apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ServiceExport", "metadata": metadata},
     ]});
     let manager = format!("--field-manager={FIELD_MANAGER}");
-    let words = ["apply", "--server-side", &manager, NAMESPACE, "--filename=-"];
-    cluster.kubectl(&words, objects.to_string().as_bytes()).await.map(drop)
+    let args = ["apply", "--server-side", &manager, NAMESPACE, "--filename=-"];
+    cluster.kubectl(&args, objects.to_string().as_bytes()).await.map(drop)
 }
 
 fn evaluate_lanes(members: &[Member], name: &str, not_callable: Option<NotCallableReason>) -> LaneCheck {
@@ -293,24 +293,24 @@ pub(super) mod tests {
 
     #[test]
     fn lane_check_needs_probes_in_both_directions() {
-        let ways = |members: &[Member]| evaluate_lanes(members, "west", None);
-        assert_eq!(ways(&[member("west", &[])]), LaneCheck::NoPeers);
+        let evaluate = |members: &[Member]| evaluate_lanes(members, "west", None);
+        assert_eq!(evaluate(&[member("west", &[])]), LaneCheck::NoPeers);
         let without_gateway = Member { gateways: Vec::new(), ..member("east", &[]) };
-        assert_eq!(ways(&[member("west", &[]), without_gateway]), LaneCheck::NoPeers);
+        assert_eq!(evaluate(&[member("west", &[]), without_gateway]), LaneCheck::NoPeers);
 
         let east = member("east", &[("west", "up")]);
         let both = [east.clone(), member("west", &[("east", "up")]), member("north", &[])];
-        assert_eq!(ways(&both), LaneCheck::Up(vec!["east".to_owned()]));
+        assert_eq!(evaluate(&both), LaneCheck::Up(vec!["east".to_owned()]));
         let expected = not_up(&["west to east: fails", "east to west: passes"], ProbeProgress::Ran);
-        assert_eq!(ways(&[east, member("west", &[("east", "down")])]), expected);
+        assert_eq!(evaluate(&[east, member("west", &[("east", "down")])]), expected);
         let expected =
             not_up(&["west to east: not probed yet", "east to west: not probed yet"], ProbeProgress::Pending);
-        assert_eq!(ways(&[member("east", &[]), member("west", &[])]), expected);
+        assert_eq!(evaluate(&[member("east", &[]), member("west", &[])]), expected);
 
         // The cluster should be reachable, but is not.
         let unreached = Member { gateways: Vec::new(), ..member("west", &[("east", "up")]) };
         let why = ["west to east: passes", "east to west: the gateways of west have no address yet"];
-        assert_eq!(ways(&[member("east", &[]), unreached]), not_up(&why, ProbeProgress::Ran));
+        assert_eq!(evaluate(&[member("east", &[]), unreached]), not_up(&why, ProbeProgress::Ran));
     }
 
     #[test]

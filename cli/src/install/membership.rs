@@ -89,8 +89,8 @@ fn value(property: &Value) -> Option<String> {
 }
 
 /// Gets an object, if it exists. A cluster that never was a member may not even have its CRD.
-pub(super) async fn get_optional(cluster: &KubectlCluster, words: &[&str]) -> Result<Option<Value>> {
-    match cluster.get(words).await {
+pub(super) async fn get_optional(cluster: &KubectlCluster, args: &[&str]) -> Result<Option<Value>> {
+    match cluster.get(args).await {
         Ok(object) => Ok(Some(object)),
         Err(error)
             if error.downcast_ref::<ProgramFailure>().is_some_and(|refused| is_absent(&refused.stderr)) =>
@@ -135,11 +135,11 @@ fn ensure_same_federation(context: &str, own: &ClusterSelfIdentity, federation: 
 fn check_name(name: &str, context: &str, own: &ClusterSelfIdentity, members: &[Member]) -> Result<()> {
     let has_uid = |member: &&Member| member.uid.as_ref() == Some(&own.uid);
     let has_name = |member: &&Member| member.uid.is_none() && own.name.as_ref() == Some(&member.name);
-    let known = members.iter().find(has_uid).or_else(|| members.iter().find(has_name));
-    if let Some(Member { name: known, .. }) = known {
+    let existing = members.iter().find(has_uid).or_else(|| members.iter().find(has_name));
+    if let Some(Member { name: existing, .. }) = existing {
         ensure!(
-            known == name,
-            "the cluster of the context {context} is a member already, and its name is {known}: give that name, or the \
+            existing == name,
+            "the cluster of the context {context} is a member already, and its name is {existing}: give that name, or the \
              context of the cluster that you mean"
         );
     }
@@ -168,9 +168,13 @@ mod tests {
 
     #[test]
     fn a_context_of_another_member_is_refused_whatever_name_it_is_given() {
-        let known =
+        let member_with =
             |name: &str, uid: Option<&str>| Member { uid: uid.map(str::to_owned), ..member(name, &[]) };
-        let members = [known("east", Some("u-east")), known("west", Some("u-west")), known("old", None)];
+        let members = [
+            member_with("east", Some("u-east")),
+            member_with("west", Some("u-west")),
+            member_with("old", None),
+        ];
         let add = |name: &str, uid: &str, stderr: Option<&str>| {
             let (uid, name_said) = (uid.to_owned(), stderr.map(str::to_owned));
             let own =

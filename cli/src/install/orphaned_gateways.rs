@@ -24,9 +24,9 @@ pub(super) async fn find(cluster: &KubectlCluster) -> Result<Vec<String>> {
 
 /// Deletes the pods once the new agent is ready. They carry no call by then, so they get no time to drain.
 pub(super) async fn replace(cluster: &KubectlCluster, pods: &[String]) -> Result<()> {
-    let mut words = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
-    words.extend(pods.iter().map(String::as_str));
-    cluster.kubectl(&words, b"").await.map(drop)
+    let mut args = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
+    args.extend(pods.iter().map(String::as_str));
+    cluster.kubectl(&args, b"").await.map(drop)
 }
 
 /// Selects the orphans among the gateway pods of a cluster without an agent. If the roots ConfigMap still exists, only the

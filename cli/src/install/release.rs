@@ -40,9 +40,9 @@ impl ChartRelease<'_> {
     pub(super) async fn install(&self, values: &Value) -> Result<()> {
         let files = self.files(values)?;
         let chart = self.charts.path(self.chart);
-        let mut words = vec!["upgrade", self.chart, &chart, "--install", "--reset-then-reuse-values"];
-        words.extend(files.iter().map(String::as_str));
-        let installed = self.cluster.helm(&words).await;
+        let mut args = vec!["upgrade", self.chart, &chart, "--install", "--reset-then-reuse-values"];
+        args.extend(files.iter().map(String::as_str));
+        let installed = self.cluster.helm(&args).await;
         installed
             .map(drop)
             .map_err(|error| explain_concurrent_install(error, self.cluster.name(), self.chart))
@@ -52,30 +52,30 @@ impl ChartRelease<'_> {
     pub(super) async fn render(&self, values: &Value) -> Result<String> {
         let files = self.files(values)?;
         let chart = self.charts.path(self.chart);
-        let mut words = vec!["template", self.chart, &chart];
+        let mut args = vec!["template", self.chart, &chart];
         if self.chart == crds::CHART {
             // The values files belong to another chart, and would fail this one's schema.
             words.push("--skip-schema-validation");
         }
-        words.extend(files.iter().map(String::as_str));
-        self.cluster.helm(&words).await
+        args.extend(files.iter().map(String::as_str));
+        self.cluster.helm(&args).await
     }
 
     fn files(&self, values: &Value) -> Result<Vec<String>> {
         let own = self.charts.write(self.chart, values)?;
-        let given = self.charts.values_in_utf8(self.files)?;
-        Ok(std::iter::once(own).chain(given).map(|file| format!("--values={file}")).collect())
+        let user_files = self.charts.values_in_utf8(self.files)?;
+        Ok(std::iter::once(own).chain(user_files).map(|file| format!("--values={file}")).collect())
     }
 
-    async fn helm_json(&self, words: &[&str]) -> Result<Value> {
-        serde_json::from_str(&self.cluster.helm(words).await?).context("helm did not print JSON")
+    async fn helm_json(&self, args: &[&str]) -> Result<Value> {
+        serde_json::from_str(&self.cluster.helm(args).await?).context("helm did not print JSON")
     }
 }
 
 /// Explains Helm's error for a concurrent installation, with advice. An installation that was killed causes the same error.
 fn explain_concurrent_install(error: anyhow::Error, context: &str, chart: &str) -> anyhow::Error {
     let is_concurrent = |refused: &ProgramFailure| {
-        CONCURRENT_INSTALL_ERRORS.iter().any(|words| refused.stderr.contains(words))
+        CONCURRENT_INSTALL_ERRORS.iter().any(|pattern| refused.stderr.contains(pattern))
     };
     if !error.downcast_ref().is_some_and(is_concurrent) {
         return error;
@@ -114,25 +114,25 @@ mod tests {
 
     #[test]
     fn concurrent_install_error_is_explained() {
-        let told = |said: &str| {
-            let refused = ProgramFailure { program: "helm", code: Some(1), stderr: said.to_owned() };
+        let explain = |stderr: &str| {
+            let refused = ProgramFailure { program: "helm", code: Some(1), stderr: stderr.to_owned() };
             explain_concurrent_install(refused.into(), "east", "sealane-crds").to_string()
         };
-        for said in [
+        for stderr in [
             "Error: UPGRADE FAILED: another operation (install/upgrade/rollback) is in progress",
             "Error: UPGRADE FAILED: release: already exists",
             "Error: release name check failed: cannot reuse a name that is still in use",
         ] {
-            let told = told(said);
+            let explain = explain(stderr);
             assert!(
-                told.starts_with("another command is installing sealane-crds in the context east"),
-                "{told}"
+                explain.starts_with("another command is installing sealane-crds in the context east"),
+                "{explain}"
             );
             assert!(
-                told.contains("run this one again") && told.contains("name=sealane-crds,status in"),
-                "{told}"
+                explain.contains("run this one again") && explain.contains("name=sealane-crds,status in"),
+                "{explain}"
             );
         }
-        assert_eq!(told("Error: Unauthorized"), "helm: Error: Unauthorized");
+        assert_eq!(explain("Error: Unauthorized"), "helm: Error: Unauthorized");
     }
 }

@@ -44,16 +44,16 @@ async fn replace_imageless(cluster: &KubectlCluster, selector: &str) -> Result<(
     let names: Vec<&str> =
         pods.iter().filter(|pod| pod.missing_image.is_some()).map(|pod| pod.name.as_str()).collect();
     if !names.is_empty() {
-        let words = [&["delete", "pods", "--ignore-not-found", "--wait=false"][..], &names[..]].concat();
-        cluster.kubectl(&words, b"").await?;
+        let args = [&["delete", "pods", "--ignore-not-found", "--wait=false"][..], &names[..]].concat();
+        cluster.kubectl(&args, b"").await?;
     }
     Ok(())
 }
 
 /// The workloads of a component that are not being replaced, as `KIND/NAME`.
 pub(super) async fn workloads(cluster: &KubectlCluster, selector: &str) -> Result<Vec<String>> {
-    let words = ["get", "statefulsets,deployments", selector, "--output=name"];
-    Ok(without_replaced(&cluster.kubectl(&words, b"").await?))
+    let args = ["get", "statefulsets,deployments", selector, "--output=name"];
+    Ok(without_replaced(&cluster.kubectl(&args, b"").await?))
 }
 
 /// Filters workload names, one per line. A StatefulSet with a Deployment of the same name is the legacy gateway, which the
@@ -135,9 +135,9 @@ fn no_image(image: &str) -> String {
 /// The tail of a pod's log, to append to an error; empty if there is none.
 async fn log(cluster: &KubectlCluster, pod: Option<&UnreadyPod>) -> String {
     let Some(pod) = pod else { return String::new() };
-    let words = ["logs", &pod.name, "--all-containers", "--tail=3"];
+    let args = ["logs", &pod.name, "--all-containers", "--tail=3"];
     // Ignore errors: the log is only extra detail, and a pod that did not start has none.
-    let lines = cluster.kubectl(&words, b"").await.unwrap_or_default();
+    let lines = cluster.kubectl(&args, b"").await.unwrap_or_default();
     let lines = lines.trim().replace('\n', "; ");
     if lines.is_empty() { lines } else { format!(". Its log ends with: {lines}") }
 }
@@ -181,14 +181,14 @@ fn state(pod: &Value) -> UnreadyPod {
     // A node's image pull message is long and changes with every attempt, so it is summarized.
     let (imageless, others): (Vec<&Value>, Vec<&Value>) = reasons
         .partition(|c| IMAGE_ERROR_REASONS.iter().any(|reason| c["state"]["waiting"]["reason"] == *reason));
-    let mut words = vec![text(&pod["status"]["phase"])];
+    let mut parts = vec![text(&pod["status"]["phase"])];
     if let Some(refused) = condition(pod, "PodScheduled").filter(|c| c["status"] == "False") {
-        words.push(text(&refused["message"]));
+        parts.push(text(&refused["message"]));
     }
     let gates = pod["spec"]["readinessGates"].as_array().into_iter().flatten();
     for gate in gates.filter_map(|gate| gate["conditionType"].as_str()) {
         if condition(pod, gate).is_none_or(|c| c["status"] != "True") {
-            words.push(format!("waits for the readiness gate {gate}"));
+            parts.push(format!("waits for the readiness gate {gate}"));
         }
     }
     let missing_image = imageless.first().map(|container| MissingImage {
@@ -197,13 +197,13 @@ fn state(pod: &Value) -> UnreadyPod {
             .iter()
             .any(|reason| container["state"]["waiting"]["reason"] == *reason),
     });
-    words.extend(
+    parts.extend(
         missing_image.iter().map(|m| format!("its node has no image {} and could not pull it", m.image)),
     );
-    words.extend(others.iter().map(|container| &container["state"]["waiting"]).map(|waiting| {
+    parts.extend(others.iter().map(|container| &container["state"]["waiting"]).map(|waiting| {
         format!("{} {}", text(&waiting["reason"]), text(&waiting["message"])).trim().to_owned()
     }));
-    UnreadyPod { name: text(&pod["metadata"]["name"]), state: words.join(", "), missing_image }
+    UnreadyPod { name: text(&pod["metadata"]["name"]), state: parts.join(", "), missing_image }
 }
 
 #[cfg(test)]
@@ -213,9 +213,9 @@ mod tests {
 
     #[test]
     fn replaced_workload_is_not_awaited() {
-        let former = "statefulset.apps/sealane-gateway\n";
-        assert_eq!(without_replaced(former), ["statefulset.apps/sealane-gateway"]);
-        let both = format!("{former}deployment.apps/sealane-gateway\n");
+        let legacy = "statefulset.apps/sealane-gateway\n";
+        assert_eq!(without_replaced(legacy), ["statefulset.apps/sealane-gateway"]);
+        let both = format!("{legacy}deployment.apps/sealane-gateway\n");
         assert_eq!(without_replaced(&both), ["deployment.apps/sealane-gateway"]);
         let others = "statefulset.apps/sealane-agent\ndeployment.apps/sealane-gateway\n";
         assert_eq!(

@@ -86,13 +86,13 @@ async fn install(args: InstallArgs) -> Result<()> {
     let (cluster, charts) = (KubectlCluster::new(&args.kube_context), UnpackedCharts::unpack()?);
     let release =
         ChartRelease { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
-    let known = step("check for installed servers", release.values()).await?;
+    let current_values = step("check for installed servers", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
-    platform.ensure_supported(&args.common, known.is_some())?;
-    let values = match known {
-        Some(known) => {
-            ensure_unchanged(&known, &args)?;
-            known
+    platform.ensure_supported(&args.common, current_values.is_some())?;
+    let values = match current_values {
+        Some(current_values) => {
+            ensure_unchanged(&current_values, &args)?;
+            current_values
         }
         None => step("determine the servers' external addresses", values(&release, &args, &platform)).await?,
     };
@@ -169,9 +169,9 @@ fn exposure(values: &Value) -> Expose {
 }
 
 /// Rejects flags that would change installed servers, which recorded their addresses when they joined.
-fn ensure_unchanged(known: &Value, args: &InstallArgs) -> Result<()> {
-    let count = known["servers"]["replicas"].as_u64().unwrap_or(DEFAULT_SERVER_COUNT.into());
-    let expose = exposure(known);
+fn ensure_unchanged(current_values: &Value, args: &InstallArgs) -> Result<()> {
+    let count = current_values["servers"]["replicas"].as_u64().unwrap_or(DEFAULT_SERVER_COUNT.into());
+    let expose = exposure(current_values);
     ensure!(
         args.servers.is_none_or(|servers| u64::from(servers) == count)
             && args.common.expose.is_none_or(|given| given == expose),
@@ -254,13 +254,13 @@ mod tests {
 
     #[test]
     fn installed_servers_keep_their_number_and_addresses() {
-        let known = expose::servers(Expose::NodePort, &["10.0.0.1".to_owned()], 1);
+        let current_values = expose::servers(Expose::NodePort, &["10.0.0.1".to_owned()], 1);
         let nothing: &[&str] = &[];
         for same in [nothing, &["--servers", "1"], &["--expose", "node-port"]] {
-            assert!(ensure_unchanged(&known, &parse(same).unwrap()).is_ok(), "{same:?}");
+            assert!(ensure_unchanged(&current_values, &parse(same).unwrap()).is_ok(), "{same:?}");
         }
         for other in [&["--servers", "3"][..], &["--expose", "load-balancer"]] {
-            let refused = ensure_unchanged(&known, &parse(other).unwrap()).unwrap_err().to_string();
+            let refused = ensure_unchanged(&current_values, &parse(other).unwrap()).unwrap_err().to_string();
             assert!(refused.starts_with("the servers are installed already (replicas: 1)"), "{refused}");
         }
         // Servers that were installed by Helm, with default values.
@@ -272,11 +272,11 @@ mod tests {
 
     #[test]
     fn replicas_only_in_values_file_advises_servers_flag() {
-        let told = |status: &'static str| {
+        let explain = |status: &'static str| {
             explain_address_count(anyhow::Error::msg(status).context("cannot install")).to_string()
         };
         let chart = "servers.addresses has 3 entries for 1 servers: give one for each, or none";
-        assert!(told(chart).contains("give the number with --servers"));
-        assert_eq!(told("Unauthorized"), "cannot install");
+        assert!(explain(chart).contains("give the number with --servers"));
+        assert_eq!(explain("Unauthorized"), "cannot install");
     }
 }

@@ -89,11 +89,11 @@ impl HubCluster {
     }
 
     /// Runs `sealane` in a server's pod with this input, and returns its output. Waits for servers that are still starting.
-    pub(crate) async fn sealane(&self, words: &[String], input: &[u8]) -> Result<String> {
+    pub(crate) async fn sealane(&self, args: &[String], input: &[u8]) -> Result<String> {
         let mut all = KUBECTL_EXEC_ARGS.to_vec();
         all.push("--stdin");
         all.extend(SEALANE_COMMAND_ARGS);
-        all.extend(words.iter().map(String::as_str));
+        all.extend(args.iter().map(String::as_str));
         let started = Instant::now();
         let mut is_announced = false;
         loop {
@@ -147,8 +147,8 @@ impl HubCluster {
         let pods = pods["items"].as_array().into_iter().flatten();
         let mut versions = Vec::new();
         for name in pods.filter_map(|pod| pod["metadata"]["name"].as_str()) {
-            let words = ["exec", name, "--container=server", "--", "/sealane", "--version"];
-            let output = self.0.kubectl(&words, b"").await.ok();
+            let args = ["exec", name, "--container=server", "--", "/sealane", "--version"];
+            let output = self.0.kubectl(&args, b"").await.ok();
             let version = output.and_then(|output| output.trim().strip_prefix("sealane ").map(str::to_owned));
             versions.push((name.to_owned(), version));
         }
@@ -233,10 +233,10 @@ mod tests {
 
     #[test]
     fn a_relayed_command_explains_a_context_that_the_kubeconfig_does_not_have() {
-        let told = |output: &str| HubCluster::new("nowhere").rewrite_stderr(output);
-        let unknown = told("error: context \"nowhere\" does not exist").unwrap();
+        let rewrite = |output: &str| HubCluster::new("nowhere").rewrite_stderr(output);
+        let unknown = rewrite("error: context \"nowhere\" does not exist").unwrap();
         assert!(unknown.starts_with("sealane: the kubeconfig has no context nowhere: "), "{unknown}");
-        assert_eq!(told("error: context canceled").as_deref(), Some("error: context canceled"));
-        assert_eq!(told("command terminated with exit code 3"), None);
+        assert_eq!(rewrite("error: context canceled").as_deref(), Some("error: context canceled"));
+        assert_eq!(rewrite("command terminated with exit code 3"), None);
     }
 }

@@ -57,8 +57,8 @@ mod tests {
 
     #[test]
     fn the_kubeconfig_is_the_one_that_kubectl_would_read() {
-        let file = |given: Option<&str>, variable: &str| {
-            let access = KubeconfigArgs { kubeconfig: given.map(PathBuf::from), kube_context: None };
+        let file = |flag: Option<&str>, variable: &str| {
+            let access = KubeconfigArgs { kubeconfig: flag.map(PathBuf::from), kube_context: None };
             access.file(Some(OsStr::new(variable))).map(|file| file.display().to_string())
         };
         assert_eq!(file(Some("given"), "named").unwrap(), "given");

@@ -62,15 +62,15 @@ impl KubectlCluster {
     }
 
     /// Runs kubectl in Sealane's namespace with this input, and returns its output.
-    pub(crate) async fn kubectl(&self, words: &[&str], input: &[u8]) -> Result<String> {
+    pub(crate) async fn kubectl(&self, args: &[&str], input: &[u8]) -> Result<String> {
         let mut command = self.command();
-        command.args(words);
+        command.args(args);
         run(KUBECTL, command, input).await.map_err(|error| self.explain_error(error))
     }
 
     /// Runs `kubectl get`, and parses the JSON.
-    pub(crate) async fn get(&self, words: &[&str]) -> Result<Value> {
-        let text = self.kubectl(&[&["get", "--output=json"], words].concat(), b"").await?;
+    pub(crate) async fn get(&self, args: &[&str]) -> Result<Value> {
+        let text = self.kubectl(&[&["get", "--output=json"], args].concat(), b"").await?;
         serde_json::from_str(&text).context("kubectl did not print JSON")
     }
 
@@ -84,14 +84,14 @@ impl KubectlCluster {
     /// Applies one of our objects server-side as this field manager, overriding conflicts.
     pub(crate) async fn apply(&self, manager: &str, object: &Value) -> Result<()> {
         let manager = format!("--field-manager={manager}");
-        let words = ["apply", "--server-side", "--force-conflicts", &manager, "--filename=-"];
-        self.kubectl(&words, object.to_string().as_bytes()).await.map(drop)
+        let args = ["apply", "--server-side", "--force-conflicts", &manager, "--filename=-"];
+        self.kubectl(&args, object.to_string().as_bytes()).await.map(drop)
     }
 
     /// Runs helm in Sealane's namespace, and returns its output.
-    pub(crate) async fn helm(&self, words: &[&str]) -> Result<String> {
+    pub(crate) async fn helm(&self, args: &[&str]) -> Result<String> {
         let mut command = command_with_kubeconfig(HELM.name);
-        command.arg(format!("--kube-context={}", self.0)).arg(format!("--namespace={NAMESPACE}")).args(words);
+        command.arg(format!("--kube-context={}", self.0)).arg(format!("--namespace={NAMESPACE}")).args(args);
         run(HELM, command, b"").await.map_err(|error| self.explain_error(error))
     }
 
@@ -109,12 +109,12 @@ impl KubectlCluster {
     /// lines on standard error. If `through` is given, standard output goes there.
     pub(crate) fn run_attached(
         &self,
-        words: impl IntoIterator<Item = OsString>,
+        args: impl IntoIterator<Item = OsString>,
         rewrite: impl Fn(&str) -> Option<String> + Send,
         through: Option<&mut dyn Write>,
     ) -> Result<ExitStatus> {
         let mut command = self.command();
-        command.args(words).stderr(Stdio::piped());
+        command.args(args).stderr(Stdio::piped());
         if through.is_some() {
             command.stdout(Stdio::piped());
         }
@@ -146,7 +146,7 @@ impl KubectlCluster {
         let context = self.name();
         let unknown =
             [format!("context {context:?} does not exist"), format!("specified context: {context}")];
-        unknown.iter().any(|words| text.contains(words.as_str())).then(|| {
+        unknown.iter().any(|pattern| text.contains(pattern.as_str())).then(|| {
             format!(
                 "the kubeconfig has no context {context}: `kubectl config get-contexts` lists the available ones"
             )
@@ -199,9 +199,9 @@ fn stderr_summary(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
     let lines = text.lines().map(str::trim);
     let own = lines.filter(|l| !l.is_empty() && !l.starts_with("command terminated with exit code"));
-    let said = own.collect::<Vec<_>>().join("; ");
-    let passed = said.chars().count().saturating_sub(MAX_STDERR_CHARS);
-    said.chars().skip(passed).collect()
+    let message = own.collect::<Vec<_>>().join("; ");
+    let passed = message.chars().count().saturating_sub(MAX_STDERR_CHARS);
+    message.chars().skip(passed).collect()
 }
 
 /// The label selector of a component's objects.
@@ -232,15 +232,19 @@ mod tests {
 
     #[test]
     fn a_context_that_the_kubeconfig_does_not_have_is_named_once() {
-        let told = |text: &str| {
+        let message_for = |text: &str| {
             let refused = ProgramFailure { program: "kubectl", code: Some(1), stderr: text.to_owned() };
             KubectlCluster::new("nowhere").explain_error(refused.into()).to_string()
         };
         let unknown = "context was not found for specified context: nowhere";
         for text in ["error: context \"nowhere\" does not exist", &format!("{unknown}; error: {unknown}")] {
-            assert!(told(text).starts_with("the kubeconfig has no context nowhere: "), "{}", told(text));
+            assert!(
+                message_for(text).starts_with("the kubeconfig has no context nowhere: "),
+                "{}",
+                message_for(text)
+            );
         }
-        assert_eq!(told("Unauthorized"), "kubectl: Unauthorized");
+        assert_eq!(message_for("Unauthorized"), "kubectl: Unauthorized");
     }
 
     #[tokio::test]

@@ -306,11 +306,11 @@ mod tests {
 
     #[test]
     fn used_or_expired_token_is_a_permanent_error() {
-        let said = "the join token was consumed by another key: make another";
-        let used = EnrollError::from(Box::new(tonic::Status::failed_precondition(said)));
+        let message = "the join token was consumed by another key: make another";
+        let used = EnrollError::from(Box::new(tonic::Status::failed_precondition(message)));
         assert!(!used.is_transient());
         let error = anyhow::Error::from(used).context("not admitted");
-        assert_eq!(format!("{error:#}"), format!("not admitted: {said}"));
+        assert_eq!(format!("{error:#}"), format!("not admitted: {message}"));
         assert!(EnrollError::from(Box::new(tonic::Status::unavailable("no leader"))).is_transient());
     }
 }

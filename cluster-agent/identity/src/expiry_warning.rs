@@ -117,9 +117,9 @@ mod tests {
             expiry_warnings(agent, serving, Some(root), has_external_ca, Millis(day * DAY))
         };
         assert_eq!(at(3_559, false), Vec::<String>::new());
-        let [said] = &at(3_561, false)[..] else { panic!("not the root alone") };
+        let [warning] = &at(3_561, false)[..] else { panic!("not the root alone") };
         let expected = "this cluster's root certificate expires on 1979-12-30T00:00:00Z: rotate it with `sealane agent rotate-root`";
-        assert_eq!(said, expected);
+        assert_eq!(warning, expected);
         assert!(at(3_561, true)[0].ends_with("renew the authority that the agent has from --root-dir"));
         let late = at(3_652, false);
         assert_eq!(late.len(), 3, "{late:?}");

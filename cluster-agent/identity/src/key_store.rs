@@ -185,15 +185,15 @@ impl AgentKeyStore {
     ///
     /// # Errors
     /// Fails if the key store cannot be read.
-    pub async fn poll_roots(&self, known: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
+    pub async fn poll_roots(&self, current: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
         let updates = match self {
             // No other process writes the roots in the directory.
             AgentKeyStore::Directory(state) => {
                 RootUpdates { roots: None, request: read_json(&state.root_request_path())? }
             }
-            AgentKeyStore::Secrets(secrets) => secrets.poll_roots(known).await?,
+            AgentKeyStore::Secrets(secrets) => secrets.poll_roots(current).await?,
         };
-        let done = updates.roots.as_ref().unwrap_or(known).completed();
+        let done = updates.roots.as_ref().unwrap_or(current).completed();
         let request = updates.request.filter(|request| done.is_none_or(|done| done.id != request.id));
         Ok(RootUpdates { roots: updates.roots, request })
     }

@@ -56,12 +56,12 @@ impl From<InvalidMessage> for GoodbyeError {
 /// Clears the view if the goodbye is valid. The empty view is saved like any other, so that a restart without the servers
 /// does not bring the old one back.
 pub fn apply_goodbye(bytes: &[u8], store: &FederationClient, view: &watch::Sender<Arc<CachedView>>) {
-    let held = view.borrow().clone();
-    if bytes.is_empty() || held.is_removed() {
+    let cached = view.borrow().clone();
+    if bytes.is_empty() || cached.is_removed() {
         return;
     }
     let membership = store.membership();
-    match verify(bytes, &membership, &store.roots(), held.revision, clock::now()) {
+    match verify(bytes, &membership, &store.roots(), cached.revision, clock::now()) {
         Ok(revision) => {
             tracing::warn!(
                 cluster = %membership.cluster, %revision,

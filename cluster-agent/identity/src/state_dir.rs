@@ -230,11 +230,11 @@ impl StateDir {
     /// Fails if the files cannot be read or written.
     pub(crate) fn mirror_root(&self, certificate: &str, key: &str) -> Result<(), FileError> {
         let (key_path, path) = (self.ca_key(), self.ca_certificate());
-        if read_private_if_any(&key_path)?.is_none_or(|known| known.as_slice() != key.as_bytes()) {
+        if read_private_if_any(&key_path)?.is_none_or(|existing| existing.as_slice() != key.as_bytes()) {
             file::write(&key_path, key.as_bytes(), FileAccess::Private)?;
         }
         if file::read_if_exists(&path, MAX_SMALL_FILE_BYTES)?
-            .is_none_or(|known| known != certificate.as_bytes())
+            .is_none_or(|existing| existing != certificate.as_bytes())
         {
             file::write(&path, certificate.as_bytes(), FileAccess::Public)?;
         }

@@ -114,8 +114,8 @@ impl InboundCapturePlan {
         let is_new = |arg: &String| {
             probe_of(arg).is_some_and(|name| self.probes.iter().any(|m| probe_of(&m.argument) == Some(name)))
         };
-        let kept = args.iter().filter(|arg| !is_new(arg)).cloned();
-        kept.chain(self.probes.iter().map(|rewritten| rewritten.argument.clone())).collect()
+        let retained = args.iter().filter(|arg| !is_new(arg)).cloned();
+        retained.chain(self.probes.iter().map(|rewritten| rewritten.argument.clone())).collect()
     }
 }
 

@@ -270,8 +270,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn with_a_slow_api_server_the_first_pod_gets_a_status_and_later_pods_get_sidecars() {
         let late = "the API server did not answer a dry run in time";
-        let told = json!(format!("not injected: {late}; replace the pod"));
-        for (fails_open, first) in [(true, Ok(told)), (false, Err(late.to_owned()))] {
+        let warning = json!(format!("not injected: {late}; replace the pod"));
+        for (fails_open, first) in [(true, Ok(warning)), (false, Err(late.to_owned()))] {
             let injector = injector(fails_open);
             assert_eq!(status(&injector, json!({}), false).await, first);
             tokio::time::sleep(CHECK_TIMEOUT).await;

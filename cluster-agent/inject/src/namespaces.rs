@@ -62,10 +62,10 @@ mod tests {
     async fn nothing_is_published_before_initial_sync() {
         let findings = SourceStatusPublisher::default();
         let own = Namespace::parse("sealane-system").unwrap();
-        let told: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
-        let mut namespaces = told.subscribe();
+        let sender: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
+        let mut namespaces = sender.subscribe();
         let read = (Arc::default(), findings.sync_state());
-        tokio::spawn(follow(read, own.clone(), told, CancellationToken::new()));
+        tokio::spawn(follow(read, own.clone(), sender, CancellationToken::new()));
         tokio::time::sleep(POLL_INTERVAL * 3).await;
         assert_eq!(*namespaces.borrow(), BTreeSet::new());
         findings.ready();
@@ -76,12 +76,12 @@ mod tests {
     #[test]
     fn namespaces_that_ask_for_sidecars_or_have_some_need_the_roots() {
         let mut index = ClusterIndex::default();
-        for (name, said, deleted) in [
+        for (name, label, deleted) in [
             ("asks", "enabled", None),
             ("refuses", "disabled", None),
             ("ends", "enabled", Some("2026-01-01T00:00:00Z")),
         ] {
-            let object = json!({"metadata": {"name": name, "labels": {INJECT_LABEL: said}, "deletionTimestamp": deleted}});
+            let object = json!({"metadata": {"name": name, "labels": {INJECT_LABEL: label}, "deletionTimestamp": deleted}});
             let (name, part) = NamespacePart::reduce(serde_json::from_value(object).unwrap()).unwrap();
             index.namespaces.insert(name, part);
         }

@@ -157,10 +157,10 @@ fn check_port_conflicts(pod: &Value, outbound: &[ExplicitOutboundPort]) -> Resul
     let spec = &pod["spec"];
     let containers = [&spec["containers"], &spec["initContainers"]].into_iter().filter_map(Value::as_array);
     let ports = containers.flatten().filter_map(|container| container["ports"].as_array()).flatten();
-    let mut taken: BTreeSet<u64> = ports.filter_map(|port| port["containerPort"].as_u64()).collect();
+    let mut used_ports: BTreeSet<u64> = ports.filter_map(|port| port["containerPort"].as_u64()).collect();
     let locals = outbound.iter().map(|outbound| outbound.local);
     for port in [SIDECAR_INBOUND_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT].into_iter().chain(locals) {
-        if !taken.insert(port.into()) {
+        if !used_ports.insert(port.into()) {
             return Err(format!("port {port}, which the sidecar needs, is taken"));
         }
     }
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn pod_label_overrides_namespace_label() {
-        let pod = |said: &str| json!({"metadata": {"labels": {INJECT_LABEL: said}}});
+        let pod = |value: &str| json!({"metadata": {"labels": {INJECT_LABEL: value}}});
         let (on, off) = (namespace_metadata(&[(INJECT_LABEL, "enabled")], &[]), NamespaceMetadata::default());
         let is_asked = |pod: &Value, namespace: &NamespaceMetadata| read(pod, namespace).unwrap().is_some();
         assert!(is_asked(&json!({}), &on) && is_asked(&pod("enabled"), &off));
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn unsupported_pod_gets_the_reason() {
         let namespace = namespace_metadata(&[(INJECT_LABEL, "enabled")], &[]);
-        let annotated = |name: &str, said: &str| json!({"metadata": {"annotations": {name: said}}});
+        let annotated = |name: &str, value: &str| json!({"metadata": {"annotations": {name: value}}});
         let table = [
             (json!({"spec": {"hostNetwork": true}}), "hostNetwork"),
             (json!({"spec": {"os": {"name": "windows"}}}), "Windows"),
@@ -275,8 +275,8 @@ mod tests {
             (json!({"spec": {"containers": [{"ports": [{"containerPort": 15001}]}]}}), "port 15001"),
         ];
         for (pod, why) in table {
-            let said = read(&pod, &namespace).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let value = read(&pod, &namespace).unwrap_err();
+            assert!(value.contains(why), "{value}");
         }
         let searches = json!({"searches": ["cluster.local"]});
         let pod = json!({"spec": {"dnsPolicy": "None", "dnsConfig": searches, "serviceAccountName": "web"}});

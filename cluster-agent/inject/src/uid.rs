@@ -30,8 +30,9 @@ impl ProxyUid {
         namespace: &NamespaceMetadata,
         annotation: &str,
     ) -> Result<Self, String> {
-        let taken: BTreeSet<u32> = containers(pod).filter_map(|container| uid_of(pod, container)).collect();
-        let is_free = |uid: &u32| !taken.contains(uid);
+        let used_uids: BTreeSet<u32> =
+            containers(pod).filter_map(|container| uid_of(pod, container)).collect();
+        let is_free = |uid: &u32| !used_uids.contains(uid);
         if !annotation.is_empty() {
             return match annotation.trim().parse::<u32>().ok().filter(|uid| (1..=MAX_UID).contains(uid)) {
                 Some(uid) if is_free(&uid) => Ok(ProxyUid(Some(uid))),

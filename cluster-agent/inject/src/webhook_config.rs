@@ -130,8 +130,9 @@ async fn write_ca_bundle(
         .unwrap_or_default();
     fails_open
         .send_replace(webhooks.iter().all(|webhook| webhook.failure_policy.as_deref() == Some("Ignore")));
-    let is_current =
-        |given: &Option<k8s_openapi::ByteString>| given.as_ref().is_some_and(|b| b.0 == bundle.as_bytes());
+    let is_current = |ca_bundle: &Option<k8s_openapi::ByteString>| {
+        ca_bundle.as_ref().is_some_and(|b| b.0 == bundle.as_bytes())
+    };
     if webhooks.iter().all(|webhook| is_current(&webhook.client_config.ca_bundle)) {
         return Ok(());
     }
@@ -200,8 +201,8 @@ mod tests {
 
     /// A mock API server that has the chart's webhook configuration and stores patches.
     fn api_server() -> (Client, Arc<Mutex<Option<Value>>>) {
-        let kept: Arc<Mutex<Option<Value>>> = Arc::default();
-        let state = kept.clone();
+        let stored: Arc<Mutex<Option<Value>>> = Arc::default();
+        let state = stored.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let state = state.clone();
             async move {
@@ -220,12 +221,12 @@ mod tests {
                 Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
             }
         });
-        (Client::new(service, "default"), kept)
+        (Client::new(service, "default"), stored)
     }
 
     #[tokio::test(start_paused = true)]
     async fn leader_writes_ca_bundle_and_then_agent_is_ready() {
-        let (client, kept) = api_server();
+        let (client, stored) = api_server();
         let trust_domain = "east.fed".parse().unwrap();
         let bundle = Bundle { trust_domain, sequence: 1, refresh_hint_s: 60, roots: vec![vec![1, 2, 3]] };
         let expected = BASE64.encode(roots_config_map::text(&bundle.roots).as_bytes());
@@ -248,11 +249,11 @@ mod tests {
             last_problem.as_ref().is_some_and(|why| why.contains("holds the Lease"))
         };
         last_problem.wait_for(is_not_ours).await.unwrap();
-        assert_eq!(*kept.lock().unwrap(), None, "who does not hold the Lease writes nothing");
+        assert_eq!(*stored.lock().unwrap(), None, "who does not hold the Lease writes nothing");
 
         standing.send_replace(ReplicaRole::Leader { term: 0, until: None, agent: None });
         last_problem.wait_for(Option::is_none).await.unwrap();
-        assert_eq!(*kept.lock().unwrap(), Some(json!(expected)));
+        assert_eq!(*stored.lock().unwrap(), Some(json!(expected)));
         stop.cancel();
         kept_up.await.unwrap();
     }

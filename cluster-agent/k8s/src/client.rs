@@ -211,7 +211,7 @@ mod tests {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (sender, asked) = tokio::sync::mpsc::channel(8);
+        let (sender, requests) = tokio::sync::mpsc::channel(8);
         tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -221,12 +221,12 @@ mod tests {
                 sender.send(String::from_utf8_lossy(&request[..length]).into_owned()).await.unwrap();
             }
         });
-        (address, asked)
+        (address, requests)
     }
 
     #[tokio::test]
     async fn the_proxy_of_a_kubeconfig_is_used_and_named_when_it_refuses() {
-        let (proxy, mut asked) = refusing_proxy().await;
+        let (proxy, mut requests) = refusing_proxy().await;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config");
         let write = |proxy: &str| {
@@ -241,14 +241,14 @@ mod tests {
         write(&format!("http://me:secret@{proxy}"));
         let refused = cluster_uid(&client(&args(&path, None)).await.unwrap()).await.unwrap_err();
         let ClusterUidError::Call(error) = refused else { panic!("{refused}") };
-        let said = error.to_string();
+        let message = error.to_string();
         let expected = format!("the HTTP proxy http://{proxy} refused CONNECT to 127.0.0.1:1: 403 Forbidden");
-        assert!(said.ends_with(&expected), "{said}");
-        let asked = asked.recv().await.unwrap();
-        assert!(asked.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{asked}");
+        assert!(message.ends_with(&expected), "{message}");
+        let requests = requests.recv().await.unwrap();
+        assert!(requests.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{requests}");
 
         write("socks4://me:secret@proxy.example");
-        let said = client(&args(&path, None)).await.err().unwrap().to_string();
-        assert!(said.contains("proxy-url names a proxy of the kind socks4://"), "{said}");
+        let message = client(&args(&path, None)).await.err().unwrap().to_string();
+        assert!(message.contains("proxy-url names a proxy of the kind socks4://"), "{message}");
     }
 }

@@ -229,10 +229,10 @@ impl LeaderElection {
     pub fn role(&self) -> ReplicaRole {
         match &self.term {
             None => ReplicaRole::Follower,
-            Some(held) => ReplicaRole::Leader {
-                term: held.number,
-                until: Some(held.renewed + (LEASE_TTL - LEADER_WRITE_TIMEOUT)),
-                agent: Some(agent(&held.lease)),
+            Some(term) => ReplicaRole::Leader {
+                term: term.number,
+                until: Some(term.renewed + (LEASE_TTL - LEADER_WRITE_TIMEOUT)),
+                agent: Some(agent(&term.lease)),
             },
         }
     }
@@ -295,8 +295,8 @@ impl LeaderElection {
     /// Starts a term one higher than any known, so that a deleted Lease cannot repeat a term. The first term is 0, as
     /// `leaseTransitions` is counted.
     fn begin_term(&self, over: Option<&KubeLeaseRecord>) -> ElectionStep {
-        let known = over.map(|record| record.transitions).max(self.term.as_ref().map(|held| held.number));
-        let term = known.map_or(0, |known| known.saturating_add(1));
+        let last_term = over.map(|record| record.transitions).max(self.term.as_ref().map(|held| held.number));
+        let term = last_term.map_or(0, |last_term| last_term.saturating_add(1));
         ElectionStep::Write { term, over: over.map(|record| record.version.clone()), acquired: None }
     }
 

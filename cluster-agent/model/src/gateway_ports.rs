@@ -106,14 +106,16 @@ impl GatewayPortAllocator {
     /// Records the gateway ports that a service's slices now hold.
     pub fn record(&mut self, service: &ServiceKey, gateway_ports: &GatewayPortMap) {
         let first = GatewayPortKey { service: service.clone(), endpoint: None, port: 0 };
-        let known = self.recorded.range(first..).take_while(|(key, _)| key.service == *service);
-        let known: GatewayPortMap = known.map(|(key, gateway_port)| (key.clone(), *gateway_port)).collect();
-        if known == *gateway_ports {
+        let recorded = self.recorded.range(first..).take_while(|(key, _)| key.service == *service);
+        let recorded: GatewayPortMap =
+            recorded.map(|(key, gateway_port)| (key.clone(), *gateway_port)).collect();
+        if recorded == *gateway_ports {
             return;
         }
         let removed =
-            known.iter().filter(|(key, gateway_port)| gateway_ports.get(*key) != Some(*gateway_port));
-        let added = gateway_ports.iter().filter(|(key, gateway_port)| known.get(*key) != Some(*gateway_port));
+            recorded.iter().filter(|(key, gateway_port)| gateway_ports.get(*key) != Some(*gateway_port));
+        let added =
+            gateway_ports.iter().filter(|(key, gateway_port)| recorded.get(*key) != Some(*gateway_port));
         let mut touched = BTreeSet::new();
         for (key, gateway_port) in removed {
             self.recorded.remove(key);
@@ -176,12 +178,12 @@ impl GatewayPortAllocator {
             if is_more && addressed >= max_endpoints {
                 continue;
             }
-            let mut known = self.recorded.get(key).into_iter().chain(self.granted.get(key)).copied();
-            let known = known
+            let mut existing = self.recorded.get(key).into_iter().chain(self.granted.get(key)).copied();
+            let existing = existing
                 .find(|gateway_port| self.is_free(*gateway_port, key))
                 .or_else(|| self.previous_port(key));
             let Some(gateway_port) =
-                known.or_else(|| allocate_port(key, |gateway_port| self.is_free(gateway_port, key)))
+                existing.or_else(|| allocate_port(key, |gateway_port| self.is_free(gateway_port, key)))
             else {
                 self.granted.remove(key);
                 continue;
@@ -208,7 +210,7 @@ impl GatewayPortAllocator {
         if let Some(first) = self.claims.get(&gateway_port).and_then(BTreeSet::first) {
             return first == key;
         }
-        let is_given = self.granted.iter().any(|(other, given)| *given == gateway_port && other != key);
+        let is_given = self.granted.iter().any(|(other, granted)| *granted == gateway_port && other != key);
         !is_given && self.quarantined.get(&gateway_port).is_none_or(|rest| rest.key == *key)
     }
 

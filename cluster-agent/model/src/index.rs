@@ -78,7 +78,7 @@ pub(crate) fn collect_valid<T, R>(
     field_errors: &mut FieldErrors,
     mut reduce: impl FnMut(usize, T, &mut FieldErrors) -> Result<R, FieldError>,
 ) -> Result<Vec<R>, FieldError> {
-    let (mut good, known) = (Vec::new(), field_errors.len());
+    let (mut good, errors_before) = (Vec::new(), field_errors.len());
     for (at, item) in items.into_iter().enumerate() {
         match reduce(at, item, field_errors) {
             Ok(item) => good.push(item),
@@ -86,7 +86,7 @@ pub(crate) fn collect_valid<T, R>(
         }
     }
     if good.is_empty()
-        && let Some(flaw) = field_errors.drain(known..).next_back()
+        && let Some(flaw) = field_errors.drain(errors_before..).next_back()
     {
         return Err(flaw);
     }
@@ -378,7 +378,7 @@ impl ClusterIndex {
             return AffectedKeys::default();
         }
         let mut touched = self.affected_by_pod(&key);
-        let is_relabelled = self.pods.get(&key).is_some_and(|known| known.labels != pod.labels);
+        let is_relabelled = self.pods.get(&key).is_some_and(|existing| existing.labels != pod.labels);
         touched.policies = is_relabelled && !self.policies.is_empty();
         touched.merge(self.forget_pod(&key));
         for ip in pod.ips.iter().filter(|_| !pod.host_network) {
@@ -461,7 +461,7 @@ impl ClusterIndex {
     /// Finds the pod with this IP address, for a service in `namespace`.
     #[must_use]
     pub fn pod_at(&self, namespace: &Namespace, address: IpAddr) -> Option<(&PodKey, &PodInfo)> {
-        let known = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
+        let pods = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
         // Several pods may share the address until the old ones are seen to end. Prefer a ready one, then one in
         // `namespace`, then the newest.
         known.max_by_key(|(key, pod)| (pod.ready, key.namespace == *namespace, pod.started))

@@ -335,30 +335,32 @@ mod tests {
     #[test]
     fn save_failure_blocks_only_new_imports() {
         let directory = tempfile::tempdir().unwrap();
-        let place = directory.path().join("state");
-        let path = place.join("addresses.json");
-        std::fs::create_dir(&place).unwrap();
+        let state_dir = directory.path().join("state");
+        let path = state_dir.join("addresses.json");
+        std::fs::create_dir(&state_dir).unwrap();
         let mut addresses = AddressAllocator::open(&path, "127.11.200.0/24".parse().unwrap()).unwrap();
         assert_eq!(live(&mut addresses, &["a/x", "a/y"]), 2);
-        let known = all(&addresses, &["a/x", "a/y"]);
+        let before = all(&addresses, &["a/x", "a/y"]);
 
-        std::fs::remove_dir_all(&place).unwrap();
+        std::fs::remove_dir_all(&state_dir).unwrap();
         assert_eq!(live(&mut addresses, &["a/x", "b/new"]), 0);
-        assert_eq!(all(&addresses, &["a/x", "a/y", "b/new"]), [known[0], None, None]);
+        assert_eq!(all(&addresses, &["a/x", "a/y", "b/new"]), [before[0], None, None]);
         assert_eq!(live(&mut addresses, &["a/x", "a/y", "b/new"]), 0);
-        assert_eq!(all(&addresses, &["a/x", "a/y", "b/new"]), [known[0], known[1], None]);
-        let said = format!(
+        assert_eq!(all(&addresses, &["a/x", "a/y", "b/new"]), [before[0], before[1], None]);
+        let expected = format!(
             "{IMPORT_NOT_READY_PREFIX}it has no address yet, because the agent cannot write {}: there is no such file or directory",
             path.display()
         );
-        assert_eq!(addresses.errors(), [(ServiceKey::parse("b/new").unwrap(), said)].into());
+        assert_eq!(addresses.errors(), [(ServiceKey::parse("b/new").unwrap(), expected)].into());
 
-        std::fs::create_dir(&place).unwrap();
+        std::fs::create_dir(&state_dir).unwrap();
         assert!(addresses.is_unsaved());
         assert_eq!(addresses.update(std::iter::empty()).len(), 1, "it is tried again though nothing changed");
         assert!(!addresses.is_unsaved() && addresses.errors().is_empty());
         let assigned = all(&addresses, &["a/x", "a/y", "b/new"]);
-        assert!(assigned[..2] == known && assigned[2].is_some_and(|address| !known.contains(&Some(address))));
+        assert!(
+            assigned[..2] == before && assigned[2].is_some_and(|address| !before.contains(&Some(address)))
+        );
     }
 
     #[test]

@@ -52,9 +52,9 @@ mod tests {
 
     #[test]
     fn long_list_shows_first_names_and_count() {
-        let said = |count: u8| (1..=count).collect::<TruncatedList>().to_string();
+        let format = |count: u8| (1..=count).collect::<TruncatedList>().to_string();
         assert_eq!(
-            [said(0), said(2), said(5), said(7)],
+            [format(0), format(2), format(5), format(7)],
             ["", "1, 2", "1, 2, 3, 4, 5", "1, 2, 3, 4, 5 and 2 more"]
         );
     }

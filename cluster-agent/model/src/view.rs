@@ -293,12 +293,12 @@ impl ViewReceiver {
     /// Keeps a peer's cached bundle if the server sends an older one, which may hold a root that was revoked since.
     fn without_bundle_rollback(&self, item: ViewItem) -> ViewItem {
         let ViewItem::Peer(peer) = &item else { return item };
-        let same = self.cached_view.peer(&peer.name).filter(|held| {
-            peer.is_partner() && (held.id, &held.trust_domain) == (peer.id, &peer.trust_domain)
+        let same = self.cached_view.peer(&peer.name).filter(|cached| {
+            peer.is_partner() && (cached.id, &cached.trust_domain) == (peer.id, &peer.trust_domain)
         });
-        let newer = same.and_then(|held| held.bundle.clone()).filter(|held| {
-            peer.bundle.as_ref().is_some_and(|sent| sent.sequence < held.sequence)
-                && held.sequence <= self.started.0.saturating_add(MAX_SEQUENCE_SKEW_MS)
+        let newer = same.and_then(|cached| cached.bundle.clone()).filter(|cached| {
+            peer.bundle.as_ref().is_some_and(|sent| sent.sequence < cached.sequence)
+                && cached.sequence <= self.started.0.saturating_add(MAX_SEQUENCE_SKEW_MS)
         });
         if newer.is_none() {
             return item;

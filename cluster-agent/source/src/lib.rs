@@ -162,7 +162,7 @@ mod tests {
         let reason = "must be a whole number (line 1234, column 11)";
         let problems: Vec<SourceProblem> =
             (0..25).map(|n| problem(&format!("shop/web-{n}"), "spec.ports[0].port", reason)).collect();
-        let said = service_errors::format_report(&[], &by_service(&problems), &[]);
-        assert_eq!(said.matches(&format!("spec.ports[0].port: {reason}")).count(), 25, "{said}");
+        let report = service_errors::format_report(&[], &by_service(&problems), &[]);
+        assert_eq!(report.matches(&format!("spec.ports[0].port: {reason}")).count(), 25, "{report}");
     }
 }

@@ -180,8 +180,8 @@ mod tests {
     #[test]
     fn unreadable_manifest_directory_is_reported_until_it_recovers() {
         let findings = SourceStatusPublisher::default();
-        let told = findings.errors();
-        let unread = || told.borrow().unread.clone();
+        let errors = findings.errors();
+        let unread = || errors.borrow().unread.clone();
         let away = |kind| UnreadableKinds::from([(kind, "no such directory".to_owned())]);
         findings.unavailable(away(manifests::DIRECTORY));
         findings.problems(vec![]);

@@ -33,9 +33,9 @@ impl AddressSource {
     ) -> Vec<ServiceKey> {
         match self {
             AddressSource::LocalRange(addresses, errors) => {
-                let given = addresses.update(changed.addressed(cached_view));
+                let assigned = addresses.update(changed.addressed(cached_view));
                 watch_ext::send_if_changed(errors, Arc::new(addresses.errors()));
-                given
+                assigned
             }
             AddressSource::ApiServer(receiver, last) => {
                 let now = receiver.borrow_and_update().clone();

@@ -75,15 +75,15 @@ pub(super) async fn run_catalog_builder(
 }
 
 /// Logs how many services still have endpoints on unreachable nodes after an outage.
-fn log_outage_end(kept: AffectedKeys) -> AffectedKeys {
-    if !kept.services.is_empty() {
-        let services = kept.services.len();
+fn log_outage_end(affected: AffectedKeys) -> AffectedKeys {
+    if !affected.services.is_empty() {
+        let services = affected.services.len();
         tracing::warn!(
             services,
             "some nodes did not recover after an outage: treating their endpoints as not ready"
         );
     }
-    kept
+    affected
 }
 
 #[cfg(test)]
@@ -109,8 +109,8 @@ mod tests {
             let IndexedObject::Pod(agent, _) = pod(None) else { unreachable!() };
             let at = (Arc::default(), Some(agent));
             let stop = CancellationToken::new();
-            let told = (SourceStatusPublisher::default(), PodInfoPublisher::default());
-            tokio::spawn(run_catalog_builder(events, at, Arc::new(own()), published, told, stop));
+            let publishers = (SourceStatusPublisher::default(), PodInfoPublisher::default());
+            tokio::spawn(run_catalog_builder(events, at, Arc::new(own()), published, publishers, stop));
             let parts = [facts(ServiceKind::ClusterIp), export(), pod(None), served(true)];
             let this = CatalogFixture { source, catalog };
             this.send(SourceEvent::Changed(parts.map(IndexChange::Put).to_vec())).await;

@@ -100,7 +100,7 @@ mod tests {
         tasks.close();
         tasks.wait().await;
         assert!(stop.is_cancelled());
-        let said = tasks.outcome().unwrap_err().to_string();
-        assert!(said.contains("app/tasks.rs:"), "{said}");
+        let message = tasks.outcome().unwrap_err().to_string();
+        assert!(message.contains("app/tasks.rs:"), "{message}");
     }
 }

@@ -64,7 +64,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     healthy.sort_by_key(|proxy| proxy.role != ProxyRole::Gateway);
     let mut failures = window.failures.snapshot(now);
     failures.sort_by_key(|failure| Reverse(failure.count));
-    unknown_services.sort_by_key(|asked| Reverse(asked.count));
+    unknown_services.sort_by_key(|lookup| Reverse(lookup.count));
 
     let ranges: usize = pod_ranges.iter().map(|range| range.to_string().len() + ENTRY_OVERHEAD_BYTES).sum();
     let mut left = MAX_SUMMARY_BYTES - RESERVED_BYTES - ranges;

@@ -81,10 +81,10 @@ fn failure_is_new_once_and_keeps_its_start_time() {
         "another proxy says the same"
     );
     assert!(window.record(1, &stats(vec![failure("a"), failure("b")], vec![]), 65 * SECOND));
-    let told = summarize(&mut window, SummaryExtras::default(), 80 * SECOND).failures;
+    let failures = summarize(&mut window, SummaryExtras::default(), 80 * SECOND).failures;
     let of = |f: &CallFailure| (f.address.clone(), f.count, f.last_ms, f.first_ms);
     let expected = [("a".to_owned(), 4, 15_100, 70_300), ("b".to_owned(), 2, 15_100, 15_300)];
-    assert_eq!(told.iter().map(of).collect::<Vec<_>>(), expected);
+    assert_eq!(failures.iter().map(of).collect::<Vec<_>>(), expected);
 }
 
 #[test]
@@ -99,16 +99,16 @@ fn proxy_is_lost_unless_it_reconnects_or_its_pod_is_deleted() {
     // No summary is built for a while.
     (1..4).for_each(|id| window.disconnected(id, 10 * SECOND));
     let back = BTreeMap::from([(9, proxy("shop/back", 3, 3))]);
-    let mut told = |now: u64| -> Vec<(String, Option<u64>, String)> {
+    let mut proxies_at = |now: u64| -> Vec<(String, Option<u64>, String)> {
         window.sync_proxies(&back, ended, now);
         let proxies = summarize(&mut window, SummaryExtras::default(), now).proxies;
         proxies.into_iter().map(|p| (p.pod, p.disconnected_ms, p.version)).collect()
     };
     let here = ("shop/back".to_owned(), None, String::new());
-    assert_eq!(told(12 * SECOND), std::slice::from_ref(&here), "it may come back at once");
+    assert_eq!(proxies_at(12 * SECOND), std::slice::from_ref(&here), "it may come back at once");
     let lost = ("shop/lost".to_owned(), Some(20 * SECOND), "9.9".to_owned());
-    assert_eq!(told(30 * SECOND), [lost, here.clone()]);
-    assert_eq!(told(611 * SECOND), [here]);
+    assert_eq!(proxies_at(30 * SECOND), [lost, here.clone()]);
+    assert_eq!(proxies_at(611 * SECOND), [here]);
 }
 
 #[test]
@@ -127,11 +127,11 @@ fn a_gateway_is_known_by_its_pod_or_else_by_its_address() {
     window.sync_proxies(&BTreeMap::from([(1, one.clone()), (2, one.clone()), (3, other)]), |_| false, 0);
     window.sync_proxies(&BTreeMap::from([(2, one)]), |_| false, SECOND);
     let proxies = summarize(&mut window, SummaryExtras::default(), 20 * SECOND).proxies;
-    let told: Vec<(&str, bool)> =
+    let reported: Vec<(&str, bool)> =
         proxies.iter().map(|p| (p.pod.as_str(), p.disconnected_ms.is_some())).collect();
     let outside = "spiffe://east.fed/sealane/gateway";
     let expected = [("sealane-system/gateway-a", true), (outside, true), ("sealane-system/gateway-b", false)];
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
 }
 
 #[test]
@@ -194,14 +194,14 @@ async fn summary_is_periodic_and_early_on_new_failure() {
     let fails = |location: &str| {
         connection_stats.record(1, stats(vec![failure(location)], vec![]).to_wire(), &RwLock::default());
     };
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for location in [None, None, Some("a"), Some("a"), Some("b")] {
         location.into_iter().for_each(fails);
         pace.due().await;
         pace.mark_sent();
-        told.push(begun.elapsed().as_secs());
+        reported.push(begun.elapsed().as_secs());
     }
-    assert_eq!(told, [0, 10, 11, 21, 22]);
+    assert_eq!(reported, [0, 10, 11, 21, 22]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -209,21 +209,21 @@ async fn summary_is_early_on_source_errors_and_lost_proxies() {
     let (connection_stats, findings) = (ProxyStatsCollector::default(), SourceStatusPublisher::default());
     let (mut pace, begun) =
         (SummarySchedule::new(&connection_stats, findings.sync_state()), tokio::time::Instant::now());
-    let mut told = async || {
+    let mut next_report = async || {
         pace.due().await;
         pace.mark_sent();
         begun.elapsed().as_secs()
     };
     let unreadable = || findings.unavailable([("pods", "forbidden".to_owned())].into());
-    assert_eq!(told().await, 0);
+    assert_eq!(next_report().await, 0);
     sleep(Duration::from_secs(2)).await;
     unreadable();
-    assert_eq!(told().await, 3);
+    assert_eq!(next_report().await, 3);
     unreadable();
-    assert_eq!(told().await, 13, "the same again is no news");
+    assert_eq!(next_report().await, 13, "the same again is no news");
     sleep(Duration::from_secs(2)).await;
     connection_stats.timed_out(1);
-    assert_eq!([told().await, told().await], [23, 25]);
+    assert_eq!([next_report().await, next_report().await], [23, 25]);
 }
 
 #[test]
@@ -245,8 +245,8 @@ fn timed_out_proxy_is_lost_with_error_and_closed_one_without() {
 fn proxy_stats_accumulate_in_totals() {
     let connection_stats = ProxyStatsCollector::default();
     for proxy in [1, 2] {
-        let said = stats(vec![failure("a")], vec![traffic("cart", 3)]);
-        connection_stats.record(proxy, said.to_wire(), &RwLock::default());
+        let report = stats(vec![failure("a")], vec![traffic("cart", 3)]);
+        connection_stats.record(proxy, report.to_wire(), &RwLock::default());
     }
     let text = connection_stats.totals().lock().unwrap().text("sealane_agent");
     let calls = "{cluster=\"west\",service=\"shop/cart\",direction=\"outbound\"} 6";
@@ -266,6 +266,6 @@ fn inbound_failure_names_the_pod() {
         at(ConnectionSide::Calling, here),
     ];
     name_pods(&mut failures, &index);
-    let places = failures.map(|failure| failure.address);
-    assert_eq!(places, ["10.1.0.1:80 (pod shop/web-0)", elsewhere, here]);
+    let addresses = failures.map(|failure| failure.address);
+    assert_eq!(addresses, ["10.1.0.1:80 (pod shop/web-0)", elsewhere, here]);
 }

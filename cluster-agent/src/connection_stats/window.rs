@@ -51,20 +51,20 @@ impl StatsWindow {
     pub fn disconnected(&mut self, proxy: u64, now: u64) {
         self.reported.remove(&proxy);
         self.pods.remove(&proxy);
-        let known = self.proxies.remove(&proxy);
-        self.mark_lost(known, now);
+        let tracked = self.proxies.remove(&proxy);
+        self.mark_lost(tracked, now);
     }
 
     /// Records a disconnect by timeout. This is an error, because a proxy that is replaced closes its connection.
     pub fn timed_out(&mut self, proxy: u64, now: u64) {
-        if let Some(known) = self.proxies.get_mut(&proxy) {
-            UNRESPONSIVE_PROXY_ERROR.clone_into(&mut known.status.error);
+        if let Some(tracked) = self.proxies.get_mut(&proxy) {
+            UNRESPONSIVE_PROXY_ERROR.clone_into(&mut tracked.status.error);
         }
         self.disconnected(proxy, now);
     }
 
-    fn mark_lost(&mut self, known: impl IntoIterator<Item = TrackedProxy>, now: u64) {
-        self.lost.extend(known.into_iter().map(|known| (now, known)));
+    fn mark_lost(&mut self, tracked: impl IntoIterator<Item = TrackedProxy>, now: u64) {
+        self.lost.extend(tracked.into_iter().map(|tracked| (now, tracked)));
         let too_many = self.lost.len().saturating_sub(MAX_LOST_PROXIES);
         self.lost.drain(..too_many);
     }
@@ -95,7 +95,7 @@ impl StatsWindow {
     ) {
         let mut before = std::mem::take(&mut self.proxies);
         for (id, status) in proxies {
-            let pending_version = before.remove(id).and_then(|known| known.pending_version);
+            let pending_version = before.remove(id).and_then(|tracked| tracked.pending_version);
             let reported = self.reported.get(id).cloned().unwrap_or_default();
             let pending_version =
                 pending_version.filter(|(version, _)| status.applied_version < *version).or_else(|| {
@@ -106,11 +106,11 @@ impl StatsWindow {
             self.proxies.insert(*id, TrackedProxy { status, reported, pending_version });
         }
         self.mark_lost(before.into_values(), now);
-        let here: BTreeSet<_> = self.proxies.values().map(|known| reconnect_key(&known.status)).collect();
-        self.lost.retain(|(since, known)| {
+        let here: BTreeSet<_> = self.proxies.values().map(|tracked| reconnect_key(&tracked.status)).collect();
+        self.lost.retain(|(since, tracked)| {
             let is_lost = now.saturating_sub(*since) < LOST_PROXY_TTL_MS
-                && !here.contains(&reconnect_key(&known.status));
-            is_lost && !is_pod_deleted(&known.status)
+                && !here.contains(&reconnect_key(&tracked.status));
+            is_lost && !is_pod_deleted(&tracked.status)
         });
     }
 
@@ -124,10 +124,10 @@ impl StatsWindow {
 
     /// The connected and lost proxies, as last seen.
     pub(super) fn proxies(&self, now: u64) -> Vec<ProxySummary> {
-        let lost = self.lost.iter().map(|(since, known)| (known, Some(now.saturating_sub(*since))));
+        let lost = self.lost.iter().map(|(since, tracked)| (tracked, Some(now.saturating_sub(*since))));
         let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= PROXY_GRACE_PERIOD_MS));
-        let here = self.proxies.values().map(|known| (known, None));
-        lost.chain(here).map(|(known, lost_ms)| known.reported(lost_ms, now)).collect()
+        let here = self.proxies.values().map(|tracked| (tracked, None));
+        lost.chain(here).map(|(tracked, lost_ms)| tracked.reported(lost_ms, now)).collect()
     }
 
     fn expire(&mut self, now: u64) {

@@ -13,10 +13,10 @@ pub(crate) fn check(zone: Option<&DnsZone>, packet: &[u8]) {
         assert!(reply.bytes.len() <= limit, "{} bytes of {limit}", reply.bytes.len());
         assert_eq!(reply.bytes[..2], packet[..2], "the message ID");
         assert!(reply.bytes[2] & 0x80 != 0, "the response flag is not set");
-        let asked = Message::from_vec(&reply.bytes).expect("the response parses").queries;
+        let queries = Message::from_vec(&reply.bytes).expect("the response parses").queries;
         if reply.code == ResponseCode::NoError || reply.code == ResponseCode::NXDomain {
-            assert!(zone.is_some() && asked.len() == 1, "{} questions", asked.len());
-            let length: usize = asked[0].name.iter().map(|label| label.len() + 1).sum();
+            assert!(zone.is_some() && queries.len() == 1, "{} questions", queries.len());
+            let length: usize = queries[0].name.iter().map(|label| label.len() + 1).sum();
             assert_eq!(reply.bytes[12..12 + length], packet[12..12 + length], "the question's letters");
         }
     }

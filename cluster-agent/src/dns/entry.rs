@@ -112,11 +112,11 @@ fn reachable_endpoints(
             let carried = |port: &&Port| port.protocol == Protocol::Tcp && weights.contains_key(&port.name);
             let ports = outbound.import.ports.iter().filter(carried);
             let ports: BTreeMap<PortName, u16> = ports.map(|port| (port.name.clone(), port.port)).collect();
-            let known = endpoints.iter().filter_map(|(id, hostname)| {
+            let instances = endpoints.iter().filter_map(|(id, hostname)| {
                 let address = *outbound.instances.get(id)?;
                 Some((host(hostname.as_ref(), address), address, ports.clone()))
             });
-            known.collect()
+            instances.collect()
         }
     }
 }

@@ -76,7 +76,7 @@ pub fn respond(
     let answer = request.answer(zone, rotation);
     let limit = match (transport, request.edns) {
         (DnsTransport::Tcp, _) => u16::MAX,
-        (DnsTransport::Udp, Some(asked)) => asked.payload.clamp(MAX_PLAIN_UDP_BYTES, MAX_UDP_BYTES),
+        (DnsTransport::Udp, Some(edns)) => edns.payload.clamp(MAX_PLAIN_UDP_BYTES, MAX_UDP_BYTES),
         (DnsTransport::Udp, None) => MAX_PLAIN_UDP_BYTES,
     };
     let (code, kind) = (answer.code, request.question.as_ref().map(Query::query_type));
@@ -107,7 +107,7 @@ impl DnsRequest {
         let Some(question) = self.question.as_ref().filter(|_| self.well_formed) else {
             return DnsAnswer::without_records(ResponseCode::FormErr);
         };
-        if self.edns.is_some_and(|asked| asked.version > 0) {
+        if self.edns.is_some_and(|edns| edns.version > 0) {
             return DnsAnswer::without_records(ResponseCode::BADVERS);
         }
         if question.query_class() != DNSClass::IN || !answer::is_in_zone(question.name()) {
@@ -120,19 +120,19 @@ impl DnsRequest {
     }
 
     fn reply(&self, answer: DnsAnswer) -> Message {
-        let asked = &self.header.metadata;
-        let mut message = Message::response(asked.id, asked.op_code);
-        message.metadata.recursion_desired = asked.recursion_desired;
-        message.metadata.checking_disabled = asked.checking_disabled;
+        let request = &self.header.metadata;
+        let mut message = Message::response(request.id, request.op_code);
+        message.metadata.recursion_desired = request.recursion_desired;
+        message.metadata.checking_disabled = request.checking_disabled;
         message.metadata.authoritative = answer.authoritative;
         message.metadata.response_code = answer.code;
         message.queries.extend(self.question.clone());
         message.answers = answer.answers;
         message.authorities = answer.authorities;
         message.additionals = answer.additionals;
-        message.edns = self.edns.map(|asked| {
+        message.edns = self.edns.map(|request| {
             let mut edns = Edns::new();
-            edns.set_max_payload(MAX_UDP_BYTES).set_dnssec_ok(asked.dnssec_ok);
+            edns.set_max_payload(MAX_UDP_BYTES).set_dnssec_ok(request.dnssec_ok);
             edns
         });
         message

@@ -356,11 +356,11 @@ fn pending_address_is_servfail() {
 
 #[test]
 fn unassigned_family_is_nodata() {
-    let of = |families: &[IpFamily], given: AssignedAddresses| {
+    let of = |families: &[IpFamily], assigned: AssignedAddresses| {
         let import = Import { ip_families: families.to_vec(), ..Import::clone(&import("shop/web", vec![])) };
         let zone = zone(vec![(
             name("shop/web"),
-            Arc::new(OutboundService::of(Arc::new(import), given, TrafficPolicy::Local)),
+            Arc::new(OutboundService::of(Arc::new(import), assigned, TrafficPolicy::Local)),
         )]);
         ["A", "AAAA"].map(|kind| ask(&zone, &format!("web.shop.svc.clusterset.local {kind}")))
     };
@@ -371,9 +371,9 @@ fn unassigned_family_is_nodata() {
     assert_eq!(of(&[v4, v6], AssignedAddresses::default()), [unknown(), unknown()]);
     let never = AssignedAddresses { settled: true, ..AssignedAddresses::default() };
     assert_eq!(of(&[v6], never), [none(), none()], "this cluster has no such addresses");
-    let given = AssignedAddresses::provisional(vec!["10.96.0.7".parse().unwrap()]);
+    let assigned = AssignedAddresses::provisional(vec!["10.96.0.7".parse().unwrap()]);
     let one = "NoError\nan web.shop.svc.clusterset.local. A 10.96.0.7".to_owned();
-    assert_eq!(of(&[v4, v6], given), [one, none()]);
+    assert_eq!(of(&[v4, v6], assigned), [one, none()]);
 }
 
 #[test]
@@ -403,8 +403,8 @@ fn the_longest_names_are_answered() {
 fn endpoints_without_a_name_of_their_own_are_found_by_the_service() {
     let long = "a".repeat(63);
     let service = format!("{long}/{long}");
-    let places = vec![direct(&long, Some(&long), "10.1.0.1"), direct("west", Some("b"), "10.1.0.2")];
-    let pets = outbound(&service, ServiceType::Headless, ports(), places, &[]);
+    let candidates = vec![direct(&long, Some(&long), "10.1.0.1"), direct("west", Some("b"), "10.1.0.2")];
+    let pets = outbound(&service, ServiceType::Headless, ports(), candidates, &[]);
     let zone = DnsZone::new(common(&[&long], vec![pets]), &[]);
     let owner = format!("{long}.{long}.svc.clusterset.local");
     let answered = ask(&zone, &format!("{owner} A"));

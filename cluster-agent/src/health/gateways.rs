@@ -82,7 +82,7 @@ impl GatewayLivenessSource {
 fn best_states(states: impl Iterator<Item = (Option<SocketAddr>, GatewayState)>) -> GatewayStates {
     let mut best = GatewayStates::new();
     for (address, state) in states {
-        best.entry(address).and_modify(|known| *known = state.max(*known)).or_insert(state);
+        best.entry(address).and_modify(|current| *current = state.max(*current)).or_insert(state);
     }
     best
 }

@@ -525,10 +525,10 @@ fn ignore_deleted_pod(refusal: Refusal) -> Result<(), Refusal> {
 fn merge(probes: &mut Vec<LaneProbeResult>, probe: LaneProbeResult) {
     match probes.iter_mut().find(|p| p.cluster == probe.cluster) {
         None => probes.push(probe),
-        Some(known) if known.result.is_err() => *known = probe,
-        Some(known) => {
-            if let (Ok(old), Ok(new)) = (&known.result, &probe.result) {
-                known.result = Ok((*old).min(*new));
+        Some(existing) if existing.result.is_err() => *existing = probe,
+        Some(existing) => {
+            if let (Ok(old), Ok(new)) = (&existing.result, &probe.result) {
+                existing.result = Ok((*old).min(*new));
             }
         }
     }

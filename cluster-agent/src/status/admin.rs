@@ -188,20 +188,20 @@ mod tests {
         let waiting = StartupStatus::new(&args);
         let admin = AdminState::new(waiting.clone());
         waiting.set_reason("waiting for this".to_owned());
-        let asked = async |path| {
+        let get = async |path| {
             let answer = admin.respond(&Method::GET, path);
             let (status, body) = (answer.status().as_u16(), answer.into_body().collect().await.unwrap());
             (status, String::from_utf8(body.to_bytes().to_vec()).unwrap())
         };
-        assert_eq!(asked("/livez").await, (200, "ok\n".to_owned()));
+        assert_eq!(get("/livez").await, (200, "ok\n".to_owned()));
         for path in ["/readyz", "/metrics"] {
-            assert_eq!(asked(path).await, (503, "waiting for this\n".to_owned()));
+            assert_eq!(get(path).await, (503, "waiting for this\n".to_owned()));
         }
-        let (status, body) = asked("/status").await;
-        let shown: serde_json::Value = serde_json::from_str(&body).unwrap();
-        assert_eq!((status, shown["cluster"].as_str()), (200, Some("east")));
-        assert_eq!(shown["not_ready"], "waiting for this");
-        assert_eq!(asked("/other").await.0, 404);
+        let (status, body) = get("/status").await;
+        let json: serde_json::Value = serde_json::from_str(&body).unwrap();
+        assert_eq!((status, json["cluster"].as_str()), (200, Some("east")));
+        assert_eq!(json["not_ready"], "waiting for this");
+        assert_eq!(get("/other").await.0, 404);
     }
 
     #[test]

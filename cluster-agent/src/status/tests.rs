@@ -246,8 +246,8 @@ fn an_agent_is_not_ready_while_new_pods_get_no_sidecar() {
         let (sync_state, dns) = (findings.sync_state(), receiver_of(None));
         let receivers =
             StatusReceivers { sync_state, dns, injection: receiver_of(injection), ..reporter().receivers };
-        let held = CachedView { origin: ViewOrigin::Disk, ..CachedView::empty() };
-        StatusReporter { receivers, cached_view: receiver_of(Arc::new(held)), ..reporter() }.not_ready()
+        let cached = CachedView { origin: ViewOrigin::Disk, ..CachedView::empty() };
+        StatusReporter { receivers, cached_view: receiver_of(Arc::new(cached)), ..reporter() }.not_ready()
     };
     assert_eq!(with(None), None);
     assert_eq!(with(Some("no certificate".to_owned())).as_deref(), Some("no certificate"));

@@ -46,8 +46,8 @@ impl StatusJsonCache {
     ) -> serde_json::Result<()> {
         let mut touched: BTreeSet<ServiceKey> = changed(&self.shards, shards).cloned().collect();
         if !Arc::ptr_eq(&self.refused, &refused) {
-            let known = self.refused.keys().chain(refused.keys());
-            touched.extend(known.filter(|key| self.refused.get(*key) != refused.get(*key)).cloned());
+            let keys = self.refused.keys().chain(refused.keys());
+            touched.extend(keys.filter(|key| self.refused.get(*key) != refused.get(*key)).cloned());
         }
         for service in &touched {
             let name = service.to_string();

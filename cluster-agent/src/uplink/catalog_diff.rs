@@ -184,13 +184,13 @@ fn shard_diff(
     if old.is_none_or(|o| o.export != new.export) {
         out.push(CatalogChange::PutExport { service: service.clone(), export: new.export.clone() });
     }
-    let known = |id: &EndpointId| old.and_then(|o| o.backends.get(id)).map(|b| &b.endpoint);
+    let previous = |id: &EndpointId| old.and_then(|o| o.backends.get(id)).map(|b| &b.endpoint);
     let gone = old.into_iter().flat_map(|o| o.backends.keys()).filter(|id| !new.backends.contains_key(*id));
     let ids: BTreeSet<EndpointId> = gone.cloned().collect();
     if !ids.is_empty() {
         out.push(CatalogChange::RemoveEndpoints { service: service.clone(), ids });
     }
-    put_endpoints(service, new.endpoints().filter(|e| known(&e.id) != Some(e)), out);
+    put_endpoints(service, new.endpoints().filter(|e| previous(&e.id) != Some(e)), out);
 }
 
 fn put_endpoints<'a>(

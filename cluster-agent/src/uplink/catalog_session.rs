@@ -152,8 +152,8 @@ impl CatalogUploadSession {
     /// The fully acknowledged catalog and its revision, if not yet returned.
     pub(super) fn take_acknowledged(&mut self) -> Option<(Arc<LocalCatalog>, Revision)> {
         let sent = &self.sent.catalog;
-        let known = self.settled.as_ref().is_some_and(|settled| Arc::ptr_eq(settled, sent));
-        if known || !self.synced || !self.queue.is_empty() || self.in_flight.is_some() {
+        let is_settled = self.settled.as_ref().is_some_and(|settled| Arc::ptr_eq(settled, sent));
+        if is_settled || !self.synced || !self.queue.is_empty() || self.in_flight.is_some() {
             return None;
         }
         self.settled = Some(sent.clone());

@@ -387,8 +387,8 @@ mod tests {
             tonic::Code::FailedPrecondition,
             "fenced: a newer session writes this catalog"
         )));
-        let held = "held: agent instance 01 holds the session of this cluster";
-        assert!(!pauses(status(tonic::Code::FailedPrecondition, held)));
+        let message = "held: agent instance 01 holds the session of this cluster";
+        assert!(!pauses(status(tonic::Code::FailedPrecondition, message)));
         assert!(!pauses(status(tonic::Code::FailedPrecondition, "expected write 2, got 3")));
         assert!(!pauses(status(tonic::Code::Unavailable, "no leader")));
     }
@@ -396,24 +396,24 @@ mod tests {
     #[test]
     fn agent_overtakes_its_own_later_session_after_lease_ttl() {
         let (own, other) = (InstanceId([1; 16]), InstanceId([2; 16]));
-        let held = |by: InstanceId| {
+        let fenced = |by: InstanceId| {
             let error = SessionError::Fenced { by, since_ms: 9 };
             UplinkError::from(tonic::Status::failed_precondition(format!("held: {error}")))
         };
         let begun = Instant::now();
         let after = |duration| begun + duration;
         let mut stale_term = StaleTermDetector::default();
-        assert!(!stale_term.observe(&held(own), own, true, begun));
-        assert!(!stale_term.observe(&held(own), own, true, after(leader_election::LEASE_TTL)));
+        assert!(!stale_term.observe(&fenced(own), own, true, begun));
+        assert!(!stale_term.observe(&fenced(own), own, true, after(leader_election::LEASE_TTL)));
         assert!(stale_term.observe(
-            &held(own),
+            &fenced(own),
             own,
             true,
             after(leader_election::LEASE_TTL + INITIAL_RECONNECT_BACKOFF)
         ));
         // A replica that may not write may have been replaced, and a copy of this agent is a different instance.
-        assert!(!stale_term.observe(&held(own), own, false, after(2 * leader_election::LEASE_TTL)));
-        assert!(!stale_term.observe(&held(other), own, true, after(3 * leader_election::LEASE_TTL)));
-        assert!(!stale_term.observe(&held(other), own, true, after(5 * leader_election::LEASE_TTL)));
+        assert!(!stale_term.observe(&fenced(own), own, false, after(2 * leader_election::LEASE_TTL)));
+        assert!(!stale_term.observe(&fenced(other), own, true, after(3 * leader_election::LEASE_TTL)));
+        assert!(!stale_term.observe(&fenced(other), own, true, after(5 * leader_election::LEASE_TTL)));
     }
 }

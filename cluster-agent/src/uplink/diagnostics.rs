@@ -200,8 +200,8 @@ fn newest(mut lines: Vec<String>) -> Vec<String> {
         left = left.saturating_sub(line.len());
         fits
     };
-    let kept = lines.iter().rev().take_while(fits).count();
-    lines.split_off(lines.len() - kept)
+    let count = lines.iter().rev().take_while(fits).count();
+    lines.split_off(lines.len() - count)
 }
 
 /// Sends one program's log. `more` means that other logs follow.
@@ -320,8 +320,8 @@ mod tests {
     #[test]
     fn log_is_truncated_to_newest_lines() {
         let lines: Vec<String> = (0..100).map(|n| format!("{n:0>1000}")).collect();
-        let kept = newest(lines.clone());
-        assert_eq!(kept[..], lines[lines.len() - MAX_LOG_BYTES_PER_PROGRAM / 1000..]);
+        let retained = newest(lines.clone());
+        assert_eq!(retained[..], lines[lines.len() - MAX_LOG_BYTES_PER_PROGRAM / 1000..]);
         assert_eq!(newest(lines[..3].to_vec()), lines[..3]);
     }
 }

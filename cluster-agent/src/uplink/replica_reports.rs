@@ -137,9 +137,9 @@ mod tests {
             let missing = self.data.is_none().then_some(StatusCode::NOT_FOUND);
             if let Some(code) = refused.or(missing) {
                 let reason = if code == StatusCode::CONFLICT { "Conflict" } else { "NotFound" };
-                let said =
+                let status =
                     json!({"status": "Failure", "message": reason, "reason": reason, "code": code.as_u16()});
-                return (code, said);
+                return (code, status);
             }
             if let Some(written) = written {
                 self.data = Some(written["data"].clone());

@@ -59,11 +59,11 @@ impl ServiceErrorReceivers {
         let sink_errors = BTreeMap::clone(&self.sink_errors.borrow_and_update());
         for (service, why) in refused.chain(sink_errors) {
             // Errors that block the service come first.
-            let said = all.entry(service).or_default();
-            *said = if said.is_empty() { why } else { format!("{why}; {said}") };
+            let message = all.entry(service).or_default();
+            *message = if message.is_empty() { why } else { format!("{why}; {message}") };
         }
-        let said = service_errors::format_report(&errors.unread, &all, &errors.others);
-        service_errors::append_access_lines(said, &self.access.borrow_and_update())
+        let message = service_errors::format_report(&errors.unread, &all, &errors.others);
+        service_errors::append_access_lines(message, &self.access.borrow_and_update())
     }
 }
 

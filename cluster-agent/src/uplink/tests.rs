@@ -249,10 +249,10 @@ impl UplinkFixture {
     }
 
     /// Runs the view stream, starting from this view.
-    fn watching(&self, held: &watch::Sender<Arc<CachedView>>, leadership: Leadership) {
+    fn watching(&self, cached: &watch::Sender<Arc<CachedView>>, leadership: Leadership) {
         let watch = ViewWatchLoop {
             store: self.store.clone(),
-            cached_view: held.clone(),
+            cached_view: cached.clone(),
             leadership,
             service_errors: ServiceErrorReceivers {
                 source_errors: SourceStatusPublisher::default().errors(),
@@ -405,8 +405,8 @@ async fn refused_resume_falls_back_to_digests_and_old_revision_is_rejected() {
     let mut script = UplinkFixture::begin(Duration::from_secs(600)).await;
     let (a, b) = (exported("shop/a", &["west"]), exported("shop/b", &["west"]));
     let start = sealane_agent_model::proxy_config::testing::held(5, vec![a.clone()]);
-    let held = watch::Sender::new(Arc::new(CachedView { origin: ViewOrigin::Disk, ..start }));
-    script.watching(&held, Leadership::single_replica());
+    let cached = watch::Sender::new(Arc::new(CachedView { origin: ViewOrigin::Disk, ..start }));
+    script.watching(&cached, Leadership::single_replica());
 
     let mut stream_end = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = stream_end.next().await.kind else {
@@ -436,7 +436,7 @@ async fn refused_resume_falls_back_to_digests_and_old_revision_is_rejected() {
     };
     assert_eq!((applied.revision, applied.error), (Some(at(7).to_wire()), String::new()));
     let expected = sealane_agent_model::proxy_config::testing::held(7, vec![a, b]).items;
-    assert_eq!((held.borrow().revision, held.borrow().items.clone()), (at(7), expected.clone()));
+    assert_eq!((cached.borrow().revision, cached.borrow().items.clone()), (at(7), expected.clone()));
 
     stream_end.reply(synced(6)).await;
     let Some(watch_request::Kind::Applied(refused)) = stream_end.next().await.kind else {
@@ -444,7 +444,7 @@ async fn refused_resume_falls_back_to_digests_and_old_revision_is_rejected() {
     };
     assert!(refused.error.contains("behind"), "{}", refused.error);
     until("the refusal is told", || script.stream_error().is_some_and(|e| e.contains("behind"))).await;
-    assert_eq!(held.borrow().items, expected, "the last view stands");
+    assert_eq!(cached.borrow().items, expected, "the last view stands");
     let mut later = script.watch().await;
     assert!(matches!(later.next().await.kind, Some(watch_request::Kind::Subscribe(_))), "and it tries again");
 }
@@ -452,9 +452,9 @@ async fn refused_resume_falls_back_to_digests_and_old_revision_is_rejected() {
 #[tokio::test]
 async fn service_errors_are_sent_on_change_and_on_every_new_stream() {
     let mut script = UplinkFixture::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
-    script.watching(&held, Leadership::single_replica());
-    let told = async |stream_end: &mut ScriptedWatchStream| match stream_end.next().await.kind {
+    let cached = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
+    script.watching(&cached, Leadership::single_replica());
+    let next_applied = async |stream_end: &mut ScriptedWatchStream| match stream_end.next().await.kind {
         Some(watch_request::Kind::Applied(applied)) => (applied.revision.unwrap(), applied.error),
         other => panic!("{other:?}"),
     };
@@ -463,15 +463,15 @@ async fn service_errors_are_sent_on_change_and_on_every_new_stream() {
     let troubles = Arc::new(BTreeMap::from([(name("shop/web"), "somebody's is in the way".to_owned())]));
     script.shown.send_replace(troubles);
     let in_the_way = "shop/web: somebody's is in the way".to_owned();
-    assert_eq!(told(&mut stream_end).await, (at(5).to_wire(), in_the_way.clone()));
+    assert_eq!(next_applied(&mut stream_end).await, (at(5).to_wire(), in_the_way.clone()));
     let refusal = Refusal { code: RefusalCode::Forbidden, message: "not granted".to_owned() };
     script.answered(at(6), Some(refusal));
     let both = format!("shop/a: the federation refuses the export: not granted\n{in_the_way}");
-    assert_eq!(told(&mut stream_end).await, (at(5).to_wire(), both.clone()));
+    assert_eq!(next_applied(&mut stream_end).await, (at(5).to_wire(), both.clone()));
     stream_end.answers.send(Err(Refused::unavailable("this server shuts down"))).await.unwrap();
     let mut later = script.watch().await;
     assert!(matches!(later.next().await.kind, Some(watch_request::Kind::Subscribe(_))));
-    assert_eq!(told(&mut later).await.1, both, "a server that did not hear of it");
+    assert_eq!(next_applied(&mut later).await.1, both, "a server that did not hear of it");
     script.shown.send_replace(Arc::default());
     script.answered(at(7), None);
     until_reported(&mut later, "").await;
@@ -480,15 +480,15 @@ async fn service_errors_are_sent_on_change_and_on_every_new_stream() {
 #[tokio::test]
 async fn only_the_leader_reports_service_errors() {
     let mut script = UplinkFixture::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
+    let cached = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     let standing = watch::Sender::new(ReplicaRole::Follower);
-    script.watching(&held, Leadership::new(standing.subscribe()));
+    script.watching(&cached, Leadership::new(standing.subscribe()));
     let mut stream_end = script.watch().await;
     stream_end.next().await;
     stream_end.reply(subscribed()).await;
     let synced = wire::Synced { revision: Some(at(6).to_wire()), full: false };
     stream_end.reply(watch_reply_of(watch_reply::Kind::Synced(synced))).await;
-    until("the view is applied", || held.borrow().revision == at(6)).await;
+    until("the view is applied", || cached.borrow().revision == at(6)).await;
     standing.send_replace(ReplicaRole::Leader { term: 1, until: None, agent: None });
     let Some(watch_request::Kind::Applied(first)) = stream_end.next().await.kind else {
         panic!("no applied")
@@ -503,8 +503,8 @@ async fn only_the_leader_reports_service_errors() {
 #[tokio::test]
 async fn summaries_are_sent_only_to_servers_that_support_them() {
     let mut script = UplinkFixture::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
-    script.watching(&held, Leadership::single_replica());
+    let cached = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
+    script.watching(&cached, Leadership::single_replica());
     let mut released = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = released.next().await.kind else {
         panic!("no subscribe")
@@ -536,8 +536,8 @@ async fn summaries_are_sent_only_to_servers_that_support_them() {
         last_ms: 0,
         first_ms: 0,
     };
-    let said = ProxyStatsReport { failures: vec![failure], ..ProxyStatsReport::default() };
-    script.connection_stats.record(1, said.to_wire(), &RwLock::default());
+    let report = ProxyStatsReport { failures: vec![failure], ..ProxyStatsReport::default() };
+    script.connection_stats.record(1, report.to_wire(), &RwLock::default());
     let Some(watch_request::Kind::Summary(summary)) = stream_end.next().await.kind else {
         panic!("no summary")
     };
@@ -562,16 +562,16 @@ async fn until_reported(stream_end: &mut ScriptedWatchStream, expected: &str) {
 #[tokio::test]
 async fn another_federation_is_refused_on_both_streams() {
     let mut script = UplinkFixture::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(CachedView::empty()));
-    script.watching(&held, Leadership::single_replica());
+    let cached = watch::Sender::new(Arc::new(CachedView::empty()));
+    script.watching(&cached, Leadership::single_replica());
     let mut stream_end = script.watch().await;
     stream_end.next().await;
     let hello = Some(hello::hello(Some(FederationId([8; 16]))));
     let subscribed = wire::Subscribed { hello, cluster: "east".to_owned(), scope: vec![] };
     stream_end.reply(watch_reply_of(watch_reply::Kind::Subscribed(subscribed))).await;
-    let told = || script.stream_error().is_some_and(|e| e.contains("to federation 0808"));
-    until("the stranger is told", told).await;
-    assert_eq!(held.borrow().origin, ViewOrigin::Nothing);
+    let has_error = || script.stream_error().is_some_and(|e| e.contains("to federation 0808"));
+    until("the stranger is told", has_error).await;
+    assert_eq!(cached.borrow().origin, ViewOrigin::Nothing);
 }
 
 #[tokio::test]
@@ -580,12 +580,12 @@ async fn only_a_signed_goodbye_removes_imports() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
     let before = sealane_agent_model::proxy_config::testing::held(5, vec![exported("shop/a", &["west"])]);
-    let held = watch::Sender::new(Arc::new(before.clone()));
-    script.watching(&held, Leadership::single_replica());
+    let cached = watch::Sender::new(Arc::new(before.clone()));
+    script.watching(&cached, Leadership::single_replica());
     tokio::spawn(persist(
         path.clone(),
         FEDERATION,
-        held.subscribe(),
+        cached.subscribe(),
         watch::Sender::default(),
         script.stop.clone(),
     ));
@@ -609,20 +609,20 @@ async fn only_a_signed_goodbye_removes_imports() {
         stream_end.answers.send(Err(refused)).await.unwrap();
     }
     let stream_end = script.watch().await;
-    assert_eq!(**held.borrow(), before, "neither words nor a forged goodbye do anything");
+    assert_eq!(**cached.borrow(), before, "neither words nor a forged goodbye do anything");
     assert!(script.removal.subscribe().borrow().is_some());
     let details = goodbye.encode_to_vec().into();
     let refused = Refused::with_details(tonic::Code::PermissionDenied, removed, details);
     stream_end.answers.send(Err(refused)).await.unwrap();
-    until("the goodbye is heeded", || held.borrow().is_removed()).await;
-    assert_eq!(**held.borrow(), CachedView::after_removal(at(9)));
-    let kept = || {
+    until("the goodbye is heeded", || cached.borrow().is_removed()).await;
+    assert_eq!(**cached.borrow(), CachedView::after_removal(at(9)));
+    let is_saved = || {
         sealane_agent_model::view::load(&path, FEDERATION)
             .ok()
             .flatten()
-            .is_some_and(|kept| kept.is_removed())
+            .is_some_and(|is_saved| is_saved.is_removed())
     };
-    until("it is kept", kept).await;
+    until("it is kept", is_saved).await;
 
     let mut later = script.watch().await;
     let Some(watch_request::Kind::Subscribe(again)) = later.next().await.kind else { panic!("no subscribe") };

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 /// Records a server's capacity. Lowering it evicts nothing.
 pub(super) fn put(draft: &mut StateDraft, id: ServerId, bytes: u64) -> Result<Reply, Refusal> {
-    let Some(known) = draft.state.servers.get(&id).cloned() else {
+    let Some(existing) = draft.state.servers.get(&id).cloned() else {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));
     };
-    if known.capacity != bytes {
-        draft.state.servers.insert(id, Arc::new(ServerRecord { capacity: bytes, ..(*known).clone() }));
+    if existing.capacity != bytes {
+        draft.state.servers.insert(id, Arc::new(ServerRecord { capacity: bytes, ..(*existing).clone() }));
         draft.dirty.insert(RecordKey::ServerRecord(id));
     }
     Ok(Reply::Done)

@@ -28,10 +28,10 @@ pub(super) fn write(
         Err(refused) => Ok(Reply::Catalog(Err(refused))),
         Ok(None) => {
             let result = apply_changes(draft, id, changes);
-            let kept = Arc::new(result.clone());
+            let stored = Arc::new(result.clone());
             edit_session(draft, id, |session| {
                 session.sequence = sequence;
-                session.last_result = kept;
+                session.last_result = stored;
             });
             Ok(Reply::Catalog(Ok(result)))
         }

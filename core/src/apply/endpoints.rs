@@ -29,7 +29,8 @@ pub(super) fn put(
         return Err(Refusal::new(RefusalCode::NotFound, rule));
     };
     validate_chunk(&cluster, service, chunk, &draft.state.meta.limits)?;
-    let changed = chunk.iter().filter(|e| shard.endpoints.get(&e.id).is_none_or(|known| **known != **e));
+    let changed =
+        chunk.iter().filter(|e| shard.endpoints.get(&e.id).is_none_or(|existing| **existing != **e));
     let mut endpoints = shard.endpoints.clone();
     endpoints.extend(changed.map(|e| (e.id.clone(), Arc::new(e.clone()))));
     let max = draft.state.meta.limits.endpoints;

@@ -66,8 +66,8 @@ impl StateEvents {
     }
 
     pub(crate) fn shard(&mut self, service: ServiceKey, cluster: ClusterId, event: ShardEvent) {
-        let kept = self.shards.entry((service, cluster)).or_insert(event);
-        kept.export |= event.export;
+        let merged = self.shards.entry((service, cluster)).or_insert(event);
+        merged.export |= event.export;
     }
 
     pub(crate) fn fact(&mut self, cluster: ClusterId, fact: ClusterFact) {

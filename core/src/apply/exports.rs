@@ -32,8 +32,10 @@ pub(super) fn put(
     let revision = draft.state.meta.revision;
     let before = draft.state.shard(service, id).cloned();
     let shard = match &before {
-        Some(known) if *known.export == *export => return Ok(()),
-        Some(known) => Shard { export: Arc::new(export.clone()), changed: revision, ..(**known).clone() },
+        Some(existing) if *existing.export == *export => return Ok(()),
+        Some(existing) => {
+            Shard { export: Arc::new(export.clone()), changed: revision, ..(**existing).clone() }
+        }
         None => {
             check_service_limit(draft, &cluster)?;
             let observed = draft.state.meta.next_observed;

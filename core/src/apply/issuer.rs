@@ -30,8 +30,8 @@ pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Ref
     if let Some(flaw) = add.issuer.validation_error() {
         return Err(Refusal::new(RefusalCode::Invalid, flaw));
     }
-    let known = draft.state.admissions.get(&add.name).cloned();
-    if known.is_none() && draft.state.admissions.len() >= MAX_ADMISSIONS {
+    let existing = draft.state.admissions.get(&add.name).cloned();
+    if existing.is_none() && draft.state.admissions.len() >= MAX_ADMISSIONS {
         let rule = format!(
             "the limit of {MAX_ADMISSIONS} added clusters is reached: remove some with `sealane cluster remove`"
         );
@@ -52,8 +52,8 @@ pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Ref
             issuer: add.issuer.clone(),
             subject: add.subject.clone(),
             put: draft.state.meta.revision.index,
-            used: known.as_ref().map(|k| k.used.clone()).unwrap_or_default(),
-            last_joined: known.and_then(|k| k.last_joined),
+            used: existing.as_ref().map(|k| k.used.clone()).unwrap_or_default(),
+            last_joined: existing.and_then(|k| k.last_joined),
             declared: add.declared,
         },
     );
@@ -89,8 +89,8 @@ fn requested_settings(
             .map_err(|e| Refusal::new(RefusalCode::Invalid, e.to_string()))?,
     };
     join::check_name_available(state, &add.name, &trust_domain)?;
-    let taken = |other: &&Arc<Admission>| other.trust_domain == trust_domain && other.cluster != add.name;
-    if let Some(other) = state.admissions.values().find(taken) {
+    let conflicts = |other: &&Arc<Admission>| other.trust_domain == trust_domain && other.cluster != add.name;
+    if let Some(other) = state.admissions.values().find(conflicts) {
         let rule = format!(
             "the trust domain {trust_domain} is reserved for cluster {}: choose another",
             other.cluster
@@ -111,11 +111,11 @@ fn put(draft: &mut StateDraft, admission: Admission) {
 
 /// Removes a cluster's admission. Returns whether it existed.
 pub(super) fn remove_admission(draft: &mut StateDraft, name: &ClusterName) -> bool {
-    let known = draft.state.admissions.remove(name).is_some();
-    if known {
+    let existed = draft.state.admissions.remove(name).is_some();
+    if existed {
         draft.dirty.insert(RecordKey::Admission(name.clone()));
     }
-    known
+    existed
 }
 
 /// Removes an admission that an Admission object declared. Manually added admissions and the member itself stay.
@@ -202,8 +202,8 @@ fn check_admission(
     key: &Hash,
 ) -> Result<Arc<Admission>, Refusal> {
     let name = &proof.cluster;
-    let known = draft.state.admissions.get(name).filter(|admission| admission.put == proof.admission);
-    let Some(admission) = known else {
+    let existing = draft.state.admissions.get(name).filter(|admission| admission.put == proof.admission);
+    let Some(admission) = existing else {
         let rule = format!(
             "cluster {name} may not join with a token of its issuer: allow it with `sealane cluster add \
              {name}`. If you just did that, try again"
@@ -229,9 +229,9 @@ pub(super) fn check_same_cluster(
     stated: Option<&ClusterUid>,
 ) -> Result<(), ClusterUidMismatch> {
     match (&member.uid, stated) {
-        (Some(known), Some(stated)) if known != stated => Err(ClusterUidMismatch {
+        (Some(recorded), Some(stated)) if recorded != stated => Err(ClusterUidMismatch {
             name: member.name.clone(),
-            known: known.clone(),
+            known: recorded.clone(),
             stated: stated.clone(),
         }),
         _ => Ok(()),

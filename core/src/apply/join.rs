@@ -114,12 +114,12 @@ pub(super) fn check_name_available(
         );
         return Err(Refusal::new(RefusalCode::Exists, rule));
     }
-    let taken = match state.by_trust_domain.get(trust_domain).and_then(|id| state.clusters.get(id)) {
+    let conflict = match state.by_trust_domain.get(trust_domain).and_then(|id| state.clusters.get(id)) {
         Some(other) => format!("cluster {}", other.name),
         None if *trust_domain == state.meta.trust_domain => "the federation itself".to_owned(),
         None => return Ok(()),
     };
-    let rule = format!("the trust domain {trust_domain} belongs to {taken}: choose another");
+    let rule = format!("the trust domain {trust_domain} belongs to {conflict}: choose another");
     Err(Refusal::new(RefusalCode::Exists, rule))
 }
 

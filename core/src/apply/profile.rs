@@ -85,10 +85,10 @@ pub(super) fn put_bundle(draft: &mut StateDraft, id: ClusterId, bundle: &Bundle)
     let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
     validate_bundle(&cluster, bundle)?;
     match cluster.bundle.as_deref() {
-        Some(known) if known == bundle => Ok(()),
-        Some(known) if blocks_replacement(draft, known, bundle) => Err(invalid(format!(
+        Some(current) if current == bundle => Ok(()),
+        Some(current) if blocks_replacement(draft, current, bundle) => Err(invalid(format!(
             "the bundle has the sequence number {}, but {} is already published: every change needs a higher number",
-            bundle.sequence, known.sequence
+            bundle.sequence, current.sequence
         ))),
         _ => {
             let bundle = Arc::new(bundle.clone());
@@ -100,10 +100,10 @@ pub(super) fn put_bundle(draft: &mut StateDraft, id: ClusterId, bundle: &Bundle)
 
 /// Whether the published bundle blocks `bundle`. A sequence number is the creation time. One from a clock far in the future
 /// blocks no lower number; otherwise a cluster that lost its roots could not publish for years.
-fn blocks_replacement(draft: &StateDraft, known: &Bundle, bundle: &Bundle) -> bool {
+fn blocks_replacement(draft: &StateDraft, current: &Bundle, bundle: &Bundle) -> bool {
     let is_ahead = draft.state.meta.cluster_version >= 4
-        && known.sequence > draft.now().0.saturating_add(BUNDLE_CLOCK_SKEW_WINDOW_MS);
-    known.sequence == bundle.sequence || (known.sequence > bundle.sequence && !is_ahead)
+        && current.sequence > draft.now().0.saturating_add(BUNDLE_CLOCK_SKEW_WINDOW_MS);
+    current.sequence == bundle.sequence || (current.sequence > bundle.sequence && !is_ahead)
 }
 
 fn validate_bundle(cluster: &Cluster, bundle: &Bundle) -> Result<(), Refusal> {
@@ -186,8 +186,9 @@ pub(super) fn put_lanes(
 pub(super) fn remove_lanes(draft: &mut StateDraft, id: ClusterId, targets: &BTreeSet<ClusterName>) {
     for name in targets {
         let target = draft.state.by_name.get(name).copied();
-        let known = draft.cluster(id).and_then(|cluster| target.filter(|t| cluster.lanes.contains_key(t)));
-        if let Some(target) = known {
+        let lane_target =
+            draft.cluster(id).and_then(|cluster| target.filter(|t| cluster.lanes.contains_key(t)));
+        if let Some(target) = lane_target {
             draft.edit(id, None, |cluster| {
                 cluster.lanes.remove(&target);
             });
@@ -203,11 +204,11 @@ fn put_lane(
     verdict: LaneVerdict,
     rtt_us: Option<u32>,
 ) {
-    let known = draft.state.clusters.get(&id).and_then(|cluster| cluster.lanes.get(&target).copied());
-    let verdict_changed = known.is_none_or(|lane| lane.verdict != verdict);
-    let since = known.filter(|_| !verdict_changed).map_or(draft.now(), |lane| lane.since);
+    let previous = draft.state.clusters.get(&id).and_then(|cluster| cluster.lanes.get(&target).copied());
+    let verdict_changed = previous.is_none_or(|lane| lane.verdict != verdict);
+    let since = previous.filter(|_| !verdict_changed).map_or(draft.now(), |lane| lane.since);
     let lane = Lane { verdict, since, rtt_us };
-    if known == Some(lane) {
+    if previous == Some(lane) {
         return;
     }
     draft.edit(id, None, |cluster| {

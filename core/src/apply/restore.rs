@@ -36,8 +36,8 @@ impl State {
         self.meta.next_server = id.0.saturating_add(1);
         let server = ServerRecord { id, address, status_address, capacity: 0 };
         self.servers = std::iter::once((id, Arc::new(server))).collect();
-        let kept = self.tokens.iter().filter(|(_, token)| is_retryable_join(token));
-        self.tokens = kept.map(|(hash, token)| (*hash, Arc::clone(token))).collect();
+        let retained = self.tokens.iter().filter(|(_, token)| is_retryable_join(token));
+        self.tokens = retained.map(|(hash, token)| (*hash, Arc::clone(token))).collect();
         id
     }
 }

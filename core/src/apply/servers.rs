@@ -26,10 +26,10 @@ pub(super) fn put(
             return Err(Refusal::new(RefusalCode::Invalid, rule));
         }
     }
-    let capacity = draft.state.servers.get(&id).map_or(0, |known| known.capacity);
+    let capacity = draft.state.servers.get(&id).map_or(0, |existing| existing.capacity);
     let server =
         ServerRecord { id, address: address.to_owned(), status_address: status.to_owned(), capacity };
-    if draft.state.servers.get(&id).is_some_and(|known| **known == server) {
+    if draft.state.servers.get(&id).is_some_and(|existing| **existing == server) {
         return Ok(Reply::Done);
     }
     draft.state.servers.insert(id, Arc::new(server));

@@ -38,9 +38,9 @@ pub(super) fn open(
     }
     let fenced = match fence(&cluster, instance, now) {
         Ok(fenced) => fenced,
-        Err(held) => {
+        Err(error) => {
             record_refused_instance(draft, id, instance);
-            return Ok(Reply::Session(Err(held)));
+            return Ok(Reply::Session(Err(error)));
         }
     };
     let refused = cluster.session.as_ref().and_then(|current| current.refused);
@@ -76,10 +76,10 @@ fn fence(
     if current.instance == instance {
         return Ok(current.fenced);
     }
-    let held = !current.closed && matches!(cluster.lease, Lease::Live { .. });
+    let is_held = !current.closed && matches!(cluster.lease, Lease::Live { .. });
     let fenced =
         current.fenced.is_some_and(|(fenced, at)| fenced == instance && now.since(at) < FENCE_PERIOD_MS);
-    if held || fenced {
+    if is_held || fenced {
         return Err(SessionError::Fenced { by: current.instance, since_ms: now.since(current.opened) });
     }
     Ok(Some((current.instance, now)))

@@ -151,9 +151,9 @@ fn a_server_records_its_own_address_and_nobody_elses() {
     assert_eq!(code(&world.run(agent("east"), put(2, "127.0.0.1:9")).reply), RefusalCode::Forbidden);
     assert_eq!(code(&world.run(None, put(2, "")).reply), RefusalCode::Invalid);
     assert_eq!(code(&world.run(None, put(0, "a:1")).reply), RefusalCode::Invalid);
-    let known = world.state.servers.values().map(|server| (**server).clone()).collect::<Vec<_>>();
+    let servers = world.state.servers.values().map(|server| (**server).clone()).collect::<Vec<_>>();
     let (address, status_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
-    assert_eq!(known, [ServerRecord { id: ServerId(1), address, status_address, capacity: 0 }]);
+    assert_eq!(servers, [ServerRecord { id: ServerId(1), address, status_address, capacity: 0 }]);
     assert_eq!(world.state.meta.next_server, 2);
     assert_eq!(world.run(admin(), Action::RemoveServer { id: ServerId(1) }).reply, Reply::Done);
     assert_eq!(
@@ -245,7 +245,7 @@ fn admin_result_cache_evicts_oldest_first() {
         world.run(admin(), removal(n));
     }
     let applied = world.run(admin(), removal(MAX_ADMIN_RESULTS));
-    let kept: Vec<_> = world.state.admin_results.values().map(|result| result.key).collect();
-    assert_eq!(kept, (1..=MAX_ADMIN_RESULTS).map(key).collect::<Vec<_>>());
+    let retained: Vec<_> = world.state.admin_results.values().map(|result| result.key).collect();
+    assert_eq!(retained, (1..=MAX_ADMIN_RESULTS).map(key).collect::<Vec<_>>());
     assert_eq!(applied.dirty.len(), 3, "the federation's facts, the new result and the dropped one");
 }

@@ -78,7 +78,10 @@ fn unreached(targets: &[endpoints::TargetOutcome<'_>]) -> BTreeMap<ClusterName, 
             _ => continue,
         };
         // Prefer `NoGateway`: an endpoint with the right port lacks only a gateway.
-        unreached.entry(target.cluster().clone()).and_modify(|known| *known = why.min(*known)).or_insert(why);
+        unreached
+            .entry(target.cluster().clone())
+            .and_modify(|current| *current = why.min(*current))
+            .or_insert(why);
     }
     if !unreached.is_empty() {
         for target in targets.iter().filter(|target| matches!(target.outcome, SelectionOutcome::Chosen(_))) {
@@ -235,6 +238,6 @@ fn exporters<'a>(
 /// region. An empty name counts as unset: agents of the first version publish one for a node with an empty label.
 pub(crate) fn effective_locality(own: &Locality, default: &Locality) -> Locality {
     let named = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
-    let known = |target: &Locality| Locality { region: named(&target.region), zone: named(&target.zone) };
-    Some(known(own)).filter(|own| *own != Locality::default()).unwrap_or_else(|| known(default))
+    let normalize = |target: &Locality| Locality { region: named(&target.region), zone: named(&target.zone) };
+    Some(normalize(own)).filter(|own| *own != Locality::default()).unwrap_or_else(|| normalize(default))
 }

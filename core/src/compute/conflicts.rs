@@ -171,6 +171,6 @@ fn shorten(value: &str) -> String {
     if value.chars().count() <= MOST {
         return value.to_owned();
     }
-    let kept: String = value.chars().take(MOST).collect();
-    format!("{kept}…")
+    let truncated: String = value.chars().take(MOST).collect();
+    format!("{truncated}…")
 }

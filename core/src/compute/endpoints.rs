@@ -242,14 +242,14 @@ pub fn local_candidates<'a>(
 ) -> Vec<Candidate> {
     let exposed =
         ExposedPorts::of((import.service_type, import.session_affinity), &import.ports, &export.ports);
-    let taken = endpoints.filter(|endpoint| exposed.accepts(endpoint) && exposed.has_port_for(endpoint));
+    let accepted = endpoints.filter(|endpoint| exposed.accepts(endpoint) && exposed.has_port_for(endpoint));
     let candidate = |endpoint: &Endpoint| Candidate {
         draining: !endpoint.ready,
         cluster: cluster.clone(),
         tier: Tier::Local,
         path: exposed.direct(endpoint, locality, strict),
     };
-    taken.map(candidate).collect()
+    accepted.map(candidate).collect()
 }
 
 impl<'a> ImporterExporterPair<'a> {

@@ -30,10 +30,10 @@ fn split(total: u32, weights: &[u32]) -> Vec<u32> {
     // A share is at most `total`, so it fits in a `u32`.
     let mut shares: Vec<u32> =
         weights.iter().map(|w| u32::try_from(exact(w) / sum).unwrap_or(total)).collect();
-    let given: u32 = shares.iter().sum();
+    let assigned: u32 = shares.iter().sum();
     let mut order: Vec<usize> = (0..weights.len()).filter(|i| weights[*i] > 0).collect();
     order.sort_by_key(|i| (std::cmp::Reverse(exact(&weights[*i]) % sum), *i));
-    for i in order.into_iter().take((total - given) as usize) {
+    for i in order.into_iter().take((total - assigned) as usize) {
         shares[i] += 1;
     }
     shares

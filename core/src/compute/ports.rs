@@ -38,23 +38,24 @@ pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
         }
     }
     if ports.len() > 1 {
-        let mut taken: BTreeSet<PortName> = names.values().copied().cloned().collect();
+        let mut used_names: BTreeSet<PortName> = names.values().copied().cloned().collect();
         for port in &mut ports {
             let name = names.get(&number(port)).copied().cloned();
-            port.name =
-                name.or_else(|| generate_port_name(port, &mut taken)).unwrap_or_else(|| port.name.clone());
+            port.name = name
+                .or_else(|| generate_port_name(port, &mut used_names))
+                .unwrap_or_else(|| port.name.clone());
         }
     }
     ports
 }
 
 /// Generates a unique port name. It has no protocol prefix, because meshes read such a prefix as the application protocol.
-fn generate_port_name(port: &Port, taken: &mut BTreeSet<PortName>) -> Option<PortName> {
+fn generate_port_name(port: &Port, used_names: &mut BTreeSet<PortName>) -> Option<PortName> {
     let name = format!("port-{}-{}", port.port, port.protocol.as_str().to_ascii_lowercase());
     // Another port may already have this name.
     let others = (2..).map(|n: u32| format!("{name}-{n}"));
     let mut names = std::iter::once(name.clone()).chain(others).filter_map(|n| PortName::parse(&n).ok());
-    names.find(|name| taken.insert(name.clone()))
+    names.find(|name| used_names.insert(name.clone()))
 }
 
 /// Describes the exporters' port conflicts: one port with several names or application protocols, or one name on several

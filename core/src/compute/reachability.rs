@@ -250,7 +250,10 @@ pub fn reach(import: &Import, context: &ReachContext) -> Result<ReachabilityGaps
             Tier::Avoided => unreachable_for_all(UnreachableReason::LaneDown),
             Tier::Local | Tier::Remote => access(import, candidate, context),
         };
-        clusters.entry(&candidate.cluster).and_modify(|known| *known = known.or(access)).or_insert(access);
+        clusters
+            .entry(&candidate.cluster)
+            .and_modify(|current| *current = current.or(access))
+            .or_insert(access);
     }
     let mut gaps: BTreeMap<(ClientGroup, UnreachableReason), BTreeSet<ClusterName>> = BTreeMap::new();
     let mut reached = false;

@@ -214,11 +214,11 @@ pub const SERVERS_AUTHOR: &str = "the servers";
 /// Lists the first few names and counts the rest.
 fn truncated_list<T: fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let shown: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
-    let shown = shown.join(", ");
+    let listed: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
+    let listed = listed.join(", ");
     match names.count() {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
+        0 => listed,
+        more => format!("{listed} and {more} more"),
     }
 }
 

@@ -35,11 +35,11 @@ pub enum ViolationSeverity {
 
 impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = match self.severity {
+        let label = match self.severity {
             ViolationSeverity::Warning => "warning",
             ViolationSeverity::Error => "error",
         };
-        write!(f, "{word}: {}: {}", self.subject, self.message)
+        write!(f, "{label}: {}: {}", self.subject, self.message)
     }
 }
 

@@ -44,9 +44,9 @@ impl NamespaceGrant {
         let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'*');
         let good = |p: &str| (1..=63).contains(&p.len()) && p.bytes().all(legal);
         let bad = self.namespaces.iter().find(|p| !good(p.strip_prefix('!').unwrap_or(p)))?;
-        let shown: String = bad.chars().take(80).collect();
+        let truncated: String = bad.chars().take(80).collect();
         Some(format!(
-            "the namespace pattern {shown:?} must have 1 to 63 characters, only a-z, 0-9, '-' and '*'; it \
+            "the namespace pattern {truncated:?} must have 1 to 63 characters, only a-z, 0-9, '-' and '*'; it \
              may be prefixed with '!'"
         ))
     }

@@ -60,13 +60,13 @@ impl State {
 
     /// Updates the size tallies after a shard was added, replaced or removed.
     pub(crate) fn update_tally(&mut self, cluster: ClusterId, before: Option<&Shard>, after: Option<&Shard>) {
-        let known = self.tally(cluster);
-        let tally = known.with(before, after);
+        let current = self.tally(cluster);
+        let tally = current.with(before, after);
         match tally.services {
             0 => self.tallies.remove(&cluster),
             _ => self.tallies.insert(cluster, tally),
         };
-        self.exports_bytes = self.exports_bytes.saturating_sub(known.bytes) + self.tally(cluster).bytes;
+        self.exports_bytes = self.exports_bytes.saturating_sub(current.bytes) + self.tally(cluster).bytes;
     }
 
     /// The approximate memory that the state uses on each server.

@@ -260,8 +260,8 @@ impl TestFederation {
                 CatalogChange::RemoveLanes { targets: [name(CLUSTERS[*to])].into() }
             }
             CatalogChangeSpec::Synced(mask) => {
-                let kept = (0..3).filter(|n| mask & (1 << n) != 0).map(|n| key(SERVICES[n]));
-                CatalogChange::Synced { services: kept.collect() }
+                let synced = (0..3).filter(|n| mask & (1 << n) != 0).map(|n| key(SERVICES[n]));
+                CatalogChange::Synced { services: synced.collect() }
             }
         }
     }

@@ -723,10 +723,10 @@ impl<L: RaftLog> RaftNode<L> {
     /// The start of the log tail of at most `entries` entries and about `bytes` bytes.
     fn tail(&self, entries: u64, bytes: u64) -> u64 {
         let log = &self.raw.store().log;
-        let held = log.last().index - log.truncated().index;
-        let average = log.bytes().checked_div(held);
-        let kept = average.map_or(0, |average| entries.min(bytes / average.max(1)));
-        self.applied.index.saturating_sub(kept)
+        let stored = log.last().index - log.truncated().index;
+        let average = log.bytes().checked_div(stored);
+        let retained = average.map_or(0, |average| entries.min(bytes / average.max(1)));
+        self.applied.index.saturating_sub(retained)
     }
 
     /// The batch to write at a clean shutdown: a commit index that is not yet persisted.

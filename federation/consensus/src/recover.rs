@@ -152,7 +152,7 @@ fn newest_intact_state<M: StateMachine>(
 
 /// The entries that continue from the base. Membership changes are blanked, because this server will be the only voter.
 fn entries_after_base(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry> {
-    let mut kept: Vec<Entry> = Vec::new();
+    let mut retained: Vec<Entry> = Vec::new();
     let later = entries.into_iter().skip_while(|e| e.index <= base.index);
     for (next, mut entry) in (base.index + 1..).zip(later) {
         if entry.index != next || entry.term < base.term {
@@ -162,9 +162,9 @@ fn entries_after_base(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry
             entry.set_entry_type(EntryType::EntryNormal);
             entry.data = bytes::Bytes::new();
         }
-        kept.push(entry);
+        retained.push(entry);
     }
-    kept
+    retained
 }
 
 /// Applies the commands and returns those that failed. Aborts at an entry that needs a newer build, which may be able to

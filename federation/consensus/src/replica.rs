@@ -93,12 +93,12 @@ impl<M: StateMachine> Replica<M> {
         command: Bytes,
     ) -> impl Future<Output = Result<(u64, M::Reply), ProposeError>> + use<M> {
         let (reply, answer) = oneshot::channel();
-        let taken = match command.len() {
+        let accepted = match command.len() {
             ..=MAX_COMMAND_BYTES => self.shared.inbox.propose(QueuedProposal { command, reply }),
             _ => Err(ProposeError::TooLarge),
         };
         async move {
-            taken?;
+            accepted?;
             // The raft loop may have stopped after accepting the command and before replying.
             answer.await.unwrap_or(Err(ProposeError::Unknown))
         }

@@ -31,7 +31,7 @@ pub(super) async fn maintain_membership(
     me: ServerIdentity,
     refused: watch::Sender<Option<String>>,
 ) {
-    let (mut said, capacity) = (None, memory_limit::state_capacity());
+    let (mut last_logged, capacity) = (None, memory_limit::state_capacity());
     loop {
         // Sleep first, so that the replica has loaded its disk before its status is read.
         sleep(MEMBERSHIP_POLL_INTERVAL).await;
@@ -40,23 +40,23 @@ pub(super) async fn maintain_membership(
             _ if !status.voters.contains(&serving.id) => request_voter_status(&serving, &me).await,
             None => check_still_member(&serving, &me).await,
             Some(leader) => {
-                let kept = reconcile_server_records(&serving, &me, capacity, leader).await;
-                kept.unwrap_or_else(|error| {
+                let result = reconcile_server_records(&serving, &me, capacity, leader).await;
+                result.unwrap_or_else(|error| {
                     tracing::debug!(error, "cannot update the record of this server's addresses yet")
                 });
                 MembershipReply::Accepted
             }
         };
         match reply {
-            MembershipReply::Accepted => said = None,
+            MembershipReply::Accepted => last_logged = None,
             MembershipReply::Refused(why) => {
                 refused.send_replace(Some(why));
                 return;
             }
             MembershipReply::NotYet(why) => {
-                if said.as_ref() != Some(&why) {
+                if last_logged.as_ref() != Some(&why) {
                     tracing::warn!(reason = why, "this server has not been promoted to voter yet; retrying");
-                    said = Some(why);
+                    last_logged = Some(why);
                 }
             }
         }
@@ -95,8 +95,8 @@ async fn write(serving: &ServerContext, action: Action) -> Result<(), String> {
 }
 
 fn is_recorded(state: &State, me: &ServerIdentity) -> bool {
-    let known = state.servers.get(&me.server);
-    known.is_some_and(|s| s.address == me.address && s.status_address == me.status_address)
+    let record = state.servers.get(&me.server);
+    record.is_some_and(|s| s.address == me.address && s.status_address == me.status_address)
 }
 
 #[derive(Debug, PartialEq, Eq)]

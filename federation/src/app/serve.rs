@@ -357,14 +357,14 @@ async fn update_revocations_loop(serving: ServerContext, revocations: Revocation
         (s.clusters.len(), s.servers.len(), next, s.tokens.len(), used)
     };
     let mut applied = serving.replica.applied();
-    let mut known = None;
+    let mut previous = None;
     loop {
         let state = serving.state();
-        if known != Some(shape(&state)) {
+        if previous != Some(shape(&state)) {
             sleep(REVOCATION_GRACE_PERIOD).await;
             // Reload the state, so that a member that joined during the sleep is not treated as removed.
             let state = serving.state();
-            known = Some(shape(&state));
+            previous = Some(shape(&state));
             let federation = serving.trust_domain.clone();
             // Keep only the membership maps, so that the rule does not pin old catalogs in memory.
             let rule = State {

@@ -91,8 +91,8 @@ proptest! {
 
 #[test]
 fn only_servers_of_the_federation_make_backups() {
-    let (mut made, stranger) = (BackupFixture::new(), BackupFixture::new());
-    made.pki.identity = stranger.pki.identity.clone();
+    let (mut made, foreign) = (BackupFixture::new(), BackupFixture::new());
+    made.pki.identity = foreign.pki.identity.clone();
     let error = VerifiedBackup::read(&made.backup()[..]).unwrap_err();
     assert!(matches!(error, BackupError::BadSignature(_)), "{error}");
 
@@ -109,10 +109,10 @@ fn only_servers_of_the_federation_make_backups() {
 
 #[test]
 fn backup_with_extra_root_is_refused() {
-    let (made, stranger) = (BackupFixture::new(), BackupFixture::new());
-    let roots = [made.pki.roots(), stranger.pki.roots()].concat();
+    let (made, foreign) = (BackupFixture::new(), BackupFixture::new());
+    let roots = [made.pki.roots(), foreign.pki.roots()].concat();
     let mut bytes = Vec::new();
-    write_signed(&made.machine, roots, &stranger.pki.identity, TAKEN, &mut bytes).unwrap();
+    write_signed(&made.machine, roots, &foreign.pki.identity, TAKEN, &mut bytes).unwrap();
     let error = VerifiedBackup::read(&bytes[..]).unwrap_err();
     assert!(matches!(error, BackupError::Damaged("it has several root certificates")), "{error}");
 }

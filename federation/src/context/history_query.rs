@@ -35,7 +35,7 @@ impl ServerContext {
     /// Queries the server with the most complete history. Peers are asked if the local history does not cover the period, or
     /// if the query includes server events.
     pub(crate) async fn query_history(&self, query: HistoryQuery) -> MergedHistory {
-        let since = |known: Option<Millis>| known.unwrap_or(Millis(u64::MAX));
+        let since = |start: Option<Millis>| start.unwrap_or(Millis(u64::MAX));
         let own = since(self.history.complete_since());
         let (mut unresponsive, mut best): (_, Option<(Millis, ServerId)>) = (Vec::new(), None);
         let widened = server_events::widened(&query);
@@ -43,14 +43,14 @@ impl ServerContext {
         if own > query.since || (query.cluster.is_none() && query.service.is_none()) {
             let others: Vec<ServerId> =
                 self.state().servers.keys().copied().filter(|id| *id != self.id).collect();
-            let asked =
+            let requests =
                 others.iter().map(|id| self.fetch_peer_history(*id, &widened, 0, HISTORY_PROBE_TIMEOUT));
-            for (id, remote) in others.iter().zip(join_all(asked).await) {
+            for (id, remote) in others.iter().zip(join_all(requests).await) {
                 match remote {
                     Ok(remote) => {
-                        let known = since(remote.complete_since);
-                        if own > query.since && known < best.map_or(own, |(known, _)| known) {
-                            best = Some((known, *id));
+                        let start = since(remote.complete_since);
+                        if own > query.since && start < best.map_or(own, |(start, _)| start) {
+                            best = Some((start, *id));
                         }
                         seen.extend(remote.entries);
                     }

@@ -22,12 +22,13 @@ pub(crate) async fn follow_leaders(serving: ServerContext) {
         serving.writer.clock().agreed().await;
     }
     serving.observe([started(serving.id)]);
-    let (mut status, mut known) = (serving.replica.status(), None);
+    let (mut status, mut previous) = (serving.replica.status(), None);
     loop {
-        let elected = status.wait_for(|status| status.leader.is_some() && Some(status.term) != known).await;
+        let elected =
+            status.wait_for(|status| status.leader.is_some() && Some(status.term) != previous).await;
         let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
         // Skip the first leader found, which may have led for a long time, unless it is this server.
-        if known.replace(term).is_some() || leader == serving.id {
+        if previous.replace(term).is_some() || leader == serving.id {
             serving.observe([leader_elected(leader, term)]);
         }
     }

@@ -119,14 +119,14 @@ impl HistoryLedger {
     }
 
     /// Processes drained notes.
-    pub(super) fn take(&mut self, taken: DrainedNotes) {
-        if let Some(state) = &taken.begun {
+    pub(super) fn take(&mut self, drained: DrainedNotes) {
+        if let Some(state) = &drained.begun {
             self.begin(state);
         }
-        for note in taken.notes {
+        for note in drained.notes {
             self.note(note);
         }
-        if let Some(DroppedNotes { commands, to, at }) = taken.missed {
+        if let Some(DroppedNotes { commands, to, at }) = drained.missed {
             let why = format!("{commands} commands arrived faster than they could be recorded");
             self.gap(to, at, &why);
             self.pending_standings =
@@ -144,7 +144,7 @@ impl HistoryLedger {
         let (revision, at) = (state.meta.revision, state.meta.now);
         let generation = self.reached.map(|reached| reached.revision.generation);
         let why = match self.follows {
-            _ if generation.is_some_and(|known| known != revision.generation) => {
+            _ if generation.is_some_and(|current| current != revision.generation) => {
                 "the federation was recovered or restored, and continued from another revision"
             }
             false => "this server stopped before it had recorded them",

@@ -233,8 +233,8 @@ impl HistorySegments {
     /// Returns since when the history is complete, allowing for deleted files, and the start of the retention period.
     pub(super) fn since(&self, mark: HistoryWatermark) -> (Millis, Millis) {
         let first = self.all.front().filter(|first| first.number > 1).map_or(Millis(0), |first| first.begun);
-        let kept = Millis(mark.at.0.saturating_sub(RETENTION_PERIOD_MS));
-        (mark.complete_since.max(first).max(kept), kept)
+        let cutoff = Millis(mark.at.0.saturating_sub(RETENTION_PERIOD_MS));
+        (mark.complete_since.max(first).max(cutoff), cutoff)
     }
 }
 

@@ -109,14 +109,14 @@ mod tests {
             seen(33, 2, of_1(Kind::ServerReturned)),
             seen(54, 2, of_1(Kind::ServerReturned)),
         ];
-        let told = |since, limit| {
+        let query_events = |since, limit| {
             let memory = HistoryPage { entries: own.clone(), ..HistoryPage::default() };
             let query = HistoryQuery { since: Millis(since), cluster: None, service: None, limit };
             let merged = merge(memory, later.iter().chain(&first).cloned().collect(), &query);
             (merged.entries, merged.more)
         };
-        assert_eq!(told(0, 100), ([&[moved][..], &first].concat(), false));
-        assert_eq!(told(0, 2), (first[3..].to_vec(), true));
-        assert_eq!(told(17_000, 100).0[1..], first[2..], "the loss was seen before that");
+        assert_eq!(query_events(0, 100), ([&[moved][..], &first].concat(), false));
+        assert_eq!(query_events(0, 2), (first[3..].to_vec(), true));
+        assert_eq!(query_events(17_000, 100).0[1..], first[2..], "the loss was seen before that");
     }
 }

@@ -122,12 +122,12 @@ fn dropped_notes_are_counted() {
         after.meta.revision = at(1, index);
         notes.note(&before, &command, &after, &sealane_core::apply::events::StateEvents::default());
     }
-    let taken = notes.take();
-    let (kept, missed) = (taken.notes.len() as u64, taken.missed.unwrap());
-    assert_eq!((kept + missed.commands, missed.to), (20_000, at(1, 20_000)));
-    ledger.take(taken);
+    let drained = notes.take();
+    let (retained, missed) = (drained.notes.len() as u64, drained.missed.unwrap());
+    assert_eq!((retained + missed.commands, missed.to), (20_000, at(1, 20_000)));
+    ledger.take(drained);
     let (entries, written) = ledger.lines(false).unwrap();
-    assert_eq!((entries.len() as u64, entries.last().unwrap().code.as_str()), (kept + 1, GAP_CODE));
+    assert_eq!((entries.len() as u64, entries.last().unwrap().code.as_str()), (retained + 1, GAP_CODE));
     assert_eq!(written.revision, at(1, 20_000));
 }
 
@@ -207,8 +207,8 @@ fn a_damaged_end_is_cut_off_and_the_rest_stays() {
     let bytes = fs::read(&file).unwrap();
     // Truncate the file in the middle of the last watermark.
     fs::write(&file, &bytes[..bytes.len() - 5]).unwrap();
-    let (mut segments, known) = HistorySegments::open(directory.path()).unwrap();
-    assert_eq!(known, Some(mark(2)));
+    let (mut segments, last_mark) = HistorySegments::open(directory.path()).unwrap();
+    assert_eq!(last_mark, Some(mark(2)));
     segments.append(&[entry(4)], mark(4)).unwrap();
     let (entries, _) = read(directory.path(), &segments.all(), &all());
     assert_eq!(entries, [1, 2, 3, 4].map(entry));
@@ -225,9 +225,9 @@ fn old_files_are_deleted() {
         segments.append(&[HistoryLogEntry { at: day(n).0, ..entry(n) }], mark).unwrap();
     }
     let mark = HistoryWatermark { revision: at(1, 20), at: day(20), complete_since: day(1) };
-    let (complete, kept) = segments.since(mark);
-    assert_eq!(kept, Millis(day(20).0 - 7 * DAY));
-    assert_eq!(complete, kept);
+    let (complete, cutoff) = segments.since(mark);
+    assert_eq!(cutoff, Millis(day(20).0 - 7 * DAY));
+    assert_eq!(complete, cutoff);
     assert!(fs::read_dir(directory.path()).unwrap().count() <= 9);
 }
 

@@ -74,8 +74,8 @@ impl JwksCacheEntry {
     /// Decides the next action. `has_key` checks whether a key set contains the token's key.
     fn step(&self, has_key: impl Fn(&[IssuerKey]) -> bool, now: Instant) -> JwksCacheAction {
         let within = |at: Instant, span| now.saturating_duration_since(at) < span;
-        let known = self.keys.as_ref();
-        match known {
+        let cached = self.keys.as_ref();
+        match cached {
             Some((keys, at)) if within(*at, JWKS_CACHE_TTL) && has_key(keys) => {
                 return JwksCacheAction::Use(keys.clone());
             }
@@ -87,7 +87,7 @@ impl JwksCacheEntry {
         if self.last_fetch.is_none_or(|at| !within(at, MIN_FETCH_INTERVAL)) {
             return JwksCacheAction::Fetch;
         }
-        match known {
+        match cached {
             Some((keys, at)) if within(*at, JWKS_MAX_STALE_AGE) => JwksCacheAction::Use(keys.clone()),
             _ => JwksCacheAction::GiveUp,
         }
@@ -125,8 +125,11 @@ impl JwksCache {
             return Ok(keys);
         }
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = entries.get(source).and_then(|entry| entry.keys.clone());
-        kept.filter(|(_, at)| at.elapsed() < JWKS_MAX_STALE_AGE).map(|(keys, _)| keys).ok_or(JwksUnavailable)
+        let cached = entries.get(source).and_then(|entry| entry.keys.clone());
+        cached
+            .filter(|(_, at)| at.elapsed() < JWKS_MAX_STALE_AGE)
+            .map(|(keys, _)| keys)
+            .ok_or(JwksUnavailable)
     }
 
     /// Creates a cache that already holds these keys.

@@ -190,7 +190,11 @@ impl LeaseManager {
     #[must_use]
     pub fn server_last_seen(&self, server: ServerId) -> Option<Instant> {
         let tracker = self.lock_state();
-        tracker.leases.leader_term().and_then(|_| tracker.servers.get(&server)).map(|(heard, _)| *heard)
+        tracker
+            .leases
+            .leader_term()
+            .and_then(|_| tracker.servers.get(&server))
+            .map(|(last_seen, _)| *last_seen)
     }
 
     /// On the leader: the highest command version that all these servers reported. 0 if one has not reported.
@@ -238,12 +242,16 @@ impl LeaseManager {
         let member = |id: u64| members.1.state.clusters.contains_key(&ClusterId(id));
         let mut actions = Vec::new();
         let accepts_heartbeats = tracker.stall_detector.accepts_heartbeats(now);
-        for heard in beat.heard.into_iter().filter(|h| accepts_heartbeats && member(h.cluster)) {
-            let Ok(session) = <[u8; 16]>::try_from(heard.session.as_slice()) else { continue };
-            let contact = tracker.contact(ClusterId(heard.cluster), by);
+        for heartbeat in beat.heard.into_iter().filter(|h| accepts_heartbeats && member(h.cluster)) {
+            let Ok(session) = <[u8; 16]>::try_from(heartbeat.session.as_slice()) else { continue };
+            let contact = tracker.contact(ClusterId(heartbeat.cluster), by);
             contact.last_heartbeat = Some(instant);
             contact.server = by;
-            actions.extend(tracker.leases.on_heartbeat(now, ClusterId(heard.cluster), SessionId(session)));
+            actions.extend(tracker.leases.on_heartbeat(
+                now,
+                ClusterId(heartbeat.cluster),
+                SessionId(session),
+            ));
         }
         for applied in beat.applied.into_iter().filter(|a| member(a.cluster)) {
             let cluster = ClusterId(applied.cluster);
@@ -438,17 +446,17 @@ impl LeaseManagerState {
     fn follow(&mut self, term: u64) {
         if self.term != term {
             self.term = term;
-            let said = self.own.iter().filter(|(_, contact)| contact.applied.is_some());
-            self.pending_applied.extend(said.map(|(cluster, _)| *cluster));
+            let applied = self.own.iter().filter(|(_, contact)| contact.applied.is_some());
+            self.pending_applied.extend(applied.map(|(cluster, _)| *cluster));
         }
     }
 
     fn batch(&mut self, table: bool) -> pb::BeatRequest {
-        let heard = std::mem::take(&mut self.pending_heartbeats).into_iter();
+        let heartbeats = std::mem::take(&mut self.pending_heartbeats).into_iter();
         let (now, max) = (Instant::now(), MAX_TOTAL_ERROR_BYTES / self.pending_applied.len().max(1));
         let applied = std::mem::take(&mut self.pending_applied).into_iter();
         pb::BeatRequest {
-            heard: heard.map(|(c, s)| pb::Heard { cluster: c.0, session: s.0.to_vec() }).collect(),
+            heard: heartbeats.map(|(c, s)| pb::Heard { cluster: c.0, session: s.0.to_vec() }).collect(),
             applied: applied.filter_map(|c| to_applied(c, self.own.get(&c)?, now, max)).collect(),
             table,
             now_ms: Some(clock::now().0),
@@ -482,15 +490,15 @@ impl LeaseManagerState {
 /// Merges another server's contact with a cluster. The newest heartbeat and the newest report win, whichever server received
 /// them.
 fn merge_contact(contacts: &mut AgentContacts, cluster: ClusterId, theirs: LastAgentContact) {
-    let Some(known) = contacts.get_mut(&cluster) else {
+    let Some(existing) = contacts.get_mut(&cluster) else {
         contacts.insert(cluster, theirs);
         return;
     };
-    if known.last_heartbeat <= theirs.last_heartbeat {
-        (known.last_heartbeat, known.server) = (theirs.last_heartbeat, theirs.server);
+    if existing.last_heartbeat <= theirs.last_heartbeat {
+        (existing.last_heartbeat, existing.server) = (theirs.last_heartbeat, theirs.server);
     }
-    if theirs.applied.is_some() && known.reported_at <= theirs.reported_at {
-        (known.applied, known.version, known.reported_at) =
+    if theirs.applied.is_some() && existing.reported_at <= theirs.reported_at {
+        (existing.applied, existing.version, existing.reported_at) =
             (theirs.applied, theirs.version, theirs.reported_at);
     }
 }
@@ -525,15 +533,15 @@ mod tests {
 
     const EAST: ClusterId = ClusterId(1);
 
-    fn contact(server: u64, heard: Instant, error: &str, said: Instant) -> LastAgentContact {
+    fn contact(server: u64, heartbeat_at: Instant, error: &str, applied_at: Instant) -> LastAgentContact {
         let applied = Some((Revision::default(), error.to_owned()));
         let version = format!("0.{server}.0");
         LastAgentContact {
-            last_heartbeat: Some(heard),
+            last_heartbeat: Some(heartbeat_at),
             server: ServerId(server),
             applied,
             version,
-            reported_at: Some(said),
+            reported_at: Some(applied_at),
         }
     }
 

@@ -145,8 +145,8 @@ fn heartbeat_of_unknown_session_renews_nothing() {
 fn mass_silence_triggers_self_suspicion_until_heartbeats_return() {
     let mut bench = LeaseFixture::new(3);
     let close = |n| LeaseAction::Close(ClusterId(n), session(n));
-    let said = bench.run(LEASE_TTL * 4, &[1]);
-    assert_eq!(said, [close(2), close(3)], "two of three: suspected, nothing lapses");
+    let actions = bench.run(LEASE_TTL * 4, &[1]);
+    assert_eq!(actions, [close(2), close(3)], "two of three: suspected, nothing lapses");
     assert!(bench.leases.suspected().is_some());
     assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)], "one came back, so the other is gone indeed");
     assert_eq!(bench.leases.suspected(), None);

@@ -67,14 +67,14 @@ impl<L: Clone + Eq + Hash> Default for DynamicGaugeFamily<L> {
 impl<L: Clone + Ord + Hash> DynamicGaugeFamily<L> {
     /// Sets the current series before removing stale ones, so that a concurrent scrape sees no gap.
     fn set(&self, now: &BTreeMap<L, i64>) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut labels = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         for (label, value) in now {
             self.family.get_or_create(label).set(*value);
         }
-        for gone in known.iter().filter(|label| !now.contains_key(*label)) {
+        for gone in labels.iter().filter(|label| !now.contains_key(*label)) {
             self.family.remove(gone);
         }
-        *known = now.keys().cloned().collect();
+        *labels = now.keys().cloned().collect();
     }
 }
 
@@ -157,7 +157,7 @@ impl FederationGauges {
     /// Updates the gauges that depend only on time.
     pub(super) fn refresh(&self, now: Instant) {
         let mut all = self.administrators();
-        all.retain(|_, (_, asked)| now.saturating_duration_since(*asked) < ADMIN_ACTIVITY_WINDOW);
+        all.retain(|_, (_, last_seen)| now.saturating_duration_since(*last_seen) < ADMIN_ACTIVITY_WINDOW);
         let first = all.values().map(|(not_after, _)| *not_after).min();
         self.administrator_not_after.set(seconds(first.unwrap_or_default()));
     }
@@ -207,7 +207,7 @@ mod tests {
             conflicts: BTreeMap::from([(service.clone(), 3)]),
             without_endpoints: BTreeMap::from([(service, 1)]),
         });
-        let said = text(&gauges);
+        let output = text(&gauges);
         for line in [
             "problems{code=\"server-disk-full\",severity=\"error\"} 2",
             "problems{code=\"no-majority\",severity=\"error\"} 0",
@@ -217,12 +217,12 @@ mod tests {
             "disk_free_bytes 5",
             "clock_offset_seconds -1.5",
         ] {
-            assert!(said.lines().any(|l| l == line), "{line} is missing in\n{said}");
+            assert!(output.lines().any(|l| l == line), "{line} is missing in\n{output}");
         }
         gauges.set(&nothing());
-        let said = text(&gauges);
-        assert!(!said.contains("shop/cart") && !said.contains("server=\"3\""), "{said}");
-        assert!(said.contains("problems{code=\"server-disk-full\",severity=\"error\"} 0"), "{said}");
+        let output = text(&gauges);
+        assert!(!output.contains("shop/cart") && !output.contains("server=\"3\""), "{output}");
+        assert!(output.contains("problems{code=\"server-disk-full\",severity=\"error\"} 0"), "{output}");
     }
 
     #[test]

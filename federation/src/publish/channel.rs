@@ -81,8 +81,8 @@ impl ViewChannel {
 
     /// Sets or deletes an item at a revision. Returns whether it changed.
     pub fn put(&mut self, at: Revision, key: &ViewKey, value: Option<Arc<EncodedViewItem>>) -> bool {
-        let known = self.slots.get(key);
-        let same = match (known.and_then(|k| k.value.as_deref()), &value) {
+        let existing = self.slots.get(key);
+        let same = match (existing.and_then(|k| k.value.as_deref()), &value) {
             (None, None) => true,
             (Some(old), Some(new)) => old.digest == new.digest,
             _ => false,
@@ -90,7 +90,7 @@ impl ViewChannel {
         if same {
             return false;
         }
-        if let Some(old) = known {
+        if let Some(old) = existing {
             self.tombstones.remove(&old.position);
             self.order.remove(&old.position);
         }
@@ -164,9 +164,9 @@ pub struct ViewCursor {
 impl ViewCursor {
     /// Starts a full sync that skips the items whose digests match. The digests themselves are not kept.
     #[must_use]
-    pub fn full(channel: &ViewChannel, held: BTreeMap<ViewKey, ViewItemDigest>) -> Self {
+    pub fn full(channel: &ViewChannel, digests: BTreeMap<ViewKey, ViewItemDigest>) -> Self {
         let (mut same, mut deletes) = (Vec::new(), Vec::new());
-        for (key, digest) in held {
+        for (key, digest) in digests {
             match channel.slots.get(&key).map(|slot| (slot.position, slot.value.as_deref())) {
                 Some((position, Some(value))) if value.digest == digest => same.push(position),
                 Some((_, Some(_))) => {}
@@ -272,7 +272,7 @@ impl ViewCursor {
     }
 
     fn holds(&self, position: &ChangePosition) -> bool {
-        self.held.as_ref().is_some_and(|held| held.binary_search(position).is_ok())
+        self.held.as_ref().is_some_and(|positions| positions.binary_search(position).is_ok())
     }
 }
 

@@ -66,7 +66,9 @@ impl PeerChannels {
     pub fn channel(&self, server: ServerId) -> Result<Channel, PeerChannelError> {
         let address = self.address(server).ok_or(PeerChannelError::Unknown(server))?;
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, channel)) = channels.get(&server).filter(|(known, _)| *known == address) {
+        if let Some((_, channel)) =
+            channels.get(&server).filter(|(cached_address, _)| *cached_address == address)
+        {
             return Ok(channel.clone());
         }
         let only = move |p: &Principal| *p == Principal::Server(server);

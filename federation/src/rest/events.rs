@@ -128,12 +128,12 @@ impl EventResumeQuery {
     fn revision(self, headers: &HeaderMap) -> Result<Option<Revision>, ApiErrorResponse> {
         let last = headers.get("last-event-id").filter(|last| !last.is_empty());
         let last = last.map(|last| String::from_utf8_lossy(last.as_bytes()).into_owned());
-        let (name, given) = match (last, self.after) {
+        let (name, value) = match (last, self.after) {
             (Some(last), _) => ("Last-Event-ID", last),
             (None, Some(after)) => ("after", after),
             (None, None) => return Ok(None),
         };
-        given
+        value
             .parse::<Revision>()
             .map(Some)
             .map_err(|error| ApiErrorResponse::invalid(format!("{name}: {error}")))
@@ -184,11 +184,11 @@ type SseEventSender = mpsc::Sender<Result<Event, Infallible>>;
 async fn stream_events(
     serving: &ServerContext,
     feed: &EventFeed,
-    mut known: Option<Revision>,
+    mut last_revision: Option<Revision>,
     to: &SseEventSender,
 ) {
     let began = Instant::now();
-    let mut shown: Option<Arc<str>> = None;
+    let mut last_event: Option<Arc<str>> = None;
     let mut flowed: Option<traffic::TrafficFingerprint> = None;
     let mut poll = interval(EVENT_POLL_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -196,8 +196,8 @@ async fn stream_events(
         poll.tick().await;
         let revision = serving.replica.state().1.revision();
         // The client may come from a server that is ahead of this one.
-        if known.is_none_or(|known| revision > known) {
-            known = Some(revision);
+        if last_revision.is_none_or(|last_revision| revision > last_revision) {
+            last_revision = Some(revision);
             let id = revision.to_string();
             if let Some(data) = data(&api::NewRevision { revision: id.clone() })
                 && !send_event(
@@ -210,11 +210,11 @@ async fn stream_events(
             }
         }
         let found = feed.problems(serving).await;
-        if let Some(data) = found.filter(|found| shown.as_ref() != Some(found)) {
+        if let Some(data) = found.filter(|found| last_event.as_ref() != Some(found)) {
             if !send_event(to, Event::default().event("problems").data(&data)).await {
                 return;
             }
-            shown = Some(data);
+            last_event = Some(data);
         }
         let flows = feed.traffic(serving).await;
         if let Some(flows) = flows.filter(|flows| flowed.as_ref() != Some(flows)) {
@@ -250,16 +250,16 @@ mod tests {
             docs: String::new(),
         };
         let mut found = CachedProblemsEvent::default();
-        let mut told = |problems: Vec<api::Problem>| {
+        let mut event_for = |problems: Vec<api::Problem>| {
             found.put(problems);
             found.event.clone().unwrap()
         };
-        assert_eq!(&*told(vec![]), r#"{"problems":[]}"#);
-        let first = told(vec![problem("west", "2026-03-02T02:51:30Z")]);
+        assert_eq!(&*event_for(vec![]), r#"{"problems":[]}"#);
+        let first = event_for(vec![problem("west", "2026-03-02T02:51:30Z")]);
         assert!(first.contains("west"), "{first}");
-        assert_eq!(told(vec![problem("west", "2026-03-02T02:51:31Z")]), first);
-        assert_ne!(told(vec![problem("east", "2026-03-02T02:51:30Z")]), first);
-        assert_eq!(&*told(vec![]), r#"{"problems":[]}"#);
+        assert_eq!(event_for(vec![problem("west", "2026-03-02T02:51:31Z")]), first);
+        assert_ne!(event_for(vec![problem("east", "2026-03-02T02:51:30Z")]), first);
+        assert_eq!(&*event_for(vec![]), r#"{"problems":[]}"#);
     }
 
     #[test]

@@ -387,7 +387,7 @@ fn why_drained(
     let with_sidecar = access.is_some_and(|access| access.with_sidecar.is_ok());
     let without =
         front == ImportDataplane::KubeProxy && access.is_some_and(|access| access.without_sidecar.is_ok());
-    let whose = match (with_sidecar && !served.with_sidecar, without && !served.without) {
+    let clients = match (with_sidecar && !served.with_sidecar, without && !served.without) {
         (false, false) if with_sidecar || without || served.with_sidecar || served.without => {
             return Err(format!("{what}, and ready endpoints are left"));
         }
@@ -396,7 +396,7 @@ fn why_drained(
         _ => "",
     };
     let route = describe_route(&candidate.path, headless);
-    Ok(format!("{what}, but no ready endpoint is left{whose}; {route}{}", access_gap_suffix(access, front)))
+    Ok(format!("{what}, but no ready endpoint is left{clients}; {route}{}", access_gap_suffix(access, front)))
 }
 
 /// A suffix naming the clients that cannot reach a chosen candidate.
@@ -511,8 +511,8 @@ mod tests {
     fn importer_agent_not_ready_report_is_shown() {
         let reachable = ServiceReport { reach: Some(Ok(ReachabilityGaps::default())), ..report(vec![]) };
         let reported = |cluster: &str, message: &str| {
-            let trouble = api::Trouble { cluster: cluster.to_owned(), message: message.to_owned() };
-            reachability(&reachable, &[trouble])
+            let error = api::Trouble { cluster: cluster.to_owned(), message: message.to_owned() };
+            reachability(&reachable, &[error])
         };
         let refused = "the import is not ready: exceeded quota";
         assert_eq!(reported("east", refused), (Some(false), vec!["exceeded quota".to_owned()]));
@@ -648,7 +648,7 @@ mod tests {
             reported.map(|reason| reason.split(';').next().unwrap_or_default().to_owned())
         };
         let left = "it is draining or the pods behind it are terminating, but no ready endpoint is left";
-        let used = |whose: &str| Ok(format!("{left}{whose}"));
+        let used = |clients: &str| Ok(format!("{left}{clients}"));
         let idle = || {
             Err("it is draining or the pods behind it are terminating, and ready endpoints are left"
                 .to_owned())

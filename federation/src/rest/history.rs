@@ -76,9 +76,9 @@ fn parse_since(text: &str, now: Millis) -> Result<Millis, ApiErrorResponse> {
         Some(Millis(now.0.saturating_sub(ms)))
     };
     clock::parse(text).or_else(ago).ok_or_else(|| {
-        let given: String = text.chars().take(80).collect();
+        let truncated: String = text.chars().take(80).collect();
         ApiErrorResponse::invalid(format!(
-            "since: {given:?} is neither a time such as 2026-11-21T02:50:00Z nor a duration such as 30m, 2h or 3d"
+            "since: {truncated:?} is neither a time such as 2026-11-21T02:50:00Z nor a duration such as 30m, 2h or 3d"
         ))
     })
 }

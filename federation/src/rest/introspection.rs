@@ -23,10 +23,10 @@ pub(super) struct LogLinesQuery {
     responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = api::ApiError)))]
 pub(super) async fn log(
     Administrator(by): Administrator,
-    asked: Result<Query<LogLinesQuery>, QueryRejection>,
+    query: Result<Query<LogLinesQuery>, QueryRejection>,
 ) -> Result<String, ApiErrorResponse> {
     let Query(LogLinesQuery { lines }) =
-        asked.map_err(|_| ApiErrorResponse::invalid("lines: must be a whole number"))?;
+        query.map_err(|_| ApiErrorResponse::invalid("lines: must be a whole number"))?;
     tracing::info!(admin = by, "an administrator is reading this server's log");
     let last = sealane_log::last(lines.unwrap_or(sealane_log::MAX_RECENT_LINES));
     Ok(escape_control(last.into_iter().map(|line| line + "\n").collect()))

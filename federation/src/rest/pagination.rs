@@ -104,14 +104,14 @@ pub(super) struct ValueFilter<T>(Option<BTreeSet<T>>);
 
 impl<T: FromStr<Err: Display> + Ord> ValueFilter<T> {
     /// Parses a comma-separated parameter.
-    pub(super) fn of(parameter: &str, given: Option<&str>) -> Result<Self, ApiErrorResponse> {
+    pub(super) fn of(parameter: &str, raw: Option<&str>) -> Result<Self, ApiErrorResponse> {
         let one = |value: &str| {
             value
                 .trim()
                 .parse::<T>()
                 .map_err(|error| ApiErrorResponse::invalid(format!("{parameter}: {error}")))
         };
-        Ok(ValueFilter(given.map(|given| given.split(',').map(one).collect()).transpose()?))
+        Ok(ValueFilter(raw.map(|raw| raw.split(',').map(one).collect()).transpose()?))
     }
 
     /// Whether the filter accepts every value.

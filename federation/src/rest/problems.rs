@@ -215,7 +215,7 @@ mod tests {
             message: "it is lost".to_owned(),
             next_step: "look".to_owned(),
         };
-        let said = serde_json::to_value(to_api_problem(&problem)).unwrap();
+        let json = serde_json::to_value(to_api_problem(&problem)).unwrap();
         let expected = serde_json::json!({
             "code": "proxy-outdated",
             "severity": "warning",
@@ -226,6 +226,6 @@ mod tests {
             "next_step": "look",
             "docs": "/ui/problems/proxy-outdated",
         });
-        assert_eq!(said, expected);
+        assert_eq!(json, expected);
     }
 }

@@ -55,8 +55,8 @@ struct ServiceFilter {
 
 impl ServiceFilterQuery {
     fn parse(&self, state: &State) -> Result<ServiceFilter, ApiErrorResponse> {
-        let clusters = |parameter: &str, given| -> Result<Option<BTreeSet<ClusterId>>, ApiErrorResponse> {
-            let names = ValueFilter::<ClusterName>::of(parameter, given)?;
+        let clusters = |parameter: &str, raw| -> Result<Option<BTreeSet<ClusterId>>, ApiErrorResponse> {
+            let names = ValueFilter::<ClusterName>::of(parameter, raw)?;
             let ids = state.by_name.iter().filter(|(name, _)| names.admits(|| (*name).clone()));
             Ok((!names.is_all()).then(|| ids.map(|(_, id)| *id).collect()))
         };

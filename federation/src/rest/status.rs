@@ -238,10 +238,10 @@ fn describe_skew(ms: i64) -> Option<String> {
 fn clock_warnings(me: ServerId, servers: &BTreeMap<ServerId, problem::ServerObservation>) -> Vec<String> {
     let clock = |(id, server): (&ServerId, &problem::ServerObservation)| {
         let off = describe_skew(server.health.as_ref()?.clock_ms?)?;
-        let whose =
+        let clock_name =
             if *id == me { "this server's clock".to_owned() } else { format!("the clock of server {id}") };
         Some(format!(
-            "{whose} is {off} the clocks of most servers: correct it, or valid certificates may be rejected"
+            "{clock_name} is {off} the clocks of most servers: correct it, or valid certificates may be rejected"
         ))
     };
     servers.iter().filter_map(clock).collect()
@@ -321,15 +321,16 @@ mod tests {
     #[test]
     fn status_names_clusters_that_can_not_read_their_manifests() {
         let west = ClusterName::parse("west").unwrap();
-        let told = |agent_text: &str| unreadable_manifest_warnings(&west, agent_text).collect::<Vec<_>>();
-        let [warning] = &told("manifests: a.yaml: is cut off\nshop/cart: something else")[..] else {
+        let warnings_for =
+            |agent_text: &str| unreadable_manifest_warnings(&west, agent_text).collect::<Vec<_>>();
+        let [warning] = &warnings_for("manifests: a.yaml: is cut off\nshop/cart: something else")[..] else {
             panic!()
         };
         assert!(
             warning.starts_with("the agent of cluster west cannot use")
                 && warning.ends_with(": a.yaml: is cut off")
         );
-        assert_eq!(told("shop/cart: something else"), Vec::<String>::new());
+        assert_eq!(warnings_for("shop/cart: something else"), Vec::<String>::new());
     }
 
     #[test]

@@ -50,12 +50,12 @@ fn document_has_security_schemes() {
 
 #[test]
 fn cluster_without_session_is_joining_not_suspect() {
-    let said = |lease, standing| {
+    let standing_of = |lease, standing| {
         cluster::standing(&Liveness { standing, lease, witnesses: Vec::new(), up: 0, down: 0 })
     };
-    assert_eq!(said(Lease::Never, Standing::Suspect), sealane_api::Standing::Joining);
+    assert_eq!(standing_of(Lease::Never, Standing::Suspect), sealane_api::Standing::Joining);
     let lapsed = Lease::Lapsed { since: Millis(5) };
-    assert_eq!(said(lapsed, Standing::Suspect), sealane_api::Standing::Suspect);
-    assert_eq!(said(lapsed, Standing::Withdrawn), sealane_api::Standing::Withdrawn);
-    assert_eq!(said(Lease::Live { since: Millis(5) }, Standing::Live), sealane_api::Standing::Live);
+    assert_eq!(standing_of(lapsed, Standing::Suspect), sealane_api::Standing::Suspect);
+    assert_eq!(standing_of(lapsed, Standing::Withdrawn), sealane_api::Standing::Withdrawn);
+    assert_eq!(standing_of(Lease::Live { since: Millis(5) }, Standing::Live), sealane_api::Standing::Live);
 }

@@ -79,15 +79,17 @@ fn warnings(method: &Method, uri: &Uri) -> Vec<HeaderValue> {
 }
 
 /// Formats a `Warning` header value. `299` is a persistent warning, and `-` is the anonymous warning agent.
-fn warning(name: &str, known: &BTreeSet<String>) -> String {
+fn warning(name: &str, supported: &BTreeSet<String>) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let name: String =
         name.chars().take(MAX_ECHOED_NAME_CHARS).map(|c| if is_plain(c) { c } else { '?' }).collect();
-    let known = match known.is_empty() {
+    let supported = match supported.is_empty() {
         true => "it has none".to_owned(),
-        false => format!("it has {}", known.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
+        false => format!("it has {}", supported.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
     };
-    format!("299 - \"the parameter {name} was ignored, because this path has no such parameter: {known}\"")
+    format!(
+        "299 - \"the parameter {name} was ignored, because this path has no such parameter: {supported}\""
+    )
 }
 
 #[cfg(test)]

@@ -149,11 +149,11 @@ impl ServerContext {
         let status = self.replica.status().borrow().clone();
         let machine = self.replica.state();
         let state = &machine.1.state;
-        let known = status.voters.contains(&id)
+        let exists = status.voters.contains(&id)
             || status.learners.contains(&id)
             || state.servers.contains_key(&id)
             || state.tokens.values().any(|token| token.scope == TokenScope::ServerRecord { id });
-        if !known {
+        if !exists {
             return Err(Status::not_found(format!("there is no server {id}")));
         }
         if status.voters == [id] {

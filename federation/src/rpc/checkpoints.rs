@@ -105,9 +105,10 @@ impl CheckpointSender {
 impl ServerContext {
     /// Whether the agent stores checkpoints, and its view is from before a restore or a recovery.
     pub(super) fn wants_checkpoint(&self, subscribe: &pb::Subscribe) -> bool {
-        let held = subscribe.resume.as_ref().and_then(|token| token.revision);
+        let revision = subscribe.resume.as_ref().and_then(|token| token.revision);
         subscribe.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_CHECKPOINTS))
-            && held.is_some_and(|held| held.generation < self.replica.state().1.revision().generation)
+            && revision
+                .is_some_and(|revision| revision.generation < self.replica.state().1.revision().generation)
     }
 
     /// Reads the agent's checkpoint, and applies the revocations that the state lacks.

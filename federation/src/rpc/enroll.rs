@@ -62,13 +62,13 @@ impl EnrollService {
     /// Looks up a token's scope, so that only a valid secret reaches the log. An unknown token may be new, so a miss is
     /// rechecked with a linearizable read.
     async fn scope(&self, token: &[u8; 32]) -> Result<TokenScope, Status> {
-        let known = || self.serving.replica.state().1.state.tokens.get(token).map(|t| t.scope.clone());
-        if let Some(scope) = known() {
+        let lookup_scope = || self.serving.replica.state().1.state.tokens.get(token).map(|t| t.scope.clone());
+        if let Some(scope) = lookup_scope() {
             return Ok(scope);
         }
         let end = tokio::time::Instant::now() + READ_INDEX_TIMEOUT;
         self.serving.replica.read_index(end).await.map_err(|e| Status::unavailable(e.to_string()))?;
-        known().ok_or_else(|| {
+        lookup_scope().ok_or_else(|| {
             Status::not_found("there is no such join token: create one with `sealane token create`")
         })
     }

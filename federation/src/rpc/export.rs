@@ -304,13 +304,13 @@ impl ExportStreamHandler {
 
 /// The parts of a cluster's catalog whose digests differ from the state's.
 fn diff_digests(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::Want, Status> {
-    let mut known = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut shards = Vec::new();
     for shard in digests.shards {
         let service: ServiceKey =
             field::required(shard.service, "shards.service").map_err(|e| invalid(&e))?;
         let theirs = field::hash(&shard.digest, "shards.digest").map_err(|e| invalid(&e))?;
-        if !known.insert(service.clone()) {
+        if !seen.insert(service.clone()) {
             return Err(Status::invalid_argument(format!("shards: {service} is there twice")));
         }
         let ours = state.shard(&service, cluster.id).map(|s| digest::of_shard(s));

@@ -60,8 +60,8 @@ impl ServersService {
     ) -> Result<(SemaphorePermit<'_>, u64), Status> {
         let end = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
         let permit = self.serving.lock_membership(end).await?;
-        let known = is_member_server(&self.serving.state(), id);
-        if !known || self.serving.removed_but_recorded().await.contains(&id) {
+        let is_member = is_member_server(&self.serving.state(), id);
+        if !is_member || self.serving.removed_but_recorded().await.contains(&id) {
             return Err(removed(id));
         }
         self.serving.replica.add_learner(id, end).await.map_err(|e| change_error_status(&e))?;

@@ -77,9 +77,9 @@ pub(super) struct AgentQueryRouter {
 impl AgentQueryRouter {
     /// Registers a connection whose agent supports queries.
     pub(super) fn connected(&mut self, key: AgentConnectionKey) -> mpsc::Receiver<Ask> {
-        let (asks, taken) = mpsc::channel(MAX_OPEN_QUERIES_PER_CLUSTER);
+        let (asks, receiver) = mpsc::channel(MAX_OPEN_QUERIES_PER_CLUSTER);
         self.agents.insert(key, asks);
-        taken
+        receiver
     }
 
     /// Unregisters a connection and fails its open queries.
@@ -124,13 +124,13 @@ impl AgentQueryRouter {
 
     /// Routes an agent's response part. Unrequested and abandoned ones are dropped.
     pub(super) fn on_response(&mut self, by: AgentConnectionKey, mut answer: Answer) {
-        let asked = answer.number;
-        let Some(open) = self.open.get_mut(&asked).filter(|open| open.to == by) else { return };
+        let query_id = answer.number;
+        let Some(open) = self.open.get_mut(&query_id).filter(|open| open.to == by) else { return };
         answer.number = open.number;
         let part = open.bounds.take(answer);
         let more = part.as_ref().is_ok_and(|part| part.more);
         if open.parts.try_send(part).is_err() || !more {
-            self.open.remove(&asked);
+            self.open.remove(&query_id);
         }
     }
 

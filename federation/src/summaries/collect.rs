@@ -99,11 +99,11 @@ impl ServerCollectReply {
     fn take(&mut self, part: pb::Collected) {
         match part.kind {
             Some(Kind::Server(health)) => self.health = Some(server_health::from_wire(health)),
-            Some(Kind::Summary(held))
+            Some(Kind::Summary(summary))
                 if self.summaries.len() + self.behind.len() < MAX_SUMMARIES_PER_SERVER =>
             {
-                self.behind.extend(held.behind_ms.map(|ms| (ClusterId(held.cluster), ms)));
-                self.take_summary(held);
+                self.behind.extend(summary.behind_ms.map(|ms| (ClusterId(summary.cluster), ms)));
+                self.take_summary(summary);
             }
             // Ignore summaries beyond the limit, and unknown parts from a newer server.
             Some(Kind::Summary(_)) | None => {}
@@ -142,12 +142,12 @@ impl SummaryService {
         // Use a separate task, so that it survives the first caller's cancellation and concurrent callers share it.
         let gathering = tokio::spawn(async move {
             let mut last = all.0.gathered.lock().await;
-            if let Some((began, known)) = &*last
+            if let Some((began, cached)) = &*last
                 && began.elapsed() < COLLECT_CACHE_TTL
             {
-                return Ok(known.clone());
+                return Ok(cached.clone());
             }
-            let before = last.as_ref().map(|(_, known)| known.clone()).unwrap_or_default();
+            let before = last.as_ref().map(|(_, cached)| cached.clone()).unwrap_or_default();
             let began = Instant::now();
             let reply = all.gather(&before).await;
             // Merge on a blocking thread, because many replicas' summaries take a while.
@@ -175,11 +175,11 @@ impl SummaryService {
         let members = self.members();
         let end = tokio::time::Instant::now() + COLLECT_TIMEOUT;
         let others = members.iter().copied().filter(|id| *id != me);
-        let asked = join_all(others.map(|id| async move {
-            let known = before.cached.get(&id).cloned().unwrap_or_default();
-            (id, self.collect_from(id, known, end).await)
+        let requests = join_all(others.map(|id| async move {
+            let cached = before.cached.get(&id).cloned().unwrap_or_default();
+            (id, self.collect_from(id, cached, end).await)
         }));
-        let (disk, mut reply) = tokio::join!(self.0.disk.space(), asked);
+        let (disk, mut reply) = tokio::join!(self.0.disk.space(), requests);
         let clock_ms = self.own_clock(reply.iter().filter_map(|(_, reply)| reply.time));
         let raft = parts.replica.status().borrow().clone();
         let health = Some(self.own_health(&raft, clock_ms, disk));
@@ -248,8 +248,8 @@ impl SummaryService {
             tracing::debug!(%server, reason, "a server did not return its summaries");
             // Large clock skew makes certificates fail, which hides the skew itself. So read the clock separately.
             if self.0.parts.writer.clock().agreed_now().is_none() {
-                let asked = timeout_at(end, self.0.parts.peers.time_of(server)).await;
-                reply.time = asked.ok().and_then(Result::ok);
+                let response = timeout_at(end, self.0.parts.peers.time_of(server)).await;
+                reply.time = response.ok().and_then(Result::ok);
             }
         }
         reply
@@ -336,16 +336,21 @@ impl SummaryService {
         let raft = parts.replica.status().borrow().clone();
         let health = self.own_health(&raft, self.own_clock(std::iter::empty()), disk);
         let first = Kind::Server(server_health::to_wire(health));
-        let held = self.0.store().summaries(Instant::now()).into_iter();
+        let summaries = self.0.store().summaries(Instant::now()).into_iter();
         // Encode lazily, as the peer reads.
         let there = peer_cache::cached_by_peer(holds);
-        let held = held.map(move |(key, piece)| Kind::Summary(peer_cache::to_wire(key, &piece, &there)));
+        let summaries =
+            summaries.map(move |(key, piece)| Kind::Summary(peer_cache::to_wire(key, &piece, &there)));
         let behind = self.behind().into_iter().map(|(cluster, ms)| {
             let behind_ms = Some(ms);
             Kind::Summary(pb::HeldSummary { cluster: cluster.0, behind_ms, ..pb::HeldSummary::default() })
         });
         stream::iter(
-            [first].into_iter().chain(behind).chain(held).map(|kind| Ok(pb::Collected { kind: Some(kind) })),
+            [first]
+                .into_iter()
+                .chain(behind)
+                .chain(summaries)
+                .map(|kind| Ok(pb::Collected { kind: Some(kind) })),
         )
         .boxed()
     }

@@ -75,8 +75,8 @@ impl SummaryStore {
 
     /// Records that an agent's connection ended.
     pub(super) fn on_disconnect(&mut self, now: Instant, key: AgentConnectionKey) {
-        if let Some(held) = self.held.get_mut(&key) {
-            held.disconnected_at = Some(now);
+        if let Some(stored) = self.held.get_mut(&key) {
+            stored.disconnected_at = Some(now);
         }
         self.expire(now);
     }
@@ -84,13 +84,13 @@ impl SummaryStore {
     /// All stored summaries, by cluster and connection.
     pub(super) fn summaries(&mut self, now: Instant) -> Vec<(AgentConnectionKey, ReplicaSummary)> {
         self.expire(now);
-        let piece = |held: &StoredSummary| ReplicaSummary {
-            summary: held.summary.clone(),
-            number: held.number,
-            age_ms: clock::millis(now.saturating_duration_since(held.received_at)),
-            clock_ms: held.clock_ms,
+        let piece = |stored: &StoredSummary| ReplicaSummary {
+            summary: stored.summary.clone(),
+            number: stored.number,
+            age_ms: clock::millis(now.saturating_duration_since(stored.received_at)),
+            clock_ms: stored.clock_ms,
         };
-        self.held.iter().map(|(key, held)| (*key, piece(held))).collect()
+        self.held.iter().map(|(key, stored)| (*key, piece(stored))).collect()
     }
 
     /// Makes room for a new connection. Evicts a disconnected one's summary, which the reconnecting agent will resend, or
@@ -98,11 +98,11 @@ impl SummaryStore {
     fn evict_for_new_connection(&mut self, cluster: ClusterId) {
         let of_cluster = || self.held.range((cluster, 0)..=(cluster, u64::MAX));
         let lost = of_cluster()
-            .filter(|(_, held)| held.disconnected_at.is_some())
-            .min_by_key(|(_, held)| held.disconnected_at);
+            .filter(|(_, stored)| stored.disconnected_at.is_some())
+            .min_by_key(|(_, stored)| stored.disconnected_at);
         let oldest = || {
             of_cluster()
-                .min_by_key(|(_, held)| held.received_at)
+                .min_by_key(|(_, stored)| stored.received_at)
                 .filter(|_| of_cluster().count() >= MAX_REPLICAS_PER_CLUSTER)
         };
         let victim = lost.or_else(oldest).map(|(key, _)| *key);
@@ -113,22 +113,23 @@ impl SummaryStore {
 
     fn largest_but(&self, key: AgentConnectionKey) -> Option<AgentConnectionKey> {
         let others = self.held.iter().filter(|(other, _)| **other != key);
-        others.max_by_key(|(_, held)| held.weight).map(|(key, _)| *key)
+        others.max_by_key(|(_, stored)| stored.weight).map(|(key, _)| *key)
     }
 
     fn remove(&mut self, key: AgentConnectionKey) {
-        if let Some(held) = self.held.remove(&key) {
-            self.weight -= held.weight;
+        if let Some(stored) = self.held.remove(&key) {
+            self.weight -= stored.weight;
         }
     }
 
     fn expire(&mut self, now: Instant) {
-        let over = |held: &StoredSummary| {
-            held.disconnected_at
+        let over = |stored: &StoredSummary| {
+            stored
+                .disconnected_at
                 .is_some_and(|at| now.saturating_duration_since(at) >= DISCONNECTED_SUMMARY_TTL)
         };
         let over: Vec<AgentConnectionKey> =
-            self.held.iter().filter(|(_, held)| over(held)).map(|(key, _)| *key).collect();
+            self.held.iter().filter(|(_, stored)| over(stored)).map(|(key, _)| *key).collect();
         over.into_iter().for_each(|key| self.remove(key));
     }
 }

@@ -42,8 +42,8 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     }
     let mut merged = SummaryMerger::default();
     let names_all = |piece: &ReplicaSummary| piece.summary.more_proxies == 0;
-    for (place, piece) in pieces.iter().enumerate() {
-        let are_known = pieces.iter().enumerate().all(|(other, piece)| other == place || names_all(piece));
+    for (index, piece) in pieces.iter().enumerate() {
+        let are_known = pieces.iter().enumerate().all(|(other, piece)| other == index || names_all(piece));
         merged.add(&piece.summary, piece.age_ms - newest.age_ms, are_known);
     }
     let summary = ClusterHealthSummary {
@@ -94,7 +94,8 @@ impl SummaryMerger {
         for proxy in summary.proxies.iter().filter(counts) {
             let disconnected_ms = proxy.disconnected_ms.map(|ms| ms.saturating_add(earlier));
             // A connected entry wins over a disconnected one, and a recent disconnect over an older one.
-            if self.proxies.get(&proxy.pod).is_none_or(|known| disconnected_ms < known.disconnected_ms) {
+            if self.proxies.get(&proxy.pod).is_none_or(|existing| disconnected_ms < existing.disconnected_ms)
+            {
                 self.proxies.insert(proxy.pod.clone(), ProxySummary { disconnected_ms, ..proxy.clone() });
             }
         }
@@ -103,7 +104,7 @@ impl SummaryMerger {
         for traffic in &summary.traffic {
             let key = (traffic.service.clone(), traffic.side, traffic.cluster.clone());
             match self.traffic.get_mut(&key) {
-                Some(known) => known.add(traffic),
+                Some(existing) => existing.add(traffic),
                 None => drop(self.traffic.insert(key, traffic.clone())),
             }
         }
@@ -112,11 +113,11 @@ impl SummaryMerger {
         }
         for unknown in &summary.unknown_services {
             let last_ms = unknown.last_ms.saturating_add(earlier);
-            let known = self.unknown.entry(unknown.service.clone());
-            let known =
-                known.or_insert_with(|| UnknownServiceLookup { count: 0, last_ms, ..unknown.clone() });
-            known.count = known.count.saturating_add(unknown.count);
-            known.last_ms = known.last_ms.min(last_ms);
+            let existing = self.unknown.entry(unknown.service.clone());
+            let existing =
+                existing.or_insert_with(|| UnknownServiceLookup { count: 0, last_ms, ..unknown.clone() });
+            existing.count = existing.count.saturating_add(unknown.count);
+            existing.last_ms = existing.last_ms.min(last_ms);
         }
         self.pod_ranges.extend(&summary.pod_ranges);
     }
@@ -126,11 +127,11 @@ impl SummaryMerger {
         let first_ms = failure.first_ms.saturating_add(earlier);
         let CallFailure { service, side, cluster, reason, address, .. } = failure.clone();
         match self.failures.entry((service, side, cluster, reason, address)) {
-            Entry::Occupied(mut known) => {
-                let known = known.get_mut();
-                known.count = known.count.saturating_add(failure.count);
-                known.last_ms = known.last_ms.min(last_ms);
-                known.first_ms = known.first_ms.max(first_ms);
+            Entry::Occupied(mut existing) => {
+                let existing = existing.get_mut();
+                existing.count = existing.count.saturating_add(failure.count);
+                existing.last_ms = existing.last_ms.min(last_ms);
+                existing.first_ms = existing.first_ms.max(first_ms);
             }
             Entry::Vacant(address) => {
                 address.insert(CallFailure { last_ms, first_ms, ..failure.clone() });
@@ -182,13 +183,13 @@ mod tests {
         }
     }
 
-    fn failure(place: &str, count: u64, last_ms: u64) -> CallFailure {
+    fn failure(address: &str, count: u64, last_ms: u64) -> CallFailure {
         CallFailure {
             service: ServiceKey::parse("shop/cart").unwrap(),
             side: ConnectionSide::Called,
             cluster: None,
             reason: CallFailureReason::ApplicationRefused,
-            address: place.to_owned(),
+            address: address.to_owned(),
             message: String::new(),
             count,
             last_ms,
@@ -309,10 +310,11 @@ mod tests {
 
     #[test]
     fn a_replica_that_fell_silent_does_not_count_beside_another() {
-        let said = |n| ClusterHealthSummary { more_proxies: n, ..ClusterHealthSummary::default() };
-        let merged = merge(vec![piece(30_000, said(5)), piece(2_000, said(1)), piece(12_000, said(2))]);
+        let summary = |n| ClusterHealthSummary { more_proxies: n, ..ClusterHealthSummary::default() };
+        let merged =
+            merge(vec![piece(30_000, summary(5)), piece(2_000, summary(1)), piece(12_000, summary(2))]);
         assert_eq!(merged.unwrap().summary.more_proxies, 3);
-        let alone = merge(vec![piece(30_000, said(5))]);
+        let alone = merge(vec![piece(30_000, summary(5))]);
         assert_eq!(alone.unwrap().summary.more_proxies, 5, "it is the last that is known");
     }
 }

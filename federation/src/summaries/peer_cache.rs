@@ -26,8 +26,8 @@ impl PeerSummaryCache {
 
     /// The cached summary for `key`, if it has this sequence number.
     pub(super) fn get(&self, key: AgentConnectionKey, number: u64) -> Option<Arc<ClusterHealthSummary>> {
-        let (known, summary) = self.0.get(&key)?;
-        (*known == number).then(|| summary.clone())
+        let (cached_number, summary) = self.0.get(&key)?;
+        (*cached_number == number).then(|| summary.clone())
     }
 
     /// Caches a summary. Older servers send no number, so theirs are not cached.
@@ -40,8 +40,8 @@ impl PeerSummaryCache {
     /// Adds the previous cache after an incomplete reply, so that the next reply gets further.
     pub(super) fn with(mut self, before: PeerSummaryCache, max: usize) -> PeerSummaryCache {
         let free = max.saturating_sub(self.0.len());
-        for (key, known) in before.0.into_iter().take(free) {
-            self.0.entry(key).or_insert(known);
+        for (key, cached) in before.0.into_iter().take(free) {
+            self.0.entry(key).or_insert(cached);
         }
         self
     }
@@ -85,29 +85,29 @@ mod tests {
     fn a_summary_is_sent_until_the_other_server_holds_it() {
         let piece =
             |number| ReplicaSummary { summary: summary_with_version("a"), number, age_ms: 5, clock_ms: -6 };
-        let mut known = PeerSummaryCache::default();
-        let sent = |known: &PeerSummaryCache, key, number| {
-            let told = to_wire(key, &piece(number), &cached_by_peer(&known.holds()));
+        let mut cache = PeerSummaryCache::default();
+        let sent = |cache: &PeerSummaryCache, key, number| {
+            let encoded = to_wire(key, &piece(number), &cached_by_peer(&cache.holds()));
             assert_eq!(
-                (told.age_ms, told.clock_ms, told.number),
+                (encoded.age_ms, encoded.clock_ms, encoded.number),
                 (5, -6, number),
                 "this is told in any case"
             );
-            told.summary.is_some()
+            encoded.summary.is_some()
         };
-        assert!(sent(&known, EAST, 3));
-        known.put(EAST, 3, summary_with_version("a"));
-        assert!(!sent(&known, EAST, 3));
-        assert!(sent(&known, EAST, 4), "the agent said something new");
-        assert!(sent(&known, WEST, 3), "another connection");
-        assert_eq!((known.get(EAST, 3), known.get(EAST, 4)), (Some(summary_with_version("a")), None));
+        assert!(sent(&cache, EAST, 3));
+        cache.put(EAST, 3, summary_with_version("a"));
+        assert!(!sent(&cache, EAST, 3));
+        assert!(sent(&cache, EAST, 4), "the agent said something new");
+        assert!(sent(&cache, WEST, 3), "another connection");
+        assert_eq!((cache.get(EAST, 3), cache.get(EAST, 4)), (Some(summary_with_version("a")), None));
     }
 
     #[test]
     fn what_an_older_server_sent_is_not_kept() {
-        let mut known = PeerSummaryCache::default();
-        known.put((ClusterId(1), 0), 0, summary_with_version("a"));
-        assert_eq!((known.holds(), known.get((ClusterId(1), 0), 0)), (Vec::new(), None));
+        let mut cache = PeerSummaryCache::default();
+        cache.put((ClusterId(1), 0), 0, summary_with_version("a"));
+        assert_eq!((cache.holds(), cache.get((ClusterId(1), 0), 0)), (Vec::new(), None));
     }
 
     #[test]

@@ -42,11 +42,11 @@ impl SummaryService {
         for server in
             candidate_servers(holders, target_pod(&ask), self.0.parts.replica.id(), &gathered.collected)
         {
-            let asked = match server == self.0.parts.replica.id() {
+            let request = match server == self.0.parts.replica.id() {
                 true => self.ask_local_agent(cluster, ask.clone()).map(|parts| parts.boxed()),
                 false => self.ask_via_server(server, cluster, ask.clone()).await,
             };
-            match asked {
+            match request {
                 Ok(parts) => return Ok(relay_answer(parts, ANSWER_TIMEOUT, permit)),
                 Err(AgentQueryError::Busy) => failed = AgentQueryError::Busy,
                 Err(AgentQueryError::NoAgent) => {}
@@ -90,7 +90,7 @@ impl SummaryService {
         let agents = self.0.queries().agents(cluster);
         let pieces = self.0.store().summaries(std::time::Instant::now());
         let has = |key: &AgentConnectionKey| {
-            pieces.iter().any(|(known, piece)| known == key && has_proxy_of(&piece.summary, pod))
+            pieces.iter().any(|(piece_key, piece)| piece_key == key && has_proxy_of(&piece.summary, pod))
         };
         agents.iter().copied().find(has).or_else(|| agents.last().copied())
     }
@@ -134,9 +134,9 @@ fn candidate_servers(
     collected: &CollectedObservations,
 ) -> Vec<ServerId> {
     let sort_key = |id: &ServerId| {
-        let mut held = holders.iter().filter(|(server, _)| server == id).peekable();
-        let holds = held.peek().is_some();
-        (!held.any(|(_, summary)| has_proxy_of(summary, pod)), !holds, *id != me, *id)
+        let mut connections = holders.iter().filter(|(server, _)| server == id).peekable();
+        let holds = connections.peek().is_some();
+        (!connections.any(|(_, summary)| has_proxy_of(summary, pod)), !holds, *id != me, *id)
     };
     let answering = collected.servers.keys().filter(|id| !collected.unresponsive.contains(id));
     let ordered: BTreeSet<_> = answering.map(sort_key).collect();
@@ -213,15 +213,15 @@ mod tests {
         };
         let holders =
             [(2, "shop/a"), (3, "shop/b"), (5, "shop/a")].map(|(id, pod)| (ServerId(id), with_proxy(pod)));
-        let asked = |pod| {
+        let candidates = |pod| {
             candidate_servers(&holders, pod, ServerId(4), &collected)
                 .iter()
                 .map(|id| id.0)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(asked(Some("shop/a")), [5, 3, 4, 1]);
-        assert_eq!(asked(Some("shop/b")), [3, 5, 4, 1]);
-        assert_eq!(asked(None), [3, 5, 4, 1]);
+        assert_eq!(candidates(Some("shop/a")), [5, 3, 4, 1]);
+        assert_eq!(candidates(Some("shop/b")), [3, 5, 4, 1]);
+        assert_eq!(candidates(None), [3, 5, 4, 1]);
     }
 
     #[tokio::test]

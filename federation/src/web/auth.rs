@@ -86,7 +86,7 @@ pub(super) async fn admit(
     }
     let token = bearer_token(request.headers()).map(str::to_owned);
     let (user, expires) = match authenticator.authenticate(token.as_deref()).await {
-        Ok(known) => known,
+        Ok(identity) => identity,
         Err(rejection) => return rejection.into_response(),
     };
     if let Err(rejection) = authorize_path(&user, request.uri().path()) {

@@ -137,10 +137,10 @@ async fn groups_overage_error_names_the_fix() {
 
 #[tokio::test]
 async fn missing_token_error_names_the_header() {
-    let WebAuthRejection(status, said) =
+    let WebAuthRejection(status, message) =
         WebAuthFixture::new().authenticator.authenticate(None).await.unwrap_err();
     assert_eq!(status, StatusCode::UNAUTHORIZED);
-    assert!(said.contains("Authorization: Bearer"), "{said}");
+    assert!(message.contains("Authorization: Bearer"), "{message}");
 }
 
 #[test]
@@ -165,9 +165,9 @@ async fn bad_certificate_closes_the_listener_but_not_the_server() {
     let open = || open(config.clone(), JwksCache::default(), Router::new(), &stop).unwrap();
     let web = open();
     assert_eq!(web.address(), None);
-    let (to, mut told) = watch::channel(None);
+    let (to, mut receiver) = watch::channel(None);
     let serving = tokio::spawn(web.serve(move |why| drop(to.send_replace(why))));
-    let why = told.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    let why = receiver.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert!(why.contains("tls.crt"), "{why}");
 
     let own = rcgen::KeyPair::generate().unwrap();

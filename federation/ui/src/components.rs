@@ -57,9 +57,11 @@ pub(super) fn percent_encode(text: &str) -> String {
 }
 
 /// Builds a query string from the non-empty parameters.
-pub(super) fn query<'a>(given: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
-    let given = given.into_iter().filter_map(|(name, value)| Some((name, value.filter(|v| !v.is_empty())?)));
-    let pairs: Vec<String> = given.map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
+pub(super) fn query<'a>(params: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
+    let params =
+        params.into_iter().filter_map(|(name, value)| Some((name, value.filter(|v| !v.is_empty())?)));
+    let pairs: Vec<String> =
+        params.map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
     if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
@@ -148,13 +150,13 @@ pub(super) fn prose(text: &str) -> Markup {
 }
 
 /// Renders a command for copying, with its arguments shell-quoted.
-pub(super) fn command(words: &[&str]) -> Markup {
+pub(super) fn command(args: &[&str]) -> Markup {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,".contains(c);
     let word = |word: &&str| match !word.is_empty() && word.chars().all(plain) {
         true => (*word).to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     };
-    let line: Vec<String> = words.iter().map(word).collect();
+    let line: Vec<String> = args.iter().map(word).collect();
     html! { code.command { (line.join(" ")) } }
 }
 
@@ -177,28 +179,28 @@ mod tests {
 
     #[test]
     fn command_arguments_are_shell_quoted() {
-        let said = command(&["sealane", "clusters", "a; rm -r 'b'"]).into_string();
+        let html = command(&["sealane", "clusters", "a; rm -r 'b'"]).into_string();
         let quoted = "sealane clusters 'a; rm -r '\\''b'\\'''";
-        assert_eq!(said, format!("<code class=\"command\">{quoted}</code>"));
+        assert_eq!(html, format!("<code class=\"command\">{quoted}</code>"));
     }
 
     #[test]
     fn commands_in_prose_are_copyable() {
-        let said = prose("run `sealane status`, then read `a<b`").into_string();
+        let html = prose("run `sealane status`, then read `a<b`").into_string();
         let expected = "run <code class=\"command\">sealane status</code>, then read <code>a&lt;b</code>";
-        assert_eq!(said, expected);
+        assert_eq!(html, expected);
     }
 
     #[test]
     fn timestamp_shows_relative_time() {
         let now = clock::parse("2026-11-21T12:00:00Z").unwrap();
-        let said = |text| instant(text, now).into_string();
+        let render = |text| instant(text, now).into_string();
         assert!(
-            said("2026-11-21T11:40:34.567Z")
+            render("2026-11-21T11:40:34.567Z")
                 .contains("19 minutes ago <span class=\"at\">2026-11-21 11:40:34 UTC<")
         );
-        assert!(said("2026-11-24T12:00:00Z").contains("in 3 days "));
-        assert!(said("<b>").contains("&lt;b&gt;"));
+        assert!(render("2026-11-24T12:00:00Z").contains("in 3 days "));
+        assert!(render("<b>").contains("&lt;b&gt;"));
     }
 
     #[test]

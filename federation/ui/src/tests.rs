@@ -130,10 +130,10 @@ fn service_pages_escape_user_input() {
     let services: Services = answer(&fresh(json!({"services": [service]})));
     assert_escaped("services", services::render(&services, &asked(&json!({}))));
     let one: OneService = answer(&fresh(json!({"service": service})));
-    let place = json!({"region": evil, "zone": null});
+    let locality = json!({"region": evil, "zone": null});
     let explanation = json!({"namespace": evil, "name": evil, "from": evil, "imported": false, "not_imported": evil,
         "exports": [], "conflicts": [], "ready": false, "reach": [evil],
-        "decisions": [{"cluster": evil, "kind": "gateway", "address": evil, "endpoint": null, "locality": place,
+        "decisions": [{"cluster": evil, "kind": "gateway", "address": evil, "endpoint": null, "locality": locality,
             "spiffe_id": evil, "outcome": "rejected", "reason": evil, "candidate": null}],
         "troubles": [{"cluster": evil, "message": evil}]});
     let answers = service::ServicePageData {

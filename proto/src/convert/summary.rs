@@ -268,12 +268,12 @@ fn cluster(text: &str) -> Result<Option<ClusterName>, InvalidMessage> {
     (!text.is_empty()).then(|| name(text, "cluster")).transpose()
 }
 
-fn ranges(given: Vec<String>, field: &str) -> Result<Vec<Cidr>, InvalidMessage> {
+fn ranges(raw: Vec<String>, field: &str) -> Result<Vec<Cidr>, InvalidMessage> {
     let range = |(at, range): (usize, String)| {
         let field = format!("{field}[{at}]");
         text(range, &field)?.parse::<Cidr>().map_err(|rule| InvalidMessage::new(&field, rule))
     };
-    given.into_iter().enumerate().map(range).collect()
+    raw.into_iter().enumerate().map(range).collect()
 }
 
 fn check_encoded_size(message: &impl Message, max_bytes: usize) -> Result<(), InvalidMessage> {
@@ -344,12 +344,13 @@ mod tests {
             not_after_ms: 7,
             ..wire::Experience::default()
         };
-        let known = ProxyStatsReport::from_wire(experience).unwrap();
-        assert_eq!((known.failures.len(), known.traffic.len(), known.not_after), (0, 0, Millis(7)));
+        let report = ProxyStatsReport::from_wire(experience).unwrap();
+        assert_eq!((report.failures.len(), report.traffic.len(), report.not_after), (0, 0, Millis(7)));
         let proxies = vec![wire::Proxy { role: 99, ..wire::Proxy::default() }];
-        let told = wire::Summary { proxies, failures, traffic, more_proxies: 3, ..wire::Summary::default() };
+        let message =
+            wire::Summary { proxies, failures, traffic, more_proxies: 3, ..wire::Summary::default() };
         assert_eq!(
-            ClusterHealthSummary::from_wire(told),
+            ClusterHealthSummary::from_wire(message),
             Ok(ClusterHealthSummary { more_proxies: 3, ..ClusterHealthSummary::default() })
         );
     }
@@ -357,15 +358,15 @@ mod tests {
     #[test]
     fn pod_ranges_round_trip_and_are_optional() {
         let pod_ranges = ["10.244.0.0/16", "fd00:1::/64"].map(|range| range.parse().unwrap()).to_vec();
-        let told = ClusterHealthSummary { pod_ranges, ..ClusterHealthSummary::default() };
-        assert_eq!(told.to_wire().pod_ranges, ["10.244.0.0/16", "fd00:1::/64"]);
-        assert_eq!(ClusterHealthSummary::decode(&told.encode()).as_ref(), Ok(&told));
+        let summary = ClusterHealthSummary { pod_ranges, ..ClusterHealthSummary::default() };
+        assert_eq!(summary.to_wire().pod_ranges, ["10.244.0.0/16", "fd00:1::/64"]);
+        assert_eq!(ClusterHealthSummary::decode(&summary.encode()).as_ref(), Ok(&summary));
         let older = wire::Summary { version: "0.1.0".to_owned(), ..wire::Summary::default() };
         assert!(ClusterHealthSummary::from_wire(older).unwrap().pod_ranges.is_empty());
         let pod_ranges = vec!["10.0.0.0/8".to_owned(), "10.0.0.0/33".to_owned()];
         let wrong = wire::Summary { pod_ranges, ..wire::Summary::default() };
-        let said = ClusterHealthSummary::from_wire(wrong).unwrap_err().to_string();
-        assert_eq!(said, "pod_ranges[1]: \"10.0.0.0/33\" is not an address range such as 10.0.0.0/8");
+        let error = ClusterHealthSummary::from_wire(wrong).unwrap_err().to_string();
+        assert_eq!(error, "pod_ranges[1]: \"10.0.0.0/33\" is not an address range such as 10.0.0.0/8");
     }
 
     #[test]

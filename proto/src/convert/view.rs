@@ -150,14 +150,14 @@ impl Wire for Import {
 }
 
 fn to_unreached((cluster, why): (&ClusterName, &UnreachableReason)) -> wire::UnreachedCluster {
-    let known = legacy_reason(*why);
-    let exactly = if known == *why { 0 } else { why.to_number() };
-    wire::UnreachedCluster { cluster: cluster.to_string(), why: known.to_number(), exactly }
+    let legacy = legacy_reason(*why);
+    let exactly = if legacy == *why { 0 } else { why.to_number() };
+    wire::UnreachedCluster { cluster: cluster.to_string(), why: legacy.to_number(), exactly }
 }
 
 fn unreached(m: &wire::UnreachedCluster) -> Result<(ClusterName, UnreachableReason), InvalidMessage> {
-    let known = UnreachableReason::from_number(m.why, "why")?;
-    Ok((name(&m.cluster, "cluster")?, UnreachableReason::from_number(m.exactly, "exactly").unwrap_or(known)))
+    let legacy = UnreachableReason::from_number(m.why, "why")?;
+    Ok((name(&m.cluster, "cluster")?, UnreachableReason::from_number(m.exactly, "exactly").unwrap_or(legacy)))
 }
 
 /// The closest reason that the first release knows. Its agents reject a whole view that has an unknown reason.

@@ -258,15 +258,19 @@ mod tests {
         wait_reason.set("the agent does not answer".to_owned());
         let why = "the proxy has no identity yet: the agent does not answer";
         assert_eq!(state.ready(), Err(why.to_owned()));
-        let asked = |origin, method: &Method, path| answer(&state, origin, method, path).status();
+        let status_of = |origin, method: &Method, path| answer(&state, origin, method, path).status();
         for path in ["/config", "/connections"] {
-            assert_eq!(asked(ClientOrigin::Remote, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
-            assert_ne!(asked(ClientOrigin::Loopback, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
+            assert_eq!(status_of(ClientOrigin::Remote, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
+            assert_ne!(
+                status_of(ClientOrigin::Loopback, &Method::GET, path),
+                StatusCode::FORBIDDEN,
+                "{path}"
+            );
         }
-        assert_eq!(asked(ClientOrigin::Remote, &Method::GET, "/livez"), StatusCode::OK);
-        assert_eq!(asked(ClientOrigin::Remote, &Method::POST, "/drain"), StatusCode::FORBIDDEN);
+        assert_eq!(status_of(ClientOrigin::Remote, &Method::GET, "/livez"), StatusCode::OK);
+        assert_eq!(status_of(ClientOrigin::Remote, &Method::POST, "/drain"), StatusCode::FORBIDDEN);
         assert!(!state.drain.draining());
-        assert_eq!(asked(ClientOrigin::Loopback, &Method::POST, "/drain"), StatusCode::ACCEPTED);
+        assert_eq!(status_of(ClientOrigin::Loopback, &Method::POST, "/drain"), StatusCode::ACCEPTED);
         assert!(state.drain.draining());
     }
 

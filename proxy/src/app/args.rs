@@ -194,7 +194,7 @@ impl Args {
     pub(crate) fn inapplicable_flag(&self) -> Option<(&'static str, &'static str)> {
         const SIDECAR_ONLY: &str = "a gateway accepts no connections from local applications";
         const GATEWAY_ONLY: &str = "load balancers are used in front of gateways, not sidecars";
-        let given = [
+        let flags = [
             ("--pod", self.pod.is_some(), Role::Gateway, SIDECAR_ONLY),
             ("--outbound", !self.outbound.is_empty(), Role::Gateway, SIDECAR_ONLY),
             ("--listen-imports", self.listen_imports, Role::Gateway, SIDECAR_ONLY),
@@ -203,7 +203,7 @@ impl Args {
             ("--probe-port", self.probe_port.is_some(), Role::Gateway, SIDECAR_ONLY),
             ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), Role::Sidecar, GATEWAY_ONLY),
         ];
-        let inapplicable = given.into_iter().find(|(_, given, role, _)| *given && self.role == *role);
+        let inapplicable = flags.into_iter().find(|(_, flags, role, _)| *flags && self.role == *role);
         inapplicable.map(|(flag, _, _, why)| (flag, why))
     }
 
@@ -310,8 +310,8 @@ mod tests {
     #[test]
     fn sidecar_flags_are_rejected_for_gateway() {
         let inapplicable = |role, more: &[&str]| {
-            let words = ["sealane-proxy", "--role", role, "--inbound", "127.0.0.1:0"];
-            Args::try_parse_from(words.iter().chain(more)).unwrap().inapplicable_flag().map(|(flag, _)| flag)
+            let args = ["sealane-proxy", "--role", role, "--inbound", "127.0.0.1:0"];
+            Args::try_parse_from(args.iter().chain(more)).unwrap().inapplicable_flag().map(|(flag, _)| flag)
         };
         for more in [["--pod", "shop/cart-0"], ["--outbound", "shop/cart:80=127.0.0.1:1"]] {
             assert_eq!(inapplicable("gateway", &more), Some(more[0]));

@@ -162,8 +162,8 @@ impl Config for MockAgentService {
                     Some(wire::proxy_request::Kind::Probes(p)) => {
                         agent.probes.fetch_add(p.results.len(), Ordering::Relaxed);
                     }
-                    Some(wire::proxy_request::Kind::Experience(said)) => {
-                        agent.stats.lock().unwrap().push(ProxyStatsReport::from_wire(said).unwrap());
+                    Some(wire::proxy_request::Kind::Experience(report)) => {
+                        agent.stats.lock().unwrap().push(ProxyStatsReport::from_wire(report).unwrap());
                     }
                     _ => {}
                 }
@@ -258,11 +258,11 @@ impl AppFixture {
         file::write(&token, b"pod-1", FileAccess::Public).unwrap();
         let (agent, admin) = (self.address.to_string(), closed_address().await);
         let admin_text = admin.to_string();
-        let mut words = vec!["sealane-proxy", "--role", "gateway", "--inbound", "127.0.0.1:0"];
-        words.extend(["--admin", &admin_text, "--agent", &agent]);
-        words.extend(["--agent-root-file", root.to_str().unwrap()]);
-        words.extend(["--service-account-token-file", token.to_str().unwrap()]);
-        (Args::try_parse_from(&words).unwrap(), admin)
+        let mut args = vec!["sealane-proxy", "--role", "gateway", "--inbound", "127.0.0.1:0"];
+        args.extend(["--admin", &admin_text, "--agent", &agent]);
+        args.extend(["--agent-root-file", root.to_str().unwrap()]);
+        args.extend(["--service-account-token-file", token.to_str().unwrap()]);
+        (Args::try_parse_from(&args).unwrap(), admin)
     }
 
     /// Arguments for a proxy with a free port for each listener.
@@ -422,26 +422,26 @@ async fn agent_with_older_revision_removes_nothing() {
 async fn agent_address_is_saved_only_after_a_response() {
     let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
-    let kept = || -> serde_json::Value {
+    let saved = || -> serde_json::Value {
         serde_json::from_slice(&std::fs::read(state.join("agent.json")).unwrap()).unwrap()
     };
     let of_token = serde_json::json!([setup.address.to_string()]);
     let background = serve(setup.args(&[]).await.0, Drain::default()).await.unwrap();
-    assert_eq!(kept()["agent"], of_token);
+    assert_eq!(saved()["agent"], of_token);
     eventually("the configuration is saved", || state.join("config.bin").exists()).await;
     drop(background);
 
     let mistyped = closed_address().await.to_string();
     let (args, _) = setup.args(&["--agent", &mistyped]).await;
     drop(serve(args, Drain::default()).await.unwrap());
-    assert_eq!(kept()["agent"], of_token);
+    assert_eq!(saved()["agent"], of_token);
 
     let (listener, moved) = listener().await;
     let stop = agent_at(listener, &setup.agent);
     let (args, _) = setup.args(&["--agent", &moved.to_string()]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     let moved = serde_json::json!([moved.to_string()]);
-    eventually("the address is kept", || kept()["agent"] == moved).await;
+    eventually("the address is kept", || saved()["agent"] == moved).await;
     stop.cancel();
     drop(background);
 }
@@ -507,8 +507,8 @@ async fn pod_enrolls_and_renews_with_current_service_account_token() {
     let background = serve(args.clone(), Drain::default()).await.unwrap();
     assert_eq!(setup.agent.attested.lock().unwrap()[0], "pod-1");
     project("pod-2");
-    let shown = || setup.agent.attested.lock().unwrap().iter().any(|token| token == "pod-2");
-    eventually("renewed by the new token", shown).await;
+    let is_attested = || setup.agent.attested.lock().unwrap().iter().any(|token| token == "pod-2");
+    eventually("renewed by the new token", is_attested).await;
 
     let renewed = || setup.agent.renewed.load(Ordering::Relaxed);
     assert_eq!(renewed(), 0, "by its token, and not by its certificate");
@@ -546,18 +546,18 @@ async fn the_sidecar_of_a_pod_restarts_while_no_agent_answers() {
 
 #[tokio::test]
 async fn gateway_is_ready_once_all_gateway_ports_are_bound_and_reports_bind_errors() {
-    let (taken, door) = listener().await;
-    let import = |_: &TestCluster| vec![with_gateway_port(door.port())];
+    let (occupied, gateway_addr) = listener().await;
+    let import = |_: &TestCluster| vec![with_gateway_port(gateway_addr.port())];
     let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
     let (args, admin) = setup.gateway().await;
     let background = serve(args, Drain::default()).await.unwrap();
 
-    let trouble = format!("cannot listen on {door} for port 80 of shop/cart: ");
+    let error = format!("cannot listen on {gateway_addr} for port 80 of shop/cart: ");
     let (status, why) = get(admin, "/readyz").await;
-    assert!(status == 503 && why.contains(&trouble), "{status} {why}");
+    assert!(status == 503 && why.contains(&error), "{status} {why}");
     let last = || setup.agent.applied.lock().unwrap().last().cloned().unwrap_or_default();
-    eventually("the agent is told", || last().1.starts_with(&trouble)).await;
-    drop(taken);
+    eventually("the agent is told", || last().1.starts_with(&error)).await;
+    drop(occupied);
     eventually("the agent is told that it is over", || last() == (3, String::new())).await;
     assert_eq!(get(admin, "/readyz").await, (200, "ok\n".into()));
     drop(background);
@@ -565,8 +565,8 @@ async fn gateway_is_ready_once_all_gateway_ports_are_bound_and_reports_bind_erro
 
 #[tokio::test]
 async fn gateway_gets_delegated_certificate_from_agent() {
-    let door = closed_address().await;
-    let import = |_: &TestCluster| vec![with_gateway_port(door.port())];
+    let gateway_addr = closed_address().await;
+    let import = |_: &TestCluster| vec![with_gateway_port(gateway_addr.port())];
     let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
     let web = wire::Workload { namespace: "shop".into(), service_account: "web".into() };
     let web = wire::Origin { address: vec![127, 0, 0, 1], workload: Some(web) };
@@ -574,7 +574,7 @@ async fn gateway_gets_delegated_certificate_from_agent() {
         Some(wire::Origins { watched: true, upserts: vec![web], ..Default::default() });
     let (args, admin) = setup.gateway().await;
     let background = serve(args, Drain::default()).await.unwrap();
-    assert!(crate::role::tests::read_response(door).await.is_err());
+    assert!(crate::role::tests::read_response(gateway_addr).await.is_err());
     let connections: serde_json::Value = serde_json::from_str(&get(admin, "/connections").await.1).unwrap();
     // The gateway got a certificate, but had no endpoint.
     assert_eq!(connections[0]["reason"], "this cluster has no route to any of its endpoints");
@@ -585,8 +585,8 @@ async fn gateway_gets_delegated_certificate_from_agent() {
 #[tokio::test]
 async fn connection_stats_go_only_to_agents_that_support_them() {
     for listens in [true, false] {
-        let door = closed_address().await;
-        let import = |_: &TestCluster| vec![with_gateway_port(door.port())];
+        let gateway_addr = closed_address().await;
+        let import = |_: &TestCluster| vec![with_gateway_port(gateway_addr.port())];
         let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
         setup.agent.accepts_stats.store(listens, Ordering::Relaxed);
         let web = wire::Workload { namespace: "shop".into(), service_account: "web".into() };
@@ -595,19 +595,19 @@ async fn connection_stats_go_only_to_agents_that_support_them() {
             Some(wire::Origins { watched: true, upserts: vec![web], ..Default::default() });
         let (args, _) = setup.gateway().await;
         let background = serve(args, Drain::default()).await.unwrap();
-        assert!(crate::role::tests::read_response(door).await.is_err());
-        let heard = || setup.agent.stats.lock().unwrap().clone();
+        assert!(crate::role::tests::read_response(gateway_addr).await.is_err());
+        let reports = || setup.agent.stats.lock().unwrap().clone();
         if listens {
-            let fails = |said: &ProxyStatsReport| {
-                said.failures.iter().any(|f| f.reason == CallFailureReason::NowhereToGo)
+            let fails = |report: &ProxyStatsReport| {
+                report.failures.iter().any(|f| f.reason == CallFailureReason::NowhereToGo)
             };
-            eventually("the failure is told", || heard().iter().any(fails)).await;
-            assert!(heard()[0].not_after > sealane_trust::clock::now());
-            assert_eq!(heard()[0].version, env!("CARGO_PKG_VERSION"));
+            eventually("the failure is told", || reports().iter().any(fails)).await;
+            assert!(reports()[0].not_after > sealane_trust::clock::now());
+            assert_eq!(reports()[0].version, env!("CARGO_PKG_VERSION"));
         } else {
             eventually("it has applied what it was sent", || !setup.agent.applied.lock().unwrap().is_empty())
                 .await;
-            assert!(heard().is_empty());
+            assert!(reports().is_empty());
         }
         drop(background);
     }

@@ -154,15 +154,15 @@ mod tests {
     #[test]
     fn calls_are_counted_by_caller_and_policy_and_outcome() {
         let (judged, service) = (AuthzAudit::default(), ServiceKey::parse("shop/cart").unwrap());
-        let mut news = judged.changes();
+        let mut changes = judged.changes();
         let policies = ["shop/a".to_owned(), "shop/b".to_owned()];
         let call = |policies, outcome| AuditEvent { service: Some(&service), caller: "x", policies, outcome };
         judged.record(call(&policies, AuditOutcome::Refused), Millis(1));
         judged.record(call(&policies[..1], AuditOutcome::Refused), Millis(2));
         judged.record(call(&policies[..1], AuditOutcome::Passed), Millis(3));
         judged.record(AuditEvent { service: None, ..call(&[], AuditOutcome::Passed) }, Millis(4));
-        assert!(news.has_changed().unwrap());
-        news.mark_unchanged();
+        assert!(changes.has_changed().unwrap());
+        changes.mark_unchanged();
         let to_wire =
             |service: Option<&ServiceKey>, policy: &str, passed, calls, last_ms| wire::JudgedCalls {
                 service: service.map(Wire::to_wire),
@@ -181,17 +181,17 @@ mod tests {
         ];
         assert_eq!(judged.report(), expected);
         assert_eq!((judged.refused.get(), judged.passed.get()), (2, 2));
-        assert!(!news.has_changed().unwrap(), "a report is no news");
+        assert!(!changes.has_changed().unwrap(), "a report is no news");
     }
 
     #[test]
     fn gateway_rejection_is_reported_with_reason_and_without_policy() {
         let (judged, service) = (AuthzAudit::default(), ServiceKey::parse("shop/cart").unwrap());
-        let news = judged.changes();
+        let changes = judged.changes();
         for (reason, at) in [("no pod", 1), ("no certificate", 2), ("no pod", 3)] {
             judged.record_gateway_rejection(&service, "10.0.0.9".to_owned(), reason.to_owned(), Millis(at));
         }
-        assert!(news.has_changed().unwrap());
+        assert!(changes.has_changed().unwrap());
         let to_wire = |reason: &str, calls, last_ms| wire::JudgedCalls {
             service: Some(service.to_wire()),
             caller: "10.0.0.9".to_owned(),
@@ -220,8 +220,8 @@ mod tests {
         (0..MAX_ENTRIES).for_each(call);
         call(0);
         call(MAX_ENTRIES);
-        let kept: Vec<String> = judged.report().into_iter().map(|calls| calls.caller).collect();
+        let retained: Vec<String> = judged.report().into_iter().map(|calls| calls.caller).collect();
         let expected: Vec<String> = callers.iter().filter(|c| **c != callers[1]).cloned().collect();
-        assert_eq!(kept, expected);
+        assert_eq!(retained, expected);
     }
 }

@@ -15,11 +15,11 @@ impl AddressHealth {
     /// addresses.
     pub(crate) fn order(&self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, Arc<EndpointHealth>)> {
         // Ignore lock poisoning: no update under this lock can be left half done.
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|address, _| addresses.contains(address));
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|address, _| addresses.contains(address));
         let mut ordered: Vec<_> = addresses
             .iter()
-            .map(|address| (*address, Arc::clone(known.entry(*address).or_default())))
+            .map(|address| (*address, Arc::clone(entries.entry(*address).or_default())))
             .collect();
         let now = now_ms();
         ordered.sort_by_cached_key(|(_, health)| health.state(now) == EjectionState::Ejected);

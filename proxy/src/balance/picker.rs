@@ -178,10 +178,10 @@ mod tests {
         };
         let mut by = [0u32; 4];
         for number in 0..1_000 {
-            let ways = [end("a", false), end("b", false), end("a", false), end("b", false)];
-            let first = pick(&ways, client(number)).unwrap();
+            let candidates = [end("a", false), end("b", false), end("a", false), end("b", false)];
+            let first = pick(&candidates, client(number)).unwrap();
             by[first] += 1;
-            let mut left = ways;
+            let mut left = candidates;
             left[first].tried = true;
             assert_eq!(
                 pick(&left, client(number)),
@@ -252,18 +252,18 @@ mod tests {
 
     #[test]
     fn p2c_picks_less_loaded_backend() {
-        let place = |load, state, tried| BackendState { state, load, tried };
-        let backends = [place(5, Healthy, false), place(1, Healthy, false)];
+        let backend = |load, state, tried| BackendState { state, load, tried };
+        let backends = [backend(5, Healthy, false), backend(1, Healthy, false)];
         assert!((0..20).all(|random| pick_backend(&backends, random) == Some(1)));
-        let backends = [place(0, Ejected, false), place(9, Healthy, false), place(0, Healthy, true)];
+        let backends = [backend(0, Ejected, false), backend(9, Healthy, false), backend(0, Healthy, true)];
         assert_eq!(pick_backend(&backends, 7), Some(1));
-        let backends = [place(0, Ejected, false), place(0, Healthy, true)];
+        let backends = [backend(0, Ejected, false), backend(0, Healthy, true)];
         assert_eq!(pick_backend(&backends, 7), Some(0), "ejected rather than none");
         assert_eq!(pick_backend(&[], 7), None);
-        let three = [place(0, Healthy, false); 3];
-        let mut taken: Vec<_> = (0..9u64).filter_map(|r| pick_backend(&three, r)).collect();
-        taken.sort_unstable();
-        taken.dedup();
-        assert_eq!(taken, [0, 1, 2], "each of three is taken at times");
+        let three = [backend(0, Healthy, false); 3];
+        let mut picked: Vec<_> = (0..9u64).filter_map(|r| pick_backend(&three, r)).collect();
+        picked.sort_unstable();
+        picked.dedup();
+        assert_eq!(picked, [0, 1, 2], "each of three is taken at times");
     }
 }

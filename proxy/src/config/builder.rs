@@ -398,8 +398,8 @@ impl SnapshotBuilder {
         port: &Port,
         choices: &[Arc<UpstreamChoice>],
     ) -> BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>> {
-        let of_port = item.gateway_ports.values().filter(|door| door.port == port.port);
-        let spec: BTreeSet<&EndpointId> = of_port.filter_map(|door| door.endpoint.as_ref()).collect();
+        let of_port = item.gateway_ports.values().filter(|target| target.port == port.port);
+        let spec: BTreeSet<&EndpointId> = of_port.filter_map(|target| target.endpoint.as_ref()).collect();
         let mut ends = BTreeMap::new();
         for endpoint in spec {
             let leads = |choice: &&Arc<UpstreamChoice>| choice.via.endpoint() == Some(endpoint);
@@ -634,12 +634,12 @@ impl SnapshotBuilder {
 
     fn health(
         &mut self,
-        place: String,
+        address: String,
         cluster: &ClusterName,
         service: &ServiceKey,
         port: u16,
     ) -> Arc<EndpointHealth> {
-        let key = (place, cluster.clone(), service.clone(), port);
+        let key = (address, cluster.clone(), service.clone(), port);
         let existing = self.health.get(&key).and_then(Weak::upgrade);
         let health = existing.unwrap_or_default();
         self.health.insert(key, Arc::downgrade(&health));

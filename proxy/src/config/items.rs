@@ -221,9 +221,9 @@ fn outbound(message: wire::Outbound) -> Result<(ConfigKey, ConfigItem), InvalidM
         message.addresses.iter().map(|a| field::address(a, "addresses")).collect::<Result<Vec<_>, _>>()?;
     // An older agent omits the field. An unknown value from a newer agent must not fail connections.
     let traffic = TrafficPolicy::from_number(message.traffic, "traffic").unwrap_or_default();
-    let doors = gateway_ports(&import.service, message.gateway_ports)?;
+    let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let key = ConfigKey::Outbound(import.service.clone());
-    Ok((key, ConfigItem::Outbound(OutboundItem { import, addresses, traffic, gateway_ports: doors })))
+    Ok((key, ConfigItem::Outbound(OutboundItem { import, addresses, traffic, gateway_ports: targets })))
 }
 
 fn gateway_ports(

@@ -164,9 +164,9 @@ pub(crate) struct OriginTable {
 impl OriginTable {
     /// Applies an update, and terminates connections from addresses whose owner changed.
     pub(crate) fn apply(&self, update: OriginsUpdate, full: bool) {
-        let mut known = OriginMap::clone(&self.map.load());
-        known.apply(update, full, Instant::now());
-        self.map.store(Arc::new(known));
+        let mut origins = OriginMap::clone(&self.map.load());
+        origins.apply(update, full, Instant::now());
+        self.map.store(Arc::new(origins));
         self.changed.notify_waiters();
     }
 
@@ -185,8 +185,8 @@ impl OriginTable {
 
     /// Any workload that has a pod now, preferably in this namespace.
     pub(crate) fn example(&self, namespace: &Namespace) -> Option<SourceWorkload> {
-        let known = self.map.load();
-        let all = || known.current.values().filter_map(|origin| origin.workload.as_ref());
+        let origins = self.map.load();
+        let all = || origins.current.values().filter_map(|origin| origin.workload.as_ref());
         all().find(|workload| workload.namespace == *namespace).or_else(|| all().next()).cloned()
     }
 
@@ -200,17 +200,17 @@ impl OriginTable {
         address: IpAddr,
         max_wait: Duration,
     ) -> Result<Arc<AddressOwner>, UnknownSource> {
-        let known = async {
+        let resolved = async {
             loop {
                 // Subscribe before the lookup, so that no change is missed.
                 let changed = self.changed.notified();
                 match self.lookup(address) {
                     Err(UnknownSource::NoPod) => changed.await,
-                    known => return known,
+                    resolved => return resolved,
                 }
             }
         };
-        timeout(max_wait, known).await.unwrap_or(Err(UnknownSource::NoPod))
+        timeout(max_wait, resolved).await.unwrap_or(Err(UnknownSource::NoPod))
     }
 }
 
@@ -232,50 +232,50 @@ mod tests {
     }
 
     /// The ServiceAccounts of the first five addresses.
-    fn accounts(known: &OriginMap, now: Instant) -> Vec<Result<String, UnknownSource>> {
+    fn accounts(origins: &OriginMap, now: Instant) -> Vec<Result<String, UnknownSource>> {
         let account = |origin: Arc<AddressOwner>| origin.workload.as_ref().unwrap().account.to_string();
-        (1..=5).map(|last| known.lookup(ip(last), now).map(account)).collect()
+        (1..=5).map(|last| origins.lookup(ip(last), now).map(account)).collect()
     }
 
     #[test]
     fn connections_end_only_when_their_address_changes_owner() {
-        let (mut known, now) = (OriginMap::default(), Instant::now());
-        known.apply(update(true, &[(1, "web"), (2, "web"), (3, "web"), (4, "web")], &[]), true, now);
-        let before: Vec<_> = (1..=4).map(|last| known.lookup(ip(last), now).unwrap()).collect();
-        known.apply(update(true, &[(1, "web"), (2, "other")], &[3]), false, now);
+        let (mut origins, now) = (OriginMap::default(), Instant::now());
+        origins.apply(update(true, &[(1, "web"), (2, "web"), (3, "web"), (4, "web")], &[]), true, now);
+        let before: Vec<_> = (1..=4).map(|last| origins.lookup(ip(last), now).unwrap()).collect();
+        origins.apply(update(true, &[(1, "web"), (2, "other")], &[3]), false, now);
         let over = || before.iter().map(|origin| origin.revoked.is_cancelled()).collect::<Vec<_>>();
         assert_eq!(over(), [false, true, true, false]);
         let named = |name: &str| Ok(name.to_owned());
         let nobody = |why| [named("web"), named("other"), Err(why), named("web"), Err(UnknownSource::NoPod)];
-        assert_eq!(accounts(&known, now), nobody(UnknownSource::PodGone));
+        assert_eq!(accounts(&origins, now), nobody(UnknownSource::PodGone));
         let later = now + STALE_ORIGIN_TTL + Duration::from_millis(1);
-        assert_eq!(accounts(&known, later), nobody(UnknownSource::NoPod), "that was long ago");
-        known.apply(update(true, &[(1, "web")], &[]), true, later);
-        assert!(known.removed_at.is_empty());
+        assert_eq!(accounts(&origins, later), nobody(UnknownSource::NoPod), "that was long ago");
+        origins.apply(update(true, &[(1, "web")], &[]), true, later);
+        assert!(origins.removed_at.is_empty());
         assert_eq!(over(), [false, true, true, true], "a full delta names all");
         let mapped = "::ffff:10.0.0.1".parse().unwrap();
-        assert_eq!(known.lookup(mapped, now).unwrap().workload, workload("web"));
+        assert_eq!(origins.lookup(mapped, now).unwrap().workload, workload("web"));
     }
 
     #[test]
     fn agent_without_pod_watch_deletes_nothing_and_is_trusted_for_a_minute() {
-        let (mut known, start) = (OriginMap::default(), Instant::now());
-        known.apply(update(true, &[(1, "web"), (2, "web")], &[]), true, start);
+        let (mut origins, start) = (OriginMap::default(), Instant::now());
+        origins.apply(update(true, &[(1, "web"), (2, "web")], &[]), true, start);
         let later = start + Duration::from_secs(3600);
-        known.apply(OriginsUpdate::default(), false, later);
+        origins.apply(OriginsUpdate::default(), false, later);
         // The agent restarts twice, and has seen one pod so far.
         known.apply(update(false, &[], &[]), true, later + STALE_ORIGIN_TTL / 2);
-        known.apply(update(false, &[(1, "web")], &[]), true, later + STALE_ORIGIN_TTL);
+        origins.apply(update(false, &[(1, "web")], &[]), true, later + STALE_ORIGIN_TTL);
         let web = || Ok("web".to_owned());
-        assert_eq!(accounts(&known, later + STALE_ORIGIN_TTL)[..2], [web(), web()]);
+        assert_eq!(accounts(&origins, later + STALE_ORIGIN_TTL)[..2], [web(), web()]);
         let after = later + STALE_ORIGIN_TTL + Duration::from_millis(1);
         assert_eq!(
-            accounts(&known, after)[..2],
+            accounts(&origins, after)[..2],
             [Err(UnknownSource::Unwatched), Err(UnknownSource::Unwatched)]
         );
-        let second = known.previous.get(&ip(2)).unwrap().clone();
-        known.apply(update(true, &[], &[]), false, after);
-        assert_eq!(accounts(&known, after)[..2], [web(), Err(UnknownSource::NoPod)]);
+        let second = origins.previous.get(&ip(2)).unwrap().clone();
+        origins.apply(update(true, &[], &[]), false, after);
+        assert_eq!(accounts(&origins, after)[..2], [web(), Err(UnknownSource::NoPod)]);
         assert!(second.revoked.is_cancelled());
     }
 

@@ -149,9 +149,9 @@ mod tests {
         let chain = ProxyChain::to(echo_at_end().await).await;
         let answers = ProxyQueryHandler::new(Arc::clone(&chain.client.context), None);
         let ask = async |kind: Option<Asked>| {
-            let (reply, mut said) = mpsc::channel(1);
+            let (reply, mut replies) = mpsc::channel(1);
             answers.handle(Ask { number: 7, by: "ann".to_owned(), kind }, reply);
-            let answer = said.recv().await.unwrap();
+            let answer = replies.recv().await.unwrap();
             assert_eq!((answer.number, answer.more), (7, false));
             answer.kind.unwrap()
         };

@@ -173,15 +173,15 @@ mod tests {
         std::fs::write(&token, "second").unwrap();
         assert_eq!(files.token().unwrap(), "second");
         std::fs::write(&token, "\n").unwrap();
-        let said = files.token().unwrap_err().to_string();
-        assert!(said.ends_with("there is no ServiceAccount token in it"), "{said}");
+        let message = files.token().unwrap_err().to_string();
+        assert!(message.ends_with("there is no ServiceAccount token in it"), "{message}");
 
-        let (former, latter) = (Ca::new("west.test").bundle(), Ca::new("west.test").bundle());
+        let (previous, latter) = (Ca::new("west.test").bundle(), Ca::new("west.test").bundle());
         std::fs::write(&roots, pem::encode_certificates(latter.roots())).unwrap();
         assert_eq!(files.roots(None).unwrap(), latter);
         assert_eq!(files.roots(Some(&latter)).unwrap(), latter);
-        let both = [latter.roots(), former.roots()].concat();
-        assert_eq!(files.roots(Some(&former)).unwrap().roots(), both);
+        let both = [latter.roots(), previous.roots()].concat();
+        assert_eq!(files.roots(Some(&previous)).unwrap().roots(), both);
         std::fs::write(&roots, "no certificate").unwrap();
         assert!(files.roots(None).unwrap_err().to_string().contains("root.pem cannot be used"));
     }
@@ -195,11 +195,11 @@ mod tests {
             let text = authorities.iter().map(|ca| pem::encode_certificates(ca.bundle().roots()));
             std::fs::write(&roots, text.collect::<String>()).unwrap();
         };
-        let (former, latter) = (Ca::new("west.test"), Ca::new("west.test"));
-        let ours = former.identity("ns/shop/sa/cart");
-        give(&[&former]);
+        let (previous, latter) = (Ca::new("west.test"), Ca::new("west.test"));
+        let ours = previous.identity("ns/shop/sa/cart");
+        give(&[&previous]);
         let mut before = files.current_roots().await;
-        give(&[&latter, &former]);
+        give(&[&latter, &previous]);
         let ended =
             tokio::time::timeout(RENEWAL_POLL_INTERVAL * 5, files.wait_root_dropped(&ours, &mut before))
                 .await;

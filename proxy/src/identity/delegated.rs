@@ -191,7 +191,7 @@ impl DelegatedCertCache {
             }
             return cached;
         }
-        let asked = async {
+        let request = async {
             let request_guard = Arc::clone(&entry.request_lock).lock_owned().await;
             if let Some(cached) = self.cached(&entry) {
                 return cached;
@@ -200,7 +200,7 @@ impl DelegatedCertCache {
             let renewing = Arc::clone(self).renew(workload.clone(), Arc::clone(&entry), request_guard);
             tokio::spawn(renewing).await.unwrap_or(Err(DelegatedCertError::Timeout))
         };
-        timeout(CERT_WAIT_TIMEOUT, asked).await.unwrap_or(Err(DelegatedCertError::Timeout))
+        timeout(CERT_WAIT_TIMEOUT, request).await.unwrap_or(Err(DelegatedCertError::Timeout))
     }
 
     async fn renew(
@@ -329,8 +329,8 @@ mod tests {
 
     /// An issuer that counts requests. Its certificates are valid from `from_s` to `to_s` seconds after the request.
     fn issuer(from_s: i64, to_s: i64) -> (Arc<DelegatedCertCache>, Arc<AtomicUsize>) {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let (count, ca) = (Arc::clone(&asked), Ca::new("east.test"));
+        let requests = Arc::new(AtomicUsize::new(0));
+        let (count, ca) = (Arc::clone(&requests), Ca::new("east.test"));
         let delegated_certs =
             DelegatedCertCache::new(ca.identity("sealane/gateway"), policy(ca.bundle()), move |workload| {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -342,12 +342,12 @@ mod tests {
                     Ok(issued)
                 })
             });
-        (delegated_certs, asked)
+        (delegated_certs, requests)
     }
 
     #[tokio::test]
     async fn concurrent_connections_share_one_request_per_workload() {
-        let (delegated_certs, asked) = issuer(-60, 3600);
+        let (delegated_certs, requests) = issuer(-60, 3600);
         let (web, other) = (workload("web"), workload("other"));
         let calls = (0..20).map(|n| delegated_certs.get(if n % 2 == 0 { &web } else { &other }));
         let identities = futures::future::join_all(calls).await;
@@ -355,15 +355,15 @@ mod tests {
             identities.into_iter().map(|i| i.unwrap().current().spiffe_id.to_string()).collect();
         let expected = ["web", "other"].map(|w| format!("spiffe://east.test/sealane/gateway/ns/shop/sa/{w}"));
         assert_eq!((&ids[..2], &ids[18..]), (&expected[..], &expected[..]));
-        assert_eq!(asked.load(Ordering::Relaxed), 2);
+        assert_eq!(requests.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test]
     async fn certificate_past_half_life_is_used_during_renewal() {
-        let (delegated_certs, asked) = issuer(-60, 30);
+        let (delegated_certs, requests) = issuer(-60, 30);
         let first = delegated_certs.get(&workload("web")).await.unwrap().current().serial;
         assert_eq!(delegated_certs.get(&workload("web")).await.unwrap().current().serial, first);
-        while asked.load(Ordering::Relaxed) < 2 {
+        while requests.load(Ordering::Relaxed) < 2 {
             tokio::task::yield_now().await;
         }
     }
@@ -372,8 +372,8 @@ mod tests {
     async fn new_gateway_certificate_renews_delegated_ones() {
         let ca = Ca::new("east.test");
         let (gateway, ours) = (ca.identity("sealane/gateway"), ca.identity("sealane/gateway/ns/shop/sa/web"));
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&requests);
         let delegated_certs = DelegatedCertCache::new(gateway.clone(), policy(ca.bundle()), move |_| {
             count.fetch_add(1, Ordering::Relaxed);
             Box::pin(std::future::ready(Ok(ours.clone())))
@@ -381,23 +381,23 @@ mod tests {
         for _ in 0..2 {
             delegated_certs.get(&workload("web")).await.unwrap();
         }
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(requests.load(Ordering::Relaxed), 1);
         let (chain, key) = ca.certify("sealane/gateway");
         gateway.replace(chain, &key).unwrap();
         delegated_certs.get(&workload("web")).await.unwrap();
-        while asked.load(Ordering::Relaxed) < 2 {
+        while requests.load(Ordering::Relaxed) < 2 {
             tokio::task::yield_now().await;
         }
     }
 
     #[tokio::test]
     async fn certificate_of_dropped_root_is_not_used_during_renewal() {
-        let (former, new) = (Ca::new("east.test"), Ca::new("east.test"));
-        let issued = [&former, &new].map(|ca| ca.identity("sealane/gateway/ns/shop/sa/web"));
+        let (previous, new) = (Ca::new("east.test"), Ca::new("east.test"));
+        let issued = [&previous, &new].map(|ca| ca.identity("sealane/gateway/ns/shop/sa/web"));
         let serials = issued.each_ref().map(|identity| identity.current().serial);
-        let (gateway, asked) = (former.identity("sealane/gateway"), AtomicUsize::new(0));
+        let (gateway, requests) = (previous.identity("sealane/gateway"), AtomicUsize::new(0));
         let delegated_certs = DelegatedCertCache::new(gateway.clone(), policy(new.bundle()), move |_| {
-            let next = issued[asked.fetch_add(1, Ordering::Relaxed)].clone();
+            let next = issued[requests.fetch_add(1, Ordering::Relaxed)].clone();
             Box::pin(std::future::ready(Ok(next)))
         });
         assert_eq!(delegated_certs.get(&workload("web")).await.unwrap().current().serial, serials[0]);
@@ -410,8 +410,8 @@ mod tests {
 
     #[tokio::test]
     async fn failure_is_shared_by_concurrent_callers() {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&requests);
         let ca = Ca::new("east.test");
         let delegated_certs =
             DelegatedCertCache::new(ca.identity("sealane/gateway"), policy(ca.bundle()), move |_| {
@@ -421,7 +421,7 @@ mod tests {
         let web = workload("web");
         let answers = futures::future::join_all((0..9).map(|_| delegated_certs.get(&web))).await;
         assert!(answers.into_iter().all(|answer| answer.unwrap_err() == DelegatedCertError::AgentTooOld));
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(requests.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]
@@ -431,13 +431,13 @@ mod tests {
             (vec![Err(Status::unavailable("closed")), Err(Status::unknown("closed")), Ok(1)], (None, 2)),
             (vec![Err(Status::permission_denied("not yours")), Ok(1)], (None, 1)),
         ] {
-            let (mut answers, mut asked) = (answers.into_iter(), 0);
+            let (mut answers, mut attempts) = (answers.into_iter(), 0);
             let answer = retry_once(|| {
-                asked += 1;
+                attempts += 1;
                 std::future::ready(answers.next().unwrap())
             });
             let answer = answer.await.ok();
-            assert_eq!((answer, asked), expected);
+            assert_eq!((answer, attempts), expected);
         }
     }
 

@@ -221,8 +221,8 @@ mod tests {
         assert_eq!((token.secret(), token.agent.bundle().unwrap()), (&[0u8, 1, 2][..], ca.bundle()));
         token.agent.clone().save(directory.path()).unwrap();
         assert_eq!(AgentContact::load(directory.path()), Some(token.agent));
-        let kept = std::fs::read_to_string(directory.path().join(AGENT_FILE)).unwrap();
-        assert!(!kept.contains("AAEC"));
+        let saved = std::fs::read_to_string(directory.path().join(AGENT_FILE)).unwrap();
+        assert!(!saved.contains("AAEC"));
         file::write(&path, text.to_string().as_bytes(), FileAccess::Public).unwrap();
         assert!(matches!(ProxyToken::read(&path), Err(WorkloadTokenError::File(FileError::Exposed { .. }))));
     }

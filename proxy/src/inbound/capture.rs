@@ -129,12 +129,12 @@ mod tests {
             let (stream, from) = captured.accept().await.unwrap();
             forward_or_reject(&serving, stream, from, app).await;
         });
-        let heard = read_response(entry).await.is_ok_and(|heard| heard == "hello");
+        let responded = read_response(entry).await.is_ok_and(|responded| responded == "hello");
         let judged = &context.metrics.authz_audit;
         let callers: Vec<String> = judged.report().into_iter().map(|calls| calls.caller).collect();
         let expected = if mtls == MtlsMode::Permissive { vec![] } else { vec![LOCALHOST.to_string()] };
         assert_eq!(callers, expected, "{mtls:?}");
-        (heard, judged.refused.get(), judged.passed.get())
+        (responded, judged.refused.get(), judged.passed.get())
     }
 
     #[tokio::test]

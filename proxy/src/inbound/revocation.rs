@@ -221,9 +221,9 @@ mod tests {
         let (mut server, _) = listener.accept().await.unwrap();
         chain.server.change(Vec::new(), vec![ConfigKey::Inbound(service())]);
         server.write_all(b"still").await.unwrap();
-        let mut heard = [0; 5];
-        client.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"still");
+        let mut received = [0; 5];
+        client.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"still");
         // The client must not mistake the truncated stream for a complete one.
         let ends = timeout(Duration::from_secs(20), client.read_u8()).await.unwrap();
         assert_ne!(ends.unwrap_err().kind(), ErrorKind::UnexpectedEof);

@@ -110,11 +110,11 @@ mod tests {
 
     #[tokio::test]
     async fn cancellation_is_immediate_and_polled_only_when_woken() {
-        let (token, message, asked) = (CancellationToken::new(), Notify::new(), Cell::new(0));
+        let (token, message, polls) = (CancellationToken::new(), Notify::new(), Cell::new(0));
         let cancel = async {
             let mut cancelled = pin!(token.cancelled());
             std::future::poll_fn(|cx| {
-                asked.set(asked.get() + 1);
+                polls.set(polls.get() + 1);
                 cancelled.as_mut().poll(cx)
             })
             .await;
@@ -129,11 +129,11 @@ mod tests {
                 message.notify_one();
                 tokio::task::yield_now().await;
             }
-            assert_eq!(asked.get(), 1);
+            assert_eq!(polls.get(), 1);
             token.cancel();
         };
         let ended: (Result<(), ()>, ()) = tokio::join!(until(work, cancel), talk);
-        assert_eq!((ended.0, asked.get()), (Err(()), 2));
+        assert_eq!((ended.0, polls.get()), (Err(()), 2));
     }
 
     #[tokio::test]

@@ -40,8 +40,8 @@ pub(crate) struct PooledBuffer(Box<[u8]>);
 impl PooledBuffer {
     /// Takes a buffer from the pool. It still has the contents of its last use.
     pub(crate) fn take() -> Self {
-        let kept = POOL.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
-        PooledBuffer(kept.unwrap_or_else(|| vec![0u8; POOLED_BUFFER_SIZE].into_boxed_slice()))
+        let pooled = POOL.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
+        PooledBuffer(pooled.unwrap_or_else(|| vec![0u8; POOLED_BUFFER_SIZE].into_boxed_slice()))
     }
 }
 

@@ -302,15 +302,16 @@ mod tests {
 
     #[test]
     fn new_handshakes_have_grace_period_until_overload() {
-        let door = limiter(ListenerLimits { max_handshakes: 3, ..ListenerLimits::default() });
+        let conn_limiter = limiter(ListenerLimits { max_handshakes: 3, ..ListenerLimits::default() });
         let begin = Instant::now();
-        let crowd: Vec<ConnectionPermit> = (0..12).map(|_| door.acquire_at(ip(2), begin).unwrap()).collect();
+        let crowd: Vec<ConnectionPermit> =
+            (0..12).map(|_| conn_limiter.acquire_at(ip(2), begin).unwrap()).collect();
         let evicted =
             |passes: &[ConnectionPermit]| passes.iter().filter(|p| p.evicted.is_cancelled()).count();
         assert_eq!(evicted(&crowd), 0, "a whole cluster may come at once");
-        let _one_more = door.acquire_at(ip(2), begin).unwrap();
+        let _one_more = conn_limiter.acquire_at(ip(2), begin).unwrap();
         assert_eq!(evicted(&crowd), 1, "but not without end");
-        let _later = door.acquire_at(ip(3), begin + EVICTION_GRACE_PERIOD).unwrap();
+        let _later = conn_limiter.acquire_at(ip(3), begin + EVICTION_GRACE_PERIOD).unwrap();
         assert_eq!(evicted(&crowd), 2, "and not for long");
     }
 
@@ -333,34 +334,34 @@ mod tests {
 
     #[test]
     fn other_clients_cannot_starve_kubelet() {
-        let (door, now) = (limiter(ListenerLimits::for_probe_port()), Instant::now());
+        let (conn_limiter, now) = (limiter(ListenerLimits::for_probe_port()), Instant::now());
         let mut state = Vec::new();
         for source in (0..60).flat_map(|_| 1..=10) {
-            state.extend(door.acquire_at(ip(source), now));
+            state.extend(conn_limiter.acquire_at(ip(source), now));
             // An evicted connection closes.
             state.retain(|permit: &ConnectionPermit| !permit.evicted.is_cancelled());
         }
-        assert!(door.acquire_at(ip(11), now).is_ok());
+        assert!(conn_limiter.acquire_at(ip(11), now).is_ok());
     }
 
     #[test]
     fn ipv6_prefix_counts_as_one_source() {
-        let door = limiter(ListenerLimits { per_source: 2, ..ListenerLimits::default() });
+        let conn_limiter = limiter(ListenerLimits { per_source: 2, ..ListenerLimits::default() });
         let v6 = |host: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, host]);
-        let _inside = (door.acquire(v6(1)).unwrap(), door.acquire(v6(2)).unwrap());
-        assert_eq!(door.acquire(v6(3)).unwrap_err(), LimitRejection::TooManyFromSource);
-        assert!(door.acquire(IpAddr::from([0x2001, 0xdb8, 0, 2, 0, 0, 0, 1])).is_ok());
+        let _inside = (conn_limiter.acquire(v6(1)).unwrap(), conn_limiter.acquire(v6(2)).unwrap());
+        assert_eq!(conn_limiter.acquire(v6(3)).unwrap_err(), LimitRejection::TooManyFromSource);
+        assert!(conn_limiter.acquire(IpAddr::from([0x2001, 0xdb8, 0, 2, 0, 0, 0, 1])).is_ok());
     }
 
     #[test]
     fn each_limit_has_its_own_rejection() {
-        let door = limiter(ListenerLimits { total: 3, per_source: 2, ..ListenerLimits::default() });
-        let state = (door.acquire(ip(1)).unwrap(), door.acquire(ip(1)).unwrap());
-        assert_eq!(door.acquire(ip(1)).unwrap_err(), LimitRejection::TooManyFromSource);
-        let third = door.acquire(ip(2)).unwrap();
-        assert_eq!(door.acquire(ip(3)).unwrap_err(), LimitRejection::TooManyConnections);
+        let conn_limiter = limiter(ListenerLimits { total: 3, per_source: 2, ..ListenerLimits::default() });
+        let state = (conn_limiter.acquire(ip(1)).unwrap(), conn_limiter.acquire(ip(1)).unwrap());
+        assert_eq!(conn_limiter.acquire(ip(1)).unwrap_err(), LimitRejection::TooManyFromSource);
+        let third = conn_limiter.acquire(ip(2)).unwrap();
+        assert_eq!(conn_limiter.acquire(ip(3)).unwrap_err(), LimitRejection::TooManyConnections);
         drop(state);
-        assert!(door.acquire(ip(1)).is_ok());
+        assert!(conn_limiter.acquire(ip(1)).is_ok());
         drop(third);
         let slow = limiter(ListenerLimits { rate: 1, ..ListenerLimits::default() });
         let now = Instant::now();

@@ -237,12 +237,12 @@ async fn try_candidates(
             Ok(answer) => answer,
             Err(error) => {
                 // No request was sent before the stream was accepted.
-                let taken = match &target.http_path {
+                let replay = match &target.http_path {
                     Some(_) if upstream.is_accepted() => ReplayState::Buffered,
                     _ => ReplayState::NothingRead,
                 };
                 let cause = match UnacceptedStream::of(&error) {
-                    Some(ending) => ending.failure_cause(taken),
+                    Some(ending) => ending.failure_cause(replay),
                     None if is_cert_rejection(&error) => FailureCause::CertRejected,
                     None => FailureCause::Peer,
                 };
@@ -251,7 +251,7 @@ async fn try_candidates(
                     FailureCause::CertRejected => format!("{address} refuses this caller: {reason}"),
                     _ => format!("{address} ended the connection after the handshake: {reason}"),
                 };
-                let decision = decide_retry(cause, taken);
+                let decision = decide_retry(cause, replay);
                 if decision == RetryDecision::RetrySameEndpoint {
                     attempts.allow_retry(choice, &message);
                     continue;
@@ -414,7 +414,7 @@ mod tests {
     async fn test_call_reaches_application_without_sending_data() {
         let (listener, app) = listener().await;
         let chain = ProxyChain::to(app).await;
-        let heard = tokio::spawn(async move {
+        let server = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut message = Vec::new();
             stream.read_to_end(&mut message).await.unwrap();
@@ -422,7 +422,7 @@ mod tests {
         });
         let (names, failed) = steps(&chain.client, &test_request(None)).await;
         assert_eq!(names, ["view", "identity", "place", "connection", "encryption", "application"]);
-        assert_eq!((failed.as_str(), heard.await.unwrap()), ("", Vec::new()));
+        assert_eq!((failed.as_str(), server.await.unwrap()), ("", Vec::new()));
         assert_eq!(chain.client.connections("probe", 1).await[0]["result"], "closed");
     }
 
@@ -431,9 +431,9 @@ mod tests {
         let (listener, address) = listener().await;
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut asked = [0u8; 1024];
-            let n = stream.read(&mut asked).await.unwrap();
-            assert!(asked[..n].starts_with(b"GET / HTTP/1.1\r\n"));
+            let mut request = [0u8; 1024];
+            let n = stream.read(&mut request).await.unwrap();
+            assert!(request[..n].starts_with(b"GET / HTTP/1.1\r\n"));
             stream.write_all(format!("{line}\r\n\r\n").as_bytes()).await.unwrap();
         });
         address

@@ -487,9 +487,9 @@ mod tests {
             if flow.used_capacity() == ALL { Poll::Ready(()) } else { Poll::Pending }
         });
         timeout(TEST_TIMEOUT, all_wait).await.expect("all arrives");
-        let mut heard = vec![0u8; ALL];
-        upstream.read_exact(&mut heard).await.unwrap();
-        assert!(heard[..LARGE].iter().all(|byte| *byte == 7) && heard.ends_with(b"a word, a word, "));
+        let mut received = vec![0u8; ALL];
+        upstream.read_exact(&mut received).await.unwrap();
+        assert!(received[..LARGE].iter().all(|byte| *byte == 7) && received.ends_with(b"a word, a word, "));
     }
 
     #[tokio::test]

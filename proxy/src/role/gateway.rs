@@ -214,7 +214,7 @@ async fn splice_to_sidecar(
     ));
     let SidecarConnection { far, to, answer, _load } =
         match until(connecting, inbound::evicted(context, permit)).await {
-            Ok(Ok(taken)) => taken,
+            Ok(Ok(connected)) => connected,
             Ok(Err(AttemptsFailed { stop: StopReason::Exhausted, why, failures })) => {
                 connection.fail(
                     ConnectionResult::Failed,

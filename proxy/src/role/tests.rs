@@ -422,7 +422,7 @@ pub(crate) async fn greeting_app(greeting: &'static str) -> SocketAddr {
 /// Connects and reads to EOF. Returns the error kind on failure.
 pub(crate) async fn read_response(entry: SocketAddr) -> Result<String, std::io::ErrorKind> {
     let mut stream = TcpStream::connect(entry).await.unwrap();
-    let mut heard = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut heard)).await;
-    read.expect("an answer in time").map(|_| heard).map_err(|e| e.kind())
+    let mut received = String::new();
+    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut received)).await;
+    read.expect("an answer in time").map(|_| received).map_err(|e| e.kind())
 }

@@ -37,13 +37,13 @@ impl FrameScanner {
             self.to_next_frame -= skipped;
             at += skipped;
             let Some(byte) = bytes.get(at) else { return at };
-            let (length, known) = self.length;
-            if known == 0 {
+            let (length, length_bytes) = self.length;
+            if length_bytes == 0 {
                 let Some(left) = allowed.checked_sub(1) else { return at };
                 *allowed = left;
             }
             at += 1;
-            self.length = (length << 8 | usize::from(*byte), known + 1);
+            self.length = (length << 8 | usize::from(*byte), length_bytes + 1);
             if self.length.1 == LENGTH_FIELD_LEN {
                 self.to_next_frame = HEADER_REST_LEN + std::mem::take(&mut self.length).0;
             }

@@ -58,17 +58,17 @@ mod tests {
 
     #[test]
     fn max_age_leaves_last_stream_its_minimum_time() {
-        let heard = GatewaySessionAge::default();
-        assert_eq!(heard.get().as_secs(), 15);
+        let session_age = GatewaySessionAge::default();
+        assert_eq!(session_age.get().as_secs(), 15);
         for (drain, expected) in
             [(Some(300), 285), (Some(3_600), 600), (None, 15), (Some(20), 5), (Some(15), 0), (Some(0), 0)]
         {
-            heard.update(accepted_response(drain).headers());
-            assert_eq!(heard.get().as_secs(), expected, "{drain:?}");
+            session_age.update(accepted_response(drain).headers());
+            assert_eq!(session_age.get().as_secs(), expected, "{drain:?}");
         }
         let mut strange = HeaderMap::new();
         strange.insert(DRAIN_HEADER, "-1".parse().unwrap());
-        heard.update(&strange);
-        assert_eq!(heard.get().as_secs(), 15);
+        session_age.update(&strange);
+        assert_eq!(session_age.get().as_secs(), 15);
     }
 }

@@ -252,9 +252,9 @@ impl MemoryBudget {
             streams[at].2.revoke(MEMORY_EXCEEDED);
         }
         let delay = if had_burst || !heavy.is_empty() { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
-        self.heavy.send_if_modified(|known| {
-            let changed = !known.keys().eq(heavy.keys());
-            *known = heavy;
+        self.heavy.send_if_modified(|current| {
+            let changed = !current.keys().eq(heavy.keys());
+            *current = heavy;
             changed
         });
         delay
@@ -289,11 +289,11 @@ fn bytes_by_peer<'a>(buffered: &[(&'a str, usize)]) -> BTreeMap<&'a str, usize> 
 }
 
 /// The peers that are heavy now. A peer stays heavy until it falls to half the threshold, so that windows do not flap.
-fn heavy(buffered: &[(&str, usize)], known: &HeavyPeers, now: Instant) -> HeavyPeers {
+fn heavy(buffered: &[(&str, usize)], previous: &HeavyPeers, now: Instant) -> HeavyPeers {
     let all: usize = buffered.iter().map(|(_, bytes)| bytes).sum();
     let threshold = if all > PRESSURE_BYTES { HEAVY_PEER_BYTES / 4 } else { HEAVY_PEER_BYTES };
     let of_peers = bytes_by_peer(buffered).into_iter();
-    let heavy = of_peers.filter_map(|(peer, bytes)| match known.get_key_value(peer) {
+    let heavy = of_peers.filter_map(|(peer, bytes)| match previous.get_key_value(peer) {
         Some((peer, since)) => (bytes > threshold / 2).then(|| (Arc::clone(peer), *since)),
         None => (bytes > threshold).then(|| (Arc::from(peer), now)),
     });

@@ -86,7 +86,7 @@ impl CaptureTest {
     }
 
     fn set_bypass(&self, gap: &'static str) {
-        let changed = self.bypass.send_if_modified(|known| std::mem::replace(known, gap) != gap);
+        let changed = self.bypass.send_if_modified(|current| std::mem::replace(current, gap) != gap);
         if changed && !gap.is_empty() {
             tracing::warn!(reason = gap, "the pod's connections bypass this proxy");
         }

@@ -163,9 +163,9 @@ mod tests {
         }
         let (failures, traffic) = stats.take(9);
         let of = |f: &summary::CallFailure| (f.side, f.address.clone(), f.count, f.last_ms);
-        let place = "10.0.0.1:15008".to_owned();
+        let address = "10.0.0.1:15008".to_owned();
         let expected =
-            [(ConnectionSide::Calling, place.clone(), 1, 2), (ConnectionSide::Called, place, 2, 2)];
+            [(ConnectionSide::Calling, address.clone(), 1, 2), (ConnectionSide::Called, address, 2, 2)];
         assert_eq!(failures.iter().map(of).collect::<Vec<_>>(), expected);
         let of = |t: &TrafficStats| (t.side, t.connections, t.failures, t.sent, t.received);
         let expected = [(ConnectionSide::Calling, 1, 1, 5, 14), (ConnectionSide::Called, 1, 1, 14, 5)];

@@ -140,8 +140,8 @@ impl ConnectionRecord {
     /// The local application, if it never responded on this connection and has long ignored the caller's EOF. Without an
     /// EOF, the caller may just be long-polling.
     fn unresponsive_app(&self, now: u64) -> Option<SocketAddr> {
-        let (answered, asked) = self.traffic.totals();
-        let since = self.traffic.eof_at().filter(|_| answered == 0 && asked > 0)?;
+        let (answered, request_bytes) = self.traffic.totals();
+        let since = self.traffic.eof_at().filter(|_| answered == 0 && request_bytes > 0)?;
         lock(&self.info).application.filter(|_| now.saturating_sub(since) >= APP_HANG_TIMEOUT_MS)
     }
 }
@@ -454,20 +454,20 @@ mod tests {
         let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
         let (service, from) = (ServiceKey::parse("shop/cart").unwrap(), "127.0.0.1:1".parse().unwrap());
         let open = connections.begin(TrafficDirection::Outbound, Some(&service), from);
-        let told = || {
+        let take_traffic = || {
             let (_, traffic) = connections.take_stats();
             traffic.iter().map(|t| (t.connections, t.sent, t.received)).collect::<Vec<_>>()
         };
-        assert!(told().is_empty());
+        assert!(take_traffic().is_empty());
         open.established();
         open.established();
         open.traffic().sent(5);
-        assert_eq!(told(), [(1, 5, 0)]);
-        assert!(told().is_empty());
+        assert_eq!(take_traffic(), [(1, 5, 0)]);
+        assert!(take_traffic().is_empty());
         open.traffic().received(7);
         open.traffic().sent(1);
         open.end(ConnectionResult::Closed, "");
-        assert_eq!(told(), [(0, 1, 7)]);
+        assert_eq!(take_traffic(), [(0, 1, 7)]);
     }
 
     #[test]

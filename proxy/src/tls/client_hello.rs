@@ -72,12 +72,12 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
             return parse_body(body).map(Some).ok_or(HelloError::Malformed);
         }
         // The size so far, plus the header of the next record.
-        let taken = bytes.len() - rest.len() + RECORD_HEADER;
-        if records >= MAX_RECORDS || taken >= MAX_HELLO_SIZE {
+        let consumed = bytes.len() - rest.len() + RECORD_HEADER;
+        if records >= MAX_RECORDS || consumed >= MAX_HELLO_SIZE {
             return Err(HelloError::TooLarge);
         }
         let Some((length, after)) = record_header(rest)? else { return Ok(None) };
-        if taken + length > MAX_HELLO_SIZE {
+        if consumed + length > MAX_HELLO_SIZE {
             return Err(HelloError::TooLarge);
         }
         let Some((fragment, after)) = after.split_at_checked(length) else {

@@ -58,15 +58,15 @@ mod tests {
     #[tokio::test]
     async fn late_preface_fails_the_stream_but_later_idleness_does_not() {
         let within = Duration::from_millis(100);
-        for (said, breaks) in [(0, true), (23, true), (24, false), (30, false)] {
+        for (sent, breaks) in [(0, true), (23, true), (24, false), (30, false)] {
             let (mut client, server) = duplex(64);
             let mut server = GuardedStream::new(server, PrefaceDeadline::new(HTTP2_PREFACE, within));
-            client.write_all(&vec![1; said]).await.unwrap();
-            let mut heard = vec![0; said];
-            server.read_exact(&mut heard).await.unwrap();
+            client.write_all(&vec![1; sent]).await.unwrap();
+            let mut received = vec![0; sent];
+            server.read_exact(&mut received).await.unwrap();
             let more = tokio::time::timeout(3 * within, server.read_u8()).await;
             let broke = more.map(|read| read.unwrap_err().kind());
-            assert_eq!(broke.ok(), breaks.then_some(io::ErrorKind::TimedOut), "{said} bytes");
+            assert_eq!(broke.ok(), breaks.then_some(io::ErrorKind::TimedOut), "{sent} bytes");
         }
     }
 }

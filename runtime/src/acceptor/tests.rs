@@ -154,7 +154,7 @@ async fn a_revoked_peer_is_cut_off_and_stays_out() {
     let served = serve(AcceptorLimits::default()).await;
     let (west, east) = (served.federation.identity("agent/west"), served.federation.identity("agent/east"));
     let (mut cut, _) = served.read_greeting(served.client(Some(&west))).await.unwrap();
-    let (mut kept, _) = served.read_greeting(served.client(Some(&east))).await.unwrap();
+    let (mut surviving, _) = served.read_greeting(served.client(Some(&east))).await.unwrap();
     served.revocations.set(|svid| svid.spiffe_id == id("agent/west"));
     wait_for_close(&mut cut).await;
     assert!(served.read_greeting(served.client(Some(&west))).await.is_err(), "it does not come back");
@@ -164,7 +164,7 @@ async fn a_revoked_peer_is_cut_off_and_stays_out() {
     served.shutdown.cancel();
     // The remaining connection is drained: it ends with close_notify, not a reset.
     let mut rest = Vec::new();
-    tokio::time::timeout(TEST_TIMEOUT, kept.read_to_end(&mut rest)).await.unwrap().unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, surviving.read_to_end(&mut rest)).await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -201,11 +201,12 @@ mod tests {
                 "{text}"
             );
         }
-        let said =
+        let message =
             ForwardProxy::parse("HTTPS_PROXY", "socks4://me:secret@proxy.example").unwrap_err().to_string();
         assert!(
-            said.starts_with("HTTPS_PROXY names a proxy of the kind socks4://") && !said.contains("secret"),
-            "{said}"
+            message.starts_with("HTTPS_PROXY names a proxy of the kind socks4://")
+                && !message.contains("secret"),
+            "{message}"
         );
     }
 

@@ -72,8 +72,8 @@ impl ProxyRules {
 
     /// Reads the rules as kubectl does: ignores `ALL_PROXY`, and never proxies loopback targets.
     pub(super) fn of_kubectl(variable: impl Fn(&str) -> Option<String>) -> Self {
-        let known = |name: &str| variable(name).filter(|_| !name.eq_ignore_ascii_case("ALL_PROXY"));
-        ProxyRules { loopback: LoopbackPolicy::Never, ..ProxyRules::of(known) }
+        let lookup = |name: &str| variable(name).filter(|_| !name.eq_ignore_ascii_case("ALL_PROXY"));
+        ProxyRules { loopback: LoopbackPolicy::Never, ..ProxyRules::of(lookup) }
     }
 
     /// Whether no proxy is configured.
@@ -183,8 +183,8 @@ mod tests {
 
     /// The host of the proxy, or `-` for none.
     fn proxy_host(rules: &ProxyRules, target: &str) -> String {
-        let (scheme, place) = target.split_once("://").unwrap();
-        let (host, port) = place.rsplit_once(':').unwrap();
+        let (scheme, authority) = target.split_once("://").unwrap();
+        let (host, port) = authority.rsplit_once(':').unwrap();
         let target =
             EgressTarget { host: host.to_owned(), port: port.parse().unwrap(), tls: scheme == "https" };
         match rules.proxy(&target) {
@@ -274,7 +274,7 @@ mod tests {
         let broken = rules(&[("https_proxy", "http://"), ("NO_PROXY", "near.example")]);
         assert_eq!(proxy_host(&broken, "https://near.example:1"), "-");
         assert_eq!(proxy_host(&broken, "http://fed.example:1"), "-");
-        let said = "https_proxy is not the address of a proxy: write http://HOST:PORT";
-        assert_eq!(proxy_host(&broken, "https://fed.example:1"), said);
+        let expected = "https_proxy is not the address of a proxy: write http://HOST:PORT";
+        assert_eq!(proxy_host(&broken, "https://fed.example:1"), expected);
     }
 }

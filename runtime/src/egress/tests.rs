@@ -31,20 +31,20 @@ async fn the_proxy_is_given_the_name_and_resolves_it() {
     let address = listener.local_addr().unwrap().to_string();
     let serving = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
-        let mut asked = vec![0; 1024];
-        let length = stream.read(&mut asked).await.unwrap();
+        let mut request = vec![0; 1024];
+        let length = stream.read(&mut request).await.unwrap();
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        stream.read_exact(&mut asked[length..length + 5]).await.unwrap();
-        String::from_utf8(asked[..length + 5].to_vec()).unwrap()
+        stream.read_exact(&mut request[length..length + 5]).await.unwrap();
+        String::from_utf8(request[..length + 5].to_vec()).unwrap()
     });
     let egress = Egress::always("proxy-url", &address).unwrap();
     // A name that never resolves.
     let mut stream = egress.connect(&target("fed.invalid"), None).await.unwrap();
     stream.write_all(b"hello").await.unwrap();
-    let asked = serving.await.unwrap();
+    let request = serving.await.unwrap();
     assert!(
-        asked.starts_with("CONNECT fed.invalid:7443 HTTP/1.1\r\n") && asked.ends_with("hello"),
-        "{asked}"
+        request.starts_with("CONNECT fed.invalid:7443 HTTP/1.1\r\n") && request.ends_with("hello"),
+        "{request}"
     );
 }
 

@@ -25,11 +25,11 @@ where
     };
     opened.map_err(|refused| match refused {
         TunnelError::Rejected(why) => {
-            let asked =
+            let request_kind =
                 if proxy.protocol() == ForwardProxyProtocol::Socks { "a connection" } else { "CONNECT" };
             io::Error::new(
                 io::ErrorKind::ConnectionRefused,
-                format!("the {proxy} refused {asked} to {target}: {why}"),
+                format!("the {proxy} refused {request_kind} to {target}: {why}"),
             )
         }
         TunnelError::Io(e) => {
@@ -96,8 +96,8 @@ fn is_head_complete(answer: &[u8]) -> bool {
 fn check_status_line(answer: &[u8]) -> Result<(), TunnelError> {
     let line = answer.split(|b| *b == b'\n').next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
-    let mut words = line.trim_end().splitn(3, ' ');
-    let (version, code, reason) = (words.next(), words.next(), words.next().unwrap_or_default());
+    let mut parts = line.trim_end().splitn(3, ' ');
+    let (version, code, reason) = (parts.next(), parts.next(), parts.next().unwrap_or_default());
     let code = code.filter(|c| c.len() == 3).and_then(|c| c.parse::<u16>().ok());
     match (version, code) {
         (Some(version), Some(code)) if version.starts_with("HTTP/1.") => match code {
@@ -138,9 +138,9 @@ where
         ([5, SOCKS_AUTH_NONE], _) => {}
         ([5, SOCKS_AUTH_PASSWORD], Some(credentials)) => {
             let mut request = zeroize::Zeroizing::new(vec![1]);
-            for word in [&credentials.user, &credentials.password] {
-                request.push(length(word)?);
-                request.extend_from_slice(word);
+            for field in [&credentials.user, &credentials.password] {
+                request.push(length(field)?);
+                request.extend_from_slice(field);
             }
             stream.write_all(&request).await?;
             if read::<2, _>(stream).await?[1] != 0 {
@@ -198,8 +198,8 @@ async fn read<const N: usize, S: AsyncRead + Unpin>(stream: &mut S) -> io::Resul
     Ok(bytes)
 }
 
-fn length(word: &[u8]) -> Result<u8, TunnelError> {
-    u8::try_from(word.len())
+fn length(field: &[u8]) -> Result<u8, TunnelError> {
+    u8::try_from(field.len())
         .map_err(|_| TunnelError::Rejected("a name or password is longer than SOCKS allows".to_owned()))
 }
 
@@ -236,18 +236,18 @@ mod tests {
         let (mut near, mut far): (DuplexStream, DuplexStream) = duplex(64 * 1024);
         let target = target(host);
         let serve = async {
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             for (length, answer) in script {
                 let mut bytes = vec![0; *length];
                 far.read_exact(&mut bytes).await.unwrap();
-                heard.extend(bytes);
+                received.extend(bytes);
                 far.write_all(answer).await.unwrap();
             }
             drop(far);
-            heard
+            received
         };
-        let (opened, heard) = tokio::join!(open(&mut near, &proxy, &target), serve);
-        (opened.map_err(|e| e.to_string()), heard)
+        let (opened, received) = tokio::join!(open(&mut near, &proxy, &target), serve);
+        (opened.map_err(|e| e.to_string()), received)
     }
 
     #[tokio::test]
@@ -255,13 +255,13 @@ mod tests {
         let request = "CONNECT fed.example:7443 HTTP/1.1\r\nHost: fed.example:7443\r\nUser-Agent: sealane\r\n\
             Proxy-Authorization: Basic bWU6c2VjcmV0\r\n\r\n";
         let ok: &[u8] = b"HTTP/1.1 200 Connection established\r\nVia: a\r\n\r\n";
-        let (opened, heard) =
+        let (opened, received) =
             open_with_script("me:secret@p:3128", "fed.example", &[(request.len(), ok)]).await;
-        assert_eq!((opened, String::from_utf8(heard).unwrap()), (Ok(()), request.to_owned()));
+        assert_eq!((opened, String::from_utf8(received).unwrap()), (Ok(()), request.to_owned()));
         let request = "CONNECT [2001:db8::1]:7443 HTTP/1.1\r\n";
-        let (opened, heard) =
+        let (opened, received) =
             open_with_script("p:3128", "2001:db8::1", &[(request.len(), b"HTTP/1.0 200\n\n")]).await;
-        assert_eq!((opened, String::from_utf8(heard).unwrap()), (Ok(()), request.to_owned()));
+        assert_eq!((opened, String::from_utf8(received).unwrap()), (Ok(()), request.to_owned()));
     }
 
     #[tokio::test]
@@ -289,16 +289,16 @@ mod tests {
     #[tokio::test]
     async fn socks_proxies_resolve_names_and_ask_for_passwords() {
         let connected: &[u8] = &[5, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-        let (opened, heard) =
+        let (opened, received) =
             open_with_script("socks5://p", "fed.example", &[(3, &[5, 0]), (18, connected)]).await;
         assert_eq!(opened, Ok(()));
-        assert_eq!(heard, [[5, 1, 0, 5, 1, 0, 3, 11].as_slice(), b"fed.example", &[29, 19]].concat());
+        assert_eq!(received, [[5, 1, 0, 5, 1, 0, 3, 11].as_slice(), b"fed.example", &[29, 19]].concat());
 
         let script: [(usize, &[u8]); 3] = [(4, &[5, 2]), (6, &[1, 0]), (10, &[5, 2, 0, 1])];
-        let (opened, heard) = open_with_script("socks5://me:x@p", "192.0.2.1", &script).await;
+        let (opened, received) = open_with_script("socks5://me:x@p", "192.0.2.1", &script).await;
         let refused = "the SOCKS proxy socks5://p:1080 refused a connection to ";
         assert_eq!(opened, Err(format!("{refused}192.0.2.1:7443: its rules do not allow it")));
-        assert_eq!(heard[4..10], [1, 2, b'm', b'e', 1, b'x']);
+        assert_eq!(received[4..10], [1, 2, b'm', b'e', 1, b'x']);
 
         let (opened, _) = open_with_script("socks5://p", "fed.example", &[(3, &[5, 255])]).await;
         assert!(opened.unwrap_err().contains("it requires a user and a password"));

@@ -38,8 +38,8 @@ fn os_errors_suggest_a_fix() {
         (E::NFILE, "too many open files on this machine: raise fs.file-max"),
         (E::LOOP, "too many levels of symbolic links"),
     ];
-    for (errno, said) in table {
-        assert_eq!(describe_io_error(&os(errno)), said);
+    for (errno, expected) in table {
+        assert_eq!(describe_io_error(&os(errno)), expected);
     }
     let user = rustix::process::geteuid().as_raw();
     assert!(describe_io_error(&os(E::ACCESS)).starts_with(&format!("permission denied for user {user}: ")));
@@ -47,24 +47,24 @@ fn os_errors_suggest_a_fix() {
 
 #[test]
 fn each_cause_appears_once_and_reworded() {
-    let said = "cannot read /a/b: there is no such file or directory";
+    let expected = "cannot read /a/b: there is no such file or directory";
     let missing = || ContextError { source: os(rustix::io::Errno::NOENT) };
-    assert_eq!(error_chain(&missing()), said);
-    assert_eq!(error_chain(&WrapperError("begin", missing().into())), format!("begin: {said}"));
+    assert_eq!(error_chain(&missing()), expected);
+    assert_eq!(error_chain(&WrapperError("begin", missing().into())), format!("begin: {expected}"));
     let refused = os(rustix::io::Errno::CONNREFUSED);
     let dialled =
         WrapperError("client error (Connect)", WrapperError("tcp connect error", refused.into()).into());
-    let asked = WrapperError("ServiceError: client error (Connect)", dialled.into());
-    let ours = WrapperError("cannot ask: ServiceError: client error (Connect)", asked.into());
+    let client_error = WrapperError("ServiceError: client error (Connect)", dialled.into());
+    let ours = WrapperError("cannot ask: ServiceError: client error (Connect)", client_error.into());
     assert_eq!(error_chain(&ours), "cannot ask: connection refused, because nothing listens there");
 }
 
 #[test]
 fn dns_failure_is_described() {
     let text = "failed to lookup address information: Name or service not known";
-    let said = describe_io_error(&io::Error::other(text));
+    let message = describe_io_error(&io::Error::other(text));
     assert_eq!(
-        said,
+        message,
         "this name has no address (Name or service not known): check the name, and this machine's DNS servers"
     );
 }
@@ -75,9 +75,9 @@ fn certificate_errors_name_the_owner_and_the_clock() {
     let refused = |why| root_cause(&io::Error::other(rustls::Error::InvalidCertificate(why)));
     let early =
         CertificateError::NotValidYetContext { time: at(1_797_764_605), not_before: at(1_797_764_665) };
-    let said = refused(early);
-    assert!(said.contains("valid from 2026-12-20T"), "{said}");
-    assert!(said.contains("the clock here says 2026-12-20T") && said.contains("is wrong"), "{said}");
+    let message = refused(early);
+    assert!(message.contains("valid from 2026-12-20T"), "{message}");
+    assert!(message.contains("the clock here says 2026-12-20T") && message.contains("is wrong"), "{message}");
     let late = CertificateError::ExpiredContext { time: at(1_797_764_605), not_after: at(1_797_764_600) };
     assert!(refused(late).starts_with("the peer's certificate expired at 2026-12-20T"));
     let other = CertificateError::NotValidForNameContext {
@@ -89,18 +89,18 @@ fn certificate_errors_name_the_owner_and_the_clock() {
             .starts_with("the peer's certificate is for kubernetes, 10.96.0.1 and not for 10.0.0.1: ")
     );
     let authority = CertificateError::Other(OtherError(Arc::new(webpki::Error::CaUsedAsEndEntity)));
-    let said = refused(authority);
-    assert!(said.contains("self-signed") && !said.contains("EndEntity"), "{said}");
+    let message = refused(authority);
+    assert!(message.contains("self-signed") && !message.contains("EndEntity"), "{message}");
 }
 
 #[test]
 fn tls_alerts_describe_the_local_certificate() {
-    let said = |error: rustls::Error| root_cause(&io::Error::other(error));
-    let expired = said(rustls::Error::AlertReceived(AlertDescription::CertificateExpired));
+    let describe = |error: rustls::Error| root_cause(&io::Error::other(error));
+    let expired = describe(rustls::Error::AlertReceived(AlertDescription::CertificateExpired));
     assert!(expired.starts_with("the peer refuses this side's certificate: it has expired"), "{expired}");
-    let plain = said(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType));
+    let plain = describe(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType));
     assert_eq!(plain, "the server does not speak TLS: check the address and the port");
-    let other = said(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol));
+    let other = describe(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol));
     assert_eq!(other, "the server uses a different protocol: check the address and the port");
 }
 

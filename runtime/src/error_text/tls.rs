@@ -66,7 +66,7 @@ fn unwrap_name(name: &str) -> &str {
 /// Describes a TLS alert that the peer sent about this side.
 fn describe_alert(alert: AlertDescription) -> String {
     use AlertDescription as A;
-    let said = match alert {
+    let message = match alert {
         A::CertificateExpired => {
             "it has expired or is not yet valid by the peer's clock: compare both clocks, and renew the \
              certificate if they are right"
@@ -80,5 +80,5 @@ fn describe_alert(alert: AlertDescription) -> String {
         A::NoApplicationProtocol => return super::NOT_HTTP_MESSAGE.to_owned(),
         other => return format!("the peer aborted the TLS handshake ({other:?})"),
     };
-    format!("the peer refuses this side's certificate: {said}")
+    format!("the peer refuses this side's certificate: {message}")
 }

@@ -53,14 +53,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_time_counts_from_the_last_read() {
-        let (heard, (mut client, server)) = (LastReadTime::now(), duplex(64));
-        let mut server = GuardedStream::new(server, heard.clone());
+        let (last_read, (mut client, server)) = (LastReadTime::now(), duplex(64));
+        let mut server = GuardedStream::new(server, last_read.clone());
         advance(Duration::from_secs(4)).await;
         client.write_u8(1).await.unwrap();
         server.read_u8().await.unwrap();
         advance(Duration::from_secs(3)).await;
         drop(client);
         server.read_u8().await.unwrap_err();
-        assert_eq!(heard.idle_time(), Duration::from_secs(3));
+        assert_eq!(last_read.idle_time(), Duration::from_secs(3));
     }
 }

@@ -181,8 +181,8 @@ async fn a_refused_server_is_named_in_the_causes() {
 #[tokio::test]
 async fn a_server_that_refuses_this_sides_certificate_is_named_with_the_reason() {
     let served = grpc_server(AcceptorLimits::default()).await;
-    let stranger = TestPki::generate().identity("agent/west");
-    let refused = call(&mut served.channel_of(&stranger), "/").await.unwrap_err();
+    let foreign = TestPki::generate().identity("agent/west");
+    let refused = call(&mut served.channel_of(&foreign), "/").await.unwrap_err();
     let address = &served.addresses[0];
     let expected = format!("cannot connect to {address} (the peer refuses this side's certificate: ");
     assert!(refused.starts_with(&expected), "{refused}");

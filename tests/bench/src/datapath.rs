@@ -260,10 +260,10 @@ fn measure(
     }
     let wanted = |load: &LoadKind| args.only.is_empty() || args.only.contains(load);
     let turns = LOADS.into_iter().filter(wanted).flat_map(|load| std::iter::repeat_n(load, load.turns()));
-    for (place, load) in turns.enumerate() {
+    for (index, load) in turns.enumerate() {
         let mut order: Vec<_> = targets.iter().filter(|(contender, _)| contender.carries(load)).collect();
         // Rotate the order, because the first target may suffer from the previous load's leftovers.
-        let first = (place + number) % order.len();
+        let first = (index + number) % order.len();
         order.rotate_left(first);
         for (contender, target) in order {
             let done = apply(load, args, target).with_context(|| format!("{load:?}, {contender:?}"))?;

@@ -231,11 +231,11 @@ impl GrowthFixture {
         ];
         let mut all = Vec::new();
         for line in lines {
-            let words: Vec<&str> = line.split(' ').collect();
+            let args: Vec<&str> = line.split(' ').collect();
             let mut samples = LatencySamples::default();
             for _ in 0..REPETITIONS {
                 let began = Instant::now();
-                self.federation.sealane(&words).await?;
+                self.federation.sealane(&args).await?;
                 samples.push(began.elapsed());
             }
             all.push((line, samples));

@@ -236,8 +236,8 @@ async fn change_once(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers
 }
 
 /// Waits for an arrival. A timeout error names the destination.
-async fn await_arrival(place: &str, came: impl Future<Output = Result<Instant>>) -> Result<Instant> {
-    timeout(CHANGE_TIMEOUT, came).await.with_context(|| format!("a change did not arrive at {place}"))?
+async fn await_arrival(location: &str, came: impl Future<Output = Result<Instant>>) -> Result<Instant> {
+    timeout(CHANGE_TIMEOUT, came).await.with_context(|| format!("a change did not arrive at {location}"))?
 }
 
 /// The wait for writes left over from the previous loads.

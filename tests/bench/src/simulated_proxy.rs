@@ -93,7 +93,7 @@ impl SimulatedProxy {
 
     /// Waits until this many services have been received.
     pub(crate) async fn until_known(&mut self, services: u32, limit: Duration) -> Result<()> {
-        let known = async {
+        let synced = async {
             while self.seen.known.load(Ordering::Relaxed) < services {
                 tokio::select! {
                     () = tokio::time::sleep(Duration::from_millis(20)) => {}
@@ -104,7 +104,7 @@ impl SimulatedProxy {
             }
             Ok(())
         };
-        timeout(limit, known).await.context("the services did not all come to the proxy")?
+        timeout(limit, synced).await.context("the services did not all come to the proxy")?
     }
 
     /// The number of updates received for other services.
@@ -144,7 +144,7 @@ async fn listen(
     seen: Arc<ImportCounters>,
     arrival_sender: mpsc::Sender<(u32, Instant)>,
 ) -> Result<()> {
-    let mut known = std::collections::BTreeSet::new();
+    let mut services_seen = std::collections::BTreeSet::new();
     let mut last_ack = None;
     loop {
         let reply = replies.message().await?.context("the agent ended the stream")?;
@@ -164,8 +164,8 @@ async fn listen(
             } else {
                 seen.others.fetch_add(1, Ordering::Relaxed);
             }
-            if known.insert(name) {
-                seen.known.store(u32::try_from(known.len())?, Ordering::Relaxed);
+            if services_seen.insert(name) {
+                seen.known.store(u32::try_from(services_seen.len())?, Ordering::Relaxed);
             }
         }
         if last_ack.is_some_and(|last_ack| now.duration_since(last_ack) < ACK_INTERVAL) {

@@ -64,13 +64,13 @@ impl WithdrawalTimes {
 /// reported.
 pub(crate) async fn run(args: WithdrawalArgs) -> Result<BenchReport> {
     ensure!(args.repetitions + args.kills > 0, "there is nothing to measure");
-    let place = Place::at(&directory(args.directory.as_deref()).join("clusters"))?;
+    let env_dir = Place::at(&directory(args.directory.as_deref()).join("clusters"))?;
     let mut results = WithdrawalResults::default();
     let measured = tokio::select! {
-        measured = measure(&place, &args, &mut results) => measured,
+        measured = measure(&env_dir, &args, &mut results) => measured,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
-    let failed = measured.and(down(&place).await);
+    let failed = measured.and(down(&env_dir).await);
     if results.hung.slices.len() + results.killed.slices.len() == 0 {
         failed?;
         bail!("nothing was measured");
@@ -80,10 +80,10 @@ pub(crate) async fn run(args: WithdrawalArgs) -> Result<BenchReport> {
     Ok(report)
 }
 
-async fn measure(place: &Place, args: &WithdrawalArgs, results: &mut WithdrawalResults) -> Result<()> {
+async fn measure(env_dir: &Place, args: &WithdrawalArgs, results: &mut WithdrawalResults) -> Result<()> {
     let product = Product::of_this_build().await?;
     for kill in 1..=args.kills.max(1) {
-        let losing = ClusterLossFixture::begin(place.clone(), &product).await?;
+        let losing = ClusterLossFixture::begin(env_dir.clone(), &product).await?;
         let proxy = WithdrawalObserver::open(losing.environment()).await?;
         let stops = if kill == 1 { args.repetitions } else { 0 };
         for stop in 1..=stops {
@@ -95,7 +95,7 @@ async fn measure(place: &Place, args: &WithdrawalArgs, results: &mut WithdrawalR
             eprintln!("kill {kill} of {}", args.kills);
             results.killed.measure(&losing, &proxy, Signal::KILL).await?;
         }
-        down(place).await?;
+        down(env_dir).await?;
     }
     Ok(())
 }

@@ -17,12 +17,12 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 ///
 /// # Errors
 /// Fails on timeout, or with the client's stderr if it fails.
-pub async fn run_client(program: &DebianProgram, words: &[&str], input: Option<&Path>) -> Result<Vec<u8>> {
-    let mut command = command(program, words);
+pub async fn run_client(program: &DebianProgram, args: &[&str], input: Option<&Path>) -> Result<Vec<u8>> {
+    let mut command = command(program, args);
     if let Some(file) = input {
         command.stdin(File::open(file).with_context(|| format!("cannot read {}", file.display()))?);
     }
-    let name = format!("{} {}", program.binary.display(), words.join(" "));
+    let name = format!("{} {}", program.binary.display(), args.join(" "));
     let output = timeout(CLIENT_TIMEOUT, command.output()).await;
     let output = output.with_context(|| format!("{name} did not end within {CLIENT_TIMEOUT:?}"))?;
     let output = output.with_context(|| format!("cannot run {name}"))?;
@@ -45,9 +45,9 @@ impl InteractiveClient {
     ///
     /// # Errors
     /// Fails if the program cannot be run.
-    pub fn start(program: &DebianProgram, words: &[&str]) -> Result<Self> {
+    pub fn start(program: &DebianProgram, args: &[&str]) -> Result<Self> {
         let name = program.binary.display().to_string();
-        let mut command = command(program, words);
+        let mut command = command(program, args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().with_context(|| format!("cannot run {name}"))?;
         let to = process.stdin.take().context("it has no input")?;
@@ -85,10 +85,10 @@ impl InteractiveClient {
 }
 
 /// Builds a command whose process is killed on drop.
-fn command(program: &DebianProgram, words: &[&str]) -> Command {
+fn command(program: &DebianProgram, args: &[&str]) -> Command {
     let mut command = Command::new(&program.binary);
     let environment = program.environment.iter().map(|(name, value)| (name, value));
     // Use the C locale, because tests compare the output.
-    command.args(words).envs(environment).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
+    command.args(args).envs(environment).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
     command
 }

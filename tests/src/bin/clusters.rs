@@ -168,14 +168,14 @@ async fn up(arguments: &UpArgs) -> Result<()> {
     };
     let plans = plans.and_then(|plans| with_workers(plans, &arguments.worker)).map_err(anyhow::Error::msg)?;
     let work = async {
-        let place = Place::usual()?;
+        let env_dir = Place::usual()?;
         if arguments.bare {
-            return Environment::up(place, &plans).await;
+            return Environment::up(env_dir, &plans).await;
         }
         let mut product = Product::of_this_build().await?;
         product.servers = arguments.servers;
         product.values.clone_from(&arguments.values);
-        Environment::up_with(place, &plans, &product).await
+        Environment::up_with(env_dir, &plans, &product).await
     };
     tokio::select! {
         up = work => up.map(|_| ()),
@@ -266,8 +266,8 @@ async fn worker(environment: &Environment, cluster: &str, node: &str) -> Result<
 /// Describes how many of Sealane's pods are ready, out of the total.
 async fn workloads(environment: &Environment, cluster: &str) -> Result<String> {
     let each = "jsonpath={range .items[*]}, {.metadata.name} {.status.readyReplicas}/{.spec.replicas}{end}";
-    let words = ["get", "statefulsets,deployments", "--namespace", NAMESPACE, "--output", each];
-    Ok(environment.kubectl(cluster, &words).await?.replace(" /", " 0/"))
+    let args = ["get", "statefulsets,deployments", "--namespace", NAMESPACE, "--output", each];
+    Ok(environment.kubectl(cluster, &args).await?.replace(" /", " 0/"))
 }
 
 #[cfg(test)]

@@ -21,9 +21,9 @@ impl ChartPackages {
         let out = folder.to_str().with_context(|| format!("{} is no text", folder.display()))?;
         for chart in CHARTS {
             let from = charts.join(chart).display().to_string();
-            let words =
+            let args =
                 ["package", &from, "--destination", out, "--version", version, "--app-version", version];
-            helm(&words)?;
+            helm(&args)?;
             ensure!(made.path(chart).exists(), "Helm made no {}", made.path(chart).display());
         }
         Ok(made)

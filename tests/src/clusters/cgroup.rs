@@ -161,8 +161,8 @@ impl CgroupHierarchy {
 fn hierarchies(mounts: &str) -> Vec<CgroupHierarchy> {
     let mut found: Vec<CgroupHierarchy> = Vec::new();
     for line in mounts.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [_, mount, kind, options, ..] = words[..] else { continue };
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, mount, kind, options, ..] = fields[..] else { continue };
         let controllers = match kind {
             "cgroup" => Some(options.split(',').map(str::to_owned).collect()),
             "cgroup2" => None,

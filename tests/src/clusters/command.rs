@@ -60,8 +60,8 @@ pub(super) async fn output(command: &mut Command, limit: Duration) -> Result<Out
 fn command_line(command: &Command) -> String {
     let command = command.as_std();
     let mut text = command.get_program().to_string_lossy().into_owned();
-    for word in command.get_args() {
-        let _ = write!(text, " {}", word.to_string_lossy());
+    for arg in command.get_args() {
+        let _ = write!(text, " {}", arg.to_string_lossy());
     }
     // The beginning is enough to identify a script.
     text.chars().take(200).collect()

@@ -76,7 +76,7 @@ fn runs(pid: i32, program: &str) -> bool {
 /// Whether `argument` is on the process's command line.
 fn has_argument(pid: i32, argument: &str) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    line.split(|byte| *byte == 0).any(|word| word == argument.as_bytes())
+    line.split(|byte| *byte == 0).any(|arg| arg == argument.as_bytes())
 }
 
 fn send(pids: Vec<i32>, signal: Signal) -> Result<usize> {

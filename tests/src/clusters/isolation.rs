@@ -48,9 +48,9 @@ impl Environment {
     async fn deploy_isolation_pods(&self, cluster: &str) -> Result<()> {
         self.apply(cluster, &objects(cluster).to_string()).await?;
         let deployment = format!("deployment/{ISOLATION_NAMESPACE}");
-        let words = ["rollout", "status", "--namespace", ISOLATION_NAMESPACE, &deployment, "--timeout=50s"];
+        let args = ["rollout", "status", "--namespace", ISOLATION_NAMESPACE, &deployment, "--timeout=50s"];
         until_true(&format!("pods of {cluster} run"), POD_START_TIMEOUT, async || {
-            self.kubectl(cluster, &words).await.map(|_| true)
+            self.kubectl(cluster, &args).await.map(|_| true)
         })
         .await
         .map(drop)

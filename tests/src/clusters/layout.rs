@@ -236,8 +236,8 @@ mod tests {
             ("10.122.0.1".into(), "10.122.0.10".into())
         );
         let names = NAMES.map(str::to_owned);
-        let most = [&names[..], &names, &names].concat();
-        let plans = with_workers(plan(MAX_CLUSTERS, Topology::Flat, &names).unwrap(), &most).unwrap();
+        let max_workers = [&names[..], &names, &names].concat();
+        let plans = with_workers(plan(MAX_CLUSTERS, Topology::Flat, &names).unwrap(), &max_workers).unwrap();
         let nodes: Vec<NodePlan<'_>> = plans.iter().flat_map(Plan::nodes).collect();
         let addresses: BTreeSet<String> =
             nodes.iter().flat_map(|n| [n.addresses(), n.pods()].concat()).collect();

@@ -23,8 +23,8 @@ impl ClusterLossFixture {
     ///
     /// # Errors
     /// Fails if a step times out.
-    pub async fn begin(place: Place, product: &Product) -> Result<Self> {
-        let environment = Environment::prepared(place, &two_flat_clusters(), product).await?;
+    pub async fn begin(env_dir: Place, product: &Product) -> Result<Self> {
+        let environment = Environment::prepared(env_dir, &two_flat_clusters(), product).await?;
         for cluster in ["east", "west"] {
             environment.apply(cluster, &shop(cluster).to_string()).await?;
         }
@@ -111,8 +111,8 @@ impl ClusterLossFixture {
     /// Calls the import `shop/echo` from a pod in east.
     async fn call_west(&self) -> Result<()> {
         let ask = ["nc", "-w", "3", "echo.shop.svc.clusterset.local", "42"];
-        let words = [&["exec", "--namespace=shop", "client", "--"][..], &ask].concat();
-        let output = self.environment.kubectl("east", &words).await?;
+        let args = [&["exec", "--namespace=shop", "client", "--"][..], &ask].concat();
+        let output = self.environment.kubectl("east", &args).await?;
         ensure!(output.trim() == "here is west", "east is answered {output:?}");
         Ok(())
     }

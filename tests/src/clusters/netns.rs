@@ -21,8 +21,8 @@ pub(super) fn inside<S: AsRef<OsStr>>(
 }
 
 /// Creates the network between the clusters: a bridge in its own namespace.
-pub(super) async fn hub(place: &Place) -> Result<()> {
-    make(&place.hub()).await?;
+pub(super) async fn hub(env_dir: &Place) -> Result<()> {
+    make(&env_dir.hub()).await?;
     let script = format!(
         "ip link set lo up\n\
          ip link add lan type bridge\n\
@@ -30,12 +30,12 @@ pub(super) async fn hub(place: &Place) -> Result<()> {
          ip addr add {HUB_6}/64 dev lan nodad\n\
          ip link set lan up\n"
     );
-    sh(&place.hub(), &script).await
+    sh(&env_dir.hub(), &script).await
 }
 
 /// Creates a node's network namespace, with a veth pair to the bridge.
-pub(super) async fn node(place: &Place, node: NodePlan<'_>) -> Result<()> {
-    let network = place.network(node);
+pub(super) async fn node(env_dir: &Place, node: NodePlan<'_>) -> Result<()> {
+    let network = env_dir.network(node);
     make(&network).await?;
     let veth_script = format!(
         "ip link add {name} type veth peer name eth0 netns {network}\n\
@@ -43,7 +43,7 @@ pub(super) async fn node(place: &Place, node: NodePlan<'_>) -> Result<()> {
         name = node.name(),
         network = network.display()
     );
-    sh(&place.hub(), &veth_script).await?;
+    sh(&env_dir.hub(), &veth_script).await?;
     sh(&network, &interface_script(node)).await?;
     match node.cluster.topology {
         Topology::Flat => Ok(()),
@@ -53,12 +53,12 @@ pub(super) async fn node(place: &Place, node: NodePlan<'_>) -> Result<()> {
 
 /// Adds routes to each node's pods: from the other nodes of its cluster, and on a flat network from all nodes and the
 /// bridge's namespace.
-pub(super) async fn routes(place: &Place, plans: &[Plan]) -> Result<()> {
+pub(super) async fn routes(env_dir: &Place, plans: &[Plan]) -> Result<()> {
     let nodes: Vec<NodePlan<'_>> = plans.iter().flat_map(Plan::nodes).collect();
     let flat = nodes.iter().filter(|node| node.cluster.topology == Topology::Flat);
-    sh(&place.hub(), &flat.map(|node| route_script(*node, true)).collect::<String>()).await?;
+    sh(&env_dir.hub(), &flat.map(|node| route_script(*node, true)).collect::<String>()).await?;
     for from in &nodes {
-        sh(&place.network(*from), &routes_script(*from, &nodes)).await?;
+        sh(&env_dir.network(*from), &routes_script(*from, &nodes)).await?;
     }
     Ok(())
 }

@@ -47,14 +47,14 @@ pub(super) struct StartingNode<'a> {
 impl<'a> StartingNode<'a> {
     /// Creates the cluster's certificates, and each node's folder and cgroups. Returns the nodes in order. Their network
     /// namespaces must exist.
-    pub(super) fn prepare(place: &Place, groups: &EnvironmentCgroups, plan: &'a Plan) -> Result<Vec<Self>> {
-        let pki = place.cluster(&plan.name).join("pki");
+    pub(super) fn prepare(env_dir: &Place, groups: &EnvironmentCgroups, plan: &'a Plan) -> Result<Vec<Self>> {
+        let pki = env_dir.cluster(&plan.name).join("pki");
         certificates(&pki, plan)?;
-        plan.nodes().map(|node| Self::make(place, groups, node, &pki)).collect()
+        plan.nodes().map(|node| Self::make(env_dir, groups, node, &pki)).collect()
     }
 
-    fn make(place: &Place, groups: &EnvironmentCgroups, plan: NodePlan<'a>, pki: &Path) -> Result<Self> {
-        let state = place.node(plan);
+    fn make(env_dir: &Place, groups: &EnvironmentCgroups, plan: NodePlan<'a>, pki: &Path) -> Result<Self> {
+        let state = env_dir.node(plan);
         for name in ["logs", "daemons", "cni", "etcd", "plugins", "volumes"] {
             std::fs::create_dir_all(state.join(name)).with_context(|| format!("can not make {name}"))?;
         }
@@ -159,21 +159,21 @@ impl<'a> StartingNode<'a> {
     /// Starts the controller manager and the scheduler.
     pub(super) async fn start_controllers(&mut self) -> Result<()> {
         let config = self.kubeconfig("controllers");
-        let words = arguments::controllers(&self.pki, &config, LOOPBACK, &cidr_arguments(self.plan.cluster));
-        self.daemon(&tools::CONTROLLERS, words).await?;
+        let args = arguments::controllers(&self.pki, &config, LOOPBACK, &cidr_arguments(self.plan.cluster));
+        self.daemon(&tools::CONTROLLERS, args).await?;
         let scheduler = self.kubeconfig("scheduler").display().to_string();
-        let words = vec![
+        let args = vec![
             format!("--kubeconfig={scheduler}"),
             format!("--bind-address={LOOPBACK}"),
             "--leader-elect=false".to_owned(),
         ];
-        self.daemon(&tools::SCHEDULER, words).await
+        self.daemon(&tools::SCHEDULER, args).await
     }
 
     /// Starts the kubelet and kube-proxy.
     pub(super) async fn start_kubelet_and_proxy(&mut self) -> Result<()> {
         let (region, zone) = (self.plan.region(), self.plan.zone());
-        let words = vec![
+        let args = vec![
             format!("--config={}", self.state.join("kubelet.json").display()),
             format!("--kubeconfig={}", self.kubeconfig("kubelet").display()),
             format!("--hostname-override={}", self.plan.name()),
@@ -182,9 +182,9 @@ impl<'a> StartingNode<'a> {
                 "--node-labels=topology.kubernetes.io/region={region},topology.kubernetes.io/zone={zone}"
             ),
         ];
-        self.daemon(&tools::KUBELET, words).await?;
-        let words = vec![format!("--config={}", self.state.join("kube-proxy.json").display())];
-        self.daemon(&tools::KUBE_PROXY, words).await
+        self.daemon(&tools::KUBELET, args).await?;
+        let args = vec![format!("--config={}", self.state.join("kube-proxy.json").display())];
+        self.daemon(&tools::KUBE_PROXY, args).await
     }
 
     /// Waits for a condition. Fails early if a daemon exits.
@@ -204,21 +204,21 @@ impl<'a> StartingNode<'a> {
     }
 
     /// Starts a shell script that runs as long as the node.
-    pub(super) fn script(&mut self, name: &str, words: &[String]) -> Result<()> {
+    pub(super) fn script(&mut self, name: &str, args: &[String]) -> Result<()> {
         let init = self.init.context("the node has not booted")?;
         let mut command: Vec<String> = nsenter_prefix(init).into();
         command.push("sh".to_owned());
-        command.extend_from_slice(words);
+        command.extend_from_slice(args);
         self.daemons.push(NodeDaemon::start(&self.state, name, &self.enter, &command)?);
         Ok(())
     }
 
-    async fn daemon(&mut self, tool: &'static tools::GoTool, words: Vec<String>) -> Result<()> {
+    async fn daemon(&mut self, tool: &'static tools::GoTool, args: Vec<String>) -> Result<()> {
         let init = self.init.context("the node has not booted")?;
         let binary = tool.ready().await?.display().to_string();
         let mut command: Vec<String> = nsenter_prefix(init).into();
         command.push(binary);
-        command.extend(words);
+        command.extend(args);
         self.daemons.push(NodeDaemon::start(&self.state, tool.name(), &self.enter, &command)?);
         Ok(())
     }

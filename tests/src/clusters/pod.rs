@@ -52,8 +52,8 @@ impl Environment {
     /// # Errors
     /// Fails if there are none.
     pub async fn pods(&self, cluster: &str, namespace: &str, labels: &str) -> Result<Vec<Pod>> {
-        let words = ["get", "pods", "--namespace", namespace, "--selector", labels, "--output=json"];
-        let output = self.kubectl(cluster, &words).await?;
+        let args = ["get", "pods", "--namespace", namespace, "--selector", labels, "--output=json"];
+        let output = self.kubectl(cluster, &args).await?;
         let list: Value = serde_json::from_str(&output).context("kubectl writes no JSON")?;
         let processes = self.with_groups(cluster)?;
         let items = list["items"].as_array().into_iter().flatten();

@@ -109,11 +109,11 @@ pub(super) async fn crds(hub: &Path, kubeconfig: &Path, product: &Product) -> Re
     let file = NamedTempFile::new().context("no temporary file")?;
     std::fs::write(file.path(), namespace.to_string()).context("can not write the namespace")?;
     let path = file.path().display().to_string();
-    let words = [&APPLY[..], &["--kubeconfig", &config, "--filename", &path]].concat();
-    run(&mut netns::inside(hub, tools::KUBECTL.ready().await?, &words), COMMAND_TIMEOUT).await?;
+    let args = [&APPLY[..], &["--kubeconfig", &config, "--filename", &path]].concat();
+    run(&mut netns::inside(hub, tools::KUBECTL.ready().await?, &args), COMMAND_TIMEOUT).await?;
     let chart = product.chart(CRDS);
-    let words = ["--kubeconfig", &config, "install", CRDS, &chart, "--namespace", NAMESPACE, NO_OPENAPI];
-    let mut helm = netns::inside(hub, tools::HELM.ready().await?, &words);
+    let args = ["--kubeconfig", &config, "install", CRDS, &chart, "--namespace", NAMESPACE, NO_OPENAPI];
+    let mut helm = netns::inside(hub, tools::HELM.ready().await?, &args);
     for file in product.files(CRDS) {
         helm.arg("--values").arg(file);
     }
@@ -182,8 +182,8 @@ impl Environment {
         let file = self.place.cluster(cluster).join(name);
         write_secret(&file, token)?;
         let from = format!("--from-file=token={}", file.display());
-        let words = ["--namespace", NAMESPACE, "create", "secret", "generic", name, from.as_str()];
-        let created = self.kubectl(cluster, &words).await;
+        let args = ["--namespace", NAMESPACE, "create", "secret", "generic", name, from.as_str()];
+        let created = self.kubectl(cluster, &args).await;
         std::fs::remove_file(&file).context("the token is still there")?;
         created.map(drop)
     }
@@ -195,8 +195,8 @@ impl Environment {
     pub async fn sealane(&self, cluster: &str, arguments: &[&str]) -> Result<String> {
         let exec =
             ["--namespace", NAMESPACE, "exec", "sealane-federation-0", "-c", "server", "--", "/sealane"];
-        let words: Vec<&str> = exec.iter().chain(arguments).copied().collect();
-        self.kubectl(cluster, &words).await
+        let args: Vec<&str> = exec.iter().chain(arguments).copied().collect();
+        self.kubectl(cluster, &args).await
     }
 
     /// Runs the `sealane` CLI in the first server's pod with this text on stdin.
@@ -246,12 +246,12 @@ impl Environment {
     ) -> Result<()> {
         let own = self.place.cluster(&plan.name).join(format!("{chart}.json"));
         std::fs::write(&own, format!("{values:#}")).context("can not write the values")?;
-        let mut words = vec![verb.to_owned(), chart.to_owned(), product.chart(chart), NO_OPENAPI.to_owned()];
+        let mut args = vec![verb.to_owned(), chart.to_owned(), product.chart(chart), NO_OPENAPI.to_owned()];
         for file in std::iter::once(own.as_path()).chain(product.files(chart)) {
-            words.extend(["--values".to_owned(), file.display().to_string()]);
+            args.extend(["--values".to_owned(), file.display().to_string()]);
         }
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        self.helm(&plan.name, &words).await.map(drop)
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        self.helm(&plan.name, &args).await.map(drop)
     }
 
     fn log_progress(&self, cluster: &str, what: &str) {

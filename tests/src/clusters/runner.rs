@@ -64,13 +64,13 @@ fn can_run(name: &str) -> bool {
 
 async fn with_place(test: impl AsyncFnOnce(Place) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let place = Place::at(&folder.path().join("clusters"))?;
-    let result = test(place.clone()).await;
+    let env_dir = Place::at(&folder.path().join("clusters"))?;
+    let result = test(env_dir.clone()).await;
     if result.is_err()
-        && let Ok(environment) = Environment::running(place.clone())
+        && let Ok(environment) = Environment::running(env_dir.clone())
     {
         eprintln!("{}", environment.diagnose_all().await);
     }
-    let cleared = down(&place).await;
+    let cleared = down(&env_dir).await;
     result.and(cleared)
 }

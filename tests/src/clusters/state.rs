@@ -224,11 +224,11 @@ mod tests {
         let folders = ["a", "b"].map(|name| Place(parent.path().join(name)));
         assert_ne!(folders[0].group(), folders[1].group());
         assert!(!folders[0].is_locked().unwrap(), "there is no lock yet");
-        let held = folders[0].lock().unwrap();
+        let lock = folders[0].lock().unwrap();
         assert!(folders[0].lock().unwrap_err().to_string().starts_with("another command brings"));
         assert!(folders[0].is_locked().unwrap() && !folders[1].is_locked().unwrap());
         folders[1].lock().unwrap();
-        drop(held);
+        drop(lock);
         // A process forked by another test holds copies of our descriptors, and so the lock, until it execs.
         eventually(|| !folders[0].is_locked().unwrap());
         eventually(|| folders[0].lock().is_ok());

@@ -98,9 +98,9 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
         product::crds(&hub, &kubeconfig, product).await?;
     }
     let admin = kubeconfig.display().to_string();
-    let ask = |words: &[&str]| {
+    let ask = |args: &[&str]| {
         let mut command = netns::inside(&hub, &kubectl, &["--kubeconfig", &admin]);
-        command.args(words);
+        command.args(args);
         command
     };
     let manifests = state.join("cluster.json");
@@ -117,8 +117,8 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
         .await?;
         say(&format!("the node {name} is ready"));
     }
-    let words = ["--namespace=kube-system", "rollout", "status", "deployment/coredns", "--timeout=50s"];
-    run(&mut ask(&words), COMMAND_TIMEOUT).await.context("CoreDNS does not come up")?;
+    let args = ["--namespace=kube-system", "rollout", "status", "deployment/coredns", "--timeout=50s"];
+    run(&mut ask(&args), COMMAND_TIMEOUT).await.context("CoreDNS does not come up")?;
     say("DNS answers");
     Ok(RunningCluster { plan: plan.clone(), inits })
 }
@@ -136,13 +136,13 @@ fn objects(plan: &Plan) -> Value {
 }
 
 /// Writes one kubeconfig with a context for each cluster. The first is current.
-fn merge(place: &Place, plans: &[Plan]) -> Result<()> {
-    let folders: Vec<PathBuf> = plans.iter().map(|plan| place.cluster(&plan.name).join("pki")).collect();
+fn merge(env_dir: &Place, plans: &[Plan]) -> Result<()> {
+    let folders: Vec<PathBuf> = plans.iter().map(|plan| env_dir.cluster(&plan.name).join("pki")).collect();
     let access = plans.iter().zip(&folders).map(|(plan, pki)| KubeconfigEntry {
         name: &plan.name,
         server: plan.server(),
         pki,
         client: "admin",
     });
-    kubeconfig::write(&place.kubeconfig(), &access.collect::<Vec<_>>())
+    kubeconfig::write(&env_dir.kubeconfig(), &access.collect::<Vec<_>>())
 }

@@ -30,6 +30,6 @@ pub(super) fn serve(node: &mut StartingNode<'_>, state: &Path, plan: &Plan, kube
     let script = state.join("volumes.sh");
     std::fs::write(&script, SCRIPT).context("can not write volumes.sh")?;
     let admin = state.join("admin.kubeconfig");
-    let words = [&script, state, Path::new(&plan.name), kubectl, &admin].map(|w| w.display().to_string());
-    node.script("volumes", &words)
+    let args = [&script, state, Path::new(&plan.name), kubectl, &admin].map(|w| w.display().to_string());
+    node.script("volumes", &args)
 }

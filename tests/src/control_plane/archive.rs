@@ -37,10 +37,10 @@ impl ControlPlane {
         let server = format!("https://{address}");
         let access = KubeconfigEntry { name: &name, server, pki: self.pki.folder(), client: "admin" };
         kubeconfig::write(&kubeconfig, &[access])?;
-        let mut words = server_arguments(&self.shape, self.address, self.pki.folder());
-        words.extend([format!("--secure-port={ARCHIVE_PORT}"), "--watch-cache=false".to_owned()]);
+        let mut args = server_arguments(&self.shape, self.address, self.pki.folder());
+        args.extend([format!("--secure-port={ARCHIVE_PORT}"), "--watch-cache=false".to_owned()]);
         let binary = tools::API_SERVER.ready().await?;
-        let mut server = RestartableProgram::new(lab.launcher().logs(), name.clone(), binary, words);
+        let mut server = RestartableProgram::new(lab.launcher().logs(), name.clone(), binary, args);
         server.start()?;
         let authority = self.authority();
         let what = format!("{name} is ready");

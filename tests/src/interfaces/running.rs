@@ -96,14 +96,14 @@ impl InterfaceScenario {
     /// Runs a command and parses its JSON output, whatever the exit code. Returns null if the output is not JSON.
     async fn run(&self, command: &str) -> Result<Value> {
         let folder = tempfile::tempdir_in(self.lab.path())?;
-        let words = command.split(' ').map(|word| match word {
+        let args = command.split(' ').map(|arg| match arg {
             "OUT" => folder.path().join("out").display().to_string(),
-            "JWKS" => self.lab.path().join(word).display().to_string(),
-            _ => word.to_owned(),
+            "JWKS" => self.lab.path().join(arg).display().to_string(),
+            _ => arg.to_owned(),
         });
-        let words: Vec<String> = words.chain(["--output=json".to_owned()]).collect();
+        let args: Vec<String> = args.chain(["--output=json".to_owned()]).collect();
         let context = [("SEALANE_CONTEXT".to_owned(), self.pair.federation.context.display().to_string())];
-        let output = self.lab.launcher().with(&context).output(&words).await?;
+        let output = self.lab.launcher().with(&context).output(&args).await?;
         Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 }

@@ -35,7 +35,7 @@ impl ApiServerOptions<'_> {
     pub fn to_arguments(&self) -> Vec<String> {
         let ApiServerOptions { issuer, bind, advertise, etcd, services, .. } = self;
         let pki = self.pki.display();
-        let mut words = vec![
+        let mut args = vec![
             format!("--etcd-servers=http://{etcd}:{ETCD_PORT}"),
             format!("--bind-address={bind}"),
             format!("--secure-port={PORT}"),
@@ -66,8 +66,8 @@ impl ApiServerOptions<'_> {
             "--enable-admission-plugins=NodeRestriction".to_owned(),
             "--allow-privileged=true".to_owned(),
         ];
-        words.extend_from_slice(self.more);
-        words
+        args.extend_from_slice(self.more);
+        args
     }
 }
 
@@ -91,7 +91,7 @@ pub fn etcd(directory: &Path, address: IpAddr) -> Vec<String> {
 #[must_use]
 pub fn controllers(pki: &Path, kubeconfig: &Path, bind: IpAddr, more: &[String]) -> Vec<String> {
     let pki = pki.display();
-    let mut words = vec![
+    let mut args = vec![
         format!("--kubeconfig={}", kubeconfig.display()),
         format!("--bind-address={bind}"),
         "--leader-elect=false".to_owned(),
@@ -103,8 +103,8 @@ pub fn controllers(pki: &Path, kubeconfig: &Path, bind: IpAddr, more: &[String])
         // Do not batch EndpointSlice updates.
         "--endpointslice-updates-batch-period=0s".to_owned(),
     ];
-    words.extend_from_slice(more);
-    words
+    args.extend_from_slice(more);
+    args
 }
 
 #[cfg(test)]
@@ -124,9 +124,9 @@ mod tests {
             services: "10.111.0.0/16",
             more: &more,
         };
-        let words = server.to_arguments();
-        assert_eq!(words[0], "--etcd-servers=http://127.16.0.1:2379");
-        assert_eq!(words.last().unwrap(), "--max-requests-inflight=1");
-        assert!(words.contains(&"--client-ca-file=/p/ca.pem".to_owned()));
+        let args = server.to_arguments();
+        assert_eq!(args[0], "--etcd-servers=http://127.16.0.1:2379");
+        assert_eq!(args.last().unwrap(), "--max-requests-inflight=1");
+        assert!(args.contains(&"--client-ca-file=/p/ca.pem".to_owned()));
     }
 }

@@ -32,8 +32,8 @@ pub async fn get(server: SocketAddr, authority: &Path, path: &str) -> Result<(u1
 /// # Errors
 /// Fails with the response if the server is not ready.
 pub async fn ready(server: SocketAddr, authority: &Path) -> Result<()> {
-    let (status, said) = get(server, authority, "/readyz").await?;
-    anyhow::ensure!(status == 200, "{server} answered {status}: {said}");
+    let (status, body) = get(server, authority, "/readyz").await?;
+    anyhow::ensure!(status == 200, "{server} answered {status}: {body}");
     Ok(())
 }
 

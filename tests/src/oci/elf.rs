@@ -51,7 +51,8 @@ pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
             "{} needs more than {MAX_OBJECTS} shared objects",
             program.display()
         );
-        let path = LIBRARY_DIRS.iter().map(|place| Path::new(place).join(&name)).find(|path| path.exists());
+        let path =
+            LIBRARY_DIRS.iter().map(|directory| Path::new(directory).join(&name)).find(|path| path.exists());
         let path = path.with_context(|| format!("{} needs {name}, which is not here", program.display()))?;
         waiting.extend(read(&path)?.objects);
         found.insert(path.to_string_lossy().into_owned(), path);

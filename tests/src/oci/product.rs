@@ -100,6 +100,6 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<OciImage
 
 fn is_executable(path: &Path) -> Result<bool> {
     use std::os::unix::fs::PermissionsExt;
-    let known = std::fs::metadata(path).with_context(|| format!("can not read {}", path.display()))?;
-    Ok(known.permissions().mode() & 0o111 != 0)
+    let metadata = std::fs::metadata(path).with_context(|| format!("can not read {}", path.display()))?;
+    Ok(metadata.permissions().mode() & 0o111 != 0)
 }

@@ -333,7 +333,7 @@ impl Simulation {
     fn message(&mut self, from: u64, to: u64, message: RaftMessage, snapshot: Option<SimSnapshot>) {
         let with_snapshot = snapshot.is_some();
         let Some(server) = self.servers.get_mut(&to) else { return };
-        let taken = match (&server.station, snapshot) {
+        let accepted = match (&server.station, snapshot) {
             (None, _) => false,
             (Some(station), Some(snapshot)) => {
                 self.trace.log(
@@ -357,9 +357,9 @@ impl Simulation {
             }
         };
         if with_snapshot {
-            self.after(1_000, SimEvent::Delivered { at: from, to, delivered: taken });
+            self.after(1_000, SimEvent::Delivered { at: from, to, delivered: accepted });
         }
-        if taken {
+        if accepted {
             self.schedule_round(to);
         }
     }

@@ -95,13 +95,13 @@ fn every_defect_is_caught_by_its_property_within_seeds_that_hold_without_it() {
     const { assert!(CAUGHT_WITHIN <= SEEDS, "these seeds must be known to hold") };
     assert_eq!(DEFECTS.map(|(name, _)| name), InjectedFault::ALL.map(|(name, ..)| name));
     for (name, property) in DEFECTS {
-        let mut said = Vec::new();
+        let mut reports = Vec::new();
         sweep(0..CAUGHT_WITHIN, fault(name), THREADS, |outcome| {
             let found = outcome.violation.map(|violation| violation.property);
-            said.extend(found);
+            reports.extend(found);
             if found == Some(property) { Break(()) } else { Continue(()) }
         });
-        assert_eq!(said.last(), Some(&property), "{name}: {said:?}");
+        assert_eq!(reports.last(), Some(&property), "{name}: {reports:?}");
     }
 }
 

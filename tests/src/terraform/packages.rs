@@ -140,24 +140,24 @@ impl SchemaPackage {
 /// The reason why this machine cannot download the packages, if any.
 #[must_use]
 pub fn missing() -> Option<&'static str> {
-    let kept =
+    let is_cached =
         |package: &SchemaPackage| package.folder().is_ok_and(|folder| folder.join(ARCHIVE_FILE).exists());
-    (!(PACKAGES.iter().all(kept) || is_runnable("npm") && is_runnable("python3")))
+    (!(PACKAGES.iter().all(is_cached) || is_runnable("npm") && is_runnable("python3")))
         .then_some("npm and python3 with pip are needed to download the schemas of the providers, once")
 }
 
 /// Whether a program can run on this machine.
 pub(crate) fn is_runnable(program: &str) -> bool {
-    let asked = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-    asked.is_ok_and(|status| status.success())
+    let result = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    result.is_ok_and(|status| status.success())
 }
 
 /// Runs a package manager in a folder.
-pub(crate) fn run(program: &str, words: &[&str], folder: &Path) -> Result<()> {
-    let out = Command::new(program).args(words).current_dir(folder).stdin(Stdio::null()).output();
+pub(crate) fn run(program: &str, args: &[&str], folder: &Path) -> Result<()> {
+    let out = Command::new(program).args(args).current_dir(folder).stdin(Stdio::null()).output();
     let out = out.with_context(|| format!("cannot run {program}"))?;
     if !out.status.success() {
-        bail!("{program} {}: {}", words.join(" "), String::from_utf8_lossy(&out.stderr).trim());
+        bail!("{program} {}: {}", args.join(" "), String::from_utf8_lossy(&out.stderr).trim());
     }
     Ok(())
 }

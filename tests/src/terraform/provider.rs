@@ -51,7 +51,7 @@ impl FakeProviders {
         let sockets = tempfile::tempdir().context("no temporary folder")?;
         let runtime =
             Builder::new_multi_thread().worker_threads(1).enable_all().build().context("no runtime")?;
-        let mut known = serde_json::Map::new();
+        let mut schemas = serde_json::Map::new();
         for package in &PACKAGES {
             let provider = ProviderSchema::read(package, &used)?;
             let socket = sockets.path().join(package.provider);
@@ -69,10 +69,10 @@ impl FakeProviders {
                     "Test": true,
                     "Addr": {"Network": "unix", "String": socket},
                 });
-                known.insert(format!("{host}/hashicorp/{}", package.provider), reattach_config);
+                schemas.insert(format!("{host}/hashicorp/{}", package.provider), reattach_config);
             }
         }
-        let reattach = Value::Object(known).to_string();
+        let reattach = Value::Object(schemas).to_string();
         Ok(FakeProviders { reattach, runtime: Some(runtime), _sockets: sockets })
     }
 
@@ -249,30 +249,30 @@ impl wire::provider_server::Provider for ProviderInstance {
     }
 
     async fn read_resource(&self, request: Request<wire::Read>) -> ValueResult {
-        let asked = request.into_inner();
+        let message = request.into_inner();
         let platform = self.platform.get().copied().unwrap_or_default();
-        answer(platform.refresh(&asked.type_name, msgpack(asked.current_state)))
+        answer(platform.refresh(&message.type_name, msgpack(message.current_state)))
     }
 
     async fn read_data_source(&self, request: Request<wire::ReadData>) -> ValueResult {
-        let asked = request.into_inner();
-        let block = known(&self.provider.data, &asked.type_name)?;
-        let planned = fill(block, &msgpack(asked.config), ComputedStage::Planned);
+        let message = request.into_inner();
+        let block = known(&self.provider.data, &message.type_name)?;
+        let planned = fill(block, &msgpack(message.config), ComputedStage::Planned);
         let generated = planned.and_then(|planned| fill(block, &planned, ComputedStage::Applied));
-        answer(generated.and_then(|generated| platform::read_data(&asked.type_name, generated)))
+        answer(generated.and_then(|generated| platform::read_data(&message.type_name, generated)))
     }
 
     async fn plan_resource_change(
         &self,
         request: Request<wire::Plan>,
     ) -> Result<Response<wire::PlannedChange>, Status> {
-        let asked = request.into_inner();
+        let message = request.into_inner();
         let stage =
-            if msgpack(asked.prior_state) == NULL { ComputedStage::Planned } else { ComputedStage::Kept };
-        let block = known(&self.provider.resources, &asked.type_name)?;
-        let planned = fill(block, &msgpack(asked.proposed_new_state), stage).map_err(invalid_argument)?;
+            if msgpack(message.prior_state) == NULL { ComputedStage::Planned } else { ComputedStage::Kept };
+        let block = known(&self.provider.resources, &message.type_name)?;
+        let planned = fill(block, &msgpack(message.proposed_new_state), stage).map_err(invalid_argument)?;
         let is_update = stage == ComputedStage::Kept && planned != NULL;
-        let force_new = if is_update { platform::force_new(&asked.type_name) } else { &[] };
+        let force_new = if is_update { platform::force_new(&message.type_name) } else { &[] };
         Ok(Response::new(wire::PlannedChange {
             planned_state: Some(wire::Encoded { msgpack: planned, json: Vec::new() }),
             requires_replace: force_new.iter().copied().map(attribute_path).collect(),
@@ -280,10 +280,10 @@ impl wire::provider_server::Provider for ProviderInstance {
     }
 
     async fn apply_resource_change(&self, request: Request<wire::Apply>) -> ValueResult {
-        let asked = request.into_inner();
+        let message = request.into_inner();
         answer(fill(
-            known(&self.provider.resources, &asked.type_name)?,
-            &msgpack(asked.planned_state),
+            known(&self.provider.resources, &message.type_name)?,
+            &msgpack(message.planned_state),
             ComputedStage::Applied,
         ))
     }

@@ -130,10 +130,11 @@ fn secrets(resource: &Value) -> Vec<String> {
     // The account's keys are useless if shared key access is disabled.
     let locked =
         resource["type"] == "azurerm_storage_account" && values["shared_access_key_enabled"] == false;
-    let kept = matches!(resource["type"].as_str(), Some("kubernetes_secret_v1" | "azurerm_key_vault_secret"));
+    let stores_secret =
+        matches!(resource["type"].as_str(), Some("kubernetes_secret_v1" | "azurerm_key_vault_secret"));
     let is_secret = |name: &str| {
         SECRET_SUFFIXES.iter().any(|end| name.ends_with(end))
-            || (kept && matches!(name, "data" | "binary_data" | "value"))
+            || (stores_secret && matches!(name, "data" | "binary_data" | "value"))
     };
     let found = values
         .as_object()

@@ -57,12 +57,12 @@ pub fn program() -> Result<PathBuf> {
 /// Terraform or OpenTofu, if one is in PATH and new enough.
 fn installed() -> Option<PathBuf> {
     ["terraform", "tofu"].map(PathBuf::from).into_iter().find(|program| {
-        let asked = Command::new(program)
+        let output = Command::new(program)
             .args(["version", "-json"])
             .env("CHECKPOINT_DISABLE", "1")
             .stderr(Stdio::null())
             .output();
-        let version_json = asked.ok().and_then(|out| serde_json::from_slice::<Value>(&out.stdout).ok());
+        let version_json = output.ok().and_then(|out| serde_json::from_slice::<Value>(&out.stdout).ok());
         version_json
             .and_then(|version_json| version(version_json["terraform_version"].as_str()?))
             .is_some_and(|v| v >= MIN_VERSION)
@@ -120,17 +120,17 @@ impl TerraformWorkspace<'_> {
     ///
     /// # Errors
     /// Fails if Terraform cannot be started.
-    pub fn terraform(&self, module: &str, words: &[&str]) -> Result<TerraformOutput> {
-        self.run(module, self.runner.program.as_os_str(), words)
+    pub fn terraform(&self, module: &str, args: &[&str]) -> Result<TerraformOutput> {
+        self.run(module, self.runner.program.as_os_str(), args)
     }
 
     /// Runs a program in a module's folder, with Terraform and the fake providers but without credentials.
     ///
     /// # Errors
     /// Fails if the program cannot be started.
-    pub fn run(&self, module: &str, program: &OsStr, words: &[&str]) -> Result<TerraformOutput> {
+    pub fn run(&self, module: &str, program: &OsStr, args: &[&str]) -> Result<TerraformOutput> {
         let out = Command::new(program)
-            .args(words)
+            .args(args)
             .current_dir(self.path(module))
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| OsString::from("/usr/bin:/bin")))

@@ -48,8 +48,8 @@ pub fn interface(text: &str) -> Vec<String> {
     let mut names: Vec<String> =
         declared(text, "output").iter().map(|o| format!("output {}", o.name)).collect();
     for variable in declared(text, "variable") {
-        let words: Vec<&str> = variable.argument("type").unwrap_or_default().split(' ').collect();
-        let attributes = words.windows(2).filter(|pair| pair[1] == "=").map(|pair| pair[0]);
+        let tokens: Vec<&str> = variable.argument("type").unwrap_or_default().split(' ').collect();
+        let attributes = tokens.windows(2).filter(|pair| pair[1] == "=").map(|pair| pair[0]);
         names.extend(attributes.map(|attribute| format!("variable {}.{attribute}", variable.name)));
         names.push(format!("variable {}", variable.name));
     }

@@ -115,9 +115,9 @@ struct MsgpackReader<'a>(&'a [u8]);
 
 impl<'a> MsgpackReader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8]> {
-        let (taken, left) = self.0.split_at_checked(count).context("a value ends in its middle")?;
+        let (bytes, left) = self.0.split_at_checked(count).context("a value ends in its middle")?;
         self.0 = left;
-        Ok(taken)
+        Ok(bytes)
     }
 
     fn byte(&mut self) -> Result<u8> {

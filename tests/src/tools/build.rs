@@ -21,8 +21,8 @@ pub(super) const NO_GO: &str = "go is not in PATH: these programs are built from
 
 /// Whether Go is installed, so that tools can be built.
 pub(super) fn is_go_installed() -> bool {
-    let asked = Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-    asked.is_ok_and(|status| status.success())
+    let result = Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    result.is_ok_and(|status| status.success())
 }
 
 /// Builds the tools of the module in `sources` that are missing from `bin`. Another process may have built them meanwhile.
@@ -120,8 +120,8 @@ fn go(tools: &[&GoTool], sources: &Path, folder: &Path, log: &Path) -> Result<Ch
 
 /// The name that Go gives a binary: the last element of its package path that is not a major version.
 fn binary_name(package: &str) -> &str {
-    let version = |word: &str| word.strip_prefix('v').is_some_and(|n| n.parse::<u32>().is_ok());
-    package.rsplit('/').find(|word| !version(word)).unwrap_or(package)
+    let version = |segment: &str| segment.strip_prefix('v').is_some_and(|n| n.parse::<u32>().is_ok());
+    package.rsplit('/').find(|segment| !version(segment)).unwrap_or(package)
 }
 
 /// The linker flags. Without a version, an API server reports v0.0.0-master, and Helm rejects it.

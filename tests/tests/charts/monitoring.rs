@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 
 #[test]
 fn every_problem_has_an_alert_that_says_what_to_do() -> Result<()> {
-    let known: BTreeSet<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
+    let known_codes: BTreeSet<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
     let (mut codes, mut names) = (BTreeSet::new(), BTreeSet::new());
     for alert in [alerts(CHARTS[0])?, alerts(CHARTS[1])?].concat() {
         let text = |value: &Value| value.as_str().map(str::to_owned).filter(|text| !text.is_empty());
         let (labels, notes) = (&alert["labels"], &alert["annotations"]);
         let name = text(&alert["alert"]).context("an alert has no name")?;
         let code = text(&labels["code"]).with_context(|| format!("{name} has no code"))?;
-        ensure!(known.contains(&*code), "{name}: there is no problem {code}");
+        ensure!(known_codes.contains(&*code), "{name}: there is no problem {code}");
         ensure!(["critical", "warning", "info"].iter().any(|s| labels["severity"] == *s), "{name}: {labels}");
         ensure!(notes["runbook_url"] == format!("docs/problems.md#{code}"), "{name}: {notes}");
         ensure!(
@@ -29,7 +29,7 @@ fn every_problem_has_an_alert_that_says_what_to_do() -> Result<()> {
         ensure!(names.insert(name.clone()), "{name} is there twice");
         codes.insert(code);
     }
-    assert_eq!(codes.iter().map(String::as_str).collect::<BTreeSet<_>>(), known);
+    assert_eq!(codes.iter().map(String::as_str).collect::<BTreeSet<_>>(), known_codes);
     Ok(())
 }
 
@@ -65,8 +65,8 @@ fn operator_objects_match_the_plain_files() -> Result<()> {
         }
         assert_eq!(rule["spec"]["groups"][0]["rules"], json!(expected));
         for (file, dashboard) in dashboards(chart)? {
-            let held = of("ConfigMap").into_iter().find_map(|map| Some((map, map["data"][&file].as_str()?)));
-            let (map, text) = held.with_context(|| format!("{chart} has no ConfigMap with {file}"))?;
+            let found = of("ConfigMap").into_iter().find_map(|map| Some((map, map["data"][&file].as_str()?)));
+            let (map, text) = found.with_context(|| format!("{chart} has no ConfigMap with {file}"))?;
             assert_eq!(map["metadata"]["labels"]["grafana_dashboard"], "1");
             assert_eq!(serde_json::from_str::<Value>(text)?, dashboard, "{file}");
         }

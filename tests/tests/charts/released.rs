@@ -44,8 +44,8 @@ fn a_released_chart_names_its_image_until_a_value_names_another() -> Result<()> 
     for chart in packed(folder.path())? {
         let path = chart.to_str().context("the path is no text")?;
         for (value, image) in &expected {
-            let words = ["template", "sealane", path, "--namespace", NAMESPACE, "--set", value];
-            let objects = objects(&helm(&words)?)?;
+            let args = ["template", "sealane", path, "--namespace", NAMESPACE, "--set", value];
+            let objects = objects(&helm(&args)?)?;
             let images = objects.iter().flat_map(containers).map(|c| c["image"].clone()).collect::<Vec<_>>();
             ensure!(
                 !images.is_empty() && images.iter().all(|found| *found == json!(image)),

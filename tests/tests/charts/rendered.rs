@@ -51,11 +51,12 @@ fn crd_job_gets_the_selected_crds() -> Result<()> {
     let job = |set: &[&str]| -> Result<Option<Value>> {
         Ok(objects(&render("sealane-crds", None, set)?)?.into_iter().find(|o| o["kind"] == "Job"))
     };
-    let told = job(&["mcs.install=never,about.install=always,sealane.install=never"])?.context("no Job")?;
-    let told = &told["spec"]["template"]["spec"]["containers"][0]["args"];
+    let crd_job =
+        job(&["mcs.install=never,about.install=always,sealane.install=never"])?.context("no Job")?;
+    let crd_job = &crd_job["spec"]["template"]["spec"]["containers"][0]["args"];
     ensure!(
-        *told == json!(["kubernetes", "crds", "--always=/etc/sealane/crds/clusterproperties.yaml"]),
-        "{told}"
+        *crd_job == json!(["kubernetes", "crds", "--always=/etc/sealane/crds/clusterproperties.yaml"]),
+        "{crd_job}"
     );
     ensure!(job(&["mcs.install=never,about.install=never,sealane.install=never"])?.is_none());
     // A Job is immutable, so a changed one needs a new name.
@@ -75,12 +76,12 @@ fn no_tool_deletes_what_has_to_outlive_a_release() -> Result<()> {
         ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
         ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
     ];
-    let mut kept = objects(&render("sealane-crds", None, &[WITHOUT_JOB])?)?;
-    kept.extend(
+    let mut rendered = objects(&render("sealane-crds", None, &[WITHOUT_JOB])?)?;
+    rendered.extend(
         objects(&render("sealane-federation", None, &[])?)?.into_iter().filter(|o| o["kind"] == "Secret"),
     );
-    ensure!(kept.len() == 6);
-    for object in kept {
+    ensure!(rendered.len() == 6);
+    for object in rendered {
         let annotations = &object["metadata"]["annotations"];
         ensure!(marks.iter().all(|(name, value)| annotations[*name] == *value), "{annotations}");
     }
@@ -99,11 +100,14 @@ fn user_supplied_ca_reaches_the_agent() -> Result<()> {
         let found = list.as_array().and_then(|all| all.iter().find(|one| one["name"] == "root"));
         found.cloned().with_context(|| format!("no root in {list}"))
     };
-    let (container, place) = (&pod["containers"][0], "/etc/sealane/root");
+    let (container, mount_path) = (&pod["containers"][0], "/etc/sealane/root");
     ensure!(called_root(&pod["volumes"])?["secret"]["secretName"] == "mine");
-    ensure!(called_root(&container["volumeMounts"])?["mountPath"] == place);
-    let told = json!(format!("--root-dir={place}"));
-    ensure!(container["args"].as_array().is_some_and(|arguments| arguments.contains(&told)), "{container}");
+    ensure!(called_root(&container["volumeMounts"])?["mountPath"] == mount_path);
+    let expected_arg = json!(format!("--root-dir={mount_path}"));
+    ensure!(
+        container["args"].as_array().is_some_and(|arguments| arguments.contains(&expected_arg)),
+        "{container}"
+    );
     Ok(())
 }
 

@@ -134,11 +134,11 @@ const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
 ];
 
 fn assert_rejected_with_message(refused: &[(&str, &str, &str)]) -> Result<()> {
-    for (chart, value, said) in refused {
+    for (chart, value, expected) in refused {
         let Err(error) = render(chart, None, &[value]) else { bail!("{chart} takes {value}") };
         // Remove the echoed input, which would always match.
         let error = format!("{error:#}").replace(value, "");
-        assert!(error.contains(said), "{chart} {value}: {error}");
+        assert!(error.contains(expected), "{chart} {value}: {error}");
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ fn accepted_values_are_valid_for_the_program() -> Result<()> {
     if !helm_available("accepted_values_are_valid_for_the_program") {
         return Ok(());
     }
-    let taken = [
+    let accepted = [
         ("sealane-federation", "servers.certificateTtl=2s"),
         ("sealane-federation", "servers.certificateTtl=10080m"),
         ("sealane-federation", "servers.listenAddress=[::]"),
@@ -180,7 +180,7 @@ fn accepted_values_are_valid_for_the_program() -> Result<()> {
             "gateway.enabled=true,gateway.service.type=ClusterIP,gateway.proxyProtocolFrom={10.0.0.0/8,fd00::/128}",
         ),
     ];
-    for (chart, value) in taken {
+    for (chart, value) in accepted {
         for object in objects(&render(chart, None, &[value]).with_context(|| value.to_owned())?)? {
             for container in containers(&object) {
                 parsed_subcommand(container, &object).with_context(|| format!("{chart} {value}"))?;

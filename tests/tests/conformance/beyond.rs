@@ -149,11 +149,12 @@ pub(crate) async fn responding_pods(
 ) -> Result<BTreeSet<String>> {
     let ask = connect(&name(cluster, "clusterset.local"), PORT);
     let script = format!("for i in $(seq {REQUEST_COUNT}); do {ask} || echo; sleep {pause}; done");
-    let said = cluster.shell_in(asking, &script, SLICE_TIMEOUT).await?;
-    let answers: Vec<&str> = said.lines().map(str::trim).filter_map(|l| l.strip_prefix("pod ip ")).collect();
+    let output = cluster.shell_in(asking, &script, SLICE_TIMEOUT).await?;
+    let answers: Vec<&str> =
+        output.lines().map(str::trim).filter_map(|l| l.strip_prefix("pod ip ")).collect();
     ensure!(
         answers.len() == REQUEST_COUNT,
-        "{} answers to {REQUEST_COUNT} requests: {said:?}",
+        "{} answers to {REQUEST_COUNT} requests: {output:?}",
         answers.len()
     );
     Ok(answers.into_iter().map(str::to_owned).collect())
@@ -189,8 +190,8 @@ pub(crate) async fn x7_udp_is_answered(stage: &SpecFixture) -> Result<()> {
     for cluster in &stage.clusters {
         let ask = format!("echo hi | nc -4 -u -w 1 {} {PORT}", name(cluster, "clusterset.local"));
         in_a_row(&format!("{pod} answers over UDP in {}", cluster.name), 3, async || {
-            let said = cluster.shell(&ask).await?;
-            ensure!(said.trim() == format!("pod ip {pod}"), "{said:?} was said");
+            let output = cluster.shell(&ask).await?;
+            ensure!(output.trim() == format!("pod ip {pod}"), "{output:?} was said");
             Ok(())
         })
         .await?;

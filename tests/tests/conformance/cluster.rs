@@ -176,14 +176,14 @@ impl SpecCluster {
 
     async fn api_request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let said = format!("{method} {path} in {}", self.name);
+        let description = format!("{method} {path} in {}", self.name);
         let body = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
         let request = Request::builder().method(method).uri(path).header("Content-Type", kind).body(body)?;
         let answer = tokio::time::timeout(API_TIMEOUT, self.client.request::<Value>(request)).await;
-        match answer.with_context(|| format!("{said}: no answer"))? {
+        match answer.with_context(|| format!("{description}: no answer"))? {
             Ok(object) => Ok(Some(object)),
             Err(Error::Api(status)) if status.code == 404 => Ok(None),
-            Err(error) => Err(error).context(said),
+            Err(error) => Err(error).context(description),
         }
     }
 

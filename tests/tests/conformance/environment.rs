@@ -89,13 +89,13 @@ impl ConformanceEnvironment {
         }
         let plans = kind.plans()?;
         let folder = tempfile::tempdir().context("no folder for clusters")?;
-        let place = Place::at(&folder.path().join("clusters"))?;
+        let env_dir = Place::at(&folder.path().join("clusters"))?;
         runtime()?.block_on(async {
             let product = Product::of_this_build().await?;
-            match Environment::up_with(place.clone(), &plans, &product).await {
-                Ok(environment) => Ok(ConformanceEnvironment { environment, own: Some((place, folder)) }),
+            match Environment::up_with(env_dir.clone(), &plans, &product).await {
+                Ok(environment) => Ok(ConformanceEnvironment { environment, own: Some((env_dir, folder)) }),
                 Err(error) => {
-                    clusters::down(&place).await.with_context(|| format!("after {error:#}"))?;
+                    clusters::down(&env_dir).await.with_context(|| format!("after {error:#}"))?;
                     Err(error)
                 }
             }
@@ -105,7 +105,7 @@ impl ConformanceEnvironment {
     /// Removes the clusters that this run started.
     pub(crate) fn close(self) -> Result<()> {
         match self.own {
-            Some((place, _folder)) => runtime()?.block_on(clusters::down(&place)),
+            Some((env_dir, _folder)) => runtime()?.block_on(clusters::down(&env_dir)),
             None => Ok(()),
         }
     }

@@ -97,10 +97,10 @@ fn has_ports(expected: &[Value]) -> impl Fn(&Value) -> Result<()> {
     move |import| {
         let ports = import["spec"]["ports"].as_array().context("no ports")?;
         ensure!(ports.len() == count && sorted(&mut ports.iter()) == expected, "not {expected:?}");
-        let strangers = ports.iter().flat_map(|p| p.as_object().into_iter().flatten());
-        let strangers =
-            strangers.filter(|(key, _)| !["name", "protocol", "port", "appProtocol"].contains(&key.as_str()));
-        ensure!(strangers.count() == 0, "a port has more");
+        let unknown = ports.iter().flat_map(|p| p.as_object().into_iter().flatten());
+        let unknown =
+            unknown.filter(|(key, _)| !["name", "protocol", "port", "appProtocol"].contains(&key.as_str()));
+        ensure!(unknown.count() == 0, "a port has more");
         Ok(())
     }
 }
@@ -162,8 +162,8 @@ fn labelled(
         for field in ["labels", "annotations"] {
             let found = &import["metadata"][field];
             ensure!(found[key] == value, "{key} is not {value} in {field} {found}");
-            let strangers: Vec<&&str> = none.iter().filter(|n| !found[**n].is_null()).collect();
-            ensure!(strangers.is_empty(), "{strangers:?} in {field} {found}");
+            let unexpected: Vec<&&str> = none.iter().filter(|n| !found[**n].is_null()).collect();
+            ensure!(unexpected.is_empty(), "{unexpected:?} in {field} {found}");
         }
         Ok(())
     }

@@ -120,12 +120,12 @@ pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &SpecFixture) ->
         }
         Ok(())
     };
-    let told = async {
+    let conflict = async {
         stage.export_both().await?;
         stage.wait_for_condition_on_both("Conflict", "True", "TypeConflict").await?;
         stage.imported("is there", |_| Ok(())).await
     };
-    consistently_during("imports are of the type ClusterSetIP", told, is_typed).await?;
+    consistently_during("imports are of the type ClusterSetIP", conflict, is_typed).await?;
     consistently("imports are of the type ClusterSetIP", STABILITY_PERIOD, is_typed).await
 }
 
@@ -139,8 +139,8 @@ pub(crate) async fn r14_unexported_is_inaccessible(stage: &SpecFixture) -> Resul
     let reached = async |zone: &str| {
         for cluster in &stage.clusters {
             in_a_row(&format!("{zone} answers in {}", cluster.name), 1, async || {
-                let said = cluster.shell(&ask(zone)).await?;
-                ensure!(said.contains("pod ip"), "{said:?}");
+                let output = cluster.shell(&ask(zone)).await?;
+                ensure!(output.contains("pod ip"), "{output:?}");
                 Ok(())
             })
             .await?;
@@ -154,11 +154,11 @@ pub(crate) async fn r14_unexported_is_inaccessible(stage: &SpecFixture) -> Resul
     for cluster in &stage.clusters {
         // An attempt that did not complete proves nothing.
         for _ in 0..TRIES {
-            let said = eventually("a try ends", CONVERGE_TIMEOUT, async || {
+            let output = eventually("a try ends", CONVERGE_TIMEOUT, async || {
                 cluster.shell(&ask("clusterset.local")).await
             })
             .await?;
-            ensure!(said.trim() == "asked", "it was reached in {}: {said}", cluster.name);
+            ensure!(output.trim() == "asked", "it was reached in {}: {output}", cluster.name);
         }
     }
     reached("cluster.local").await?;

@@ -43,9 +43,9 @@ async fn wait_for_addresses(cluster: &SpecCluster, name: &str, addresses: &BTree
             &format!("{question} is {addresses:?} in {}", cluster.name),
             CONSECUTIVE_SUCCESSES,
             async || {
-                let said = cluster.shell(&format!("nslookup {question}")).await?;
-                let found = nslookup::addresses(&said);
-                ensure!(found == *addresses, "it is {found:?}: {said}");
+                let output = cluster.shell(&format!("nslookup {question}")).await?;
+                let found = nslookup::addresses(&output);
+                ensure!(found == *addresses, "it is {found:?}: {output}");
                 Ok(())
             },
         )
@@ -65,9 +65,9 @@ async fn wait_for_srv(
             &format!("{question} has its SRV records in {}", cluster.name),
             CONSECUTIVE_SUCCESSES,
             async || {
-                let said = cluster.shell(&format!("nslookup -type=SRV {question}")).await?;
-                let found = nslookup::srv_records(&said);
-                ensure!(expected(&found), "they are {found:?}: {said}");
+                let output = cluster.shell(&format!("nslookup -type=SRV {question}")).await?;
+                let found = nslookup::srv_records(&output);
+                ensure!(expected(&found), "they are {found:?}: {output}");
                 Ok(())
             },
         )
@@ -93,8 +93,8 @@ pub(crate) async fn o4_name_is_the_clusterset_address(stage: &SpecFixture) -> Re
         let version = "dns-version.clusterset.local";
         // The cluster's own DNS server need not have this record.
         for question in &nslookup_queries(cluster, version).await?[1..] {
-            let said = cluster.shell(&format!("nslookup -type=TXT {question}")).await?;
-            ensure!(said.contains("text = \"1.0.0\""), "{question} in {}: {said}", cluster.name);
+            let output = cluster.shell(&format!("nslookup -type=TXT {question}")).await?;
+            ensure!(output.contains("text = \"1.0.0\""), "{question} in {}: {output}", cluster.name);
         }
     }
     Ok(())
@@ -147,8 +147,8 @@ pub(crate) async fn o7_headless_name_leads_to_all_ready_pods(stage: &SpecFixture
         sliced(west, "IPv4", pods.len()).await.map(drop)
     };
     consistently_during(&format!("{name} is none of {foreign:?}"), arrives, async || {
-        let said = west.shell_in(REQUEST, &format!("nslookup {name}"), SLICE_TIMEOUT).await?;
-        let found = nslookup::addresses(&said);
+        let output = west.shell_in(REQUEST, &format!("nslookup {name}"), SLICE_TIMEOUT).await?;
+        let found = nslookup::addresses(&output);
         ensure!(found.is_disjoint(&foreign), "it is {found:?}");
         Ok(())
     })
@@ -175,8 +175,8 @@ fn endpoint_address<'a>(endpoints: &'a [Value], host: &str) -> Result<&'a str> {
 async fn wait_until_answered_by(cluster: &SpecCluster, address: &str, pod: &Value) -> Result<()> {
     let pod = pod["status"]["podIP"].as_str().context("a pod without an address")?;
     in_a_row(&format!("{address} leads to {pod} in {}", cluster.name), CONSECUTIVE_SUCCESSES, async || {
-        let said = cluster.shell(&request(address, PORT)).await?;
-        ensure!(said.trim() == format!("pod ip {pod}"), "{said:?} was said");
+        let output = cluster.shell(&request(address, PORT)).await?;
+        ensure!(output.trim() == format!("pod ip {pod}"), "{output:?} was said");
         Ok(())
     })
     .await

@@ -78,8 +78,8 @@ pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &SpecFixture)
     let both = [name.replacen(HELLO, OPEN, 1), name].map(|name| connect(&name, PORT)).join("; echo; ");
     for (cluster, asking) in &clients[1..] {
         in_a_row(&format!("only {OPEN} answers {asking} in {}", cluster.name), 3, async || {
-            let said = cluster.shell_in(asking, &both, SLICE_TIMEOUT).await?;
-            ensure!(said.trim() == format!("pod ip {pod}"), "{said:?} was said");
+            let output = cluster.shell_in(asking, &both, SLICE_TIMEOUT).await?;
+            ensure!(output.trim() == format!("pod ip {pod}"), "{output:?} was said");
             Ok(())
         })
         .await?;

@@ -40,8 +40,8 @@ pub(crate) async fn answers(stage: &SpecFixture, port: u16, pod: &str) -> Result
 /// Waits until only this pod answers, in a cluster.
 pub(crate) async fn answers_in(cluster: &SpecCluster, port: u16, pod: &str) -> Result<()> {
     in_a_row(&format!("{pod} answers at {port} in {}", cluster.name), TIMES, async || {
-        let said = ask(cluster, port).await?;
-        ensure!(said.trim() == format!("pod ip {pod}"), "{said:?} was said");
+        let output = ask(cluster, port).await?;
+        ensure!(output.trim() == format!("pod ip {pod}"), "{output:?} was said");
         Ok(())
     })
     .await

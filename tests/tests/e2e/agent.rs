@@ -60,8 +60,8 @@ fn a_bad_manifest_leaves_the_rest_as_it_was() {
         pair.west.apply("shop.bad", bad)?;
         let log = pair.west.agent.as_ref().map(|a| a.log().to_owned()).unwrap_or_default();
         wait::until_true("the agent's log names the file and the field", WAIT_TIMEOUT, async || {
-            let said = std::fs::read_to_string(&log)?;
-            Ok(said.lines().any(|l| l.contains("shop.bad.yaml") && l.contains("port")))
+            let log_text = std::fs::read_to_string(&log)?;
+            Ok(log_text.lines().any(|l| l.contains("shop.bad.yaml") && l.contains("port")))
         })
         .await?;
         for _ in 0..10 {
@@ -104,8 +104,8 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
         let first = session(&pair).await?;
         let clone = copied(lab, &pair.west)?;
         wait::until_true("the copy says who holds the session", WAIT_TIMEOUT, async || {
-            let said = clone.log_text();
-            Ok(said.lines().any(|l| {
+            let log = clone.log_text();
+            Ok(log.lines().any(|l| {
                 l.contains("another agent of this cluster has the session with the federation")
                     && l.contains(&first.0)
             }))
@@ -201,8 +201,8 @@ fn agent_validates_arguments_first_and_token_requests_wait_for_it() {
             pair.west.start_agent().await
         });
         started?;
-        let said = token?;
-        ensure!(said.contains("wrote "), "{said}");
+        let output = token?;
+        ensure!(output.contains("wrote "), "{output}");
         ensure!(launcher.run(&arguments).await.is_err_and(|e| format!("{e:#}").contains("exists")));
         shared_output(lab, &pair).await
     });
@@ -228,13 +228,13 @@ async fn shared_output(lab: &LocalLab, pair: &ClusterPair) -> Result<()> {
         .concat()
     };
     let ended = async |arguments: Vec<String>| match lab.launcher().run(&arguments).await {
-        Ok(said) => said,
+        Ok(output) => output,
         Err(error) => format!("{error:#}"),
     };
-    let said = ended(run(&pair.west.out(), &manifests)).await;
-    ensure!(said.contains("another agent writes there"), "{said}");
-    let said = ended(run(&root.join("out"), &root.join("nowhere"))).await;
-    ensure!(said.contains("--manifests"), "{said}");
+    let output = ended(run(&pair.west.out(), &manifests)).await;
+    ensure!(output.contains("another agent writes there"), "{output}");
+    let output = ended(run(&root.join("out"), &root.join("nowhere"))).await;
+    ensure!(output.contains("--manifests"), "{output}");
     // The join token is still valid.
     let mut newcomer = lab.launcher().start("newcomer", &run(&root.join("out"), &manifests))?;
     newcomer.ready().await

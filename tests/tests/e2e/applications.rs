@@ -49,11 +49,11 @@ fn third_party_applications_work_through_sessions() {
         orders.send_line("LISTEN orders;").await?;
         orders.expect_output("LISTEN").await?;
         let (address, port) = clients.address_of("cache")?;
-        let mut news = InteractiveClient::start(
+        let mut subscriber = InteractiveClient::start(
             &clients.redis_cli,
             &["-h", &address, "-p", &port, "SUBSCRIBE", "news"],
         )?;
-        news.expect_output("news").await?;
+        subscriber.expect_output("news").await?;
         tokio::try_join!(
             clients.read_slowly(),
             clients.use_web(),
@@ -67,8 +67,8 @@ fn third_party_applications_work_through_sessions() {
         orders.send_line("SELECT 1;").await?;
         orders.expect_output("\"orders\" with payload \"forty-two\"").await?;
         clients.cache(&["PUBLISH", "news", "forty-two"], None).await?;
-        news.expect_output("forty-two").await?;
-        drop((orders, news));
+        subscriber.expect_output("forty-two").await?;
+        drop((orders, subscriber));
 
         few_handshakes(&pair).await?;
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
@@ -166,9 +166,9 @@ impl<'a> ApplicationClients<'a> {
         self.folder.join(name)
     }
 
-    async fn curl(&self, words: &[&str]) -> Result<Vec<u8>> {
+    async fn curl(&self, args: &[&str]) -> Result<Vec<u8>> {
         let own = ["-q", "--silent", "--show-error", "--fail", "--noproxy", "*"];
-        run_client(&self.programs.curl, &[&own[..], words].concat(), None).await
+        run_client(&self.programs.curl, &[&own[..], args].concat(), None).await
     }
 
     /// Uploads a file to the web server, and returns the checksum in the response.
@@ -182,10 +182,10 @@ impl<'a> ApplicationClients<'a> {
         run_client(&self.psql, &["-X", "-c", command, &self.database], input).await
     }
 
-    async fn cache(&self, words: &[&str], input: Option<&Path>) -> Result<String> {
+    async fn cache(&self, args: &[&str], input: Option<&Path>) -> Result<String> {
         let (address, port) = self.address_of("cache")?;
-        let place = ["-h", &address, "-p", &port];
-        let output = run_client(&self.redis_cli, &[&place[..], words].concat(), input).await?;
+        let host_args = ["-h", &address, "-p", &port];
+        let output = run_client(&self.redis_cli, &[&host_args[..], args].concat(), input).await?;
         Ok(String::from_utf8(output)?)
     }
 
@@ -199,8 +199,8 @@ impl<'a> ApplicationClients<'a> {
     /// The server responds only after the client half-closes.
     async fn sum_of(&self, file: &str) -> Result<Vec<u8>> {
         let (address, port) = self.address_of("sums")?;
-        let words = ["-t", "60", "-", &format!("TCP:{address}:{port}")];
-        run_client(&self.programs.socat, &words, Some(&self.file(file))).await
+        let args = ["-t", "60", "-", &format!("TCP:{address}:{port}")];
+        run_client(&self.programs.socat, &args, Some(&self.file(file))).await
     }
 
     /// Waits until every service is imported and responds.
@@ -248,8 +248,8 @@ impl<'a> ApplicationClients<'a> {
         ensure!(read == std::fs::read(items)?, "{} bytes were read", read.len());
         run_client(&self.pgbench, &["-i", "-q", &self.database], None).await?;
         // Open a new connection for each transaction.
-        let words = ["-C", "-c", "4", "-t", "100", &self.database];
-        let output = String::from_utf8(run_client(&self.pgbench, &words, None).await?)?;
+        let args = ["-C", "-c", "4", "-t", "100", &self.database];
+        let output = String::from_utf8(run_client(&self.pgbench, &args, None).await?)?;
         ensure!(output.contains("processed: 400/400"), "{output}");
         Ok(())
     }
@@ -261,9 +261,9 @@ impl<'a> ApplicationClients<'a> {
         ensure!(output.trim() == KEYS.to_string(), "{output}");
         let (address, port) = self.address_of("cache")?;
         let twenty = ["-h", &address, "-p", &port, "-c", "20", "-q"];
-        for words in [&["-t", "set,get", "-n", "5000"][..], &["-t", "ping_mbulk", "-n", "600", "-k", "0"]] {
+        for args in [&["-t", "set,get", "-n", "5000"][..], &["-t", "ping_mbulk", "-n", "600", "-k", "0"]] {
             // Without `-k`, the connections are reused.
-            run_client(&self.redis_benchmark, &[&twenty[..], words].concat(), None).await?;
+            run_client(&self.redis_benchmark, &[&twenty[..], args].concat(), None).await?;
         }
         Ok(())
     }

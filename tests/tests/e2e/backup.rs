@@ -71,8 +71,8 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
     in_lab(async |lab| {
         let mut pair = ClusterPair::new(lab, 3).await?;
         let backup = lab.path().join("federation.backup");
-        let said = pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
-        ensure!(said.starts_with("wrote "), "{said}");
+        let output = pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
+        ensure!(output.starts_with("wrote "), "{output}");
         // This service is newer than the backup.
         pair.west.serve("shop", "late", 80)?;
         pair.west.export("shop", "late")?;

@@ -17,19 +17,19 @@ const ELSEWHERE: [&str; 2] = ["10.77.0.2", "fd77::2"];
 /// Runs the next test as root in its own namespaces.
 #[test]
 fn captured_connections_are_proxied_passed_through_or_refused() {
-    let places = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
-    let places = places.each_ref().map(String::as_str);
+    let commands = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
+    let commands = commands.each_ref().map(String::as_str);
     beside_others(async || {
-        namespace::run("what_is_captured", "capture::inside_the_namespace", &places);
+        namespace::run("what_is_captured", "capture::inside_the_namespace", &commands);
         Ok(())
     });
 }
 
 /// Redirects traffic to these addresses, except the proxy's own.
-fn redirect(places: &[SocketAddr]) -> Result<()> {
-    let rule = |place: &SocketAddr| {
-        let family = if place.is_ipv4() { "ip" } else { "ip6" };
-        format!("{family} daddr {} tcp dport {} redirect to :15001\n", place.ip(), place.port())
+fn redirect(addresses: &[SocketAddr]) -> Result<()> {
+    let rule = |address: &SocketAddr| {
+        let family = if address.is_ipv4() { "ip" } else { "ip6" };
+        format!("{family} daddr {} tcp dport {} redirect to :15001\n", address.ip(), address.port())
     };
     namespace::apply_nft_rules(&format!(
         "table inet capture {{
@@ -39,7 +39,7 @@ fn redirect(places: &[SocketAddr]) -> Result<()> {
              {}
            }}
          }}",
-        places.iter().map(rule).collect::<String>()
+        addresses.iter().map(rule).collect::<String>()
     ))
 }
 
@@ -134,13 +134,13 @@ fn inside_the_namespace() {
             before.iter().all(|c| own.iter().all(|a| c["upstream"] != a.to_string())),
             "the proxy's own: {before:?}"
         );
-        for place in elsewhere {
-            passed_on(place).await?;
+        for address in elsewhere {
+            passed_on(address).await?;
         }
         let passed = recorded(admin, "passthrough", before.len() + 2).await?;
         ensure!(passed.len() == before.len() + 2, "two were made, and these were captured: {passed:?}");
-        for place in elsewhere {
-            ensure!(passed.iter().any(|c| c["upstream"] == place.to_string()), "{place}: {passed:?}");
+        for address in elsewhere {
+            ensure!(passed.iter().any(|c| c["upstream"] == address.to_string()), "{address}: {passed:?}");
         }
         refused(admin).await?;
         // The proxy is still connected to its agent.

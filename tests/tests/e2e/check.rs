@@ -8,16 +8,16 @@ use serde_json::Value;
 /// Checks a call to `shop/echo` from east. Returns whether the command succeeded, and its output.
 async fn check(lab: &LocalLab, pair: &ClusterPair, more: &[&str]) -> Result<(bool, Value)> {
     let context = pair.federation.context.to_string_lossy().into_owned();
-    let words = ["--context", &context, "-o", "json", "check", "shop/echo", "--from", "east"];
-    let output = lab.launcher().output(&[&words[..], more].concat()).await?;
-    let said = serde_json::from_slice(&output.stdout);
-    let said = said.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
-    Ok((output.status.success(), said))
+    let args = ["--context", &context, "-o", "json", "check", "shop/echo", "--from", "east"];
+    let output = lab.launcher().output(&[&args[..], more].concat()).await?;
+    let report = serde_json::from_slice(&output.stdout);
+    let report = report.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
+    Ok((output.status.success(), report))
 }
 
 /// The last hop of a checked call, and whether it failed.
-fn last(said: &Value) -> Option<(&str, bool)> {
-    let hop = said["hops"].as_array()?.last()?;
+fn last(report: &Value) -> Option<(&str, bool)> {
+    let hop = report["hops"].as_array()?.last()?;
     Some((hop["name"].as_str()?, hop["failed"].is_string()))
 }
 
@@ -26,15 +26,15 @@ fn check_reports_each_hop_and_diagnose_collects_all_logs() {
     in_lab(async |lab| {
         let mut pair =
             ClusterPair::with(lab, 1, LabClusterSpec::new("east", 1), LabClusterSpec::new("west", 3)).await?;
-        let (ok, said) = check(lab, &pair, &[]).await?;
-        ensure!(ok && last(&said) == Some(("application", false)), "{said:#}");
-        let (ok, said) = check(lab, &pair, &["--to", "west", "--http", "/?token=s3cret"]).await?;
-        ensure!(ok && last(&said) == Some(("answer", false)), "{said:#}");
-        let (ok, said) = check(lab, &pair, &["--to", "east"]).await?;
-        ensure!(!ok && last(&said) == Some(("view", true)), "{said:#}");
+        let (ok, report) = check(lab, &pair, &[]).await?;
+        ensure!(ok && last(&report) == Some(("application", false)), "{report:#}");
+        let (ok, report) = check(lab, &pair, &["--to", "west", "--http", "/?token=s3cret"]).await?;
+        ensure!(ok && last(&report) == Some(("answer", false)), "{report:#}");
+        let (ok, report) = check(lab, &pair, &["--to", "east"]).await?;
+        ensure!(!ok && last(&report) == Some(("view", true)), "{report:#}");
         pair.west.pod_mut("echo-1")?.kill_app()?;
-        let (ok, said) = check(lab, &pair, &[]).await?;
-        ensure!(!ok && last(&said) == Some(("application", true)), "{said:#}");
+        let (ok, report) = check(lab, &pair, &[]).await?;
+        ensure!(!ok && last(&report) == Some(("application", true)), "{report:#}");
 
         let file = lab.path().join("diagnosis.json");
         let path = file.to_string_lossy().into_owned();

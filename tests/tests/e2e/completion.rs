@@ -89,8 +89,8 @@ impl CompletionShell {
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true);
         let output = command.output().await.with_context(|| format!("cannot run {}", self.name))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success() && said.is_empty(), "{}: {}", output.status, said.trim());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success() && stderr.is_empty(), "{}: {}", output.status, stderr.trim());
         let offered = String::from_utf8(output.stdout)?;
         let names = offered.lines().filter_map(|line| line.split(['\t', ':']).next());
         Ok(names.map(str::to_owned).collect())

@@ -55,12 +55,12 @@ fn the_demo_proves_what_it_claims_and_leaves_nothing() {
             );
             tokio::time::sleep(wait::POLL_INTERVAL).await;
         };
-        let said = demo.log_text();
-        assert!(status.success(), "{status}:\n{said}");
-        assert!(said.contains("Everything above was checked on the running processes."), "{said}");
+        let log = demo.log_text();
+        assert!(status.success(), "{status}:\n{log}");
+        assert!(log.contains("Everything above was checked on the running processes."), "{log}");
         assert_eq!(left_in(dir.path()), Vec::<String>::new());
         assert_eq!(processes_of(dir.path()), Vec::<String>::new());
-        println!("{said}");
+        println!("{log}");
         Ok(())
     });
 }

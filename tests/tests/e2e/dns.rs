@@ -41,7 +41,7 @@ pub(super) async fn query(
     let both =
         async { Ok::<_, anyhow::Error>((datagram(server, &packet).await?, stream(server, &packet).await?)) };
     let (by_udp, by_tcp) = tokio::time::timeout(QUERY_TIMEOUT, both).await.context("no answer in time")??;
-    let said = |message: &Message| {
+    let summarize = |message: &Message| {
         let mut records: Vec<String> =
             message.answers.iter().map(|r| format!("{} {}", r.ttl, r.data)).collect();
         records.sort_unstable();
@@ -50,8 +50,8 @@ pub(super) async fn query(
     for message in [&by_udp, &by_tcp] {
         ensure!(message.metadata.id == 0x5ea1 && message.queries == question.queries, "{message:?}");
     }
-    ensure!(said(&by_udp) == said(&by_tcp), "{by_udp:?} by UDP, {by_tcp:?} by TCP");
-    Ok(said(&by_udp))
+    ensure!(summarize(&by_udp) == summarize(&by_tcp), "{by_udp:?} by UDP, {by_tcp:?} by TCP");
+    Ok(summarize(&by_udp))
 }
 
 async fn datagram(server: SocketAddr, packet: &[u8]) -> Result<Message> {
@@ -81,9 +81,9 @@ async fn wait_for_answer(
 ) -> Result<Duration> {
     let what = format!("{name} is answered {code} {records:?}");
     wait::until_true(&what, WAIT_TIMEOUT, async || {
-        let said = query(server, name, RecordType::A).await?;
-        if said.0 != code || said.1 != records {
-            bail!("it is answered {said:?}");
+        let response = query(server, name, RecordType::A).await?;
+        if response.0 != code || response.1 != records {
+            bail!("it is answered {response:?}");
         }
         Ok(true)
     })
@@ -251,8 +251,8 @@ fn headless_name_resolves_only_directly_reachable_endpoints() {
         let target = |name: &str| format!("5 0 100 8080 {name}.pets.shop.svc.clusterset.local.");
         ensure!(srv == ["10-3-0-2.north", "pet-0.east", "pet-0.north"].map(target), "{srv:?}");
         for name in ["pet-0.west", "10-2-0-1.west", "west", "10-3-0-3.north"] {
-            let said = query(dns, &format!("{name}.pets.shop.svc"), RecordType::A).await?;
-            ensure!(said == (ResponseCode::NXDomain, vec![]), "{name}: {said:?}");
+            let response = query(dns, &format!("{name}.pets.shop.svc"), RecordType::A).await?;
+            ensure!(response == (ResponseCode::NXDomain, vec![]), "{name}: {response:?}");
         }
         east.unexport("shop", "pets")?;
         north.apply("shop.pets.slice", &slice(&[("10.3.0.1", Some("pet-0"), false)]))?;
@@ -307,8 +307,8 @@ fn terminating_agent_is_unready_but_keeps_answering() {
         let (admin, mut agent) = (pair.east.agent_admin(), pair.east.agent.context("no agent")?);
         agent.signal(Signal::TERM)?;
         wait::until_true("it is not ready", WAIT_TIMEOUT, async || {
-            let said = http::get(admin, "/readyz").await?;
-            Ok(said.status == 503 && said.body == b"the agent was asked to stop\n")
+            let response = http::get(admin, "/readyz").await?;
+            Ok(response.status == 503 && response.body == b"the agent was asked to stop\n")
         })
         .await?;
         let (code, version) = query(server(lab, 1), "dns-version", RecordType::TXT).await?;

@@ -242,8 +242,8 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
             alone = alone.export(20).await?;
         }
         std::fs::remove_dir_all(alone.directory().join("store/state"))?;
-        let said = alone.has_everything().await?;
-        ensure!(said.contains("rebuilt the state from a snapshot"), "{said}");
+        let log = alone.has_everything().await?;
+        ensure!(log.contains("rebuilt the state from a snapshot"), "{log}");
 
         let (mut started, mut refused) = (0, 0);
         while started == 0 || refused == 0 {
@@ -271,14 +271,14 @@ impl SingleServerFixture {
         std::fs::rename(oldest, &aside)?;
         match self.restart().await? {
             Ok(lost) => {
-                let said = self.federation.servers[0].process.as_ref().context("no process")?.log_text();
+                let log = self.federation.servers[0].process.as_ref().context("no process")?.log_text();
                 ensure!(
-                    lost == 0 && said.contains("the oldest log segments are missing"),
-                    "{lost} lost: {said}"
+                    lost == 0 && log.contains("the oldest log segments are missing"),
+                    "{lost} lost: {log}"
                 );
                 Ok(true)
             }
-            Err(said) => {
+            Err(log) => {
                 // The remaining log may begin too late, end too early, or be the empty segment that a kill left.
                 let whys = [
                     "no undamaged snapshot contains the entries between them",
@@ -286,8 +286,8 @@ impl SingleServerFixture {
                     "the log ends at entry",
                     "no undamaged frame is left of it",
                 ];
-                let says_why = whys.iter().any(|why| said.contains(why));
-                ensure!(says_why && said.contains("recover --force-new-cluster"), "{said}");
+                let says_why = whys.iter().any(|why| log.contains(why));
+                ensure!(says_why && log.contains("recover --force-new-cluster"), "{log}");
                 self.federation.kill(0);
                 std::fs::rename(&aside, oldest)?;
                 self.has_everything().await?;
@@ -374,8 +374,8 @@ fn a_server_whose_log_lines_can_not_be_written_goes_on() {
     in_lab(async |lab| {
         let mut federation = LocalFederation::create(lab, &[]).await?;
         let server = &mut federation.servers[0];
-        let former = server.process.take().context("no server")?;
-        ensure!(former.terminate().await?.success(), "it ended badly");
+        let previous = server.process.take().context("no server")?;
+        ensure!(previous.terminate().await?.success(), "it ended badly");
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full")?;
         let mut deaf = tokio::process::Command::new(sealane_tests::binary::path()?);
         deaf.args(["federation", "run", "--log", "debug", "--metrics-listen", &server.metrics.to_string()]);

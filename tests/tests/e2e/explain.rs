@@ -15,7 +15,7 @@ type CandidateKey = (String, String, String, Option<String>, String);
 
 fn explained(explanation: &Explanation) -> BTreeSet<CandidateKey> {
     let chosen = explanation.decisions.iter().filter(|d| d.outcome == DecisionOutcome::Chosen);
-    let places = chosen.filter_map(|d| {
+    let endpoints = chosen.filter_map(|d| {
         let c = d.candidate.as_ref()?;
         let tier = format!("{:?}", c.tier).to_lowercase();
         Some(match c.path {
@@ -26,15 +26,15 @@ fn explained(explanation: &Explanation) -> BTreeSet<CandidateKey> {
             }
         })
     });
-    places.collect()
+    endpoints.collect()
 }
 
 fn configured(config: &inspect::InspectedConfig, service: &str) -> BTreeSet<CandidateKey> {
-    let place = |c: &inspect::InspectedCandidate| {
+    let endpoint = |c: &inspect::InspectedCandidate| {
         let address = c.address.clone().unwrap_or_default();
         (c.cluster.clone(), c.tier.clone(), c.path.clone(), c.endpoint.clone(), address)
     };
-    config.candidates(service).map(place).collect()
+    config.candidates(service).map(endpoint).collect()
 }
 
 /// Checks for every cluster, service and proxy that the candidates chosen by `explain` match the proxy's, at the same
@@ -54,17 +54,17 @@ async fn agree(world: &DemoEnvironment) -> Result<usize> {
 
 async fn same(client: &StatusClient, site: &LabCluster, pod: &LocalPod, service: &str) -> Result<usize> {
     let what = format!("explain and the proxy of {}'s {} agree on {service}", site.name(), pod.spec.name);
-    let (places, _) = wait::until(&what, WAIT_TIMEOUT, async || {
+    let (endpoints, _) = wait::until(&what, WAIT_TIMEOUT, async || {
         let explanation = client.explain(service, site.name()).await?;
         let config = inspect::config(pod.admin).await?;
         let (ours, theirs) = (&config.revision, &explanation.freshness.revision);
         ensure!(ours == theirs, "the proxy is at revision {ours}, the store at {theirs}");
-        let (said, done) = (explained(&explanation), configured(&config, service));
-        ensure!(said == done, "at {ours}: explain says {said:?}\nthe proxy has {done:?}");
-        Ok(Some(said.len()))
+        let (predicted, done) = (explained(&explanation), configured(&config, service));
+        ensure!(predicted == done, "at {ours}: explain says {predicted:?}\nthe proxy has {done:?}");
+        Ok(Some(predicted.len()))
     })
     .await?;
-    Ok(places)
+    Ok(endpoints)
 }
 
 #[test]

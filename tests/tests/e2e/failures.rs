@@ -56,10 +56,10 @@ async fn administrators_context_ends_soon(world: &FailureFixture) -> Result<()> 
     let key = key_file::read(&federation.context.join("identity.key"))?;
     let leaf = LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() };
     let file = federation.context.join("identity.pem");
-    let former = std::fs::read(&file)?;
+    let original = std::fs::read(&file)?;
     std::fs::write(&file, issuer.issue(key.public(), &leaf)?.chain_pem())?;
     world.shown_everywhere(Code::AdministratorExpiring, "administrator ada", "expires in").await?;
-    Ok(std::fs::write(&file, former)?)
+    Ok(std::fs::write(&file, original)?)
 }
 
 /// The CLI reports this itself, because no server would accept the certificate.
@@ -67,10 +67,10 @@ async fn administrators_context_ended(world: &FailureFixture) -> Result<()> {
     let later = fixture::clock(&world.clock, "SEALANE_CLOCK_SHIFT", 91 * 24 * 3600);
     let context = world.federation.context.to_string_lossy().into_owned();
     let output = world.lab.launcher().with(&later).output(&["--context", &context, "status"]).await?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(!output.status.success(), "an expired certificate was accepted");
     for part in [&context, " expired on ", "--renew-admin"] {
-        ensure!(said.contains(part), "it does not say {part:?}: {said}");
+        ensure!(stderr.contains(part), "it does not say {part:?}: {stderr}");
     }
     Ok(())
 }

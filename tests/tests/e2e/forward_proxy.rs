@@ -24,25 +24,25 @@ fn the_federation_is_reached_through_an_http_proxy() {
         ensure!(tunnels.authorization().as_deref() == Some("Basic bWU6c0BmZQ=="), "me:s@fe");
 
         let context = pair.federation.context.to_string_lossy().into_owned();
-        let ask = |more: &[(String, String)], words: &[&str]| {
-            let words: Vec<String> =
-                ["--context", &context].iter().chain(words).map(|w| (*w).to_owned()).collect();
+        let ask = |more: &[(String, String)], args: &[&str]| {
+            let args: Vec<String> =
+                ["--context", &context].iter().chain(args).map(|w| (*w).to_owned()).collect();
             let launcher = lab.launcher().with(&through).with(more);
             async move {
-                let output = launcher.output(&words).await?;
-                let said = format!(
+                let output = launcher.output(&args).await?;
+                let text = format!(
                     "{}{}",
                     String::from_utf8_lossy(&output.stdout),
                     String::from_utf8_lossy(&output.stderr)
                 );
-                Ok::<_, anyhow::Error>((output.status.success(), said))
+                Ok::<_, anyhow::Error>((output.status.success(), text))
             }
         };
         let create = ["token", "create", "--cluster", "north"];
         let before = tunnels.targets();
-        for words in [&["status"][..], &create] {
-            let (done, said) = ask(&[], words).await?;
-            ensure!(done, "{said}");
+        for args in [&["status"][..], &create] {
+            let (done, text) = ask(&[], args).await?;
+            ensure!(done, "{text}");
         }
         let after = tunnels.targets();
         ensure!(after.contains_key(&status) && after[&grpc] > before[&grpc], "{before:?} {after:?}");
@@ -50,23 +50,23 @@ fn the_federation_is_reached_through_an_http_proxy() {
         let secured = secured(lab).await?;
         let authority = secured.1.to_string_lossy().into_owned();
         let by_tls = format!("https://{}", secured.0.address());
-        let (done, said) =
+        let (done, text) =
             ask(&[variable("HTTPS_PROXY", by_tls), variable("SSL_CERT_FILE", authority)], &["status"])
                 .await?;
-        ensure!(done && secured.0.targets().contains_key(&status), "{said}");
+        ensure!(done && secured.0.targets().contains_key(&status), "{text}");
 
         let except = [variable("NO_PROXY", "example.org, 127.0.0.0/8".to_owned())];
         tunnels.refuse(true);
-        for words in [&["status"][..], &create] {
-            let (done, said) = ask(&except, words).await?;
-            ensure!(done, "{said}");
+        for args in [&["status"][..], &create] {
+            let (done, text) = ask(&except, args).await?;
+            ensure!(done, "{text}");
         }
         let refused = |target: &str| {
             format!("the HTTP proxy http://{address} refused CONNECT to {target}: 403 Forbidden")
         };
-        for (words, target) in [(&["status"][..], &status), (&create[..], &grpc)] {
-            let (done, said) = ask(&[], words).await?;
-            ensure!(!done && said.contains(&refused(target)) && !said.contains("fe@"), "{said}");
+        for (args, target) in [(&["status"][..], &status), (&create[..], &grpc)] {
+            let (done, text) = ask(&[], args).await?;
+            ensure!(!done && text.contains(&refused(target)) && !text.contains("fe@"), "{text}");
         }
         agent_names_the_proxy(&mut pair, &refused(&grpc)).await
     });
@@ -85,8 +85,8 @@ async fn agent_names_the_proxy(pair: &mut ClusterPair, refused: &str) -> Result<
     pair.east.start_agent().await?;
     wait::until_true("the agent says that the proxy refuses", WAIT_TIMEOUT, async || {
         let status = inspect::agent(pair.east.agent_admin()).await?;
-        let said = status["session"]["error"].as_str().context("no error yet")?;
-        ensure!(said.contains(refused), "{said}");
+        let error = status["session"]["error"].as_str().context("no error yet")?;
+        ensure!(error.contains(refused), "{error}");
         Ok(true)
     })
     .await?;

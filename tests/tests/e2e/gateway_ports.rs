@@ -34,7 +34,7 @@ const ALERT: usize = 7;
 fn gateway_port_accepts_only_pods() {
     in_lab(async |lab| {
         let pair = ClusterPair::new(lab, 1).await?;
-        let [pod, prober, stranger] = [1, 2, 3].map(|host| lab.address(CALLER_NETWORK, host));
+        let [pod, prober, unknown_host] = [1, 2, 3].map(|host| lab.address(CALLER_NETWORK, host));
         let delta = wire::ProxyDelta {
             version: 1,
             revision: Some(types::Revision { generation: 1, index: 1 }),
@@ -45,20 +45,20 @@ fn gateway_port_accepts_only_pods() {
         };
         let authority = forge::authority(&pair.east)?;
         let _agent = agent::serve(lab.socket(GATEWAY_NETWORK, 2, 15_000), "east", authority, delta).await?;
-        let [inbound, admin, door] =
+        let [inbound, admin, gateway_port] =
             [15_443, 15_100, GATEWAY_PORT].map(|port| lab.socket(GATEWAY_NETWORK, 1, port));
         let _gateway = gateway(lab, &pair.east, inbound, admin).await?;
 
-        let said = async |from: Ipv4Addr, to: SocketAddr, bytes: &[u8]| {
+        let send = async |from: Ipv4Addr, to: SocketAddr, bytes: &[u8]| {
             flood::send_and_wait(from.into(), to, bytes, WAIT_TIMEOUT).await
         };
-        let heard = said(pod, door, REQUEST).await?;
-        ensure!(matches!(heard, ConnectionOutcome::Closed(1..)), "a pod is not answered: {heard:?}");
+        let outcome = send(pod, gateway_port, REQUEST).await?;
+        ensure!(matches!(outcome, ConnectionOutcome::Closed(1..)), "a pod is not answered: {outcome:?}");
         for (who, from) in
-            [("an agent, which only asks whether somebody listens", prober), ("no pod", stranger)]
+            [("an agent, which only asks whether somebody listens", prober), ("no pod", unknown_host)]
         {
-            let heard = said(from, door, REQUEST).await?;
-            ensure!(heard == ConnectionOutcome::Closed(0), "{who} is answered: {heard:?}");
+            let outcome = send(from, gateway_port, REQUEST).await?;
+            ensure!(outcome == ConnectionOutcome::Closed(0), "{who} is answered: {outcome:?}");
         }
         let unknown = [("reason", "unknown_origin")];
         let unknown = inspect::metric(admin, "sealane_proxy_turned_away_total", &unknown).await?;
@@ -66,11 +66,11 @@ fn gateway_port_accepts_only_pods() {
 
         // The gateway's inbound port for other clusters never forwards to an import.
         let hello = flood::client_hello("p80.echo.shop.svc.clusterset.local")?;
-        for from in [pod, stranger] {
-            let heard = said(from, inbound, &hello).await?;
+        for from in [pod, unknown_host] {
+            let outcome = send(from, inbound, &hello).await?;
             ensure!(
-                heard == ConnectionOutcome::Closed(ALERT),
-                "the gateway relays to another cluster: {heard:?}"
+                outcome == ConnectionOutcome::Closed(ALERT),
+                "the gateway relays to another cluster: {outcome:?}"
             );
         }
         called_once(&pair.west).await
@@ -99,9 +99,9 @@ async fn gateway(
     let (token, root) = (token.display().to_string(), east.state().join("ca/root.pem").display().to_string());
     let (agent, at) = (lab.socket(GATEWAY_NETWORK, 2, 15_000).to_string(), inbound.to_string());
     let tells = admin.to_string();
-    let words = ["proxy", "--role", "gateway", "--inbound", &at, "--admin", &tells, "--agent", &agent];
+    let args = ["proxy", "--role", "gateway", "--inbound", &at, "--admin", &tells, "--agent", &agent];
     let more = ["--agent-root-file", &root, "--service-account-token-file", &token];
-    let mut gateway = lab.launcher().start("gateway-with-a-door", &[&words[..], &more].concat())?;
+    let mut gateway = lab.launcher().start("gateway-with-a-door", &[&args[..], &more].concat())?;
     gateway.ready().await?;
     wait::until_true("the gateway listens at its door", WAIT_TIMEOUT, async || {
         Ok(http::get(admin, "/readyz").await?.status == 200)
@@ -164,8 +164,11 @@ fn import(of: &LabCluster) -> Result<wire::ProxyItem> {
         candidates: vec![Candidate { draining: false, tier: Tier::Remote, cluster, path }],
         unreached: BTreeMap::new(),
     };
-    let door = wire::GatewayPort { port: 80, listen: GATEWAY_PORT.into(), endpoint: String::new() };
-    let outbound =
-        wire::Outbound { import: Some(import.to_wire()), gateway_ports: vec![door], ..Default::default() };
+    let gateway_port = wire::GatewayPort { port: 80, listen: GATEWAY_PORT.into(), endpoint: String::new() };
+    let outbound = wire::Outbound {
+        import: Some(import.to_wire()),
+        gateway_ports: vec![gateway_port],
+        ..Default::default()
+    };
     Ok(wire::ProxyItem { kind: Some(Kind::Outbound(outbound)) })
 }

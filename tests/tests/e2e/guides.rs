@@ -215,15 +215,15 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
         let output = timeout(GUIDES_TIMEOUT, command.output())
             .await
             .context("the guides do not come to their end")??;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         // unshare exits with 1 if the kernel refuses the namespace.
         if matches!(output.status.code(), Some(1 | UNSUPPORTED_EXIT_CODE)) {
-            let reason = format!("needs unshare and ip, and the right to use them: {said}");
+            let reason = format!("needs unshare and ip, and the right to use them: {stderr}");
             skip("the_guides_for_one_machine_work_from_the_first_command_to_the_last", &reason);
             return Ok(());
         }
         let printed = String::from_utf8_lossy(&output.stdout);
-        ensure!(output.status.success(), "{}:\n{printed}\n{said}", output.status);
+        ensure!(output.status.success(), "{}:\n{printed}\n{stderr}", output.status);
         let mut lines = printed.lines();
         for expected in all.iter().flat_map(|entry| &entry.prints) {
             ensure!(

@@ -85,9 +85,9 @@ async fn is_rejected(
 ) -> Result<()> {
     for bytes in garbage? {
         let ending = flood::send_and_wait(source, port.address, &bytes, REJECTION_TIMEOUT).await?;
-        let shown = &bytes[..bytes.len().min(12)];
+        let prefix = &bytes[..bytes.len().min(12)];
         let is_good = matches!(ending, ConnectionOutcome::Closed(said) if said <= max_bytes);
-        ensure!(is_good, "{}: {shown:?}: {ending:?}", port.name);
+        ensure!(is_good, "{}: {prefix:?}: {ending:?}", port.name);
     }
     // The start of a ClientHello, sent at one byte per second.
     let hello = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];

@@ -91,12 +91,12 @@ fn invalid_field_is_skipped_and_reported_everywhere() {
             let text = std::fs::read_to_string(&export).context("no export is written yet")?;
             let more =
                 ["build has a value", "helm.sh/chart marks", "Pod store/ledger-0: metadata.annotations"];
-            Ok(wrong.iter().chain(&more).all(|said| text.contains(said)))
+            Ok(wrong.iter().chain(&more).all(|expected| text.contains(expected)))
         })
         .await?;
         wait::until_true("explain tells", WAIT_TIMEOUT, async || {
             let troubles = client.explain("legacy/ledger", "west").await?.troubles;
-            Ok(troubles.iter().any(|trouble| wrong.iter().any(|said| trouble.message.contains(said))))
+            Ok(troubles.iter().any(|error| wrong.iter().any(|expected| error.message.contains(expected))))
         })
         .await?;
         wait::until_true(
@@ -109,7 +109,7 @@ fn invalid_field_is_skipped_and_reported_everywhere() {
                     "line 20 is neither UTF-8",
                     "metadata.labels[topology.kubernetes.io/zone]",
                 ];
-                Ok(others.iter().all(|said| view.error.contains(said)))
+                Ok(others.iter().all(|expected| view.error.contains(expected)))
             },
         )
         .await

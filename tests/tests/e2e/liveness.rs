@@ -146,8 +146,8 @@ fn inside_the_namespace() {
 async fn witnesses(trio: &LivenessFixture, expected: [(&str, WitnessSays); 3]) -> Result<()> {
     let explained = trio.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.into_iter().find(|e| e.cluster == "west").context("no export")?;
-    let said: Vec<_> = export.witnesses.iter().map(|w| (w.cluster.as_str(), w.says)).collect();
-    ensure!(said == expected, "{said:?}");
+    let reports: Vec<_> = export.witnesses.iter().map(|w| (w.cluster.as_str(), w.says)).collect();
+    ensure!(reports == expected, "{reports:?}");
     Ok(())
 }
 
@@ -249,8 +249,8 @@ fn an_agent_that_was_fenced_while_it_stood_still_writes_nothing() {
             Ok(first.log_text().contains("another agent of this cluster"))
         })
         .await?;
-        let told = Instant::now();
-        while told.elapsed() < LEASE_TTL + Duration::from_secs(1) {
+        let start = Instant::now();
+        while start.elapsed() < LEASE_TTL + Duration::from_secs(1) {
             let names = exports(&pair).await?;
             ensure!(names == ["echo", "newer"], "a stale write: {names:?}");
             tokio::time::sleep(wait::POLL_INTERVAL).await;

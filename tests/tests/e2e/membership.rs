@@ -66,11 +66,11 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
         "a removed cluster's workload is served: {answer:?}"
     );
     wait::until_true("west's agent says why it was sent away", WAIT_TIMEOUT, async || {
-        let said = pair.west.agent.as_ref().context("no agent")?.log_text();
-        let lines: Vec<&str> = said.lines().filter(|l| l.contains("uplink")).collect();
-        let told =
+        let log = pair.west.agent.as_ref().context("no agent")?.log_text();
+        let lines: Vec<&str> = log.lines().filter(|l| l.contains("uplink")).collect();
+        let is_advice =
             |l: &&str| l.contains("ERROR") && l.contains("start with an empty --dir and a new join token");
-        ensure!(lines.iter().any(told), "{}", lines.join("\n"));
+        ensure!(lines.iter().any(is_advice), "{}", lines.join("\n"));
         Ok(true)
     })
     .await?;
@@ -103,8 +103,11 @@ fn a_server_that_runs_is_taken_out_and_ends() {
         let leader = federation.leader().await?;
         let at = (0..3).find(|at| *at != leader).context("no follower")?;
         let id = federation.id_of(at).await?;
-        let said = federation.sealane(&["server", "remove", &id.to_string()]).await?;
-        ensure!(said.starts_with(&format!("removed server {id}, which was running: it stops now")), "{said}");
+        let output = federation.sealane(&["server", "remove", &id.to_string()]).await?;
+        ensure!(
+            output.starts_with(&format!("removed server {id}, which was running: it stops now")),
+            "{output}"
+        );
         let reason = format!("server {id} was removed from the federation");
         wait::until_true("it ended, and says why", WAIT_TIMEOUT, async || {
             let process = federation.servers[at].process.as_mut().context("it was not started")?;
@@ -159,13 +162,13 @@ fn agents_and_contexts_learn_of_added_servers() {
         // A context from an earlier version, which still lists a removed server.
         let mut outdated: serde_json::Value = serde_json::from_str(&founding)?;
         outdated.as_object_mut().context("no object")?.remove("members");
-        let former = lab.socket(0, 98, 7444).to_string();
+        let old_address = lab.socket(0, 98, 7444).to_string();
         let servers = outdated["servers"].as_array_mut().context("no servers")?;
-        servers.push(serde_json::json!({"grpc": former, "status": former}));
+        servers.push(serde_json::json!({"grpc": old_address, "status": old_address}));
         std::fs::write(&file, outdated.to_string())?;
         federation.sealane(&["token", "create", "--cluster", "north"]).await?;
         let learned = std::fs::read_to_string(&file)?;
-        ensure!(!learned.contains(&former) && learned.contains(&third), "{learned}");
+        ensure!(!learned.contains(&old_address) && learned.contains(&third), "{learned}");
 
         federation.kill(0);
         west.kill_agent();
@@ -277,7 +280,7 @@ async fn new_token_does_not_help(pair: &mut ClusterPair) -> Result<()> {
     ]
     .concat();
     let ended = pair.west.launcher().run(&arguments).await;
-    let said = ended.err().map(|e| format!("{e:#}")).unwrap_or_default();
-    ensure!(said.contains("start with an empty --dir and a new join token"), "{said:?}");
+    let message = ended.err().map(|e| format!("{e:#}")).unwrap_or_default();
+    ensure!(message.contains("start with an empty --dir and a new join token"), "{message:?}");
     Ok(())
 }

@@ -20,13 +20,13 @@ const LIBRARY_JARGON: [&str; 8] = [
 /// Checks that a command fails with these texts and without library jargon.
 async fn assert_error_message(lab: &LocalLab, arguments: &[&str], expected: &[&str]) -> Result<()> {
     let output = lab.launcher().output(arguments).await?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(!output.status.success(), "{arguments:?} did not fail");
     for part in expected {
-        ensure!(said.contains(part), "{arguments:?} does not say {part:?}:\n{said}");
+        ensure!(stderr.contains(part), "{arguments:?} does not say {part:?}:\n{stderr}");
     }
-    let foreign = LIBRARY_JARGON.iter().find(|words| said.contains(**words));
-    ensure!(foreign.is_none(), "{arguments:?} speaks of {foreign:?}:\n{said}");
+    let foreign = LIBRARY_JARGON.iter().find(|phrase| stderr.contains(**phrase));
+    ensure!(foreign.is_none(), "{arguments:?} speaks of {foreign:?}:\n{stderr}");
     Ok(())
 }
 
@@ -59,9 +59,9 @@ fn errors_name_the_address_and_the_cause() {
         let (grpc, status) =
             (federation.servers[0].grpc.to_string(), federation.servers[0].status.to_string());
         let directory = path(&federation.servers[0].directory);
-        let taken = "another process listens there";
+        let in_use = "another process listens there";
         let again = ["federation", "run", "--dir", &directory, "--listen", &grpc];
-        assert_error_message(lab, &again, &["--listen: cannot listen on", &grpc, taken]).await?;
+        assert_error_message(lab, &again, &["--listen: cannot listen on", &grpc, in_use]).await?;
         let again = ["federation", "run", "--dir", &directory, "--listen", ":7443"];
         assert_error_message(lab, &again, &["write an IP address and a port"]).await?;
 
@@ -76,8 +76,8 @@ fn errors_name_the_address_and_the_cause() {
             &[&grpc, "check the address and the port"],
         )
         .await?;
-        let asked = [&["--context", &swapped][..], &token].concat();
-        assert_error_message(lab, &asked, &[&status, "check the address and the port"]).await?;
+        let args = [&["--context", &swapped][..], &token].concat();
+        assert_error_message(lab, &args, &[&status, "check the address and the port"]).await?;
 
         federation.kill_all();
         let context = path(&federation.context);

@@ -151,8 +151,8 @@ fn alerts_fire_for_what_they_are_about() -> Result<()> {
         std::fs::copy(root().join("tests/prometheus").join(name), folder.path().join(name))?;
     }
     let judged = Command::new(promtool).args(["test", "rules"]).args(tests).current_dir(&folder).output()?;
-    let said = [judged.stdout, judged.stderr].concat();
-    ensure!(judged.status.success(), "{}", String::from_utf8_lossy(&said));
+    let output = [judged.stdout, judged.stderr].concat();
+    ensure!(judged.status.success(), "{}", String::from_utf8_lossy(&output));
     Ok(())
 }
 

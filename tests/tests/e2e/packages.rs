@@ -109,15 +109,15 @@ fn package(folder: &Path, mask: &str) -> Result<Vec<u8>> {
 fn a_debian_package_is_the_same_every_time_and_debian_reads_it() -> Result<()> {
     let (first, second) = (tempfile::tempdir()?, tempfile::tempdir()?);
     ensure!(package(first.path(), "022")? == package(second.path(), "077")?, "the two packages differ");
-    let asked = Command::new("dpkg-deb").arg("--show").arg(first.path().join("sealane.deb")).output();
-    let Ok(asked) = asked else {
+    let output = Command::new("dpkg-deb").arg("--show").arg(first.path().join("sealane.deb")).output();
+    let Ok(output) = output else {
         sealane_tests::skip(
             "a_debian_package_is_the_same_every_time_and_debian_reads_it",
             "there is no dpkg-deb here",
         );
         return Ok(());
     };
-    ensure!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr));
-    assert_eq!(String::from_utf8(asked.stdout)?, "sealane\t1.2.3~rc.1\n");
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(String::from_utf8(output.stdout)?, "sealane\t1.2.3~rc.1\n");
     Ok(())
 }

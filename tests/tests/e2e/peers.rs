@@ -57,9 +57,13 @@ async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<(
         server.write_all(ANSWER).await?;
         server.shutdown().await?;
         drop(server);
-        let mut heard = Vec::new();
-        let ended = timeout(WAIT_TIMEOUT, client.read_to_end(&mut heard)).await?;
-        ensure!(heard == ANSWER && ended.is_ok(), "{} bytes of the answer, then {ended:?}", heard.len());
+        let mut received = Vec::new();
+        let ended = timeout(WAIT_TIMEOUT, client.read_to_end(&mut received)).await?;
+        ensure!(
+            received == ANSWER && ended.is_ok(),
+            "{} bytes of the answer, then {ended:?}",
+            received.len()
+        );
     }
     Ok(())
 }
@@ -81,16 +85,16 @@ async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<(
     };
     let reading = async {
         sleep(READ_STALL_PERIOD).await;
-        let (mut piece, mut heard) = (vec![0u8; 64 * 1024], 0);
+        let (mut piece, mut received) = (vec![0u8; 64 * 1024], 0);
         loop {
             match server.read(&mut piece).await? {
-                0 => return anyhow::Ok(heard),
-                n => heard += n,
+                0 => return anyhow::Ok(received),
+                n => received += n,
             }
         }
     };
-    let (sent, heard) = tokio::try_join!(writing, reading)?;
-    ensure!(sent == heard, "{heard} of {sent} bytes arrived");
+    let (sent, received) = tokio::try_join!(writing, reading)?;
+    ensure!(sent == received, "{received} of {sent} bytes arrived");
     Ok(())
 }
 

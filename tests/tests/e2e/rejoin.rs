@@ -55,8 +55,8 @@ impl ManualAgent {
     async fn waits_for(&self, reason: &str) -> Result<()> {
         wait::until_true(&format!("it is not ready: {reason}"), WAIT_TIMEOUT, async || {
             let ready = http::get(self.admin, "/readyz").await?;
-            let said = String::from_utf8_lossy(&ready.body).into_owned();
-            ensure!(ready.status == 503 && said.contains(reason), "{}: {said}", ready.status);
+            let body = String::from_utf8_lossy(&ready.body).into_owned();
+            ensure!(ready.status == 503 && body.contains(reason), "{}: {body}", ready.status);
             ensure!(http::get(self.admin, "/livez").await?.status == 200);
             let status = inspect::agent(self.admin).await?;
             ensure!(status["not_ready"].as_str().is_some_and(|why| why.contains(reason)), "{status}");
@@ -135,7 +135,7 @@ impl ExpiredClusterFixture {
         let before = serde_json::from_str(&before)?;
         let later = ExpiredClusterFixture { federation, agent, launcher, before, now_s };
         wait::until_true("the servers have a leader", WAIT_TIMEOUT, async || {
-            Ok(later.sealane(&["status"]).await.is_ok_and(|said| !said.contains("there is no leader")))
+            Ok(later.sealane(&["status"]).await.is_ok_and(|output| !output.contains("there is no leader")))
         })
         .await?;
         Ok(later)
@@ -180,11 +180,11 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_a_new_token_in_its_direct
         later.agent.waits_for("the certificate of cluster west's agent expired on ").await?;
         later.agent.waits_for("`sealane token create --cluster west`, and write it to ").await?;
         let status = later.sealane(&["status"]).await?;
-        for said in
+        for expected in
             ["the certificate of cluster west's agent expired on ", "`sealane token create --cluster west`"]
         {
             ensure!(
-                status.contains(said) && process.log_text().contains(said),
+                status.contains(expected) && process.log_text().contains(expected),
                 "{status}\n{}",
                 process.log_text()
             );
@@ -209,8 +209,8 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_its_issuers_token() {
         file::write(&jwks, signer.jwks().to_string().as_bytes(), FileAccess::Public)?;
         let added = later.sealane(&["-o", "json", "cluster", "add", "west", "--jwks", &text(&jwks)]).await?;
         let added: Value = serde_json::from_str(&added)?;
-        let said = |name: &str| added[name].as_str().map(str::to_owned).context("not said");
-        let (federation, root) = (said("federation")?, said("root")?);
+        let field = |name: &str| added[name].as_str().map(str::to_owned).context("not said");
+        let (federation, root) = (field("federation")?, field("root")?);
         let server = added["servers"][0].as_str().context("no server")?;
         let projected = lab.path().join("projected");
         let issue = |at: u64| {

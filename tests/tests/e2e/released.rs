@@ -186,8 +186,8 @@ fn compare(at: &str, then: &Value, now: &Value, lost: &mut Vec<(String, String)>
             }
         }
         (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
-            for (place, (then, now)) in then.iter().zip(now).enumerate() {
-                compare(&format!("{at}[{place}]"), then, now, lost);
+            for (index, (then, now)) in then.iter().zip(now).enumerate() {
+                compare(&format!("{at}[{index}]"), then, now, lost);
             }
         }
         // Messages may be reworded.

@@ -51,8 +51,11 @@ fn root_rotates_under_traffic_and_survives_an_agent_restart() {
         let before = trusted_roots(&pair).await?;
         let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         let (east, west) = tokio::try_join!(rotate(&pair.east, &[]), rotate(&pair.west, &[]))?;
-        for said in [&east, &west] {
-            ensure!(said.starts_with("this cluster has a new root certificate. The previous one"), "{said}");
+        for output in [&east, &west] {
+            ensure!(
+                output.starts_with("this cluster has a new root certificate. The previous one"),
+                "{output}"
+            );
         }
         pair.west.kill_agent();
         pair.west.start_agent().await?;
@@ -81,14 +84,14 @@ fn root_rotates_under_traffic_and_survives_an_agent_restart() {
 fn compromised_root_is_dropped_at_once_and_proxies_reenroll() {
     in_lab(async |lab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
-        let said = rotate(&pair.west, &["--now"]).await?;
+        let output = rotate(&pair.west, &["--now"]).await?;
         for cut_off in [
             "Every proxy of this cluster is cut off",
             "the sidecar of Pod shop/echo-1",
             "the gateway at ",
             "until they have it (see `root` in the agent's /status): east",
         ] {
-            ensure!(said.contains(cut_off), "{cut_off} is missing in {said}");
+            ensure!(output.contains(cut_off), "{cut_off} is missing in {output}");
         }
         wait::until_true("what the stolen root signed is refused", WAIT_TIMEOUT, async || {
             Ok(call(&pair.east, "echo").await.is_err())

@@ -37,21 +37,21 @@ fn a_pod_that_drains_is_called_while_no_other_is_ready() {
         let ending = ending.replace("conditions:\n    {", "conditions: {");
         pair.west.apply("shop.echo.echo-1.slice", &ending)?;
         let client = pair.federation.client()?;
-        let told = async |reason: &str| {
+        let await_reason = async |reason: &str| {
             wait::until_true(reason, sealane_tests::WAIT_TIMEOUT, async || {
                 let decisions = client.explain("shop/echo", "east").await?.decisions;
                 Ok(decisions.iter().any(|decision| decision.reason.contains(reason)))
             })
             .await
         };
-        told("the pods behind it are terminating, but no ready endpoint is left").await?;
+        await_reason("the pods behind it are terminating, but no ready endpoint is left").await?;
         for _ in 0..20 {
             ensure!(call(&pair.east, "echo").await?.name == format!("{west}/echo-1"));
         }
         let next = LocalPodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
         pair.west.start_pod(next).await?;
         pair.wait_for_answer(&format!("{west}/echo-2")).await?;
-        told("its pod is terminating, and ready endpoints are left").await?;
+        await_reason("its pod is terminating, and ready endpoints are left").await?;
         for _ in 0..20 {
             ensure!(call(&pair.east, "echo").await?.name == format!("{west}/echo-2"));
         }
@@ -106,11 +106,11 @@ fn a_refused_export_is_explained() {
         std::fs::write(pair.west.root().join("manifests/slip.yaml"), service)?;
         wait::until_true("the manifest's mistake is explained", sealane_tests::WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
-            let told = |message: &str| {
+            let is_expected = |message: &str| {
                 message.starts_with("Service bank/vault: spec.ports[0].port: 70000 is not a port")
                     && message.contains("slip.yaml")
             };
-            Ok(troubles.iter().any(|t| told(&t.message)))
+            Ok(troubles.iter().any(|t| is_expected(&t.message)))
         })
         .await?;
         std::fs::write(

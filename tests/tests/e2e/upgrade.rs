@@ -6,8 +6,8 @@ use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use serde_json::{Value, json};
 
 async fn asked(pair: &ClusterPair) -> Result<Value> {
-    let said = pair.federation.sealane(&["upgrade", "--check", "--output", "json"]).await?;
-    Ok(serde_json::from_str(&said)?)
+    let output = pair.federation.sealane(&["upgrade", "--check", "--output", "json"]).await?;
+    Ok(serde_json::from_str(&output)?)
 }
 
 fn runs(name: &str) -> Value {
@@ -33,19 +33,19 @@ fn upgrade_check_lists_versions_and_warns_of_an_unresponsive_server() {
             "warnings": [],
         });
         wait::until_true("everybody has said which version runs", WAIT_TIMEOUT, async || {
-            let told = asked(&pair).await?;
-            ensure!(told == expected, "{told}");
+            let plan = asked(&pair).await?;
+            ensure!(plan == expected, "{plan}");
             Ok(true)
         })
         .await?;
         pair.federation.kill(2);
         wait::until_true("the lost server is named, and nothing else", WAIT_TIMEOUT, async || {
-            let told = asked(&pair).await?;
-            let warnings = told["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let plan = asked(&pair).await?;
+            let warnings = plan["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
             let named: Vec<&str> = warnings.collect();
             ensure!(
                 matches!(&named[..], [only] if only.starts_with(&format!("no answer from {lost}:"))),
-                "{told}"
+                "{plan}"
             );
             Ok(true)
         })

@@ -35,7 +35,7 @@ fn a_cluster_may_join_for_as_long_as_its_admission_says_so() {
         plane.apply(&render("sealane-crds", None, &[WITHOUT_JOB])?).await?;
         let federation = LocalFederation::create(lab, &[]).await?;
         let server = &federation.servers[0];
-        let words = [
+        let args = [
             "kubernetes".to_owned(),
             "attend".to_owned(),
             format!("--server=server-0={},{}", server.grpc, server.status),
@@ -45,7 +45,7 @@ fn a_cluster_may_join_for_as_long_as_its_admission_says_so() {
             format!("--namespace={NAMESPACE}"),
             "--secret=sealane-federation".to_owned(),
         ];
-        let _attending = lab.launcher().start("attend", &words)?;
+        let _attending = lab.launcher().start("attend", &args)?;
 
         let jwks = plane.kubectl(&["get", "--raw", "/openid/v1/jwks"]).await?;
         until_true("the kind is served", WAIT_TIMEOUT, async || {
@@ -56,10 +56,13 @@ fn a_cluster_may_join_for_as_long_as_its_admission_says_so() {
         let accepted = ["--for=condition=Accepted", "--timeout=50s"];
         plane.kubectl(&[&["wait"], &object[..], &accepted].concat()).await?;
         admitted(&federation, 1).await?;
-        let told = plane.kubectl(&[&["get"], &object[..], &["--output=json"]].concat()).await?;
-        let told: Value = serde_json::from_str(&told)?;
+        let output = plane.kubectl(&[&["get"], &object[..], &["--output=json"]].concat()).await?;
+        let output: Value = serde_json::from_str(&output)?;
         let id = federation.client()?.status().await?.federation;
-        ensure!(told["status"]["federation"] == id && told["status"]["servers"][0].is_string(), "{told}");
+        ensure!(
+            output["status"]["federation"] == id && output["status"]["servers"][0].is_string(),
+            "{output}"
+        );
 
         plane.kubectl(&[&["delete"], &object[..]].concat()).await?;
         admitted(&federation, 0).await?;

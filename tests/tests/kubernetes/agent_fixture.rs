@@ -86,9 +86,9 @@ impl AgentFixture {
 
     /// Adds the cluster to the federation, or updates it, and configures its agents with the printed arguments.
     pub(crate) async fn add(&mut self) -> Result<()> {
-        let mut words = vec!["-o", "json", "cluster", "add", "east"];
-        words.extend(self.added.iter().map(String::as_str));
-        let printed: Value = serde_json::from_str(&self.federation.sealane(&words).await?)?;
+        let mut args = vec!["-o", "json", "cluster", "add", "east"];
+        args.extend(self.added.iter().map(String::as_str));
+        let printed: Value = serde_json::from_str(&self.federation.sealane(&args).await?)?;
         let text = |field: &str| printed[field].as_str().unwrap_or_default().to_owned();
         self.join_args = vec![format!("--join-token-projected={}", self.token.display())];
         self.join_args.push(format!("--join-cluster={}", text("cluster")));
@@ -102,7 +102,7 @@ impl AgentFixture {
 
     /// The audience of tokens for the federation.
     pub(crate) fn audience(&self) -> String {
-        let stated = self.join_args.iter().find_map(|word| word.strip_prefix("--join-federation="));
+        let stated = self.join_args.iter().find_map(|arg| arg.strip_prefix("--join-federation="));
         stated.unwrap_or_default().to_owned()
     }
 
@@ -114,8 +114,8 @@ impl AgentFixture {
     /// Projects a token issued by another cluster.
     pub(crate) async fn project_of(&self, plane: &ControlPlane, account: &str, audience: &str) -> Result<()> {
         let audience = format!("--audience={audience}");
-        let words = ["create", "token", account, "--namespace=sealane-system", "--duration=10m", &audience];
-        let token = plane.kubectl(&words).await?;
+        let args = ["create", "token", account, "--namespace=sealane-system", "--duration=10m", &audience];
+        let token = plane.kubectl(&args).await?;
         Ok(file::write(&self.token, token.as_bytes(), FileAccess::Private)?)
     }
 

@@ -44,11 +44,11 @@ const SVID_TTL_FLAG: &str = "--svid-ttl=20s";
 
 #[test]
 fn any_pod_calls_services_of_another_network() {
-    in_clusters("any_pod_calls_services_of_another_network", async |place| {
+    in_clusters("any_pod_calls_services_of_another_network", async |env_dir| {
         let folder = tempfile::tempdir()?;
         let plans = plan(2, Topology::Networks, &[]).map_err(anyhow::Error::msg)?;
         let product = product(folder.path()).await?;
-        let environment = &Environment::up_with(place, &plans, &product).await?;
+        let environment = &Environment::up_with(env_dir, &plans, &product).await?;
         let pods = deploy_workloads(environment).await?;
         let mut load = BackgroundTraffic::begin(environment).await?;
         tokio::try_join!(
@@ -111,9 +111,9 @@ async fn deploy_workloads(environment: &Environment) -> Result<BTreeSet<String>>
     )?;
     environment.apply("west", &sidecars::guarded().to_string()).await?;
     environment.apply("east", &sidecars::guest().to_string()).await?;
-    let words = ["rollout", "status", "--namespace=shop", "deployment/echo", "--timeout=50s"];
+    let args = ["rollout", "status", "--namespace=shop", "deployment/echo", "--timeout=50s"];
     until_true("the pods run", POD_START_TIMEOUT, async || {
-        environment.kubectl("west", &words).await.map(|_| true)
+        environment.kubectl("west", &args).await.map(|_| true)
     })
     .await?;
     tokio::try_join!(

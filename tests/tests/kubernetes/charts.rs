@@ -32,8 +32,8 @@ async fn server_dry_run(
     let file = directory.join("manifest.yaml");
     std::fs::write(&file, manifest)?;
     let filename = format!("--filename={}", file.display());
-    let words = ["apply", "--server-side", "--dry-run=server", "--namespace", NAMESPACE, &filename];
-    plane.kubectl(&words).await.with_context(|| name.to_owned())
+    let args = ["apply", "--server-side", "--dry-run=server", "--namespace", NAMESPACE, &filename];
+    plane.kubectl(&args).await.with_context(|| name.to_owned())
 }
 
 /// Creates a `restricted` namespace with the ServiceAccounts and PriorityClasses that the pods use.
@@ -91,8 +91,8 @@ fn api_server_accepts_every_manifest_and_pod_in_a_restricted_namespace() {
         for golden in GoldenRender::all()? {
             let name = format!("{} {}", golden.chart, golden.variant.as_deref().unwrap_or("values"));
             let render = golden.render()?;
-            let taken = server_dry_run(&plane, &directory, &name, &render).await?;
-            ensure!(taken.lines().count() == objects(&render)?.len(), "{name}: {taken}");
+            let accepted = server_dry_run(&plane, &directory, &name, &render).await?;
+            ensure!(accepted.lines().count() == objects(&render)?.len(), "{name}: {accepted}");
             for (pod, manifest) in pods(&render)? {
                 server_dry_run(&plane, &directory, &format!("{name}: {pod}"), &manifest.to_string()).await?;
                 tried += 1;
@@ -156,9 +156,9 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
             json!({"status": {"clusters": [{"cluster": "east"}], "conditions": [condition]}}).to_string();
         let patch = format!("--patch={status}");
         plane.kubectl(&["patch", "svcim", "cart", "--type=merge", "--subresource=status", &patch]).await?;
-        let shown = plane.kubectl(&["get", "svcimport", "cart", "--no-headers"]).await?;
-        let words = shown.split_whitespace().take(4).collect::<Vec<_>>();
-        ensure!(words == ["cart", "ClusterSetIP", r#"["10.0.0.1"]"#, "True"], "{shown}");
+        let output = plane.kubectl(&["get", "svcimport", "cart", "--no-headers"]).await?;
+        let columns = output.split_whitespace().take(4).collect::<Vec<_>>();
+        ensure!(columns == ["cart", "ClusterSetIP", r#"["10.0.0.1"]"#, "True"], "{output}");
         plane.kubectl(&["wait", "--for=condition=Ready", "serviceimport/cart", "--timeout=5s"]).await?;
 
         let property = json!({
@@ -168,8 +168,8 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
             "spec": {"value": "east"},
         });
         plane.apply(&property.to_string()).await?;
-        let shown = plane.kubectl(&["get", "clusterproperties", "--no-headers"]).await?;
-        ensure!(shown.starts_with("cluster.clusterset.k8s.io   east"), "{shown}");
+        let output = plane.kubectl(&["get", "clusterproperties", "--no-headers"]).await?;
+        ensure!(output.starts_with("cluster.clusterset.k8s.io   east"), "{output}");
         Ok(())
     });
 }
@@ -185,7 +185,7 @@ fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
         let kubeconfig = plane.kubeconfig().display().to_string();
         let chart = path("sealane-cluster").display().to_string();
         let at = ["--namespace", NAMESPACE, "--kubeconfig", &kubeconfig];
-        let run = |words: &[&str]| helm(&[words, &at].concat());
+        let run = |args: &[&str]| helm(&[args, &at].concat());
         let hooks = || -> Result<Vec<Value>> {
             let all = objects(&run(&["get", "hooks", "sealane-cluster"])?)?;
             Ok(all.iter().map(|o| json!([o["kind"], o["metadata"]["annotations"]["helm.sh/hook"]])).collect())
@@ -256,8 +256,8 @@ fn the_defaults_suit_the_address_family_of_the_cluster() {
             };
             let gateway = "--set=gateway.enabled=true,cluster.gatewayAddresses={gw.example.org:15443}";
             if family == "IPv4" {
-                let former = "--set=agent.listenAddress=0.0.0.0,gateway.listenAddress=0.0.0.0";
-                run("install", "sealane-cluster", &[gateway, former])?;
+                let legacy_values = "--set=agent.listenAddress=0.0.0.0,gateway.listenAddress=0.0.0.0";
+                run("install", "sealane-cluster", &[gateway, legacy_values])?;
                 run("upgrade", "sealane-cluster", &["--reset-values", gateway])?;
             } else {
                 run("install", "sealane-cluster", &[gateway])?;
@@ -283,13 +283,13 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
         let kubeconfig = plane.kubeconfig().display().to_string();
         let chart = path("sealane-crds").display().to_string();
         let run = |verb: &str, more: &[&str]| {
-            let mut words = vec![verb, "crds"];
+            let mut args = vec![verb, "crds"];
             if verb != "uninstall" {
-                words.push(&chart);
+                args.push(&chart);
             }
-            words.extend(["--namespace", NAMESPACE, "--kubeconfig", &kubeconfig]);
-            words.extend(more);
-            helm(&words)
+            args.extend(["--namespace", NAMESPACE, "--kubeconfig", &kubeconfig]);
+            args.extend(more);
+            helm(&args)
         };
         let all = async || -> Result<String> {
             let kinds = plane.kubectl(&["api-resources", "--verbs=list", "--output=name"]).await?;
@@ -330,8 +330,8 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
         let newer = "multicluster.x-k8s.io/crd-schema-revision=7";
         plane.kubectl(&["label", "--overwrite", imports, newer]).await?;
         run("upgrade", &[])?;
-        let kept = plane.kubectl(&["get", imports, labels]).await?;
-        ensure!(kept.contains(r#""multicluster.x-k8s.io/crd-schema-revision":"7""#), "{kept}");
+        let output = plane.kubectl(&["get", imports, labels]).await?;
+        ensure!(output.contains(r#""multicluster.x-k8s.io/crd-schema-revision":"7""#), "{output}");
         let refused =
             run("upgrade", &["--set", "mcs.install=always"]).err().context("a schema was lowered")?;
         ensure!(format!("{refused:#}").contains("would downgrade it"), "{refused:#}");

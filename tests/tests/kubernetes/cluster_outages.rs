@@ -31,8 +31,8 @@ pub(crate) fn assert_passed(name: &str, select: impl FnOnce(&Results) -> &Result
 /// Returns `None` if clusters cannot run on this machine.
 fn run(name: &str) -> Option<Results> {
     let mut results = None;
-    in_clusters(name, async |place| {
-        let losing = ClusterLossFixture::begin(place, &Product::of_this_build().await?).await?;
+    in_clusters(name, async |env_dir| {
+        let losing = ClusterLossFixture::begin(env_dir, &Product::of_this_build().await?).await?;
         let log_failure = async |result: Result<()>| {
             if result.is_err() {
                 eprintln!("{}", losing.environment().diagnose_all().await);

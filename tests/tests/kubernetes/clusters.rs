@@ -27,27 +27,27 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
     }
     beside_no_clusters(async || {
         let folder = tempfile::tempdir()?;
-        let place = Place::at(&folder.path().join("clusters"))?;
+        let env_dir = Place::at(&folder.path().join("clusters"))?;
         let before = HostState::capture()?;
         let east = ["east".to_owned()];
         let plans = plan(2, Topology::Flat, &east).and_then(|plans| with_workers(plans, &east));
         let plans = plans.map_err(anyhow::Error::msg)?;
-        let environment = Environment::up(place.clone(), &plans).await?;
+        let environment = Environment::up(env_dir.clone(), &plans).await?;
         let result = exercise(&environment).await;
-        let held = HostState::capture()?;
+        let host_state = HostState::capture()?;
         let result = match result {
-            Ok(()) => lose(&environment, &place).await,
+            Ok(()) => lose(&environment, &env_dir).await,
             failed => failed,
         };
-        clusters::down(&place).await?;
+        clusters::down(&env_dir).await?;
         result?;
         // A check that finds nothing would prove nothing.
         ensure!(
-            held.groups.len() > before.groups.len() && held.mounts.len() > before.mounts.len(),
-            "{held:?}"
+            host_state.groups.len() > before.groups.len() && host_state.mounts.len() > before.mounts.len(),
+            "{host_state:?}"
         );
         assert_eq!(HostState::capture()?, before);
-        ensure!(!place.path().exists(), "the folder is still there");
+        ensure!(!env_dir.path().exists(), "the folder is still there");
         Ok(())
     });
 }
@@ -64,17 +64,17 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
     }
     beside_no_clusters(async || {
         let folder = tempfile::tempdir()?;
-        let place = folder.path().join("clusters");
+        let env_dir = folder.path().join("clusters");
         let before = HostState::capture()?;
-        let clusters = |words: &[&str]| {
+        let clusters = |args: &[&str]| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_clusters"));
-            command.args(words).env("SEALANE_CLUSTERS", &place).kill_on_drop(true);
+            command.args(args).env("SEALANE_CLUSTERS", &env_dir).kill_on_drop(true);
             command
         };
-        let said = async |words: &[&str]| -> Result<String> {
-            let output = clusters(words).output().await?;
+        let stdout_of = async |args: &[&str]| -> Result<String> {
+            let output = clusters(args).output().await?;
             let complaint = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.success(), "clusters {words:?}: {complaint}");
+            ensure!(output.status.success(), "clusters {args:?}: {complaint}");
             Ok(String::from_utf8(output.stdout)?.trim().to_owned())
         };
         let used = async {
@@ -82,26 +82,26 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
             until_true("programs of a node run", WAIT_TIMEOUT, async || Ok(processes().len() > 1)).await?;
             up.kill().await?;
             ensure!(HostState::capture()? != before, "nothing was begun");
-            said(&["up", "2", "--bare", "--networks"]).await?;
-            let kubeconfig = said(&["kubeconfig"]).await?;
+            stdout_of(&["up", "2", "--bare", "--networks"]).await?;
+            let kubeconfig = stdout_of(&["kubeconfig"]).await?;
             ensure!(
                 std::fs::read_to_string(&kubeconfig)?.contains(r#""name": "east""#),
                 "{kubeconfig} has no east"
             );
             let nodes =
-                said(&["exec", "--", "kubectl", "--context", "east", "get", "nodes", "--output=name"])
+                stdout_of(&["exec", "--", "kubectl", "--context", "east", "get", "nodes", "--output=name"])
                     .await?;
             ensure!(nodes == "node/east", "{nodes}");
             // The command has verified the network isolation itself, with pods that are still running.
-            let there = Environment::running(Place::at(&place)?)?.shell("west", "echo here").await?;
+            let there = Environment::running(Place::at(&env_dir)?)?.shell("west", "echo here").await?;
             ensure!(there.trim() == "here", "{there:?}");
             Ok(())
         };
         let used: Result<()> = used.await;
-        said(&["down"]).await?;
+        stdout_of(&["down"]).await?;
         used?;
         assert_eq!(HostState::capture()?, before);
-        ensure!(!place.exists(), "the folder is still there");
+        ensure!(!env_dir.exists(), "the folder is still there");
         Ok(())
     });
 }
@@ -140,9 +140,9 @@ async fn exercise(environment: &Environment) -> Result<()> {
     let logs = environment.kubectl("west", &["logs", "--namespace=shop", "echo"]).await?;
     ensure!(logs.contains("listening on"), "no logs of the application: {logs}");
     let name = ["nslookup", "kubernetes.default.svc.cluster.local"];
-    let (said, _) =
+    let (output, _) =
         until("DNS answers", WAIT_TIMEOUT, async || exec(environment, "east", &name).await.map(Some)).await?;
-    ensure!(said.contains("10.121.0.1"), "{said}");
+    ensure!(output.contains("10.121.0.1"), "{output}");
     outage(environment).await
 }
 
@@ -168,19 +168,19 @@ async fn worker(environment: &Environment) -> Result<()> {
 }
 
 /// A dead node is reported by name, and the other cluster stays usable.
-async fn lose(environment: &Environment, place: &Place) -> Result<()> {
-    ensure!(Environment::existing(place.clone())?.dead_nodes().count() == 0, "a cluster is lost");
+async fn lose(environment: &Environment, env_dir: &Place) -> Result<()> {
+    ensure!(Environment::existing(env_dir.clone())?.dead_nodes().count() == 0, "a cluster is lost");
     environment.signal_program("west", "containerd", Signal::KILL)?;
     let (left, _) = until("west is lost", WAIT_TIMEOUT, async || {
-        let left = Environment::existing(place.clone())?;
+        let left = Environment::existing(env_dir.clone())?;
         let found: Vec<String> = left.dead_nodes().map(|node| node.name()).collect();
         Ok((found == ["west"]).then(|| left.clone()))
     })
     .await?;
     left.kubectl("east", &["get", "--namespace=shop", "pod/echo"]).await?;
-    let said = left.node_command("west", &["true".to_owned()]).err().context("west's node is entered")?;
-    ensure!(said.to_string().starts_with("the node west is dead"), "{said}");
-    ensure!(Environment::running(place.clone()).is_err(), "a test would go on without west");
+    let error = left.node_command("west", &["true".to_owned()]).err().context("west's node is entered")?;
+    ensure!(error.to_string().starts_with("the node west is dead"), "{error}");
+    ensure!(Environment::running(env_dir.clone()).is_err(), "a test would go on without west");
     Ok(())
 }
 
@@ -201,17 +201,17 @@ pub(crate) async fn answers(environment: &Environment, from: &str, address: &str
     let what = format!("{address} answers a pod of {from}");
     let ask = ["nc", "-w", "3", address, "42"];
     until_true(&what, WAIT_TIMEOUT, async || {
-        let said = exec(environment, from, &ask).await?;
-        ensure!(said.trim() == format!("here is {who}"), "{said:?}");
+        let output = exec(environment, from, &ask).await?;
+        ensure!(output.trim() == format!("here is {who}"), "{output:?}");
         Ok(true)
     })
     .await
     .map(|_| ())
 }
 
-pub(crate) async fn exec(environment: &Environment, cluster: &str, words: &[&str]) -> Result<String> {
+pub(crate) async fn exec(environment: &Environment, cluster: &str, args: &[&str]) -> Result<String> {
     let mut arguments = vec!["exec", "--namespace=shop", "client", "--"];
-    arguments.extend_from_slice(words);
+    arguments.extend_from_slice(args);
     environment.kubectl(cluster, &arguments).await
 }
 

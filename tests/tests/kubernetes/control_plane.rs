@@ -31,11 +31,11 @@ fn api_server_keeps_its_data_and_enforces_rbac() {
         // Only the uncached API server has the events from before the restart.
         let since =
             format!("/api/v1/namespaces/shop/configmaps?watch=1&timeoutSeconds=6&resourceVersion={before}");
-        let known = east.kubectl(&["get", "--raw", &since]).await;
-        assert!(!known.is_ok_and(|known| known.contains(r#""name":"a""#)));
+        let live = east.kubectl(&["get", "--raw", &since]).await;
+        assert!(!live.is_ok_and(|live| live.contains(r#""name":"a""#)));
         let archive = east.archive(lab).await?;
-        let kept = archive.kubectl(&["get", "--raw", &since]).await?;
-        assert!(kept.contains(r#""type":"ADDED""#) && kept.contains(r#""name":"a""#), "{kept}");
+        let archived = archive.kubectl(&["get", "--raw", &since]).await?;
+        assert!(archived.contains(r#""type":"ADDED""#) && archived.contains(r#""name":"a""#), "{archived}");
         drop(archive);
 
         let tenant = east.kubeconfig_of("tenant", "")?.display().to_string();

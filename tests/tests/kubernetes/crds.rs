@@ -28,7 +28,7 @@ impl CrdInstallJob {
         let words = &of("Job")?["spec"]["template"]["spec"]["containers"][0]["args"];
         let words = words.as_array().context("no arguments")?.iter().filter_map(Value::as_str);
         let here = directory.display().to_string();
-        let mut words: Vec<String> = words.map(|word| word.replace("/etc/sealane/crds", &here)).collect();
+        let mut words: Vec<String> = words.map(|arg| arg.replace("/etc/sealane/crds", &here)).collect();
         let account = format!("system:serviceaccount:{NAMESPACE}:sealane-crds");
         words.push(format!("--kubeconfig={}", plane.kubeconfig_of(&account, "")?.display()));
         Ok(CrdInstallJob { words })

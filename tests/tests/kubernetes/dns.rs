@@ -47,13 +47,13 @@ async fn get(plane: &ControlPlane, name: &str) -> Result<Value> {
 }
 
 /// Runs `sealane dns`, and checks the kinds of change that it made or would make.
-async fn dns(lab: &LocalLab, plane: &ControlPlane, words: &[&str], expected: &[&str]) -> Result<()> {
+async fn dns(lab: &LocalLab, plane: &ControlPlane, args: &[&str], expected: &[&str]) -> Result<()> {
     let kubeconfig = plane.kubeconfig().display().to_string();
-    let all = [&["dns"], words, &["--output=json", "--kubeconfig", &kubeconfig]].concat();
+    let all = [&["dns"], args, &["--output=json", "--kubeconfig", &kubeconfig]].concat();
     let plan: Value = serde_json::from_str(&lab.launcher().run(&all).await?)?;
     let changes = plan["changes"].as_array().context("no changes")?;
     let kinds: Vec<&str> = changes.iter().filter_map(|change| change["kind"].as_str()).collect();
-    ensure!(kinds == expected, "{words:?}: {plan}");
+    ensure!(kinds == expected, "{args:?}: {plan}");
     Ok(())
 }
 
@@ -81,8 +81,8 @@ async fn in_the_corefile(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
         Ok(get(plane, "coredns").await?["data"]["Corefile"].as_str().context("no Corefile")?.to_owned())
     };
     // A plan or dry run changes nothing.
-    for asked in [&["plan"][..], &["apply", "--dry-run"]] {
-        dns(lab, plane, asked, &["grant", "config_map"]).await?;
+    for args in [&["plan"][..], &["apply", "--dry-run"]] {
+        dns(lab, plane, args, &["grant", "config_map"]).await?;
         let text = corefile().await?;
         ensure!(text == KUBEADM, "{text}");
     }
@@ -151,13 +151,13 @@ pub(crate) async fn names_resolve(environment: &Environment) -> Result<()> {
     });
     environment.apply("east", &import.to_string()).await?;
 
-    let said = run(environment, &["dns", "apply"]).await?;
-    ensure!(said.contains("rollout restart deployment/coredns"), "{said}");
+    let output = run(environment, &["dns", "apply"]).await?;
+    ensure!(output.contains("rollout restart deployment/coredns"), "{output}");
     restart_dns(environment).await?;
     let name = "cart.shop.svc.clusterset.local.";
     until_true("CoreDNS answers for an import", WAIT_TIMEOUT, async || {
-        let said = exec(environment, "east", &["nslookup", name]).await?;
-        ensure!(nslookup::addresses(&said) == BTreeSet::from(["10.9.8.7".to_owned()]), "{said}");
+        let output = exec(environment, "east", &["nslookup", name]).await?;
+        ensure!(nslookup::addresses(&output) == BTreeSet::from(["10.9.8.7".to_owned()]), "{output}");
         Ok(true)
     })
     .await?;
@@ -168,7 +168,7 @@ pub(crate) async fn names_resolve(environment: &Environment) -> Result<()> {
     ensure!(left == plain, "{left}");
     restart_dns(environment).await?;
     answers(environment, "east", "echo.shop.svc.cluster.local", "east alone").await?;
-    let said = exec(environment, "east", &["nslookup", name]).await;
-    ensure!(!said.is_ok_and(|said| said.contains("10.9.8.7")), "it still answers");
+    let output = exec(environment, "east", &["nslookup", name]).await;
+    ensure!(!output.is_ok_and(|output| output.contains("10.9.8.7")), "it still answers");
     Ok(())
 }

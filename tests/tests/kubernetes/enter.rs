@@ -42,9 +42,9 @@ impl ServerPods<'_> {
             let socket = |port| self.lab.socket(NETWORK, host, port);
             format!("--server=sealane-federation-{i}={},{}", socket(7443), socket(7444))
         };
-        let mut words = vec!["kubernetes".to_owned(), "enter".to_owned()];
-        words.extend((0..COUNT).map(server));
-        words.extend([
+        let mut args = vec!["kubernetes".to_owned(), "enter".to_owned()];
+        args.extend((0..COUNT).map(server));
+        args.extend([
             format!("--dir={}", self.dir(at).display()),
             format!("--admin-out={}", self.admin(at).display()),
             format!("--pod=sealane-federation-{at}"),
@@ -52,7 +52,7 @@ impl ServerPods<'_> {
             format!("--namespace={NAMESPACE}"),
             "--secret=sealane-federation".to_owned(),
         ]);
-        words
+        args
     }
 
     fn run(&self, at: usize) -> Result<ChildProcess> {
@@ -195,9 +195,9 @@ fn a_first_server_restores_the_backup_where_no_server_is_left() {
         drop(server);
         std::fs::remove_dir_all(pods.dir(0))?;
 
-        let mut words = pods.enter_command(0);
-        words.push(format!("--restore={backup}"));
-        let mut entering = lab.launcher().start("restoring", &words)?;
+        let mut args = pods.enter_command(0);
+        args.push(format!("--restore={backup}"));
+        let mut entering = lab.launcher().start("restoring", &args)?;
         until_true("the backup is restored", WAIT_TIMEOUT, async || {
             let ended = entering.exit_status();
             ensure!(ended.is_none_or(|status| status.success()), "{}", entering.log_text());
@@ -209,10 +209,10 @@ fn a_first_server_restores_the_backup_where_no_server_is_left() {
             Ok(pods.voters(0).await.is_ok_and(|voters| voters.len() == 1 && !voters.contains(&1)))
         })
         .await?;
-        let said = r"--output=jsonpath={.metadata.annotations.sealane\.dev/restored}";
-        let said =
-            plane.kubectl(&["--namespace", NAMESPACE, "get", "secret/sealane-federation", said]).await?;
-        ensure!(said == backup, "the Secret does not say what was restored: {said}");
+        let restored = r"--output=jsonpath={.metadata.annotations.sealane\.dev/restored}";
+        let restored =
+            plane.kubectl(&["--namespace", NAMESPACE, "get", "secret/sealane-federation", restored]).await?;
+        ensure!(restored == backup, "the Secret does not say what was restored: {restored}");
         Ok(())
     });
 }
@@ -234,8 +234,7 @@ fn chart_marks_only_an_installs_secret_as_new() {
             helm(&[&[verb, "sealane-federation"], chart, &more].concat()).map(drop)
         };
         let upgrade = || release("upgrade", &[&chart]);
-        let secret =
-            async |words: &[&str]| plane.kubectl(&[&["--namespace", NAMESPACE], words].concat()).await;
+        let secret = async |args: &[&str]| plane.kubectl(&[&["--namespace", NAMESPACE], args].concat()).await;
         let new = async || {
             let query = r#"--output=jsonpath={.metadata.annotations.sealane\.dev/unused}"#;
             Ok::<_, anyhow::Error>(secret(&["get", "secret/sealane-federation", query]).await? == "true")
@@ -249,9 +248,9 @@ fn chart_marks_only_an_installs_secret_as_new() {
         upgrade()?;
         ensure!(!new().await?, "after an upgrade");
         release("rollback", &[])?;
-        let kept = r#"--output=jsonpath={.metadata.annotations.sealane\.dev/federation}"#;
-        let kept = secret(&["get", "secret/sealane-federation", kept]).await?;
-        ensure!(kept == "07", "a rollback took away that it was used: {kept}");
+        let recorded = r#"--output=jsonpath={.metadata.annotations.sealane\.dev/federation}"#;
+        let recorded = secret(&["get", "secret/sealane-federation", recorded]).await?;
+        ensure!(recorded == "07", "a rollback took away that it was used: {recorded}");
         release("uninstall", &[])?;
         release("install", &[&chart])?;
         ensure!(!new().await?, "after an install that found it");

@@ -176,16 +176,16 @@ async fn a_foreign_import_is_reported_everywhere(
     east.wait_for_condition("web", "Ready", "Exported").await?;
     let why = "it is not taken over: remove or rename it";
     west.wait_for_status("what is in the way", "a", |status| {
-        status["output"]["troubles"]["shop/web"].as_str().is_some_and(|told| told.ends_with(why))
+        status["output"]["troubles"]["shop/web"].as_str().is_some_and(|error| error.ends_with(why))
     })
     .await?;
     let explain = ["explain", "shop/web", "--from", "west"];
     until_true("it is explained", WAIT_TIMEOUT, async || {
-        let told = federation.sealane(&explain).await?;
-        Ok(told
+        let error = federation.sealane(&explain).await?;
+        Ok(error
             .lines()
             .any(|line| line.starts_with("  west: the import is not ready: ") && line.ends_with(why))
-            && told.contains("\nnot ready: "))
+            && error.contains("\nnot ready: "))
     })
     .await?;
     let events = ["get", "events", "--namespace=shop", "--output=jsonpath={.items[*].reason}"];

@@ -51,8 +51,8 @@ pub(crate) async fn four_commands(environment: &Environment, product: &Product) 
 
 /// The documented `cluster add` arguments: each cluster is its own network, and pods call through the gateways.
 pub(crate) fn add<'a>(cluster: &'a str, more: &[&'a str]) -> Vec<&'a str> {
-    let words = ["cluster", "add", cluster, "--kube-context", cluster, "--federation-context", "east"];
-    [&words[..], more].concat()
+    let args = ["cluster", "add", cluster, "--kube-context", cluster, "--federation-context", "east"];
+    [&args[..], more].concat()
 }
 
 /// A user with `sealane`, helm, kubectl and a kubeconfig.
@@ -66,21 +66,21 @@ impl<'a> CliUser<'a> {
         CliUser { environment, program: product.binary.display().to_string() }
     }
 
-    async fn sealane(&self, words: &[&str]) -> Result<String> {
+    async fn sealane(&self, args: &[&str]) -> Result<String> {
         let mut command = self.environment.command(&self.program)?;
-        command.args(words).stdin(Stdio::null());
+        command.args(args).stdin(Stdio::null());
         run(&mut command.into(), INSTALL_TIMEOUT).await
     }
 
-    pub(crate) async fn json(&self, words: &[&str]) -> Result<Value> {
-        let said = self.sealane(&[words, &["--output", "json"]].concat()).await?;
-        serde_json::from_str(&said).with_context(|| format!("sealane {words:?} prints {said}"))
+    pub(crate) async fn json(&self, args: &[&str]) -> Result<Value> {
+        let output = self.sealane(&[args, &["--output", "json"]].concat()).await?;
+        serde_json::from_str(&output).with_context(|| format!("sealane {args:?} prints {output}"))
     }
 
     /// The error text of a command that must fail.
-    pub(crate) async fn refused(&self, words: &[&str]) -> Result<String> {
-        let failed = self.sealane(words).await.err();
-        Ok(format!("{:#}", failed.with_context(|| format!("sealane {words:?} does not fail"))?))
+    pub(crate) async fn refused(&self, args: &[&str]) -> Result<String> {
+        let failed = self.sealane(args).await.err();
+        Ok(format!("{:#}", failed.with_context(|| format!("sealane {args:?} does not fail"))?))
     }
 }
 
@@ -89,9 +89,9 @@ impl<'a> CliUser<'a> {
 async fn preflight_errors_are_reported(user: &CliUser<'_>, folder: &Path) -> Result<String> {
     let environment = user.environment;
     let says = async |more: &[&str], expected: &[&str]| -> Result<()> {
-        let said = user.refused(&add("west", more)).await?;
-        let missing = expected.iter().find(|part| !said.contains(**part));
-        ensure!(missing.is_none(), "no {missing:?} in: {said}");
+        let error = user.refused(&add("west", more)).await?;
+        let missing = expected.iter().find(|part| !error.contains(**part));
+        ensure!(missing.is_none(), "no {missing:?} in: {error}");
         Ok(())
     };
     let values = |name: &str, values: Value| -> Result<String> {
@@ -118,8 +118,8 @@ async fn preflight_errors_are_reported(user: &CliUser<'_>, folder: &Path) -> Res
     }
     let wrong = values("wrong.json", json!({"mesh": 2}))?;
     says(&["--values", &wrong], &["cannot use the files of --values", "'mesh'"]).await?;
-    let known = user.json(&["clusters", "--federation-context", "east"]).await?;
-    ensure!(known["added"].as_array().is_some_and(|added| added.len() == 1), "{known}");
+    let clusters = user.json(&["clusters", "--federation-context", "east"]).await?;
+    ensure!(clusters["added"].as_array().is_some_and(|added| added.len() == 1), "{clusters}");
 
     // This image is never pulled.
     let image = values("missing.json", json!({"image": {"tag": "missing", "pullPolicy": "Never"}}))?;
@@ -136,9 +136,9 @@ pub(crate) async fn assign_load_balancer_address(
 ) -> Result<()> {
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": node(environment, cluster)?}]}}});
     let (service, patch) = (format!("service/{service}"), format!("--patch={status}"));
-    let words = ["patch", &service, "--subresource=status", "--type=merge", &patch];
-    let words = [&words[..], &["--namespace", NAMESPACE]].concat();
-    let patched = async || environment.kubectl(cluster, &words).await.map(|_| true);
+    let args = ["patch", &service, "--subresource=status", "--type=merge", &patch];
+    let args = [&args[..], &["--namespace", NAMESPACE]].concat();
+    let patched = async || environment.kubectl(cluster, &args).await.map(|_| true);
     until_true("the Service waits for its address", POD_START_TIMEOUT, patched).await.map(drop)
 }
 
@@ -152,8 +152,8 @@ pub(crate) fn node(environment: &Environment, cluster: &str) -> Result<String> {
 pub(crate) async fn called(environment: &Environment) -> Result<()> {
     let name = "echo.shop.svc.clusterset.local";
     until_true("its name is known", POD_START_TIMEOUT, async || {
-        let said = exec(environment, "east", &["nslookup", name]).await?;
-        ensure!(said.contains("Name:"), "{said}");
+        let output = exec(environment, "east", &["nslookup", name]).await?;
+        ensure!(output.contains("Name:"), "{output}");
         Ok(true)
     })
     .await?;

@@ -51,8 +51,8 @@ pub(crate) async fn changes(archive: &UncachedApiServer<'_>, since: &str) -> Res
         let watch = format!("/{kind}?watch=1&resourceVersion={since}&timeoutSeconds=6");
         archive.kubectl(&["get", "--raw", &watch]).await
     });
-    let told = futures::future::try_join_all(watches).await?;
-    told.iter().flat_map(|lines| lines.lines()).map(WatchChange::read).collect()
+    let outputs = futures::future::try_join_all(watches).await?;
+    outputs.iter().flat_map(|lines| lines.lines()).map(WatchChange::read).collect()
 }
 
 /// The audit log of an API server.

@@ -82,9 +82,9 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         ensure!(ours.len() == 5, "there are {ours:?}");
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": ours}).to_string()).await?;
         let (kubeconfig, webhook) = (east.plane.kubeconfig_of(AGENT, "")?, lab.socket(5, 1, 7452));
-        let words = ["--inject-listen", &webhook.to_string(), "--sidecar-image", "sealane:1"];
+        let args = ["--inject-listen", &webhook.to_string(), "--sidecar-image", "sealane:1"];
         admission::connect(&east.plane, webhook).await?;
-        east.start_with("a", Some(&kubeconfig), &words).await?;
+        east.start_with("a", Some(&kubeconfig), &args).await?;
         admission::valid_pods_stay_valid(lab, &east.plane).await?;
 
         until_true("a pod is to have its connections captured", WAIT_TIMEOUT, async || {
@@ -131,8 +131,8 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
             match east.plane.kubectl(&make).await {
                 Ok(_) => {
                     // The API server has not read the policy yet.
-                    let words = ["delete", "pod/stray", "--namespace=shop", "--force", "--grace-period=0"];
-                    east.plane.kubectl(&words).await.map(|_| false)
+                    let args = ["delete", "pod/stray", "--namespace=shop", "--force", "--grace-period=0"];
+                    east.plane.kubectl(&args).await.map(|_| false)
                 }
                 Err(error) => Ok(format!("{error:#}").contains("only as a trial")),
             }
@@ -146,8 +146,8 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 #[test]
 fn kernel_redirects_outbound_connections_and_waits_for_the_sidecar() {
     beside_others(async || {
-        let places = ["address add 10.96.0.1 dev lo", "address add fd96::1 dev lo"];
-        namespace::run("the_kernel_leads_connections", "inject::inside_the_namespace", &places);
+        let commands = ["address add 10.96.0.1 dev lo", "address add fd96::1 dev lo"];
+        namespace::run("the_kernel_leads_connections", "inject::inside_the_namespace", &commands);
         Ok(())
     });
 }
@@ -165,17 +165,17 @@ fn inside_the_namespace() {
             "--peer-port=15008",
         ];
         lab.launcher().run(&capture).await?;
-        for place in ["10.96.0.1:80", "[fd96::1]:80"] {
-            let place: SocketAddr = place.parse()?;
+        for address in ["10.96.0.1:80", "[fd96::1]:80"] {
+            let address: SocketAddr = address.parse()?;
             let sidecar = TcpListener::bind("[::]:15001").await?;
             let captured =
-                TcpStream::connect(place).await.with_context(|| format!("{place} is not captured"))?;
+                TcpStream::connect(address).await.with_context(|| format!("{address} is not captured"))?;
             drop((captured, sidecar));
 
-            let mut waiting = pin!(TcpStream::connect(place));
+            let mut waiting = pin!(TcpStream::connect(address));
             ensure!(poll!(waiting.as_mut()).is_pending(), "a connection is made to nobody");
             let _sidecar = TcpListener::bind("[::]:15001").await?;
-            waiting.await.with_context(|| format!("{place} did not wait for the sidecar"))?;
+            waiting.await.with_context(|| format!("{address} did not wait for the sidecar"))?;
         }
         let mut waiting = pin!(TcpStream::connect("127.0.0.1:15008"));
         ensure!(poll!(waiting.as_mut()).is_pending(), "another proxy is refused at once");
@@ -208,9 +208,9 @@ fn inside_the_namespace() {
 #[test]
 fn kernel_redirects_inbound_connections_to_the_sidecar() {
     beside_others(async || {
-        let places =
+        let commands =
             ["link add pod type veth peer name other", "address add 10.9.0.1/24 dev pod", "link set pod up"];
-        namespace::run("the_kernel_leads_callers", "inject::called_inside_the_namespace", &places);
+        namespace::run("the_kernel_leads_callers", "inject::called_inside_the_namespace", &commands);
         Ok(())
     });
 }
@@ -250,11 +250,11 @@ fn called_inside_the_namespace() {
         let capture = ["capture", "--to-port=15001", "--except-user=5678", "--range=10.96.0.0/12"];
         let inbound = ["--inbound-to-port=15006", "--exclude-inbound-port=15008"];
         lab.launcher().run(&[&capture[..], &inbound].concat()).await?;
-        let heard = called("8080 15008").await?;
-        ensure!(heard == "sidecar\nproxies\n", "another pod hears {heard:?}");
-        let mut heard = String::new();
-        TcpStream::connect("10.9.0.1:8080").await?.read_to_string(&mut heard).await?;
-        ensure!(heard == "application\n", "the pod itself hears {heard:?}");
+        let response = called("8080 15008").await?;
+        ensure!(response == "sidecar\nproxies\n", "another pod hears {response:?}");
+        let mut response = String::new();
+        TcpStream::connect("10.9.0.1:8080").await?.read_to_string(&mut response).await?;
+        ensure!(response == "application\n", "the pod itself hears {response:?}");
         Ok(())
     });
 }

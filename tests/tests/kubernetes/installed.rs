@@ -32,9 +32,9 @@ const KEPT: [&str; 3] = [
 fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing() {
     in_clusters(
         "an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing",
-        async |place| {
+        async |env_dir| {
             let product = Product { servers: 3, ..Product::of_this_build().await? };
-            let environment = Environment::prepared(place, &two_flat_clusters(), &product).await?;
+            let environment = Environment::prepared(env_dir, &two_flat_clusters(), &product).await?;
             deploy_workloads(&environment).await?;
             let (east, west) = tokio::try_join!(
                 ClusterSnapshot::when_stable(&environment, "east"),
@@ -117,8 +117,8 @@ async fn reached(environment: &Environment) -> Result<()> {
     environment.kubectl("east", &ready).await?;
     let name = "echo.shop.svc.clusterset.local";
     until_true("its name is known", DNS_TIMEOUT, async || {
-        let said = exec(environment, "west", &["nslookup", name]).await?;
-        ensure!(said.contains("Name:"), "{said}");
+        let output = exec(environment, "west", &["nslookup", name]).await?;
+        ensure!(output.contains("Name:"), "{output}");
         Ok(true)
     })
     .await?;
@@ -134,8 +134,8 @@ async fn reached(environment: &Environment) -> Result<()> {
 /// Sealane's DNS server returns the import's addresses, at each address of its Service.
 async fn check_dns(environment: &Environment, cluster: &str, name: &str) -> Result<()> {
     let get = |namespace: &'static str, object: &'static str, path: &'static str| async move {
-        let words = ["get", "--namespace", namespace, object, "--output", path];
-        environment.kubectl(cluster, &words).await
+        let args = ["get", "--namespace", namespace, object, "--output", path];
+        environment.kubectl(cluster, &args).await
     };
     let servers = get(NAMESPACE, "service/sealane-dns", "jsonpath={.spec.clusterIPs[*]}").await?;
     let import = get("shop", "serviceimport/echo", "jsonpath={.spec.ips[0]}").await?;
@@ -144,8 +144,8 @@ async fn check_dns(environment: &Environment, cluster: &str, name: &str) -> Resu
     for server in servers.split(' ') {
         let at = format!("@{server}");
         for transport in ["+notcp", "+tcp"] {
-            let said = exec(environment, cluster, &["dig", "+short", transport, &at, name, "A"]).await?;
-            ensure!(said.trim() == import, "{server} of {cluster} says {said:?}, the import {import}");
+            let output = exec(environment, cluster, &["dig", "+short", transport, &at, name, "A"]).await?;
+            ensure!(output.trim() == import, "{server} of {cluster} says {output:?}, the import {import}");
         }
     }
     Ok(())
@@ -166,14 +166,14 @@ async fn status_is_local_only(environment: &Environment) -> Result<()> {
 /// Puts a cluster's agent into a crash loop.
 async fn crash(environment: &Environment, cluster: &str) -> Result<()> {
     let chart = sealane_tests::charts::path("sealane-cluster").display().to_string();
-    let words = [
+    let args = [
         "upgrade",
         "sealane-cluster",
         &chart,
         "--reuse-values",
         "--set=agent.extraArgs={--no-such-argument}",
     ];
-    environment.helm(cluster, &words).await?;
+    environment.helm(cluster, &args).await?;
     let restarts = "--output=jsonpath={.status.containerStatuses[0].restartCount}";
     until_true("the agent crashes", POD_START_TIMEOUT, async || {
         let get = ["get", "pod", "sealane-agent-0", "--namespace", NAMESPACE, restarts];

@@ -15,12 +15,12 @@ async fn clusters(east: &AgentFixture) -> Result<Value> {
 /// Waits until an agent's log contains a text.
 async fn wait_for_log(east: &AgentFixture, replica: &str, text: &str) -> Result<()> {
     let what = format!("{replica} says {text:?}");
-    let said = until_true(&what, WAIT_TIMEOUT, async || {
-        let said = east.replica(replica)?.log_text();
-        ensure!(said.contains(text), "it says:\n{said}");
+    let log = until_true(&what, WAIT_TIMEOUT, async || {
+        let log = east.replica(replica)?.log_text();
+        ensure!(log.contains(text), "it says:\n{log}");
         Ok(true)
     });
-    said.await.map(drop)
+    log.await.map(drop)
 }
 
 async fn synced(east: &AgentFixture, replica: &str) -> Result<Value> {
@@ -142,8 +142,8 @@ fn the_keys_of_a_real_api_server_are_fetched() {
         let group = "--group=system:unauthenticated";
         east.plane.kubectl(&["create", "clusterrolebinding", "issuer", role, group]).await?;
         synced(&east, "a").await?;
-        let shown = clusters(&east).await?;
-        ensure!(shown["added"][0]["fetched"] == true, "{shown}");
+        let listed = clusters(&east).await?;
+        ensure!(listed["added"][0]["fetched"] == true, "{listed}");
         Ok(())
     });
 }
@@ -168,9 +168,10 @@ fn another_cluster_under_the_same_name_is_refused() {
         east.plane.apply(&bare(&copied)?).await?;
         east.install_export_crd(&["v1beta1"]).await?;
         east.start("b", None)?;
-        let said = format!("its kube-system namespace has the UID {first}, and the one here has {second}");
-        wait_for_log(&east, "b", &said).await?;
-        let status = east.until("its status says so", "b", |s| s.to_string().contains(&said)).await?;
+        let expected =
+            format!("its kube-system namespace has the UID {first}, and the one here has {second}");
+        wait_for_log(&east, "b", &expected).await?;
+        let status = east.until("its status says so", "b", |s| s.to_string().contains(&expected)).await?;
         ensure!(status["session"]["synced"] != true, "{status}");
         for way_out in ["sealane cluster remove east", "join under another name"] {
             ensure!(status.to_string().contains(way_out), "{status}");

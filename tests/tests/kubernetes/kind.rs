@@ -30,8 +30,8 @@ fn kind_accepts_the_configs_of_the_lab() -> Result<()> {
         let (mut pods, mut services) = (BTreeSet::new(), BTreeSet::new());
         for cluster in CLUSTERS {
             let file = root().join("kind-configs").join(layout).join(format!("{cluster}.yaml"));
-            let said = kind(&file)?;
-            ensure!(said.contains(ACCEPTED), "{}: {said}", file.display());
+            let output = kind(&file)?;
+            ensure!(output.contains(ACCEPTED), "{}: {output}", file.display());
             let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&file)?)?;
             ensure!(config["name"] == format!("sealane-{cluster}"), "{config}");
             pods.insert(config["networking"]["podSubnet"].to_string());
@@ -50,8 +50,8 @@ fn refused() -> Result<()> {
         [("10.101.0.0", "10.301.0.0", "invalid pod subnet"), ("podSubnet", "podRange", "podRange")]
     {
         std::fs::write(file.path(), good.replace(from, to))?;
-        let said = kind(file.path())?;
-        ensure!(said.contains(why) && !said.contains(ACCEPTED), "{to}: {said}");
+        let output = kind(file.path())?;
+        ensure!(output.contains(why) && !output.contains(ACCEPTED), "{to}: {output}");
     }
     Ok(())
 }
@@ -87,12 +87,12 @@ fn the_lab_says_how_it_is_used() -> Result<()> {
         (&["verify"], 1, none),
         (&["down"], 0, "nothing to remove"),
     ];
-    for (words, code, expected) in table {
+    for (args, code, expected) in table {
         let state = folder.path().join("lab");
-        let output = std::process::Command::new(script()).args(words).env("SEALANE_LAB", &state).output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(code) && said.contains(expected), "{words:?}: {said}");
-        ensure!(!state.exists(), "{words:?} leaves something");
+        let output = std::process::Command::new(script()).args(args).env("SEALANE_LAB", &state).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.code() == Some(code) && stderr.contains(expected), "{args:?}: {stderr}");
+        ensure!(!state.exists(), "{args:?} leaves something");
     }
     Ok(())
 }
@@ -119,10 +119,10 @@ fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Resu
             .env("BASH_FUNC_docker%%", "() { echo docker $1 >&2; }")
             .env("BASH_FUNC_kind%%", "() { echo kind $1 >&2; }")
             .output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(1) && !said.contains("kind create"), "{library}: {said}");
-        ensure!(said.contains(expected) && said.contains("SEALANE_BIN"), "{library}: {said}");
-        ensure!(said.contains("docker build") == builds, "{library}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.code() == Some(1) && !stderr.contains("kind create"), "{library}: {stderr}");
+        ensure!(stderr.contains(expected) && stderr.contains("SEALANE_BIN"), "{library}: {stderr}");
+        ensure!(stderr.contains("docker build") == builds, "{library}: {stderr}");
     }
     Ok(())
 }
@@ -175,31 +175,31 @@ fn the_lab_does_not_move_into_a_folder_with_other_files() -> Result<()> {
         .env("SEALANE_LAB", folder.path())
         .env("SEALANE_LAB_CLUSTERS", root().join("tests/kind/clusters.sh"))
         .output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1) && said.contains("is not empty"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(1) && stderr.contains("is not empty"), "{stderr}");
     Ok(())
 }
 
 #[test]
 fn the_lab_shows_what_it_claims_and_leaves_nothing() {
-    in_clusters("the_lab_shows_what_it_claims_and_leaves_nothing", async |place| {
+    in_clusters("the_lab_shows_what_it_claims_and_leaves_nothing", async |env_dir| {
         tools::HELM.ready().await?;
         let folder = tempfile::tempdir()?;
         let lab = KindLabRunner {
             state: folder.path().join("lab"),
-            clusters: place.path().to_owned(),
+            clusters: env_dir.path().to_owned(),
             program: binary::stripped(&Product::of_this_build().await?.binary, folder.path()),
         };
         lab.run("up").await?;
-        let said = lab.run("verify").await?;
+        let output = lab.run("verify").await?;
         for (from, to) in [("east", "west"), ("west", "east")] {
             let calls = format!("  ok  a pod of {from} calls only-{to}.shop.svc.clusterset.local");
             let plain = format!("  ok  a pod of {from} without a sidecar");
-            ensure!(said.contains(&calls) && said.contains(&plain), "{said}");
+            ensure!(output.contains(&calls) && output.contains(&plain), "{output}");
         }
-        let said = lab.run("demo").await?;
-        println!("{said}");
-        ensure!(said.ends_with("Everything above was checked in the running clusters.\n"), "{said}");
+        let output = lab.run("demo").await?;
+        println!("{output}");
+        ensure!(output.ends_with("Everything above was checked in the running clusters.\n"), "{output}");
         lab.pages().await?;
         lab.run("down").await?;
         ensure!(!lab.state.exists() && !lab.clusters.exists(), "something is left");
@@ -216,8 +216,8 @@ struct KindLabRunner {
 
 impl KindLabRunner {
     /// Runs a lab command, and returns its output.
-    async fn run(&self, word: &str) -> Result<String> {
-        self.output(Command::new(script()).arg(word), &format!("lab {word}")).await
+    async fn run(&self, subcommand: &str) -> Result<String> {
+        self.output(Command::new(script()).arg(subcommand), &format!("lab {subcommand}")).await
     }
 
     /// Runs the commands from the Kubernetes docs. `pages.sh` gets each command in a file, and removes the files that it has
@@ -253,9 +253,9 @@ impl KindLabRunner {
             .kill_on_drop(true);
         let output = timeout(COMMAND_TIMEOUT, command.output()).await;
         let output = output.with_context(|| format!("{what} does not end"))??;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         let why = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{what}: {said}\n{why}");
-        Ok(said)
+        ensure!(output.status.success(), "{what}: {stdout}\n{why}");
+        Ok(stdout)
     }
 }

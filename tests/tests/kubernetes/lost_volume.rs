@@ -29,9 +29,9 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
         Err(refused) = called(environment) => return Err(refused),
     }
     for recording in &mut recordings {
-        let taken: Vec<WatchChange> =
+        let removals: Vec<WatchChange> =
             recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
-        ensure!(taken.is_empty(), "{taken:#?}");
+        ensure!(removals.is_empty(), "{removals:#?}");
     }
     // Control: the same recordings do show a real removal.
     environment.apply("east", &export("both").to_string()).await?;
@@ -77,8 +77,8 @@ async fn withdrawn(environment: &Environment) -> Result<()> {
 async fn called(environment: &Environment) -> Result<Infallible> {
     let ask = ["nc", "-w", "3", "echo.shop.svc.clusterset.local", "42"];
     loop {
-        let said = exec(environment, "west", &ask).await?;
-        ensure!(said.trim() == "here is east", "west is answered {said:?}");
+        let output = exec(environment, "west", &ask).await?;
+        ensure!(output.trim() == "here is east", "west is answered {output:?}");
         tokio::time::sleep(LEASE_TTL / 10).await;
     }
 }
@@ -104,8 +104,8 @@ async fn lose(environment: &Environment) -> Result<()> {
 
 /// Recovers the federation from the second server's volume, the only one left.
 async fn recover(environment: &Environment) -> Result<()> {
-    let kubectl = async |words: &[&str]| {
-        environment.kubectl("east", &[&["--namespace", NAMESPACE], words].concat()).await
+    let kubectl = async |args: &[&str]| {
+        environment.kubectl("east", &[&["--namespace", NAMESPACE], args].concat()).await
     };
     let image = "--output=jsonpath={.spec.template.spec.containers[0].image}";
     let image = kubectl(&["get", "statefulset/sealane-federation", image]).await?;
@@ -117,8 +117,8 @@ async fn recover(environment: &Environment) -> Result<()> {
     environment.apply("east", &pod.to_string()).await?;
     let done = ["--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s"];
     let done = kubectl(&[&["wait", "pod/sealane-recover"], &done[..]].concat()).await;
-    let said = kubectl(&["logs", "sealane-recover"]).await;
-    done.with_context(|| format!("the pod says {said:?}"))?;
+    let log = kubectl(&["logs", "sealane-recover"]).await;
+    done.with_context(|| format!("the pod says {log:?}"))?;
     kubectl(&["delete", "pod/sealane-recover"]).await?;
     kubectl(&["delete", "pvc", "state-sealane-federation-0", "state-sealane-federation-2"]).await?;
     kubectl(&["scale", "statefulset/sealane-federation", "--replicas=3"]).await.map(drop)

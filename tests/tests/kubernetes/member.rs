@@ -58,13 +58,13 @@ impl MemberCluster {
         let state = text(&self.state_directory(replica)?);
         let kubeconfig = text(kubeconfig.unwrap_or_else(|| self.plane.kubeconfig()));
         let (listen, admin) = (self.proxy_api_address(replica), self.admin(replica).to_string());
-        let mut words = vec!["agent", "run", "--source", "kubernetes", "--namespace", "sealane-system"];
-        words.extend(["--network", "flat", "--replica", replica, "--dir", &state]);
-        words.extend(["--kubeconfig", &kubeconfig, "--listen", &listen, "--admin-listen", &admin]);
+        let mut args = vec!["agent", "run", "--source", "kubernetes", "--namespace", "sealane-system"];
+        args.extend(["--network", "flat", "--replica", replica, "--dir", &state]);
+        args.extend(["--kubeconfig", &kubeconfig, "--listen", &listen, "--admin-listen", &admin]);
         let token = text(&self.token);
-        words.extend(["--join-token-file", &token]);
-        words.extend(extra_args);
-        let process = self.lab.launcher().start(&format!("{name}-{replica}"), &words)?;
+        args.extend(["--join-token-file", &token]);
+        args.extend(extra_args);
+        let process = self.lab.launcher().start(&format!("{name}-{replica}"), &args)?;
         self.agents.insert(replica, process);
         self.agents.get_mut(replica).context("it was just started")?.ready().await
     }
@@ -229,7 +229,7 @@ pub(crate) async fn pair_of(
     arguments: &[&str],
 ) -> Result<(LocalFederation, MemberCluster, MemberCluster)> {
     let federation = LocalFederation::of(lab, 1).await?;
-    let shape = |name, place| arguments.iter().fold(Shape::new(name, place), |shape, word| shape.with(word));
+    let shape = |name, index| arguments.iter().fold(Shape::new(name, index), |shape, arg| shape.with(arg));
     let (mut east, mut west) = tokio::try_join!(
         MemberCluster::enrol(&federation, lab, shape("east", 1), 1),
         MemberCluster::enrol(&federation, lab, shape("west", 3), 3),

@@ -52,8 +52,8 @@ fn a_minute_without_api_servers_deletes_and_empties_nothing() {
         for (member, since) in [(&east, &since[0]), (&west, &since[1])] {
             member.wait_for_import("web", &["10.1.0.3"]).await?;
             let changes = history::changes(&member.plane.archive(lab).await?, since).await?;
-            let taken: Vec<_> = changes.iter().filter(|c| c.is_removal()).collect();
-            ensure!(taken.is_empty(), "{}: {taken:#?}", member.plane.name());
+            let removals: Vec<_> = changes.iter().filter(|c| c.is_removal()).collect();
+            ensure!(removals.is_empty(), "{}: {removals:#?}", member.plane.name());
             ensure!(!changes.is_empty(), "the change is in the history");
         }
         // Control: the history does record deletions.
@@ -105,8 +105,8 @@ fn changes_are_detected_after_watch_compaction() {
                 Ok(member.managed_objects().await?.iter().all(|name| !name.ends_with("/cart")))
             })
             .await?;
-            let said = member.agent("a")?.log_text();
-            ensure!(said.contains("anew"), "nothing was listed anew:\n{said}");
+            let log = member.agent("a")?.log_text();
+            ensure!(log.contains("anew"), "nothing was listed anew:\n{log}");
         }
         Ok(())
     });

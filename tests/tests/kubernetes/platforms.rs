@@ -62,8 +62,8 @@ impl EksCluster {
     }
 
     async fn get(&self, object: &str) -> Result<Value> {
-        let words = ["get", object, "--namespace", NAMESPACE, "--output=json"];
-        Ok(serde_json::from_str(&self.plane.kubectl(&words).await?)?)
+        let args = ["get", object, "--namespace", NAMESPACE, "--output=json"];
+        Ok(serde_json::from_str(&self.plane.kubectl(&args).await?)?)
     }
 
     /// The scheme and the target type of a Service's load balancer.
@@ -78,8 +78,8 @@ impl EksCluster {
         self.plane
             .apply(&json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string())
             .await?;
-        for words in [&INSTALL[..], &["check", "--pre", "--kube-context", "eks"]] {
-            let output = self.launcher.output(words).await?;
+        for args in [&INSTALL[..], &["check", "--pre", "--kube-context", "eks"]] {
+            let output = self.launcher.output(args).await?;
             let text = String::from_utf8([output.stdout, output.stderr].concat())?;
             ensure!(!output.status.success() && text.contains("EKS Fargate is not supported"), "{text}");
         }
@@ -138,10 +138,10 @@ impl EksCluster {
         let values = lab.path().join("values.yaml");
         std::fs::write(&values, "injection: {enabled: true}")?;
         let (context, values) = (federation.context.display().to_string(), values.display().to_string());
-        let words =
+        let args =
             ["--context", &context, "cluster", "add", "eks", "--kube-context", "eks", "--values", &values];
         let add =
-            async |log: &str| wait_for_step(&mut self.launcher.start(log, &words)?, "start the agent").await;
+            async |log: &str| wait_for_step(&mut self.launcher.start(log, &args)?, "start the agent").await;
         add("add").await?;
         assert_eq!(self.load_balancer("sealane-gateway").await?, json!(["internet-facing", "ip"]));
         ensure!(self.get("deployment/sealane-gateway").await?.to_string().contains("--linger=150s"));

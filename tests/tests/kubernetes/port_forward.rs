@@ -24,19 +24,19 @@ pub(crate) async fn get_via_port_forward(
     let environment = environment.clone();
     let ask = move || {
         let mut forward = forward.spawn().context("kubectl")?;
-        let told = forwarded(&environment, &mut forward, path);
+        let result = forwarded(&environment, &mut forward, path);
         forward.kill().and_then(|()| forward.wait()).context("kubectl does not end")?;
-        told
+        result
     };
     tokio::task::spawn_blocking(ask).await.context("nobody waited")?
 }
 
 /// Sends the request through a running `kubectl port-forward`.
 fn forwarded(environment: &Environment, forward: &mut Child, path: &str) -> Result<Value> {
-    let mut said = String::new();
-    BufReader::new(forward.stdout.as_mut().context("no output")?).read_line(&mut said)?;
-    let address = said.split(' ').find_map(|word| word.parse::<SocketAddr>().ok());
-    let address = address.with_context(|| format!("kubectl says {said:?}"))?;
+    let mut line = String::new();
+    BufReader::new(forward.stdout.as_mut().context("no output")?).read_line(&mut line)?;
+    let address = line.split(' ').find_map(|word| word.parse::<SocketAddr>().ok());
+    let address = address.with_context(|| format!("kubectl says {line:?}"))?;
     std::thread::scope(|scope| {
         // Use a separate thread, because it stays in the clusters' network namespace.
         let ask = scope.spawn(|| {

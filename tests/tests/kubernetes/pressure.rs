@@ -60,7 +60,7 @@ fn all_exports_propagate_when_api_server_throttles_agent() {
         let federation = LocalFederation::of(lab, 1).await?;
         // Limit the total seats so that one share equals one seat.
         let few = ["--max-requests-inflight=60", "--max-mutating-requests-inflight=40"];
-        let shape = few.iter().fold(Shape::new("west", 3), |shape, word| shape.with(word));
+        let shape = few.iter().fold(Shape::new("west", 3), |shape, arg| shape.with(arg));
         let (mut east, mut west) = tokio::try_join!(
             MemberCluster::enrol(&federation, lab, Shape::new("east", 1), 1),
             MemberCluster::enrol(&federation, lab, shape, 3),
@@ -78,8 +78,8 @@ fn all_exports_propagate_when_api_server_throttles_agent() {
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": exports}).to_string()).await?;
         until_true("all are imported", THROTTLED_TIMEOUT, async || {
             let ready = r#"--output=jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}"#;
-            let said = west.plane.kubectl(&["get", "serviceimports", "--namespace=shop", ready]).await?;
-            let count = said.split_whitespace().filter(|status| *status == "True").count();
+            let output = west.plane.kubectl(&["get", "serviceimports", "--namespace=shop", ready]).await?;
+            let count = output.split_whitespace().filter(|status| *status == "True").count();
             ensure!(count == SERVICES, "{count} are ready");
             Ok(true)
         })
@@ -215,13 +215,13 @@ fn check_no_writes_after_takeover(audit: &AuditLog, cluster: &str) -> Result<()>
     let took = new.iter().find(|e| {
         e["objectRef"]["resource"] == "leases" && e["verb"] == "update" && e["responseStatus"]["code"] == 200
     });
-    let taken = took.context("a write that took the Lease")?["stageTimestamp"].as_str();
+    let acquired_at = took.context("a write that took the Lease")?["stageTimestamp"].as_str();
     ensure!(!old.is_empty(), "the audit log knows the former holder");
     // An attempt with a stale resource version is rejected, and does not count as a write.
-    let late = |e: &&Value| e["requestReceivedTimestamp"].as_str() > taken;
+    let late = |e: &&Value| e["requestReceivedTimestamp"].as_str() > acquired_at;
     let wrote = |e: &&Value| e["responseStatus"]["code"].as_u64().is_some_and(|code| code < 300);
     let after: Vec<&Value> = old.iter().filter(late).filter(wrote).collect();
-    ensure!(after.is_empty(), "written in {cluster} after {taken:?}: {after:#?}");
+    ensure!(after.is_empty(), "written in {cluster} after {acquired_at:?}: {after:#?}");
     let beside_the_lease = new.iter().any(|e| e["objectRef"]["resource"] != "leases");
     ensure!(beside_the_lease, "the new holder wrote nothing in {cluster}");
     Ok(())

@@ -165,8 +165,8 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
         west.plane.apply(&set.to_string()).await?;
         grant_for(&west.plane, true).await?;
         let kubeconfig = kubeconfig.to_string_lossy();
-        let words = ["uninstall", "--namespace", "sealane-system", "--kubeconfig", &kubeconfig, "--yes"];
-        lab.launcher().run(&words).await?;
+        let args = ["uninstall", "--namespace", "sealane-system", "--kubeconfig", &kubeconfig, "--yes"];
+        lab.launcher().run(&args).await?;
 
         let events = audit.of(AGENT)?;
         let used: Vec<PermissionUse> = events.iter().filter_map(permission_used).collect();
@@ -191,20 +191,20 @@ async fn simulate_gateway_upgrade(plane: &ControlPlane) -> Result<()> {
     let set = "gateway.enabled=true,gateway.service.type=ClusterIP";
     let rendered = objects(&render("sealane-cluster", None, &[set])?)?;
     let gateways = rendered.iter().find(|o| o["kind"] == "Deployment").context("no Deployment")?;
-    let mut former = gateways.clone();
-    former["kind"] = json!("StatefulSet");
-    former["metadata"]["annotations"] = json!({"sealane.dev/former-gateway": "true"});
-    former["spec"] = json!({
+    let mut legacy = gateways.clone();
+    legacy["kind"] = json!("StatefulSet");
+    legacy["metadata"]["annotations"] = json!({"sealane.dev/former-gateway": "true"});
+    legacy["spec"] = json!({
         "serviceName": "sealane-gateway",
         "selector": gateways["spec"]["selector"],
         "template": gateways["spec"]["template"],
     });
-    let items = json!({"apiVersion": "v1", "kind": "List", "items": [former, gateways]});
+    let items = json!({"apiVersion": "v1", "kind": "List", "items": [legacy, gateways]});
     plane.apply(&items.to_string()).await?;
     let status = json!({"observedGeneration": 1, "replicas": 2, "updatedReplicas": 2, "readyReplicas": 2, "availableReplicas": 2});
     let patch = format!("--patch={}", json!({"status": status}));
-    let words = ["patch", "deployment/sealane-gateway", "--namespace=sealane-system"];
-    plane.kubectl(&[&words[..], &["--subresource=status", "--type=merge", &patch]].concat()).await.map(drop)
+    let args = ["patch", "deployment/sealane-gateway", "--namespace=sealane-system"];
+    plane.kubectl(&[&args[..], &["--subresource=status", "--type=merge", &patch]].concat()).await.map(drop)
 }
 
 async fn exercise(east: &MemberCluster, west: &MemberCluster) -> Result<()> {
@@ -263,8 +263,8 @@ fn revoking_and_restoring_rbac_permissions_deletes_nothing() {
         }
         west.wait_for_import("web", &["10.1.0.2"]).await?;
         let changes = history::changes(&west.plane.archive(lab).await?, &since).await?;
-        let taken: Vec<_> = changes.iter().filter(|c| c.is_removal()).collect();
-        ensure!(taken.is_empty(), "{taken:#?}");
+        let removals: Vec<_> = changes.iter().filter(|c| c.is_removal()).collect();
+        ensure!(removals.is_empty(), "{removals:#?}");
         for member in [&east, &west] {
             member
                 .wait_for_status("nothing is missing any more", "a", |s| s["source"]["unavailable"].is_null())
@@ -277,8 +277,8 @@ fn revoking_and_restoring_rbac_permissions_deletes_nothing() {
 /// Two members whose agents have only the chart's permissions.
 async fn pair_with_chart_rbac(lab: &LocalLab) -> Result<(LocalFederation, MemberCluster, MemberCluster)> {
     let federation = LocalFederation::of(lab, 1).await?;
-    let member = async |name: &'static str, place: u8| -> Result<MemberCluster> {
-        let mut member = MemberCluster::enrol(&federation, lab, Shape::new(name, place), place).await?;
+    let member = async |name: &'static str, index: u8| -> Result<MemberCluster> {
+        let mut member = MemberCluster::enrol(&federation, lab, Shape::new(name, index), index).await?;
         grant(&member.plane).await?;
         let kubeconfig = member.plane.kubeconfig_of(AGENT, "")?;
         member.start("a", Some(&kubeconfig)).await?;

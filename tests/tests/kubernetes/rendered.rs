@@ -24,10 +24,10 @@ const KEPT: [&str; 1] = ["Secret sealane-system sealane-join-token"];
 
 #[test]
 fn rendered_installation_works_and_one_command_removes_leftovers() {
-    in_clusters("rendered_installation_works_and_one_command_removes_leftovers", async |place| {
+    in_clusters("rendered_installation_works_and_one_command_removes_leftovers", async |env_dir| {
         let product = Product::of_this_build().await?;
         let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
-        let environment = Environment::prepared(place, &plans, &product).await?;
+        let environment = Environment::prepared(env_dir, &plans, &product).await?;
         environment.apply("east", &shop("east alone").to_string()).await?;
         environment.install_federation("east", &product).await?;
         crds(&environment).await?;
@@ -47,8 +47,8 @@ fn rendered_installation_works_and_one_command_removes_leftovers() {
         })
         .await?;
         until_true("CoreDNS answers for the clusterset", DNS_TIMEOUT, async || {
-            let said = exec(&environment, "east", &["nslookup", "echo.shop.svc.clusterset.local"]).await?;
-            Ok(said.contains("Name:"))
+            let output = exec(&environment, "east", &["nslookup", "echo.shop.svc.clusterset.local"]).await?;
+            Ok(output.contains("Name:"))
         })
         .await?;
         answers(&environment, "east", "echo.shop.svc.clusterset.local", "east alone").await?;

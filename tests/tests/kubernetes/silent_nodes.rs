@@ -38,8 +38,9 @@ pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
     environment.signal_program("west", "kubelet", Signal::CONT)?;
     wait_for_field(environment, &slices, ENDPOINT, "true").await?;
     losing.stays_unchanged().await?;
-    let taken: Vec<WatchChange> = recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
-    ensure!(taken.is_empty(), "{taken:#?}");
+    let removals: Vec<WatchChange> =
+        recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
+    ensure!(removals.is_empty(), "{removals:#?}");
     Ok(())
 }
 
@@ -54,8 +55,8 @@ async fn wait_for_field(
     expected: &str,
 ) -> Result<()> {
     until_true(&format!("west says {expected} of {object:?}"), WAIT_TIMEOUT, async || {
-        let words = [&["get", "--namespace=shop", "--output", path], object].concat();
-        let found = environment.kubectl("west", &words).await?;
+        let args = [&["get", "--namespace=shop", "--output", path], object].concat();
+        let found = environment.kubectl("west", &args).await?;
         ensure!(found == expected, "it says {found:?}");
         Ok(true)
     })

@@ -69,8 +69,8 @@ struct SinkTask {
 }
 
 impl SinkFixture {
-    async fn new(lab: &LocalLab, place: u8) -> Result<Self> {
-        let plane = ControlPlane::start(lab, Shape::new("east", place)).await?;
+    async fn new(lab: &LocalLab, index: u8) -> Result<Self> {
+        let plane = ControlPlane::start(lab, Shape::new("east", index)).await?;
         crds(&plane).await?;
         plane.kubectl(&["create", "namespace", "shop"]).await?;
         let (common, outcome, import_errors) =
@@ -220,7 +220,7 @@ pub(crate) async fn object(plane: &ControlPlane, what: &str) -> Result<Value> {
 }
 
 fn import(name: &str, addresses: &[&str]) -> Import {
-    let place = |address: &&str| Candidate {
+    let candidate = |address: &&str| Candidate {
         draining: false,
         cluster: "west".parse().unwrap(),
         tier: Tier::Remote,
@@ -252,7 +252,7 @@ fn import(name: &str, addresses: &[&str]) -> Import {
         labels: BTreeMap::from([("team".to_owned(), "a".to_owned())]),
         annotations: BTreeMap::from([("note".to_owned(), "b".to_owned())]),
         clusters: BTreeSet::from(["west".parse().unwrap()]),
-        candidates: addresses.iter().map(place).collect(),
+        candidates: addresses.iter().map(candidate).collect(),
         unreached: BTreeMap::new(),
     }
 }
@@ -277,9 +277,9 @@ fn imports_become_objects_that_are_written_once() {
         let question = ["get", "endpointslices", "--namespace=shop", "-l", &chosen, "-ojson"];
         let slices: Value = serde_json::from_str(&fixture.plane.kubectl(&question).await?)?;
         assert_eq!(slices["items"][0]["endpoints"].as_array().map(Vec::len), Some(2), "{slices}");
-        let told = fixture.assigned.borrow().clone();
+        let assigned = fixture.assigned.borrow().clone();
         assert_eq!(
-            told.get(&web.service).map(|given| given.addresses[0].to_string()).as_deref(),
+            assigned.get(&web.service).map(|given| given.addresses[0].to_string()).as_deref(),
             address.as_str()
         );
 
@@ -376,19 +376,19 @@ fn foreign_objects_are_not_modified() {
         fixture.plane.apply(theirs).await?;
         fixture.set_imports(&[import("web", &["10.2.0.1"]), import("cart", &["10.2.0.3"])]);
         fixture.ready("cart").await?;
-        let told = async || -> Result<Vec<String>> {
+        let events = async || -> Result<Vec<String>> {
             let notes =
                 ["get", "events", "--namespace=shop", "-ojsonpath={range .items[*]}{.message}{'\\n'}{end}"];
             let notes = fixture.plane.kubectl(&notes).await?;
             Ok(notes.lines().filter(|n| n.contains("it is not taken over")).map(str::to_owned).collect())
         };
-        until_true("it is told", WAIT_TIMEOUT, async || Ok(told().await?.len() == 1)).await?;
+        until_true("it is told", WAIT_TIMEOUT, async || Ok(events().await?.len() == 1)).await?;
         // A different message with the same reason gets its own Event.
         let mark = ["label", "serviceimport/web", "team=b", "--field-manager=another", "--namespace=shop"];
         fixture.plane.kubectl(&mark).await?;
         until_true("the other writer is told", WAIT_TIMEOUT, async || {
-            let told = told().await?;
-            Ok(told.len() == 2 && told.iter().filter(|note| note.contains("another")).count() == 1)
+            let events = events().await?;
+            Ok(events.len() == 2 && events.iter().filter(|note| note.contains("another")).count() == 1)
         })
         .await?;
         let before = fixture.get("serviceimport/web").await?;
@@ -425,11 +425,11 @@ fn rejected_import_is_reported_until_it_is_created() {
         fixture.set_imports(&[Import { labels, ..import("web", &["10.2.0.1"]) }]);
         let web = ServiceKey::parse("shop/web")?;
         let mut troubles = fixture.import_errors.subscribe();
-        let told = troubles.wait_for(|told| told.contains_key(&web)).await?[&web].clone();
-        ensure!(told.contains("the API server refuses ServiceImport shop/web: "), "{told}");
+        let error = troubles.wait_for(|error| error.contains_key(&web)).await?[&web].clone();
+        ensure!(error.contains("the API server refuses ServiceImport shop/web: "), "{error}");
         fixture.set_imports(&[import("web", &["10.2.0.1"])]);
         fixture.ready("web").await?;
-        troubles.wait_for(|told| !told.contains_key(&web)).await?;
+        troubles.wait_for(|error| !error.contains_key(&web)).await?;
         Ok(())
     });
 }
@@ -454,8 +454,8 @@ fn a_slice_that_loses_a_label_gets_it_back() {
             &["multicluster.kubernetes.io/service-name-", "multicluster.kubernetes.io/source-cluster-"],
         ];
         for damage in damages {
-            let words = ["label", &named, "--namespace=shop", "--overwrite"];
-            fixture.plane.kubectl(&[&words, damage].concat()).await?;
+            let args = ["label", &named, "--namespace=shop", "--overwrite"];
+            fixture.plane.kubectl(&[&args, damage].concat()).await?;
             until_true(&format!("{damage:?} is mended"), WAIT_TIMEOUT, async || {
                 let now = fixture.get(&named).await?;
                 ensure!(now["metadata"]["uid"] == slice["metadata"]["uid"], "it is another slice");
@@ -482,8 +482,8 @@ fn repeated_conflicting_writes_are_reported_and_repaired_with_backoff() {
             let seconds = 100 + theirs;
             let patch = json!({"spec": {"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}}})
                 .to_string();
-            let words = ["patch", "serviceimport/web", "--namespace=shop", "--type=merge", "--patch", &patch];
-            fixture.plane.kubectl(&words).await?;
+            let args = ["patch", "serviceimport/web", "--namespace=shop", "--type=merge", "--patch", &patch];
+            fixture.plane.kubectl(&args).await?;
         }
         // Every spec change increments the generation, regardless of the writer.
         let ours = generation(&fixture.get("serviceimport/web").await?).saturating_sub(before + theirs);
@@ -492,10 +492,10 @@ fn repeated_conflicting_writes_are_reported_and_repaired_with_backoff() {
             "{ours} of our writes beside {theirs} of theirs in {CONFLICT_PERIOD:?}"
         );
 
-        let told = "-ojsonpath={.items[?(@.reason=='Contended')].message}";
+        let jsonpath = "-ojsonpath={.items[?(@.reason=='Contended')].message}";
         until_true("it is told who does it", WAIT_TIMEOUT, async || {
-            let told = fixture.plane.kubectl(&["get", "events", "--namespace=shop", told]).await?;
-            Ok(told.contains("kubectl-patch keeps changing or removing ServiceImport shop/web"))
+            let jsonpath = fixture.plane.kubectl(&["get", "events", "--namespace=shop", jsonpath]).await?;
+            Ok(jsonpath.contains("kubectl-patch keeps changing or removing ServiceImport shop/web"))
         })
         .await?;
 
@@ -599,8 +599,8 @@ fn conflicting_cluster_name_or_controller_stops_the_sink() {
         let get = ["get", "clusterproperty/clusterset.k8s.io", "--output=jsonpath={.spec.value}"];
         let ours = fixture.plane.kubectl(&get).await?;
         let patch = r#"{"spec": {"value": "another"}}"#;
-        let words = ["patch", "clusterproperty/clusterset.k8s.io", "--type=merge", "--patch", patch];
-        fixture.plane.kubectl(&words).await?;
+        let args = ["patch", "clusterproperty/clusterset.k8s.io", "--type=merge", "--patch", patch];
+        fixture.plane.kubectl(&args).await?;
         says("ClusterProperty clusterset.k8s.io says \"another\"").await?;
         fixture.plane.kubectl(&["delete", "clusterproperty/clusterset.k8s.io"]).await?;
         until_true("the property is made again", WAIT_TIMEOUT, async || {

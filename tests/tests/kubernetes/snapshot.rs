@@ -81,13 +81,13 @@ impl ClusterSnapshot {
         &self,
         environment: &Environment,
         cluster: &str,
-        kept: &[&str],
+        retained: &[&str],
     ) -> Result<()> {
         let what = format!("{cluster} is what it was before");
         until(&what, SETTLE_TIMEOUT, async || {
             let now = Self::capture(environment, cluster).await?;
             let mut difference = self.difference(&now);
-            difference.retain(|line| !kept.iter().any(|name| line.contains(name)));
+            difference.retain(|line| !retained.iter().any(|name| line.contains(name)));
             if !difference.is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -177,9 +177,9 @@ fn add_nft_entry(parts: &mut BTreeMap<String, Value>, rule: &Value) {
     if let Some(elements) = body["elem"].as_array_mut() {
         elements.sort_by_key(ToString::to_string);
     }
-    let place =
+    let location =
         ["family", "table", "chain", "name"].map(|key| body[key].as_str().unwrap_or_default().to_owned());
-    let name = format!("nftables {kind} {}", place.join(" "));
+    let name = format!("nftables {kind} {}", location.join(" "));
     match parts.entry(name).or_insert_with(|| Value::Array(Vec::new())) {
         Value::Array(rules) => rules.push(body),
         _ => unreachable!("parts of the packet filter are lists"),

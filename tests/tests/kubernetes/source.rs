@@ -100,8 +100,8 @@ fn api_server_outage_deletes_nothing() {
         east.plane.restart_server().await?;
         east.replica("a")?.signal(Signal::CONT)?;
         east.until("what differs is found", "a", |s| endpoints(s) == Some(3)).await?;
-        let said = east.replica("a")?.log_text();
-        ensure!(said.contains("anew"), "nothing was listed anew:\n{said}");
+        let log = east.replica("a")?.log_text();
+        ensure!(log.contains("anew"), "nothing was listed anew:\n{log}");
         Ok(())
     });
 }
@@ -172,8 +172,8 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
         // A replica that cannot know that the holder is dead waits for the Lease to expire.
         east.replicas.remove("a").context("a is gone")?.kill();
         let hour = r#"{"spec": {"leaseDurationSeconds": 3600}}"#;
-        let words = ["patch", "lease/sealane-agent", "--namespace=sealane-system", "--type=merge", "--patch"];
-        east.plane.kubectl(&[&words[..], &[hour]].concat()).await?;
+        let args = ["patch", "lease/sealane-agent", "--namespace=sealane-system", "--type=merge", "--patch"];
+        east.plane.kubectl(&[&args[..], &[hour]].concat()).await?;
         east.started("a").await?;
         let term = |s: &serde_json::Value| s["lease"]["term"] == 3 && s["session"]["synced"] == true;
         east.until("the next process of its directory takes over from a", "a", term).await?;

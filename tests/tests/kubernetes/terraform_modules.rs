@@ -33,10 +33,10 @@ const CREDENTIALS: &str = "bucket-credentials";
 
 #[test]
 fn the_terraform_modules_install_back_up_and_rebuild_a_federation() {
-    in_clusters("the_terraform_modules_install_back_up_and_rebuild_a_federation", async |place| {
+    in_clusters("the_terraform_modules_install_back_up_and_rebuild_a_federation", async |env_dir| {
         let prepared = prepare();
         let product = Product::of_this_build().await?;
-        let environment = Environment::prepared(place, &two_flat_clusters(), &product).await?;
+        let environment = Environment::prepared(env_dir, &two_flat_clusters(), &product).await?;
         deploy_apps(&environment, ["east", "west"]).await?;
         install_with_modules(&environment, &product, prepared).await
     });
@@ -122,8 +122,8 @@ impl<'a> TerraformDeployment<'a> {
     }
 
     /// Runs Terraform with these arguments and returns its output.
-    fn terraform(&self, words: &[&str]) -> Result<String> {
-        block_in_place(|| self.workspace.terraform(CONFIGURATION, words)?.success())
+    fn terraform(&self, args: &[&str]) -> Result<String> {
+        block_in_place(|| self.workspace.terraform(CONFIGURATION, args)?.success())
     }
 
     /// Installs the servers, then joins both clusters, as the examples describe.
@@ -196,8 +196,8 @@ impl<'a> TerraformDeployment<'a> {
             std::fs::write(file.path(), values).context("can not write the values")?;
             let chart = self.workspace.path(CONFIGURATION).join(&release.chart).display().to_string();
             let values = format!("--values={}", file.path().display());
-            let words = ["upgrade", &release.name, &chart, "--install", &values];
-            self.environment.helm(at, &words).await.with_context(|| release.address.clone())?;
+            let args = ["upgrade", &release.name, &chart, "--install", &values];
+            self.environment.helm(at, &args).await.with_context(|| release.address.clone())?;
         }
         Ok(())
     }

@@ -18,9 +18,9 @@ fn gateway(lab: &LocalLab, name: &str, host: u8, token: &Path, agent: &str) -> R
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let (state, token) = (text(&lab.directory(name)?.join("state")), text(token));
     let [inbound, admin] = [15_443, 15_100].map(|port| lab.socket(5, host, port).to_string());
-    let words = ["proxy", "--role", "gateway", "--token-file", &token, "--dir", &state, "--agent", agent];
-    let words = [&words[..], &["--inbound", &inbound, "--admin", &admin]].concat();
-    lab.launcher().start(name, &words)
+    let args = ["proxy", "--role", "gateway", "--token-file", &token, "--dir", &state, "--agent", agent];
+    let args = [&args[..], &["--inbound", &inbound, "--admin", &admin]].concat();
+    lab.launcher().start(name, &args)
 }
 
 #[test]
@@ -40,8 +40,8 @@ fn workload_token_from_one_replica_is_redeemed_once_at_another() {
         let token = lab.directory("tokens")?.join("gateway.token");
         let (state, out) = (east.state_directory("a")?, token.to_string_lossy().into_owned());
         let state = state.to_string_lossy();
-        let words = ["agent", "workload-token", "--dir", &state, "--gateway", "--out", &out];
-        lab.launcher().run(&words).await?;
+        let args = ["agent", "workload-token", "--dir", &state, "--gateway", "--out", &out];
+        lab.launcher().run(&args).await?;
 
         let mut first = gateway(lab, "first", 1, &token, &east.proxy_api_address("b"))?;
         first.ready().await?;
@@ -52,8 +52,8 @@ fn workload_token_from_one_replica_is_redeemed_once_at_another() {
                 Ok(second.exit_status().is_some())
             })
             .await?;
-            let said = second.log_text();
-            ensure!(said.contains("the token was used already"), "{said}");
+            let log = second.log_text();
+            ensure!(log.contains("the token was used already"), "{log}");
         }
 
         // The agent's identity is stored next to the tokens, and must survive.
@@ -69,8 +69,8 @@ async fn pod(plane: &ControlPlane, namespace: &str, name: &str, address: &str) -
     plane.apply(&pod.to_string()).await?;
     let status = json!({"status": {"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]}});
     let (object, status) = (format!("pod/{name}"), status.to_string());
-    let words = ["patch", &object, "--namespace", namespace, "--subresource=status", "--type=merge"];
-    plane.kubectl(&[&words[..], &["--patch", &status]].concat()).await.map(drop)
+    let args = ["patch", &object, "--namespace", namespace, "--subresource=status", "--type=merge"];
+    plane.kubectl(&[&args[..], &["--patch", &status]].concat()).await.map(drop)
 }
 
 /// Starts sidecars that have only their pod's ServiceAccount token and the cluster's root certificate.
@@ -89,10 +89,10 @@ impl SidecarLauncher<'_> {
         let uid = ["get", &object, "--namespace", namespace, "--output=jsonpath={.metadata.uid}"];
         let uid = format!("--bound-object-uid={}", self.plane.kubectl(&uid).await?);
         let name = format!("--bound-object-name={name}");
-        let words = ["create", "token", "cart", "--namespace", namespace, "--duration=10m", &audience];
-        let words = [&words[..], &["--bound-object-kind=Pod", &name, &uid]].concat();
+        let args = ["create", "token", "cart", "--namespace", namespace, "--duration=10m", &audience];
+        let args = [&args[..], &["--bound-object-kind=Pod", &name, &uid]].concat();
         let token = self.token(host)?;
-        std::fs::write(&token, self.plane.kubectl(&words).await?)?;
+        std::fs::write(&token, self.plane.kubectl(&args).await?)?;
         self.start_with(host, &token)
     }
 
@@ -105,10 +105,10 @@ impl SidecarLauncher<'_> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let (token, root) = (text(token), text(self.root));
         let [inbound, admin] = [15_008, 15_100].map(|port| self.lab.socket(5, host, port).to_string());
-        let words = ["proxy", "--role", "sidecar", "--pod", "shop/cart-0", "--inbound", &inbound];
+        let args = ["proxy", "--role", "sidecar", "--pod", "shop/cart-0", "--inbound", &inbound];
         let more = ["--admin", &admin, "--service-account-token-file", &token, "--agent-root-file", &root];
         let more = [&more[..], &["--agent", &self.agent]].concat();
-        self.lab.launcher().start(&format!("sidecar-{host}"), &[&words[..], &more].concat())
+        self.lab.launcher().start(&format!("sidecar-{host}"), &[&args[..], &more].concat())
     }
 }
 
@@ -136,8 +136,8 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         pod(&east.plane, "bank", "cart-0", "10.0.0.8").await?;
 
         let template = r#"--output=go-template={{index .data "tls.crt" | base64decode}}"#;
-        let words = ["get", "secret/sealane-agent-ca", "--namespace=sealane-system", template];
-        let (text, root) = (east.plane.kubectl(&words).await?, lab.path().join("east-root.pem"));
+        let args = ["get", "secret/sealane-agent-ca", "--namespace=sealane-system", template];
+        let (text, root) = (east.plane.kubectl(&args).await?, lab.path().join("east-root.pem"));
         std::fs::write(&root, &text)?;
         let trust_domain = Bundle::from_roots(pem::certificates(text.as_bytes())?)?.trust_domain().clone();
         let audience = format!("sealane.dev/{trust_domain}");
@@ -164,8 +164,8 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
             let mut other = sidecars.start(host, pod, audience).await?;
             until_true("another one is refused", WAIT_TIMEOUT, async || Ok(other.exit_status().is_some()))
                 .await?;
-            for said in [other.log_text(), east.agent("a")?.log_text()] {
-                ensure!(said.contains(why), "{why:?} is missing in {said}");
+            for log in [other.log_text(), east.agent("a")?.log_text()] {
+                ensure!(log.contains(why), "{why:?} is missing in {log}");
             }
         }
         let messages = "--output=jsonpath={.items[?(@.reason=='CertificateRefused')].message}";
@@ -176,8 +176,8 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         })
         .await?;
 
-        let words = ["delete", "pod/cart-0", "--namespace=shop", "--force", "--grace-period=0"];
-        east.plane.kubectl(&words).await?;
+        let args = ["delete", "pod/cart-0", "--namespace=shop", "--force", "--grace-period=0"];
+        east.plane.kubectl(&args).await?;
         let why = "was deleted or has ended, so";
         until_true("it is not renewed any more", WAIT_TIMEOUT, async || Ok(cart.log_text().contains(why)))
             .await?;

@@ -89,26 +89,26 @@ async fn write(
     std::fs::write(&file, list.to_string())?;
     let (filename, manager) =
         (format!("--filename={}", file.display()), format!("--field-manager={manager}"));
-    let mut words = vec!["apply", "--server-side", "--force-conflicts", &filename, &manager];
-    words.extend(more);
-    plane.kubectl(&words).await.map(drop)
+    let mut args = vec!["apply", "--server-side", "--force-conflicts", &filename, &manager];
+    args.extend(more);
+    plane.kubectl(&args).await.map(drop)
 }
 
 /// Checks that a refused uninstall or a dry run changes nothing.
-async fn check_nothing_changes(lab: &LocalLab, plane: &ControlPlane, asked: &[&str]) -> Result<()> {
+async fn check_nothing_changes(lab: &LocalLab, plane: &ControlPlane, args: &[&str]) -> Result<()> {
     let all = "serviceimports,services,endpointslices,secrets,leases,statefulsets";
     // The API server renews its own Lease in kube-system.
     let elsewhere = "--field-selector=metadata.namespace!=kube-system";
     let versions = "--output=jsonpath={.items[*].metadata.resourceVersion}";
     let get = ["get", all, "--all-namespaces", elsewhere, versions];
     let before = plane.kubectl(&get).await?;
-    let told = lab.launcher().output(asked).await?;
-    let said = String::from_utf8_lossy(&told.stdout);
-    let rows: Vec<Vec<&str>> = said.lines().skip(1).map(|l| l.split_whitespace().collect()).collect();
-    ensure!(told.status.success() && said.starts_with("nothing was removed"), "{said}");
+    let output = lab.launcher().output(args).await?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let rows: Vec<Vec<&str>> = stdout.lines().skip(1).map(|l| l.split_whitespace().collect()).collect();
+    ensure!(output.status.success() && stdout.starts_with("nothing was removed"), "{stdout}");
     ensure!(
         rows.contains(&vec!["ServiceImport", "1"]) && rows.contains(&vec!["StatefulSet", "sealane-agent"]),
-        "{said}"
+        "{stdout}"
     );
 
     let labels = json!({"app.kubernetes.io/name": "sealane", "app.kubernetes.io/component": "agent"});
@@ -120,9 +120,9 @@ async fn check_nothing_changes(lab: &LocalLab, plane: &ControlPlane, asked: &[&s
         (["--yes"], "run in the namespace shop, not in sealane-system. Nothing was removed"),
         (["--context=east"], "(use --kube-context for the context of a kubeconfig)"),
     ] {
-        let refused = lab.launcher().output(&[asked, &more].concat()).await?;
-        let said = String::from_utf8_lossy(&refused.stderr);
-        ensure!(!refused.status.success() && said.contains(reason), "{said}");
+        let refused = lab.launcher().output(&[args, &more].concat()).await?;
+        let stdout = String::from_utf8_lossy(&refused.stderr);
+        ensure!(!refused.status.success() && stdout.contains(reason), "{stdout}");
     }
     plane
         .kubectl(&["delete", "pod/sealane-agent-0", "--namespace=shop", "--force", "--grace-period=0"])
@@ -158,15 +158,15 @@ fn uninstall_removes_only_managed_objects() {
             let status = json!({"conditions": [condition]});
             json!({"apiVersion": version, "kind": kind, "metadata": metadata, "status": status})
         };
-        let said = vec![says(IMPORT, "ServiceExport"), says(POLICY, "AccessPolicy")];
-        write(&plane, &directory, "sealane-agent", said, &["--subresource=status"]).await?;
+        let statuses = vec![says(IMPORT, "ServiceExport"), says(POLICY, "AccessPolicy")];
+        write(&plane, &directory, "sealane-agent", statuses, &["--subresource=status"]).await?;
 
         let account = format!("system:serviceaccount:{NAMESPACE}:sealane-agent");
         let kubeconfig = plane.kubeconfig_of(&account, "")?.display().to_string();
-        let asked = ["uninstall", "--namespace", NAMESPACE, "--kubeconfig", &kubeconfig];
-        let words = [&asked[..], &["--yes"]].concat();
-        check_nothing_changes(lab, &plane, &asked).await?;
-        lab.launcher().run(&words).await?;
+        let base_args = ["uninstall", "--namespace", NAMESPACE, "--kubeconfig", &kubeconfig];
+        let args = [&base_args[..], &["--yes"]].concat();
+        check_nothing_changes(lab, &plane, &base_args).await?;
+        lab.launcher().run(&args).await?;
 
         let kinds = "serviceimports,serviceexports,services,endpointslices,secrets,leases,statefulsets";
         let name = "--output=name";
@@ -189,15 +189,15 @@ fn uninstall_removes_only_managed_objects() {
 
         // Run again, with only foreign objects under Sealane's names left.
         write(&plane, &directory, "another", foreign_objects_with_managed_names(), &[]).await?;
-        let again = lab.launcher().output(&words).await?;
-        let said = String::from_utf8_lossy(&again.stderr);
-        ensure!(again.status.success(), "{said}");
+        let again = lab.launcher().output(&args).await?;
+        let statuses = String::from_utf8_lossy(&again.stderr);
+        ensure!(again.status.success(), "{statuses}");
         let own =
             plane.kubectl(&["get", "secrets,leases,statefulsets", "--namespace", NAMESPACE, name]).await?;
         let left = "secret/sealane-agent-ca\nsecret/sealane-agent-identity\nsecret/sealane-join-token\nlease.coordination.k8s.io/sealane-agent\nstatefulset.apps/sealane-agent\n";
         ensure!(own == left, "{own}");
         // Those four, and the foreign import with Sealane's label.
-        ensure!(said.matches("left an object as it is").count() == 5, "{said}");
+        ensure!(statuses.matches("left an object as it is").count() == 5, "{statuses}");
         Ok(())
     });
 }

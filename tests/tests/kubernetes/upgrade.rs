@@ -52,10 +52,10 @@ fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
     if let Some(reason) = previous_release::missing(release) {
         return skip(name, &reason);
     }
-    in_clusters_alone(name, async |place| {
+    in_clusters_alone(name, async |env_dir| {
         let versions = tokio::task::spawn_blocking(move || UpgradeVersions::make(release)).await??;
-        let (now, former) = (&versions.current, &versions.previous);
-        let environment = &Environment::up_with(place, &two_flat_clusters(), former).await?;
+        let (now, previous) = (&versions.current, &versions.previous);
+        let environment = &Environment::up_with(env_dir, &two_flat_clusters(), previous).await?;
         tokio::try_join!(
             deploy_workloads(environment, now),
             wait_for_released_gateways(environment, release)
@@ -76,14 +76,14 @@ fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
         traffic.check_progress("after the rollback").await?;
         scale(environment, 2).await?;
         let gateways = if release == ReleaseChoice::First { LEGACY_GATEWAY } else { GATEWAYS };
-        wait_for_version(environment, former.version(), gateways).await?;
+        wait_for_version(environment, previous.version(), gateways).await?;
         wait_for_released_gateways(environment, release).await?;
         traffic.check_progress("after a pod less").await?;
 
         for recording in &mut recordings {
             let changes = recording.changes()?;
-            let taken: Vec<_> = changes.iter().filter(|change| change.is_removal()).collect();
-            ensure!(taken.is_empty(), "something was taken away: {taken:#?}");
+            let removals: Vec<_> = changes.iter().filter(|change| change.is_removal()).collect();
+            ensure!(removals.is_empty(), "something was taken away: {removals:#?}");
             ensure!(!changes.is_empty(), "the pods that came and went are changes");
         }
         for count in traffic.counts().await? {
@@ -200,14 +200,14 @@ async fn scale(environment: &Environment, pods: usize) -> Result<()> {
 /// Waits until the EndpointSlices of `west` have this many endpoints from `east`.
 async fn wait_for_endpoints(environment: &Environment, pods: usize) -> Result<()> {
     until_true(&format!("west has {pods} endpoints"), PROPAGATION_TIMEOUT, async || {
-        let words = [
+        let args = [
             "get",
             "endpointslices",
             "--namespace=shop",
             "--selector=multicluster.kubernetes.io/service-name=echo",
             "--output=jsonpath={.items[*].endpoints[*].addresses[0]}",
         ];
-        let addresses = environment.kubectl("west", &words).await?;
+        let addresses = environment.kubectl("west", &args).await?;
         ensure!(addresses.split_whitespace().count() == pods, "it has {addresses:?}");
         Ok(true)
     })
@@ -219,16 +219,16 @@ async fn wait_for_endpoints(environment: &Environment, pods: usize) -> Result<()
 async fn wait_for_version(environment: &Environment, version: &str, gateways: (&str, usize)) -> Result<()> {
     until_true(&format!("all is of {version}"), GATEWAY_REPLACEMENT_TIMEOUT, async || {
         let named = "--field-selector=metadata.name=sealane-gateway";
-        let words =
+        let args =
             ["get", "deployments.apps,statefulsets.apps", "--namespace", NAMESPACE, named, "--output=name"];
-        let found = environment.kubectl("west", &words).await?;
+        let found = environment.kubectl("west", &args).await?;
         ensure!(found.trim() == gateways.0, "the gateways of west are {found:?}, not {}", gateways.0);
         for (cluster, pods) in [("east", 5), ("west", 2 + gateways.1)] {
             let images = "--output=jsonpath={.items[*].spec.containers[0].image}";
-            let said =
+            let output =
                 environment.kubectl(cluster, &["get", "pods", "--namespace", NAMESPACE, images]).await?;
             let expected = vec![format!("sealane:{version}"); pods];
-            ensure!(said.split_whitespace().eq(&expected), "{cluster} runs {said}, not {expected:?}");
+            ensure!(output.split_whitespace().eq(&expected), "{cluster} runs {output}, not {expected:?}");
         }
         Ok(true)
     })
@@ -331,8 +331,8 @@ async fn check_failures_are_detected(
     })
     .await?;
     for recording in recordings {
-        let taken = recording.changes()?.iter().any(crate::history::WatchChange::is_removal);
-        ensure!(taken, "the import's end is not recorded");
+        let removed = recording.changes()?.iter().any(crate::history::WatchChange::is_removal);
+        ensure!(removed, "the import's end is not recorded");
     }
     Ok(())
 }

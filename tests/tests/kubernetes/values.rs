@@ -106,21 +106,21 @@ impl HelmCluster<'_> {
     async fn helm(self, verb: &str, release: ValuesVariant, set: &[&str]) -> Result<()> {
         let chart = path(release.chart);
         let directory = chart.display().to_string();
-        let mut words = vec![verb.to_owned(), release.chart.to_owned(), directory];
+        let mut args = vec![verb.to_owned(), release.chart.to_owned(), directory];
         if let Some(variant) = release.variant {
-            words.push(format!("--values={}", chart.join(variant).with_extension("yaml").display()));
+            args.push(format!("--values={}", chart.join(variant).with_extension("yaml").display()));
         }
-        words.extend(set.iter().map(|value| format!("--set={value}")));
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        self.environment.helm(self.cluster, &words).await.map(drop)
+        args.extend(set.iter().map(|value| format!("--set={value}")));
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        self.environment.helm(self.cluster, &args).await.map(drop)
     }
 
     /// Waits until the leader's pod has recorded who may make backups.
     pub(crate) async fn wait_for_backup_permission(self) -> Result<()> {
         let identity = "--output=jsonpath={.data.identity\\.pem}";
-        let words = ["--namespace", NAMESPACE, "get", "secret/sealane-backup", identity];
+        let args = ["--namespace", NAMESPACE, "get", "secret/sealane-backup", identity];
         until_true("there is an identity for backups", WAIT_TIMEOUT, async || {
-            let written = self.environment.kubectl(self.cluster, &words).await?;
+            let written = self.environment.kubectl(self.cluster, &args).await?;
             Ok(!written.trim().is_empty())
         })
         .await?;
@@ -173,7 +173,7 @@ impl HelmCluster<'_> {
 
     async fn delete(self, what: &[&str]) -> Result<()> {
         let delete = ["delete", "--namespace", NAMESPACE, "--ignore-not-found"];
-        let words: Vec<&str> = delete.iter().chain(what).copied().collect();
-        self.environment.kubectl(self.cluster, &words).await.map(drop)
+        let args: Vec<&str> = delete.iter().chain(what).copied().collect();
+        self.environment.kubectl(self.cluster, &args).await.map(drop)
     }
 }

@@ -13,13 +13,14 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
         return skip("previous_server_version_refuses_to_start_after_version_raise", &reason);
     }
     in_lab(async |lab| {
-        let former = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??;
+        let previous = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??;
         let mut federation = LocalFederation::create(lab, &[]).await?;
         federation.sealane(&["server", "raise-version"]).await?;
         let server = federation.servers[0].process.take().context("no server")?;
         ensure!(server.terminate().await?.success(), "it ended badly");
 
-        let launcher = ProcessLauncher::new(former.binary.clone(), lab.launcher().logs().to_owned(), "info");
+        let launcher =
+            ProcessLauncher::new(previous.binary.clone(), lab.launcher().logs().to_owned(), "info");
         check_refuses_to_start(
             &launcher,
             &federation,
@@ -49,11 +50,11 @@ async fn check_refuses_to_start(
     why: &str,
 ) -> Result<()> {
     let server = &federation.servers[0];
-    let mut words: Vec<OsString> = ["federation", "run", "--dir"].map(OsString::from).into();
-    words.push(server.directory.clone().into());
-    words.extend([OsString::from("--metrics-listen"), server.metrics.to_string().into()]);
-    let ended = launcher.output(&words).await?;
-    let said = String::from_utf8_lossy(&ended.stderr);
-    ensure!(!ended.status.success() && said.contains(why), "{}: {said}", ended.status);
+    let mut args: Vec<OsString> = ["federation", "run", "--dir"].map(OsString::from).into();
+    args.push(server.directory.clone().into());
+    args.extend([OsString::from("--metrics-listen"), server.metrics.to_string().into()]);
+    let ended = launcher.output(&args).await?;
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    ensure!(!ended.status.success() && stderr.contains(why), "{}: {stderr}", ended.status);
     Ok(())
 }

@@ -41,9 +41,9 @@ fn rebuild(workspace: &TerraformWorkspace, root_key: &str) -> Result<()> {
     let mut is_removed = false;
     for step in steps.lines().filter_map(|line| line.trim().strip_prefix("$ ")) {
         if let Some(options) = step.strip_prefix("terraform apply ") {
-            let mut words = vec!["apply", "-auto-approve", FEDERATION_FILE_VAR, root_key];
-            words.extend(options.split_whitespace());
-            workspace.terraform(HUB, &words)?.success()?;
+            let mut args = vec!["apply", "-auto-approve", FEDERATION_FILE_VAR, root_key];
+            args.extend(options.split_whitespace());
+            workspace.terraform(HUB, &args)?.success()?;
         } else if step.contains("sealane cluster remove east") {
             ensure!(has("helm_release.federation")? && has("module.records")?, "no server would answer");
             ensure!(!has("module.join_east")?, "the new cluster was refused already");
@@ -64,20 +64,20 @@ fn hub_rebuild_keeps_root_key_out_of_state_and_destroy_leaves_only_data() -> Res
     let workspace = bench.workspace()?;
     let key = "bm90IGEga2V5";
     workspace.terraform(HUB, &["init"])?.success()?;
-    let given = format!("-var=root_key={{\"root.key\":\"{key}\"}}");
+    let root_key_var = format!("-var=root_key={{\"root.key\":\"{key}\"}}");
     workspace
-        .terraform(HUB, &["plan", "-out=plan", FEDERATION_FILE_VAR, "-var=restore=true", &given])?
+        .terraform(HUB, &["plan", "-out=plan", FEDERATION_FILE_VAR, "-var=restore=true", &root_key_var])?
         .success()?;
     let plan = workspace.terraform(HUB, &["show", "-json", "plan"])?.success()?;
-    rebuild(&workspace, &given)?;
+    rebuild(&workspace, &root_key_var)?;
     let state = std::fs::read_to_string(workspace.path(HUB).join("terraform.tfstate"))?;
     ensure!(state.contains("sealane-federation") && !state.contains(key), "the state has the root key");
     ensure!(plan.contains("sealane-federation") && !plan.contains(key), "the plan has the root key");
 
-    let said = destroy(&workspace, &[FEDERATION_FILE_VAR, "-var=restore=true", &given])?;
+    let output = destroy(&workspace, &[FEDERATION_FILE_VAR, "-var=restore=true", &root_key_var])?;
     let in_the_cluster = [CRDS, "module.federation.kubernetes_secret_v1.kept[0]"];
     assert_eq!(resources(&workspace)?, [&CLOUD_DATA_RESOURCES[..], &in_the_cluster].concat());
-    ensure!(said.contains(": backups"), "the bucket is not listed: {said}");
+    ensure!(output.contains(": backups"), "the bucket is not listed: {output}");
     Ok(())
 }
 
@@ -96,8 +96,8 @@ fn data_is_deleted_only_after_deletion_setting_is_applied() -> Result<()> {
     assert_eq!(resources(&workspace)?, CLOUD_DATA_RESOURCES);
 
     workspace.terraform(HUB, &["apply", "-auto-approve", alone, delete])?.success()?;
-    let said = destroy(&workspace, &[alone, delete])?;
+    let output = destroy(&workspace, &[alone, delete])?;
     assert_eq!(resources(&workspace)?, [CRDS]);
-    ensure!(said.contains("PersistentVolumeClaims") && !said.contains(": backups"), "{said}");
+    ensure!(output.contains("PersistentVolumeClaims") && !output.contains(": backups"), "{output}");
     Ok(())
 }

@@ -146,12 +146,12 @@ fn the_checks_find_mistakes() -> Result<()> {
         let mistake = format!("`{to}` instead of `{from}` in {file}");
         let workspace = bench.workspace()?;
         workspace.change(file, from, to)?;
-        let Some(said) = check.run(&workspace).context(mistake.clone())? else {
+        let Some(failure) = check.run(&workspace).context(mistake.clone())? else {
             bail!("nothing fails with {mistake}");
         };
         // Terraform wraps its output.
-        let line = said.split_whitespace().collect::<Vec<_>>().join(" ");
-        ensure!(line.contains(expected_error), "with {mistake}, nothing says {expected_error:?}:\n{said}");
+        let line = failure.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(line.contains(expected_error), "with {mistake}, nothing says {expected_error:?}:\n{failure}");
         Ok(())
     })
 }

@@ -159,8 +159,8 @@ fn cross_signing_extends_trust_to_the_next_root() {
         for trusted in [&[&first][..], &[&second], &[&first, &second], &[&second, &first]] {
             assert_eq!(check(trusted, &chain), Ok(()), "{names:?}");
         }
-        let stranger = CertificateAuthority::root(&domain(), names[0], Validity::starting(now, DAY)).unwrap();
-        assert_eq!(check(&[&stranger], &chain), Err(VerifyError::UnknownIssuer));
+        let foreign = CertificateAuthority::root(&domain(), names[0], Validity::starting(now, DAY)).unwrap();
+        assert_eq!(check(&[&foreign], &chain), Err(VerifyError::UnknownIssuer));
     }
     let [ours, other] = ["fed.example", "other.example"].map(|name| {
         CertificateAuthority::root(&TrustDomain::parse(name).unwrap(), "root", Validity::starting(now, DAY))

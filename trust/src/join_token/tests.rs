@@ -15,8 +15,8 @@ fn a_token_parses_as_it_prints_and_shows_no_secret() {
     assert!(text.starts_with("sealane-join-v1."));
     assert_eq!(JoinToken::parse(&format!(" {}\n", *text)).unwrap(), token);
     assert_eq!(token.secret_hash(), crate::sha256(token.secret()));
-    let shown = format!("{token:?}");
-    assert!(shown.contains("[secret]") && !shown.contains(&format!("{:?}", token.secret())), "{shown}");
+    let debug = format!("{token:?}");
+    assert!(debug.contains("[secret]") && !debug.contains(&format!("{:?}", token.secret())), "{debug}");
 }
 
 #[test]

@@ -142,8 +142,8 @@ fn key_is_chosen_by_kid_and_algorithm() {
     );
     // The key fixes the algorithm, whatever the token's header says.
     for alg in ["none", "None", "HS256", "RS512", "PS256", "ES512", ""] {
-        let said = Err(JwtError::Algorithm(alg.to_owned()));
-        assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), said);
+        let expected = Err(JwtError::Algorithm(alg.to_owned()));
+        assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), expected);
     }
     assert_eq!(by(json!({"alg": "RS256", "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
     assert_eq!(by(json!({"alg": "ES384", "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
@@ -153,26 +153,27 @@ fn key_is_chosen_by_kid_and_algorithm() {
 fn issuer_subject_and_audience_must_match_exactly() {
     let signer = TestTokenSigner::p256();
     let keys = signer.keys();
-    let said = |changes: &Value, now| verify(&signer.sign(&claims_with(changes)), &keys, now).unwrap_err();
+    let error_for =
+        |changes: &Value, now| verify(&signer.sign(&claims_with(changes)), &keys, now).unwrap_err();
     assert_eq!(
-        said(&json!({"iss": "https://a.example"}), ISSUED_AT),
+        error_for(&json!({"iss": "https://a.example"}), ISSUED_AT),
         JwtError::Issuer("https://a.example".to_owned())
     );
     assert_eq!(
-        said(&json!({"iss": format!("{ISSUER}/")}), ISSUED_AT),
+        error_for(&json!({"iss": format!("{ISSUER}/")}), ISSUED_AT),
         JwtError::Issuer(format!("{ISSUER}/"))
     );
     let other = "system:serviceaccount:shop:cart".to_owned();
     let subject = JwtError::Subject { found: other.clone(), wanted: SUBJECT.to_owned() };
-    assert_eq!(said(&json!({"sub": other}), ISSUED_AT), subject);
+    assert_eq!(error_for(&json!({"sub": other}), ISSUED_AT), subject);
     let audience = |found: &[&str]| JwtError::JwtAudience {
         found: found.iter().map(|s| (*s).to_owned()).collect(),
         wanted: AUDIENCE.to_owned(),
     };
-    assert_eq!(said(&json!({"aud": "other"}), ISSUED_AT), audience(&["other"]));
-    assert_eq!(said(&json!({"aud": []}), ISSUED_AT), audience(&[]));
+    assert_eq!(error_for(&json!({"aud": "other"}), ISSUED_AT), audience(&["other"]));
+    assert_eq!(error_for(&json!({"aud": []}), ISSUED_AT), audience(&[]));
     // The other audience could replay the token here.
-    assert_eq!(said(&json!({"aud": [AUDIENCE, "other"]}), ISSUED_AT), audience(&[AUDIENCE, "other"]));
+    assert_eq!(error_for(&json!({"aud": [AUDIENCE, "other"]}), ISSUED_AT), audience(&[AUDIENCE, "other"]));
     assert!(verify(&signer.sign(&claims_with(&json!({"aud": AUDIENCE}))), &keys, ISSUED_AT).is_ok());
     let whoever = ExpectedClaims { issuer: None, ..expected(ISSUED_AT) };
     let foreign = signer.sign(&claims_with(&json!({"iss": "https://a.example"})));
@@ -237,8 +238,8 @@ fn jwks_is_accepted_whole_or_rejected() {
         {"kty": "RSA", "use": "enc", "n": MODULUS, "e": "AQAB"}, {"kty": "RSA", "alg": "PS256", "n": MODULUS, "e": "AQAB"},
         one.jwk(), wide.jwk(), rsa
     ]);
-    let taken = set(foreign).unwrap();
-    let kinds: Vec<_> = taken.iter().map(|k| (k.kid.as_deref(), k.algorithm, k.key.len())).collect();
+    let parsed = set(foreign).unwrap();
+    let kinds: Vec<_> = parsed.iter().map(|k| (k.kid.as_deref(), k.algorithm, k.key.len())).collect();
     use SignatureAlgorithm::{Es256, Es384, Rs256};
     assert_eq!(kinds, [(Some("k1"), Es256, 65), (Some("k3"), Es384, 97), (Some("r"), Rs256, 270)]);
     assert_eq!(set(json!([])), Err(JwksError::NoUsableKey));
@@ -326,9 +327,9 @@ fn id_token_is_rejected_with_the_first_failed_check() {
     ));
     let long = json!({"aud": "sealane-ui", "exp": ISSUED_AT + 200_000});
     assert!(matches!(refused(signer.sign(&claims_with(&long)), ISSUED_AT), IdTokenError::LongLived(_)));
-    for (header, said) in [(json!({"alg": "none"}), "none"), (json!({"alg": "HS256"}), "HS256")] {
+    for (header, expected) in [(json!({"alg": "none"}), "none"), (json!({"alg": "HS256"}), "HS256")] {
         let error = refused(signer.sign_as(&header, &claims_with(&good)), ISSUED_AT).to_string();
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     assert!(matches!(refused("a.b".to_owned(), ISSUED_AT), IdTokenError::Malformed(_)));
 }

@@ -67,12 +67,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_condition_that_holds_ends_the_wait() {
-        let mut looks = 0;
+        let mut polls = 0;
         let took = until_true("it is so", Duration::from_secs(5), async || {
-            looks += 1;
-            Ok(looks == 3)
+            polls += 1;
+            Ok(polls == 3)
         });
         took.await.unwrap();
-        assert_eq!(looks, 3);
+        assert_eq!(polls, 3);
     }
 }

@@ -102,16 +102,16 @@ pub async fn ciphertext_only(world: &mut DemoEnvironment, console: &mut DemoCons
             http::get_with_marker(address, &marker, Duration::from_secs(5)).await?.json()?;
         ensure!(greeting.marker.as_deref() == Some(&marker), "the response did not echo the marker");
     }
-    for (place, relay) in [("before", before), ("behind", behind)] {
+    for (position, relay) in [("before", before), ("behind", behind)] {
         let seen = relay.search(marker.as_bytes())?;
-        ensure!(!seen.found, "the marker was found {place} west's gateway");
-        ensure!(seen.bytes > 10_000, "only {} bytes were recorded {place} west's gateway", seen.bytes);
+        ensure!(!seen.found, "the marker was found {position} west's gateway");
+        ensure!(seen.bytes > 10_000, "only {} bytes were recorded {position} west's gateway", seen.bytes);
         console.proved(&format!(
-            "{place} the gateway: the requests' marker is not in the {} bytes that were recorded",
+            "{position} the gateway: the requests' marker is not in the {} bytes that were recorded",
             seen.bytes
         ));
         console.measure(
-            &format!("bytes recorded {place} west's gateway / markers"),
+            &format!("bytes recorded {position} west's gateway / markers"),
             format!("{} / 0", seen.bytes),
         );
     }

@@ -82,10 +82,10 @@ async fn assert_server_has_exports(world: &DemoEnvironment, at: usize, services:
     let client = world.federation.client_of(at)?;
     let what = format!("{} has every acknowledged export", server.name);
     wait::until_true(&what, PROPAGATION_TIMEOUT, async || {
-        let known = client.services().await?;
+        let listed = client.services().await?;
         Ok(services
             .iter()
-            .all(|s| known.services.iter().any(|k| format!("{}/{}", k.namespace, k.name) == *s)))
+            .all(|s| listed.services.iter().any(|k| format!("{}/{}", k.namespace, k.name) == *s)))
     })
     .await?;
     Ok(())

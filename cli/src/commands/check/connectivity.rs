@@ -201,14 +201,14 @@ mod tests {
             hint: hint(&hop("connection", None)),
             causes: Vec::new(),
         };
-        let said = text(&report);
-        let lines: Vec<&str> = said.lines().collect();
+        let output = text(&report);
+        let lines: Vec<&str> = output.lines().collect();
         assert_eq!(lines[0], "shop/pay from east, called by spiffe://east.test/ns/shop/sa/web");
         assert_eq!(lines[1], "  ✓ view         there (1.5 ms)");
         assert_eq!(lines[2], "  ✗ connection   there (1.5 ms)");
         assert_eq!(lines[3], "      refused\\u001b[2J");
         assert!(lines[4].contains("firewall"));
-        assert!(said.ends_with("the call did not reach the application"));
+        assert!(output.ends_with("the call did not reach the application"));
         let answered =
             TestCallReport { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..report };
         assert!(text(&answered).ends_with("the call reached the application, which returned an error"));
@@ -224,8 +224,8 @@ mod tests {
         let refused = "west direct e-1: the TLS handshake with there failed: the certificate has expired; \
                        west gateway: the TLS handshake with elsewhere failed: it did not answer in time";
         assert!(hint_for(refused).contains("compare their clocks"));
-        let stranger = "the peer is spiffe://west.test/ns/shop/sa/cart, which is not accepted here";
-        assert!(hint_for(stranger).contains("serviceAccountName"));
+        let wrong_peer = "the peer is spiffe://west.test/ns/shop/sa/cart, which is not accepted here";
+        assert!(hint_for(wrong_peer).contains("serviceAccountName"));
     }
 
     #[test]
@@ -247,7 +247,7 @@ mod tests {
         assert!(advice(&to("north directly"), &causes, &[]).unwrap().contains("firewall"));
         let hops = to("west directly");
         let [service, from, proxy] = ["shop/pay", "east", "a proxy"].map(str::to_owned);
-        let said = text(&TestCallReport {
+        let output = text(&TestCallReport {
             ok: false,
             service,
             from,
@@ -263,6 +263,6 @@ mod tests {
             "",
             "the call did not reach the application",
         ];
-        assert_eq!(said.lines().skip(3).collect::<Vec<_>>(), expected);
+        assert_eq!(output.lines().skip(3).collect::<Vec<_>>(), expected);
     }
 }

@@ -46,8 +46,8 @@ pub(super) async fn groups(client: &StatusClient) -> Vec<CheckGroup> {
         return vec![CheckGroup { name: "certificates", checks }];
     }
     let each = client.context().required_servers().into_iter().map(|server| async move {
-        let asked = client.clone().at(server.clone());
-        let answer = match timeout(SERVER_TIMEOUT, asked.status()).await {
+        let server_client = client.clone().at(server.clone());
+        let answer = match timeout(SERVER_TIMEOUT, server_client.status()).await {
             Ok(answer) => answer.map_err(|error| format!("{error:#}")),
             Err(_) => Err(format!("no answer within {} s", SERVER_TIMEOUT.as_secs())),
         };

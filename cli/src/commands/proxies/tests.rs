@@ -33,11 +33,14 @@ fn found(new: ProxyImages, pods: &[Value]) -> ProxyInventory {
 fn current_images_are_read_from_workloads() {
     let agent = |args: &[&str]| workload_of("StatefulSet", "sealane-agent", "sealane:2", args);
     let read = |items: &[Value]| ProxyImages::of(&json!({"items": items}));
-    let former = workload_of("StatefulSet", "sealane-gateway", "sealane:1", &[]);
+    let legacy = workload_of("StatefulSet", "sealane-gateway", "sealane:1", &[]);
     let gateway = workload_of("Deployment", "sealane-gateway", "sealane:2", &[]);
-    let told = agent(&["agent", "run", "--sidecar-image=sealane:2", "--sidecar-pull-policy=Always"]);
-    assert_eq!(read(&[told, former.clone(), gateway]), Some(images(Some("sealane:2"), Some("sealane:2"))));
-    assert_eq!(read(&[agent(&["agent", "run"]), former]), Some(images(None, Some("sealane:1"))));
+    let configured = agent(&["agent", "run", "--sidecar-image=sealane:2", "--sidecar-pull-policy=Always"]);
+    assert_eq!(
+        read(&[configured, legacy.clone(), gateway]),
+        Some(images(Some("sealane:2"), Some("sealane:2")))
+    );
+    assert_eq!(read(&[agent(&["agent", "run"]), legacy]), Some(images(None, Some("sealane:1"))));
     assert_eq!(read(&[agent(&[])]), Some(images(None, None)));
     assert_eq!(read(&[]), None);
 }

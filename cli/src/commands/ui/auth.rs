@@ -76,9 +76,9 @@ impl UiAuth {
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"));
         }
-        let known = self.has_cookie(&head.headers);
+        let authenticated = self.has_cookie(&head.headers);
         if head.uri.path() == LOGIN_PATH {
-            return match known || self.consume_link(head.uri.query().unwrap_or_default()) {
+            return match authenticated || self.consume_link(head.uri.query().unwrap_or_default()) {
                 true => Ok(UiAccess::Login(format!(
                     "{}={}; Path=/; HttpOnly; SameSite=Strict",
                     self.cookie_name(),
@@ -87,7 +87,7 @@ impl UiAuth {
                 false => Err((StatusCode::FORBIDDEN, "this link was already used: run `sealane ui` again")),
             };
         }
-        if !known {
+        if !authenticated {
             return Err((StatusCode::FORBIDDEN, "open the link that `sealane ui` printed"));
         }
         // Other ports of this machine count as the same site, so requests from their pages would carry the cookie.

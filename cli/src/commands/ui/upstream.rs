@@ -81,8 +81,8 @@ impl UiUpstream {
 }
 
 fn select_headers(all: &HeaderMap, names: &[&'static str]) -> HeaderMap {
-    let known = |name: &&'static str| Some((HeaderName::from_static(name), all.get(*name)?.clone()));
-    names.iter().filter_map(known).collect()
+    let lookup = |name: &&'static str| Some((HeaderName::from_static(name), all.get(*name)?.clone()));
+    names.iter().filter_map(lookup).collect()
 }
 
 fn streamed_response(head: &response::Parts, download: StreamingBody) -> Response<UiBody> {

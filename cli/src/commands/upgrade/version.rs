@@ -42,7 +42,7 @@ impl fmt::Display for ReleaseVersion {
             f.write_str(if at == 0 { "-" } else { "." })?;
             match part {
                 Ok(number) => write!(f, "{number}")?,
-                Err(word) => f.write_str(word)?,
+                Err(identifier) => f.write_str(identifier)?,
             }
         }
         Ok(())

@@ -52,13 +52,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn download_does_not_count_against_deadline() {
-        let mut patience = BootstrapDeadline::begin();
-        patience.within(takes(200)).await.unwrap();
-        patience.download(takes(1700)).await.unwrap();
-        let endless = patience.download(takes(u64::from(u32::MAX))).await.unwrap_err();
+        let mut deadline = BootstrapDeadline::begin();
+        deadline.within(takes(200)).await.unwrap();
+        deadline.download(takes(1700)).await.unwrap();
+        let endless = deadline.download(takes(u64::from(u32::MAX))).await.unwrap_err();
         assert_eq!(endless.to_string(), "the backup did not arrive within 1800 s");
-        patience.within(takes(90)).await.unwrap();
-        let late = patience.within(takes(20)).await.unwrap_err();
+        deadline.within(takes(90)).await.unwrap();
+        let late = deadline.within(takes(20)).await.unwrap_err();
         assert!(late.to_string().starts_with("the disk was not ready within 300 s"), "{late}");
     }
 }

@@ -78,11 +78,11 @@ pub(super) struct SchemaDowngrade;
 /// Decides the action, given the existing CRD if there is one.
 pub(super) fn decide(
     existing: Option<&CrdState>,
-    given: &CrdState,
+    desired: &CrdState,
     mode: CrdInstallMode,
 ) -> Result<CrdAction, SchemaDowngrade> {
     let Some(existing) = existing else { return Ok(CrdAction::Create) };
-    match (existing.is_newer_than(given), existing.is_managed, mode) {
+    match (existing.is_newer_than(desired), existing.is_managed, mode) {
         (_, false, CrdInstallMode::Auto) => Ok(CrdAction::Leave(ForeignCrd)),
         (true, true, CrdInstallMode::Auto) => Ok(CrdAction::Annotate),
         (true, _, CrdInstallMode::Always) => Err(SchemaDowngrade),
@@ -103,9 +103,9 @@ mod tests {
 
     #[test]
     fn foreign_crds_stay_and_no_schema_is_downgraded() {
-        let given = crd("v0.5.2", true);
+        let desired = crd("v0.5.2", true);
         let decided = |existing: Option<CrdState>| {
-            [CrdInstallMode::Auto, CrdInstallMode::Always].map(|m| decide(existing.as_ref(), &given, m))
+            [CrdInstallMode::Auto, CrdInstallMode::Always].map(|m| decide(existing.as_ref(), &desired, m))
         };
         assert_eq!(decided(None), [Ok(CrdAction::Create); 2]);
         for older in ["v0.4.0", "v0.5.2"] {

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 
 #[test]
 fn file_must_hold_one_named_crd() {
-    let taken =
+    let parsed =
         parse_crd("kind: CustomResourceDefinition\nmetadata: {name: a.b}\nspec: {group: b}\n").unwrap();
-    assert_eq!((taken.name.as_str(), &taken.object["spec"]["group"]), ("a.b", &json!("b")));
+    assert_eq!((parsed.name.as_str(), &parsed.object["spec"]["group"]), ("a.b", &json!("b")));
     // The CRD gets the chart's labels, and no others.
     let labels = json!({"app.kubernetes.io/name": "sealane-crds", "app.kubernetes.io/part-of": "sealane"});
-    assert_eq!(taken.object["metadata"], json!({"name": "a.b", "labels": labels, "annotations": {}}));
+    assert_eq!(parsed.object["metadata"], json!({"name": "a.b", "labels": labels, "annotations": {}}));
     for bad in ["kind: Service", "kind: CustomResourceDefinition\nmetadata: {}", "a: b: c"] {
         assert!(parse_crd(bad).is_err(), "{bad}");
     }
@@ -19,12 +19,12 @@ fn file_must_hold_one_named_crd() {
 #[test]
 fn replace_patch_has_resource_version_and_clears_conversion() {
     let metadata = json!({"name": "a.b", "labels": {"l": "1"}, "annotations": {"a": "1"}});
-    let given = json!({"metadata": metadata, "spec": {"group": "b"}});
+    let desired = json!({"metadata": metadata, "spec": {"group": "b"}});
     let expected = json!({
         "metadata": {"resourceVersion": "7", "labels": {"l": "1"}, "annotations": {"a": "1"}},
         "spec": {"group": "b", "conversion": null},
     });
-    assert_eq!(replace_patch(&given, Some("7".to_owned())), expected);
+    assert_eq!(replace_patch(&desired, Some("7".to_owned())), expected);
 }
 
 /// The state of a mock API server with at most one CRD. It refuses writes with another resourceVersion.

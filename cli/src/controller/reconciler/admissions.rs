@@ -61,22 +61,22 @@ impl AdmissionReconciler {
         let all: Vec<AdmissionObject> =
             all.into_iter().map(|admission| admission.without_foreign_status(context.federation())).collect();
         let client = StatusClient::new(context.clone()).consistent(true);
-        let mut known = client.clusters().await?;
+        let mut clusters = client.clusters().await?;
         let mut changed = false;
         self.refused.retain(|name, _| all.iter().any(|admission| admission.name == *name));
         for admission in &all {
-            changed |= self.apply((context, version), admission, &known).await?;
+            changed |= self.apply((context, version), admission, &clusters).await?;
         }
-        for gone in known.added.iter().filter(|a| a.declared && !all.iter().any(|w| w.name == a.name)) {
+        for gone in clusters.added.iter().filter(|a| a.declared && !all.iter().any(|w| w.name == a.name)) {
             end_admission(context, &gone.name).await?;
         }
         if changed {
-            known = client.clusters().await?;
+            clusters = client.clusters().await?;
         }
         let servers = client.servers().await?.servers;
         let servers: Vec<String> = servers.into_iter().filter_map(|server| server.address).collect();
         for admission in &all {
-            self.update_status(context, admission, &known, &servers).await?;
+            self.update_status(context, admission, &clusters, &servers).await?;
         }
         Ok(())
     }
@@ -95,10 +95,10 @@ impl AdmissionReconciler {
         &mut self,
         (context, version): (&AdminContext, u32),
         admission: &AdmissionObject,
-        known: &Clusters,
+        clusters: &Clusters,
     ) -> Result<bool> {
-        let (added, is_member) = find(known, &admission.name);
-        let step = decide(admission, added, is_member, epoch(known));
+        let (added, is_member) = find(clusters, &admission.name);
+        let step = decide(admission, added, is_member, epoch(clusters));
         if step == AdmissionAction::Keep {
             self.refused.remove(&admission.name);
             return Ok(false);
@@ -139,12 +139,12 @@ impl AdmissionReconciler {
         &self,
         context: &AdminContext,
         admission: &AdmissionObject,
-        known: &Clusters,
+        clusters: &Clusters,
         servers: &[String],
     ) -> Result<()> {
         let refused = self.refused.get(&admission.name).map(|refused| refused.why.as_str());
-        let (added, _) = find(known, &admission.name);
-        let draft = accepted_condition(admission, refused, added.is_some(), epoch(known));
+        let (added, _) = find(clusters, &admission.name);
+        let draft = accepted_condition(admission, refused, added.is_some(), epoch(clusters));
         let condition = draft.stamp(&admission.conditions, admission.generation, clock::now());
         let root = context.roots().first().map(|root| RootHash::of(root).to_string());
         let status = json!({
@@ -152,7 +152,7 @@ impl AdmissionReconciler {
             "root": root,
             "servers": servers,
             "trustDomain": added.map(|added| &added.trust_domain),
-            "epoch": epoch(known),
+            "epoch": epoch(clusters),
             "conditions": [condition],
         });
         if status_matches(&admission.status, &status) {
@@ -188,14 +188,14 @@ fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
 }
 
 /// A cluster's admission on the servers, if any, and whether it is a member.
-fn find<'a>(known: &'a Clusters, name: &str) -> (Option<&'a Added>, bool) {
-    let is_member = known.clusters.iter().any(|cluster| cluster.name == name);
-    (known.added.iter().find(|added| added.name == name), is_member)
+fn find<'a>(clusters: &'a Clusters, name: &str) -> (Option<&'a Added>, bool) {
+    let is_member = clusters.clusters.iter().any(|cluster| cluster.name == name);
+    (clusters.added.iter().find(|added| added.name == name), is_member)
 }
 
 /// The generation of the servers' revisions, which changes when they are restored from a backup.
-fn epoch(known: &Clusters) -> &str {
-    let revision = known.freshness.revision.as_str();
+fn epoch(clusters: &Clusters) -> &str {
+    let revision = clusters.freshness.revision.as_str();
     revision.split_once('.').map_or(revision, |(generation, _)| generation)
 }
 

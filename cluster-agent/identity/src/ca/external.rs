@@ -68,14 +68,14 @@ impl ExternalCaDir {
     pub fn read(
         &self,
         domain: &TrustDomain,
-        known: Option<&CertificateDer<'static>>,
+        current: Option<&CertificateDer<'static>>,
     ) -> Result<Option<CertificateAuthority>, ExternalCaError> {
         let (path, key_path) = (self.0.join(CERTIFICATE_FILE), self.0.join(KEY_FILE));
         let text = file::read(&path, MAX_FILE_BYTES)?;
         let own = pem::certificates(&text)
             .map_err(|e| ExternalCaError::Certificate(path.clone(), e))?
             .swap_remove(0);
-        if known == Some(&own) {
+        if current == Some(&own) {
             return Ok(None);
         }
         let key = PrivateKey::from_pem(&file::read_private(&key_path, MAX_FILE_BYTES)?);

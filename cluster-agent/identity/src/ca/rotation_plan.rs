@@ -117,10 +117,10 @@ impl fmt::Display for RotationBlocker {
 /// Joins the first names and appends how many more there are.
 #[must_use]
 pub fn truncated_list(names: &[String]) -> String {
-    let shown = names.iter().take(MAX_LISTED_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let listed = names.iter().take(MAX_LISTED_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(MAX_LISTED_NAMES) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
+        0 => listed,
+        more => format!("{listed} and {more} more"),
     }
 }
 

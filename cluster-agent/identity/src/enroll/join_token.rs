@@ -109,16 +109,18 @@ mod tests {
     fn token_file_is_reread_and_errors_name_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("token");
-        let given = JoinTokenSource::File(path.clone());
-        assert!(matches!(given.read(), Err(EnrollError::File(error)) if error.is_missing()));
+        let source = JoinTokenSource::File(path.clone());
+        assert!(matches!(source.read(), Err(EnrollError::File(error)) if error.is_missing()));
         for _ in 0..2 {
             let token = token(TokenKind::Cluster);
             file::write(&path, token.to_text().as_bytes(), FileAccess::Private).unwrap();
-            assert_eq!(given.read().unwrap(), token);
+            assert_eq!(source.read().unwrap(), token);
         }
         file::write(&path, token(TokenKind::Server).to_text().as_bytes(), FileAccess::Private).unwrap();
-        let said = given.read().unwrap_err().to_string();
-        assert!(said.starts_with(&format!("{}: the join token is for a federation server", path.display())));
-        assert!(given.may_change() && given.advice().ends_with("/token"));
+        let message = source.read().unwrap_err().to_string();
+        assert!(
+            message.starts_with(&format!("{}: the join token is for a federation server", path.display()))
+        );
+        assert!(source.may_change() && source.advice().ends_with("/token"));
     }
 }

@@ -144,9 +144,9 @@ impl CredentialRenewer {
         let (cluster, end) = (&self.stored.membership.cluster, self.store.identity().current().not_after);
         let standing = CertificateStanding::of(cluster, end, clock::now(), &rejoin);
         if watch_ext::send_if_changed(&self.standing, standing.clone())
-            && let CertificateStanding::NeedsOperator(said) = standing
+            && let CertificateStanding::NeedsOperator(message) = standing
         {
-            tracing::error!("{said}");
+            tracing::error!("{message}");
         }
     }
 
@@ -164,7 +164,7 @@ impl CredentialRenewer {
             CertificateStanding::NeedsOperator(_) => {
                 tracing::debug!(%error, "cannot renew the agent's certificate")
             }
-            CertificateStanding::Expired(said) => tracing::warn!(%error, "{said}"),
+            CertificateStanding::Expired(message) => tracing::warn!(%error, "{message}"),
             CertificateStanding::Valid => {
                 let expires = rfc3339(self.store.identity().current().not_after);
                 tracing::warn!(%error, expires, "cannot renew the agent's certificate");
@@ -222,9 +222,9 @@ impl CredentialRenewer {
             true => self.join_again(join_key).await?,
             false => self.renew(join_key, readmission).await?,
         };
-        let kept = self.key_store.save_credentials(Some(&self.stored), credentials).await?;
+        let saved = self.key_store.save_credentials(Some(&self.stored), credentials).await?;
         *join_key = None;
-        self.activate(kept)
+        self.activate(saved)
     }
 
     /// Tries readmission before renewing an expired certificate: an operator who created a token for this member wants its

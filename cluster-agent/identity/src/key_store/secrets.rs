@@ -142,8 +142,9 @@ impl SecretKeyStore {
             .update::<SecretError>(IDENTITY_SECRET, "Opaque", |contents| {
                 // Keep another replica's credentials. They are as good, and overwriting them would make the replicas
                 // alternate forever.
-                let known = |there: &ByteString| expected.as_ref().is_some_and(|e| e.as_slice() == there.0);
-                if !contents.get(AGENT_PEM_ENTRY).is_none_or(known) {
+                let is_expected =
+                    |there: &ByteString| expected.as_ref().is_some_and(|e| e.as_slice() == there.0);
+                if !contents.get(AGENT_PEM_ENTRY).is_none_or(is_expected) {
                     return Ok(false);
                 }
                 contents.remove(JOINING_KEY_ENTRY);
@@ -192,9 +193,9 @@ impl SecretKeyStore {
         ca(&contents, domain)
     }
 
-    pub(super) async fn poll_roots(&self, known: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
+    pub(super) async fn poll_roots(&self, current: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
         let contents = self.get(CA_SECRET).await?.map(data_of).unwrap_or_default();
-        let roots = roots(&contents)?.filter(|roots| roots.edition() != known.edition());
+        let roots = roots(&contents)?.filter(|roots| roots.edition() != current.edition());
         let request = contents.get(ROTATION_REQUEST_ENTRY).map(|text| serde_json::from_slice(&text.0));
         let request =
             request.transpose().map_err(|e| damaged(CA_SECRET, &format!("{ROTATION_REQUEST_ENTRY}: {e}")))?;

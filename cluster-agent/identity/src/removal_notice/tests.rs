@@ -82,14 +82,14 @@ fn server_signed_goodbye_for_this_member_is_valid() {
 
 #[test]
 fn forged_unsigned_stale_or_misaddressed_goodbye_is_rejected() {
-    let (federation, stranger) = (TestFederationCa::new(), TestFederationCa::new());
+    let (federation, foreign) = (TestFederationCa::new(), TestFederationCa::new());
     let server = federation.server();
     let refused = |goodbye: &wire::Goodbye| federation.check(goodbye).unwrap_err().to_string();
     let other = |id: u64, federation: &str| {
         format!("it is for cluster east with the id {id} of federation {federation}")
     };
 
-    let forged = stranger.sign_goodbye(&stranger.server(), |_| {});
+    let forged = foreign.sign_goodbye(&foreign.server(), |_| {});
     assert_eq!(refused(&forged), "the peer's certificate is not signed by a root that is trusted here");
     let unsigned = wire::Goodbye { signature: Vec::new(), ..federation.sign_goodbye(&server, |_| {}) };
     assert_eq!(refused(&unsigned), "the signature does not match the statement");

@@ -170,8 +170,8 @@ pub(crate) mod tests {
             ),
         ];
         for (refused, expected) in refused {
-            let said = refused.unwrap_err();
-            assert!(said.contains(expected), "{said}");
+            let message = refused.unwrap_err();
+            assert!(message.contains(expected), "{message}");
         }
     }
 
@@ -194,8 +194,8 @@ pub(crate) mod tests {
             (status(&[("/user/extra", json!({}))]), "does not report which pod"),
         ];
         for (refused, expected) in refused {
-            let said = refused.unwrap_err();
-            assert!(said.contains(expected), "{said}");
+            let message = refused.unwrap_err();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

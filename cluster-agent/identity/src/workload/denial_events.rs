@@ -93,22 +93,22 @@ mod tests {
     #[test]
     fn refusal_is_reported_hourly_and_transient_one_only_if_it_persists() {
         let (mut lately, begin) = (RecentRefusals::default(), Instant::now());
-        let mut told = |denial: &AttestationError, seconds: [u64; 4]| {
+        let mut reports = |denial: &AttestationError, seconds: [u64; 4]| {
             seconds.map(|second| lately.should_report(denial, begin + Duration::from_secs(second)))
         };
         let stolen = AttestationError::Refused("it came from another address".to_owned());
-        assert_eq!(told(&stolen, [0, 1, 3599, 3600]), [true, false, false, true]);
+        assert_eq!(reports(&stolen, [0, 1, 3599, 3600]), [true, false, false, true]);
         let new = AttestationError::Unavailable("the agent knows no such pod".to_owned());
-        assert_eq!(told(&new, [4000, 4009, 4010, 4020]), [false, false, true, false]);
-        assert_eq!(told(&new, [8000, 8060, 8069, 8070]), [false, false, false, true]);
+        assert_eq!(reports(&new, [4000, 4009, 4010, 4020]), [false, false, true, false]);
+        assert_eq!(reports(&new, [8000, 8060, 8069, 8070]), [false, false, false, true]);
     }
 
     #[test]
     fn many_distinct_refusals_are_bounded_in_memory_and_events() {
         let (mut lately, now) = (RecentRefusals::default(), Instant::now());
-        let told = (0..2 * MAX_TRACKED_REASONS)
+        let reported = (0..2 * MAX_TRACKED_REASONS)
             .filter(|n| lately.should_report(&AttestationError::Refused(n.to_string()), now))
             .count();
-        assert_eq!((told, lately.0.len()), (MAX_TRACKED_REASONS, MAX_TRACKED_REASONS));
+        assert_eq!((reported, lately.0.len()), (MAX_TRACKED_REASONS, MAX_TRACKED_REASONS));
     }
 }

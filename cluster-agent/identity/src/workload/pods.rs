@@ -263,11 +263,11 @@ fn check_source_address(
         )));
     }
     if !pod.ips.contains(&from) {
-        let known: Vec<String> = pod.ips.iter().map(ToString::to_string).collect();
+        let pod_ips: Vec<String> = pod.ips.iter().map(ToString::to_string).collect();
         return Err(AttestationError::Refused(format!(
             "the ServiceAccount token of the pod {key} came from {from}, but the pod has the address {}. The proxy must reach the \
              agent without address translation",
-            known.join(" and ")
+            pod_ips.join(" and ")
         )));
     }
     Ok(())
@@ -316,9 +316,10 @@ mod tests {
             index.apply(pod(change));
             check_source_address(&index, &cart(), address.parse().unwrap())
         };
-        let refused = |said: Result<(), AttestationError>| matches!(said, Err(AttestationError::Refused(_)));
+        let refused =
+            |result: Result<(), AttestationError>| matches!(result, Err(AttestationError::Refused(_)));
         let later =
-            |said: Result<(), AttestationError>| matches!(said, Err(AttestationError::Unavailable(_)));
+            |result: Result<(), AttestationError>| matches!(result, Err(AttestationError::Unavailable(_)));
         assert_eq!(from("10.0.0.1", |_| ()), Ok(()));
         assert_eq!(from("fd00::1", |_| ()), Ok(()));
         assert!(refused(from("10.0.0.2", |_| ())));
@@ -426,9 +427,9 @@ mod tests {
         assert_eq!(pods.check_source_address(&cart(), "10.0.0.1".parse().unwrap()), Ok(()));
 
         index.write().unwrap().apply(IndexChange::Remove(IndexedObjectKey::Pod(key())));
-        let Err(AttestationError::Refused(said)) = pods.check_renewal(&id("cart"), &uid) else {
+        let Err(AttestationError::Refused(message)) = pods.check_renewal(&id("cart"), &uid) else {
             panic!("it is renewed")
         };
-        assert!(said.contains("was deleted or has ended"), "{said}");
+        assert!(message.contains("was deleted or has ended"), "{message}");
     }
 }

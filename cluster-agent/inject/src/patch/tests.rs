@@ -147,8 +147,8 @@ fn reinvocation_rewrites_probes_of_added_containers() {
     assert_eq!(done["spec"]["containers"][1]["readinessProbe"], led("app/readiness"));
     assert_eq!(done["spec"]["containers"][1]["livenessProbe"], json!({"httpGet": {"port": 9090}}));
     let (before, after) = (args(&first, 1), args(&done, 1));
-    let (known, probes) = after.split_at(after.len() - 3);
-    assert_eq!(known, &before[..before.len() - 1]);
+    let (existing, probes) = after.split_at(after.len() - 3);
+    assert_eq!(existing, &before[..before.len() - 1]);
     let expected = [
         r#"--app-probe=early/startup={"grpc":{"port":83}}"#,
         r#"--app-probe=added/liveness={"httpGet":{"path":"/up","port":82}}"#,
@@ -173,8 +173,8 @@ fn reinvocation_disables_capture_if_kubelet_must_reach_added_container() {
             .unwrap()
             .contains("whatever its AccessPolicy says")
     );
-    let told = done["spec"]["initContainers"].to_string();
-    assert!(!told.contains("inbound-") && !told.contains("--capture-inbound"), "{told}");
+    let containers = done["spec"]["initContainers"].to_string();
+    assert!(!containers.contains("inbound-") && !containers.contains("--capture-inbound"), "{containers}");
     assert_eq!(args(&done, 1).last(), args(&later, 1).last(), "the sidecar answers the probes that it has");
     assert_eq!(reinvocation_patch(&done), (vec![], None));
 

@@ -255,14 +255,14 @@ mod tests {
     #[test]
     fn renewed_lease_keeps_acquire_time_and_transitions() {
         let micros = |text: &str| MicroTime(text.parse().unwrap());
-        let taken = "2026-11-21T10:00:00.123456Z";
+        let acquired_at = "2026-11-21T10:00:00.123456Z";
         let spec = |lease: &Lease| lease.spec.clone().unwrap();
-        let renewed = lease(Some("a"), 2, Some(taken.parse().unwrap()), Some("7".to_owned()));
+        let renewed = lease(Some("a"), 2, Some(acquired_at.parse().unwrap()), Some("7".to_owned()));
         let expected = LeaseSpec {
             holder_identity: Some("a".to_owned()),
             lease_duration_seconds: Some(10),
             lease_transitions: Some(2),
-            acquire_time: Some(micros(taken)),
+            acquire_time: Some(micros(acquired_at)),
             renew_time: spec(&renewed).renew_time,
             ..LeaseSpec::default()
         };
@@ -277,6 +277,6 @@ mod tests {
             ..ObjectMeta::default()
         };
         let read = record(Lease { metadata, spec: Some(expected) }).unwrap();
-        assert_eq!((read.acquired, read.transitions), (Some(taken.parse().unwrap()), 2));
+        assert_eq!((read.acquired, read.transitions), (Some(acquired_at.parse().unwrap()), 2));
     }
 }

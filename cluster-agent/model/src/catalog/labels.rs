@@ -27,7 +27,7 @@ pub(super) enum MetadataField {
 /// budget.
 pub(super) fn filter_exported(
     field: MetadataField,
-    given: &BTreeMap<String, String>,
+    input: &BTreeMap<String, String>,
     bytes_left: &mut usize,
     diagnostics: &mut ExportDiagnostics,
 ) -> BTreeMap<String, String> {
@@ -35,13 +35,13 @@ pub(super) fn filter_exported(
         MetadataField::Labels => "exportedLabels",
         MetadataField::Annotations => "exportedAnnotations",
     };
-    let mut kept = BTreeMap::new();
-    for (key, value) in given {
+    let mut accepted = BTreeMap::new();
+    for (key, value) in input {
         match metadata_error(field, key, value) {
             None => match bytes_left.checked_sub(key.len() + value.len()) {
                 Some(rest) => {
                     *bytes_left = rest;
-                    kept.insert(key.clone(), value.clone());
+                    accepted.insert(key.clone(), value.clone());
                 }
                 None => diagnostics.errors.push(format!(
                     "spec.{name}: {key} is left out, because all exported labels and annotations together may have only \
@@ -54,7 +54,7 @@ pub(super) fn filter_exported(
             Some(flaw) => diagnostics.errors.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
         }
     }
-    kept
+    accepted
 }
 
 /// Why this label may not be set on a managed object; `None` if it may.
@@ -189,11 +189,11 @@ mod tests {
     /// The diagnostic for a key and its value.
     fn diagnostic_for(field: MetadataField, key: &str, value: &str) -> Option<String> {
         let mut diagnostics = ExportDiagnostics::default();
-        let given = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-        let kept = filter_exported(field, &given, &mut { MAX_METADATA_BYTES }, &mut diagnostics);
-        let said = diagnostics.errors.pop().or(diagnostics.notes.pop());
-        assert_eq!(kept == given, said.is_none(), "{key}={value}");
-        said
+        let input = BTreeMap::from([(key.to_owned(), value.to_owned())]);
+        let accepted = filter_exported(field, &input, &mut { MAX_METADATA_BYTES }, &mut diagnostics);
+        let message = diagnostics.errors.pop().or(diagnostics.notes.pop());
+        assert_eq!(accepted == input, message.is_none(), "{key}={value}");
+        message
     }
 
     #[test]
@@ -240,11 +240,11 @@ mod tests {
 
     #[test]
     fn oversized_metadata_is_dropped_without_affecting_the_rest() {
-        let given: BTreeMap<String, String> =
+        let input: BTreeMap<String, String> =
             [("a", 10), ("b", 90), ("c", 20)].map(|(key, size)| (key.to_owned(), "x".repeat(size))).into();
         let (mut diagnostics, mut bytes_left) = (ExportDiagnostics::default(), 40);
-        let kept = filter_exported(MetadataField::Annotations, &given, &mut bytes_left, &mut diagnostics);
-        assert!(kept.keys().eq(["a", "c"]) && bytes_left == 8, "{kept:?}");
+        let accepted = filter_exported(MetadataField::Annotations, &input, &mut bytes_left, &mut diagnostics);
+        assert!(accepted.keys().eq(["a", "c"]) && bytes_left == 8, "{accepted:?}");
         let reason = "because all exported labels and annotations together may have only 64 KiB";
         assert_eq!(diagnostics.errors, [format!("spec.exportedAnnotations: b is left out, {reason}")]);
         assert_eq!(sealane_core::state::CatalogLimits::default().label_bytes as usize, MAX_METADATA_BYTES);

@@ -83,8 +83,8 @@ fn invalid_app_protocol_is_dropped_and_reported() {
     cluster.put(IndexedObject::Export(key.clone(), ServiceExport::default()));
     let shard = &cluster.catalog.shards[&key];
     let ports = &shard.export.spec.as_ref().unwrap().ports;
-    let said: Vec<_> = ports.iter().map(|port| port.app_protocol.as_deref()).collect();
-    assert_eq!(said, [Some("kubernetes.io/h2c"), None]);
+    let protocols: Vec<_> = ports.iter().map(|port| port.app_protocol.as_deref()).collect();
+    assert_eq!(protocols, [Some("kubernetes.io/h2c"), None]);
     let note = "spec.ports: the appProtocol \"my protocol\" of port 81 is not valid, so it is left out";
     assert_eq!(shard.notes, [note]);
 }
@@ -108,8 +108,8 @@ fn errors_in_service_objects_are_reported_with_the_export() {
     let marks = [("helm.sh/chart", "web-1"), ("sealane.dev/x", "b")];
     let labels = marks.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     cluster.put(IndexedObject::Export(key(), ServiceExport { labels, ..ServiceExport::default() }));
-    let tell = |cluster: &mut CatalogTestCluster, said: &[(ServiceKey, String)]| {
-        let touched = cluster.index.set_service_errors(said.iter().cloned().collect());
+    let tell = |cluster: &mut CatalogTestCluster, errors: &[(ServiceKey, String)]| {
+        let touched = cluster.index.set_service_errors(errors.iter().cloned().collect());
         cluster.catalog.update(&cluster.index, &own(), &touched)
     };
     let bad = [(key(), "an address is none".to_owned())];
@@ -343,10 +343,14 @@ fn export_is_truncated_to_server_limits() {
         (shard.export.spec.as_ref().unwrap().ports.len(), shard.backends.len(), unready),
         (100, 1_000, 2)
     );
-    let told = ["only 100 of its 102 ports are exported: no service may have more"]
+    let expected = ["only 100 of its 102 ports are exported: no service may have more"]
         .into_iter()
         .chain(["only 1000 of its 1003 endpoints are exported: no service may have more"]);
-    assert!(told.into_iter().all(|said| shard.notes.iter().any(|note| note == said)), "{:?}", shard.notes);
+    assert!(
+        expected.into_iter().all(|said| shard.notes.iter().any(|note| note == said)),
+        "{:?}",
+        shard.notes
+    );
 }
 
 #[test]
@@ -398,13 +402,13 @@ fn zone_and_region_come_from_the_same_source() {
     let locality = |(region, zone): (&str, &str)| Locality { region: name(region), zone: name(zone) };
     for (node, zone, own_place, expected) in table {
         let mut index = ClusterIndex::default();
-        let given = SliceEndpoint { zone: name(zone), ..endpoint("10.1.0.1", Some("web-0")) };
+        let slice_endpoint = SliceEndpoint { zone: name(zone), ..endpoint("10.1.0.1", Some("web-0")) };
         let node = NodeInfo { region: name(node.0), zone: name(node.1), ..NodeInfo::default() };
         let own = LocalCluster { locality: locality(own_place), ..own() };
         let parts = [
             facts(ServiceKind::ClusterIp),
             export(),
-            slice(vec![given]),
+            slice(vec![slice_endpoint]),
             pod(Some("6b1f")),
             IndexedObject::Node("n1".to_owned(), node.clone()),
         ];

@@ -171,9 +171,9 @@ mod tests {
             shard.backends.values_mut().for_each(|backend| backend.endpoint.stray = true);
             let ViewItem::Export(mut status) = testing::exported("shop/cart", &["west"]) else { panic!() };
             Arc::make_mut(&mut status).strict = strict;
-            let held = testing::held(1, vec![ViewItem::Export(status.clone())]);
+            let cached = testing::held(1, vec![ViewItem::Export(status.clone())]);
             let mut world =
-                testing::ConfigTestState::new(held, testing::catalog(&[("shop/cart", shard.clone())]));
+                testing::ConfigTestState::new(cached, testing::catalog(&[("shop/cart", shard.clone())]));
             let mut common = world.build(&SharedProxyConfig::default());
             let mut own = TrustedPeer::clone(&common.peers[&testing::own().cluster]);
             let address = GatewayAddress { host: GatewayHost::Ip([10, 9, 0, 1].into()), port: 15443 };

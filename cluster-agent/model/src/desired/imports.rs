@@ -130,9 +130,9 @@ mod tests {
             TRAFFIC_POLICY_ANNOTATION,
         ];
         let exported = exported.map(|key| (key.to_owned(), "x".to_owned())).into();
-        let kept = importable_metadata(&exported);
+        let imported = importable_metadata(&exported);
         assert_eq!(
-            kept.keys().collect::<Vec<_>>(),
+            imported.keys().collect::<Vec<_>>(),
             ["app.kubernetes.io/name", TRAFFIC_POLICY_ANNOTATION, "team"]
         );
     }

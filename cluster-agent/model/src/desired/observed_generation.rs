@@ -46,7 +46,7 @@ impl AcknowledgedExports {
         let mut changed = false;
         for service in shared_map::changed(&self.shards, shards) {
             let edition = shards.get(service).map(|shard| ExportVersion::of(shard));
-            if self.editions.get(service).map(|(known, _)| *known) != edition {
+            if self.editions.get(service).map(|(current, _)| *current) != edition {
                 match edition {
                     Some(edition) => self.editions.insert(service.clone(), (edition, revision)),
                     None => self.editions.remove(service),
@@ -104,26 +104,26 @@ mod tests {
     fn version_is_confirmed_once_acknowledged_and_view_catches_up() {
         let (web, cart): (ServiceKey, ServiceKey) = (name("shop/web"), name("shop/cart"));
         let first = catalog(&[("shop/web", shard(&["web-0"])), ("shop/cart", shard(&["cart-0"]))]);
-        let (mut said, mut confirmed) = (AcknowledgedExports::default(), ConfirmedExports::default());
-        assert!(said.update(&first.shards, at(7)));
-        assert_eq!(confirmed.update(&said, at(6)), ExportVersions::new());
-        assert_eq!(confirmed.update(&said, at(7)), ExportVersion::all(&first.shards));
+        let (mut acknowledged, mut confirmed) = (AcknowledgedExports::default(), ConfirmedExports::default());
+        assert!(acknowledged.update(&first.shards, at(7)));
+        assert_eq!(confirmed.update(&acknowledged, at(6)), ExportVersions::new());
+        assert_eq!(confirmed.update(&acknowledged, at(7)), ExportVersion::all(&first.shards));
 
         let mut second = first.shards.clone();
         shared_map::set(&mut second, &web, Some(shard(&["web-1"])));
-        assert!(!said.update(&second, at(8)), "endpoints are no edition");
+        assert!(!acknowledged.update(&second, at(8)), "endpoints are no edition");
         shared_map::set(&mut second, &web, Some(ExportShard { generation: Some(4), ..shard(&["web-1"]) }));
-        assert!(said.update(&second, at(9)) && !said.update(&second, at(10)));
+        assert!(acknowledged.update(&second, at(9)) && !acknowledged.update(&second, at(10)));
         let mut rest = ExportVersion::all(&first.shards);
         rest.remove(&web);
-        assert_eq!(confirmed.update(&said, at(8)), rest, "the other one's is not put in doubt");
-        assert_eq!(confirmed.update(&said, at(9)), ExportVersion::all(&second));
+        assert_eq!(confirmed.update(&acknowledged, at(8)), rest, "the other one's is not put in doubt");
+        assert_eq!(confirmed.update(&acknowledged, at(9)), ExportVersion::all(&second));
 
         let mut third = second.clone();
         third.remove(&cart);
-        said.update(&third, at(11));
+        acknowledged.update(&third, at(11));
         assert_eq!(
-            confirmed.update(&said, at(9)),
+            confirmed.update(&acknowledged, at(9)),
             ExportVersion::all(&third),
             "what is gone is not waited for"
         );

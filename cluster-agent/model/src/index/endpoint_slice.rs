@@ -140,25 +140,25 @@ fn is_misspelt(label: &str) -> bool {
 }
 
 /// Skips a port without a number: it means "all ports", which a proxy cannot dial.
-fn port(at: usize, given: discovery_v1::EndpointPort) -> Result<Option<SlicePort>, FieldError> {
+fn port(at: usize, raw: discovery_v1::EndpointPort) -> Result<Option<SlicePort>, FieldError> {
     let field = |f: &str| format!("ports[{at}].{f}");
-    let Some(number) = given.port else { return Ok(None) };
+    let Some(number) = raw.port else { return Ok(None) };
     Ok(Some(SlicePort {
-        name: PortName::parse(given.name.as_deref().unwrap_or_default())
+        name: PortName::parse(raw.name.as_deref().unwrap_or_default())
             .map_err(|e| FieldError::new(field("name"), e))?,
-        protocol: protocol(|| field("protocol"), given.protocol.as_deref())?,
+        protocol: protocol(|| field("protocol"), raw.protocol.as_deref())?,
         port: port_number(|| field("port"), number)?,
     }))
 }
 
 fn endpoint(
     at: usize,
-    given: discovery_v1::Endpoint,
+    raw: discovery_v1::Endpoint,
     (namespace, family): (&Namespace, IpFamily),
     field_errors: &mut FieldErrors,
 ) -> Result<SliceEndpoint, FieldError> {
     let field = |f: &str| format!("endpoints[{at}].{f}");
-    let addresses = collect_valid(given.addresses, field_errors, |position, text, _| {
+    let addresses = collect_valid(raw.addresses, field_errors, |position, text, _| {
         address(&text, family)
             .map_err(|reason| FieldError::new(field(&format!("addresses[{position}]")), reason))
     });
@@ -167,19 +167,19 @@ fn endpoint(
     // These errors do not make the endpoint unreachable, so keep it.
     let mut record_error =
         |name: &str, flaw: NameError| field_errors.push(FieldError::new(field(name), flaw));
-    let pod = given
+    let pod = raw
         .target_ref
         .and_then(|named| pod(namespace, named).map_err(|e| record_error("targetRef.namespace", e)).ok()?);
-    let hostname = given.hostname.filter(|text| !text.is_empty());
+    let hostname = raw.hostname.filter(|text| !text.is_empty());
     let hostname =
         hostname.and_then(|text| Hostname::parse(&text).map_err(|e| record_error("hostname", e)).ok());
-    let zone = given.zone.filter(|text| !text.is_empty());
+    let zone = raw.zone.filter(|text| !text.is_empty());
     let zone = zone.and_then(|text| TopologyName::parse(&text).map_err(|e| record_error("zone", e)).ok());
-    let conditions = given.conditions.unwrap_or_default();
+    let conditions = raw.conditions.unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
     let terminating = conditions.terminating == Some(true);
     let draining = !ready && conditions.serving == Some(true) && terminating;
-    let node = given.node_name.filter(|text| !text.is_empty());
+    let node = raw.node_name.filter(|text| !text.is_empty());
     Ok(SliceEndpoint { address, ready, draining, terminating, hostname, node, zone, pod })
 }
 
@@ -258,9 +258,9 @@ mod tests {
             SliceInfo::reduce(serde_json::from_value(object).unwrap(), &mut FieldErrors::new())
         };
         for label in ["kubernetes.io/service_name", "kubernetes.io/serviceName"] {
-            let said = reduced(label).unwrap_err().to_string();
+            let message = reduced(label).unwrap_err().to_string();
             let reason = "Kubernetes has no such label: write kubernetes.io/service-name";
-            assert_eq!(said, format!("metadata.labels[{label}]: {reason}"));
+            assert_eq!(message, format!("metadata.labels[{label}]: {reason}"));
         }
         for label in ["app", "multicluster.kubernetes.io/service-name"] {
             assert_eq!(reduced(label), Ok(None));
@@ -270,8 +270,8 @@ mod tests {
     #[test]
     fn an_ipv4_address_is_none_of_the_other_family() {
         assert!(address("fd00::1", IpFamily::V6).is_ok());
-        let said = address("::ffff:10.0.0.1", IpFamily::V6).unwrap_err();
-        assert!(said.contains("write 10.0.0.1"), "{said}");
+        let message = address("::ffff:10.0.0.1", IpFamily::V6).unwrap_err();
+        assert!(message.contains("write 10.0.0.1"), "{message}");
     }
 
     #[test]
@@ -310,9 +310,9 @@ mod tests {
             (json!({ "ready": false, "serving": true, "terminating": false }), [false, false]),
         ];
         for (conditions, expected) in conditions {
-            let given = json!({ "addresses": ["10.0.0.1"], "conditions": conditions });
-            let given = serde_json::from_value(given).unwrap();
-            let found = endpoint(0, given, (&shop, IpFamily::V4), &mut FieldErrors::new()).unwrap();
+            let raw = json!({ "addresses": ["10.0.0.1"], "conditions": conditions });
+            let raw = serde_json::from_value(raw).unwrap();
+            let found = endpoint(0, raw, (&shop, IpFamily::V4), &mut FieldErrors::new()).unwrap();
             assert_eq!([found.ready, found.draining], expected, "{conditions}");
         }
     }

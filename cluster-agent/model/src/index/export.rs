@@ -83,10 +83,10 @@ impl ServiceExport {
         let traffic = annotations.get(TRAFFIC_POLICY_ANNOTATION).and_then(|text| traffic(text, &mut notes));
         let without_sessions =
             annotations.get(SESSIONS_ANNOTATION).is_some_and(|text| is_off(text, &mut notes));
-        let known = [IMPORTERS_ANNOTATION, TRAFFIC_POLICY_ANNOTATION, SESSIONS_ANNOTATION];
+        let supported = [IMPORTERS_ANNOTATION, TRAFFIC_POLICY_ANNOTATION, SESSIONS_ANNOTATION];
         for name in annotations
             .keys()
-            .filter(|name| name.starts_with(ANNOTATION_PREFIX) && !known.contains(&name.as_str()))
+            .filter(|name| name.starts_with(ANNOTATION_PREFIX) && !supported.contains(&name.as_str()))
         {
             let mut note = format!("metadata.annotations[{name}]: Sealane does not know this annotation");
             if importers.is_none() && name.starts_with(IMPORTERS_TYPO_PREFIX) {
@@ -219,9 +219,9 @@ mod tests {
         assert_eq!(importers(Some("")), (named(&[]), vec![]));
         let rule =
             "must have 1 to 63 characters, only a-z, 0-9 and '-', and begin and end with a letter or digit";
-        let note = |said: &str| {
+        let note = |detail: &str| {
             vec![format!(
-                "metadata.annotations[sealane.dev/importers]: invalid cluster name {said}; such a name \
+                "metadata.annotations[sealane.dev/importers]: invalid cluster name {detail}; such a name \
                  matches no cluster"
             )]
         };

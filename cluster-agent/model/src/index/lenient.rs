@@ -195,8 +195,8 @@ fn drop_invalid_items<T: DeserializeOwned>(object: &mut Value, list: &str, dropp
         })
         .collect();
     if item_errors.iter().any(Option::is_none) {
-        let mut kept = item_errors.iter().map(Option::is_none);
-        items.retain(|_| kept.next().unwrap_or(true));
+        let mut is_valid = item_errors.iter().map(Option::is_none);
+        items.retain(|_| is_valid.next().unwrap_or(true));
         let indices =
             item_errors.iter().enumerate().filter(|(_, item_errors)| item_errors.is_none()).map(|(at, _)| at);
         dropped.original_indices.insert(field(list), indices.collect());

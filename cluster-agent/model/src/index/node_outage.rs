@@ -41,16 +41,17 @@ impl ClusterIndex {
         let OutageSnapshot(Some(before)) = std::mem::take(&mut self.outage) else {
             return AffectedKeys::default();
         };
-        let kept = self.marked_unready().filter(|(pod, _)| !before.contains(pod));
-        let services = kept.map(|(_, service)| service).collect();
+        let retained = self.marked_unready().filter(|(pod, _)| !before.contains(pod));
+        let services = retained.map(|(_, service)| service).collect();
         AffectedKeys { services, ..AffectedKeys::default() }
     }
 
     /// Whether an endpoint with this pod is ready.
     #[must_use]
     pub fn is_ready(&self, endpoint: &SliceEndpoint, pod: Option<(&PodKey, &PodInfo)>) -> bool {
-        let kept = |before: &BTreeSet<PodKey>| pod.is_some_and(|(key, p)| p.ready && !before.contains(key));
-        endpoint.ready || self.outage.0.as_ref().is_some_and(kept)
+        let is_retained =
+            |before: &BTreeSet<PodKey>| pod.is_some_and(|(key, p)| p.ready && !before.contains(key));
+        endpoint.ready || self.outage.0.as_ref().is_some_and(is_retained)
     }
 
     /// The pods that their kubelet reports as ready but a slice does not, each with that slice's service.

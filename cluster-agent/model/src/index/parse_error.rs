@@ -74,8 +74,11 @@ mod tests {
             (json!({"port": [80]}), "must be a whole number, and is a list"),
             (json!("80"), "must be an object with fields (ServicePort), and is the text \"80\""),
         ];
-        for (port, said) in table {
-            assert_eq!(describe_parse_error(&serde_json::from_value::<ServicePort>(port).unwrap_err()), said);
+        for (port, expected) in table {
+            assert_eq!(
+                describe_parse_error(&serde_json::from_value::<ServicePort>(port).unwrap_err()),
+                expected
+            );
         }
     }
 }

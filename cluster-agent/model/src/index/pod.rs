@@ -191,8 +191,8 @@ fn annotation<T>(
 
 fn ips(status: PodStatus, field_errors: &mut FieldErrors) -> Result<Vec<IpAddr>, FieldError> {
     let several = status.pod_ips.unwrap_or_default().into_iter().map(|p| p.ip);
-    let given = status.pod_ip.into_iter().chain(several).filter(|text| !text.is_empty());
-    let mut ips = collect_valid(given, field_errors, |_, text, _| {
+    let raw_ips = status.pod_ip.into_iter().chain(several).filter(|text| !text.is_empty());
+    let mut ips = collect_valid(raw_ips, field_errors, |_, text, _| {
         text.parse().map_err(|_| FieldError::new("status.podIP", format!("{text:?} is not an IP address")))
     })?;
     // The first address appears in both `podIP` and `podIPs`.

@@ -167,12 +167,12 @@ mod tests {
         let pod = read(json!({ "nodeName": "n1", "containers": 5 })).unwrap();
         let spec = PodSpec { node_name: Some("n1".to_owned()), ..PodSpec::default() };
         assert_eq!((pod.spec, pod.status), (Some(spec), None));
-        for (spec, said) in [
+        for (spec, expected) in [
             (json!(["n1"]), "invalid type: sequence, expected PodSpec"),
             (json!("n1"), "invalid type: string \"n1\", expected PodSpec"),
             (json!({ "nodeName": ["n1"] }), "invalid type: sequence, expected a string"),
         ] {
-            assert_eq!(read(spec).unwrap_err(), said);
+            assert_eq!(read(spec).unwrap_err(), expected);
         }
     }
 }

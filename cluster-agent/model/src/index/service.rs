@@ -69,10 +69,10 @@ pub fn reduce(
     Ok((key, service))
 }
 
-fn ports(given: Vec<core_v1::ServicePort>, field_errors: &mut FieldErrors) -> Result<Vec<Port>, FieldError> {
-    let mut ports: Vec<Port> = Vec::with_capacity(given.len());
-    let several = given.len() > 1;
-    collect_valid(given, field_errors, |at, port, field_errors| {
+fn ports(raw: Vec<core_v1::ServicePort>, field_errors: &mut FieldErrors) -> Result<Vec<Port>, FieldError> {
+    let mut ports: Vec<Port> = Vec::with_capacity(raw.len());
+    let several = raw.len() > 1;
+    collect_valid(raw, field_errors, |at, port, field_errors| {
         let field = |f: &str| format!("spec.ports[{at}].{f}");
         let name = PortName::parse(port.name.as_deref().unwrap_or_default())
             .map_err(|e| FieldError::new(field("name"), e))?;
@@ -175,8 +175,8 @@ mod tests {
             json!({ "metadata": { "name": "web" }, "spec": { "trafficDistribution": long, "ports": ports } });
         let mut field_errors = FieldErrors::new();
         let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
-        let said: Vec<_> = facts.ports.iter().map(|port| port.app_protocol.as_deref()).collect();
-        assert_eq!((said, facts.traffic_distribution), (vec![None, Some("h2c")], None));
+        let protocols: Vec<_> = facts.ports.iter().map(|port| port.app_protocol.as_deref()).collect();
+        assert_eq!((protocols, facts.traffic_distribution), (vec![None, Some("h2c")], None));
         let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         assert_eq!(fields, ["spec.ports[0].appProtocol", "spec.trafficDistribution"]);
     }

@@ -160,7 +160,7 @@ mod tests {
         let positions: Vec<_> =
             inbound.ports[0].targets.iter().map(|target| policies.indices(target)).collect();
         assert_eq!(positions, [vec![1], vec![], vec![1, 0]]);
-        let told = policies.to_wire();
+        let encoded = policies.to_wire();
         let rule = |identity: &str| wire::AccessRule {
             identities: vec![identity.to_owned()],
             ports: vec![8080],
@@ -171,7 +171,7 @@ mod tests {
             mode: wire::AccessMode::Enforce.into(),
             rules: vec![rule(identity)],
         };
-        assert_eq!(told, [policy("shop/a", "*"), policy("shop/b", "*/sa/web")]);
+        assert_eq!(encoded, [policy("shop/a", "*"), policy("shop/b", "*/sa/web")]);
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
                 ..PolicyRules::clone(&access(name, &["*"]))
             })
         };
-        let told = |access: &[&[Arc<PolicyRules>]]| {
+        let encode = |access: &[&[Arc<PolicyRules>]]| {
             let item =
                 super::super::wire::item(&super::super::ProxyConfigItem::Inbound(Arc::new(service(access))));
             let mut delta = wire::ProxyDelta { upserts: vec![item], ..Default::default() };
@@ -197,10 +197,10 @@ mod tests {
             }
         };
         let everybody = || vec!["east".to_owned()];
-        assert_eq!(told(&[&[], &[]]), (everybody(), 0));
-        assert_eq!(told(&[&[], &[tried("shop/b")]]), (everybody(), 0));
-        assert_eq!(told(&[&[], &[access("shop/a", &["*"])]]), (vec![], 0));
-        assert_eq!(told(&[&[tried("shop/b")], &[access("shop/a", &["*"])]]), (vec![], 0));
+        assert_eq!(encode(&[&[], &[]]), (everybody(), 0));
+        assert_eq!(encode(&[&[], &[tried("shop/b")]]), (everybody(), 0));
+        assert_eq!(encode(&[&[], &[access("shop/a", &["*"])]]), (vec![], 0));
+        assert_eq!(encode(&[&[tried("shop/b")], &[access("shop/a", &["*"])]]), (vec![], 0));
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl ProxyStatus {
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let troubles = [&self.unreached, &self.uncaptured, &self.bypassed];
-        self.error.is_empty() && troubles.iter().all(|trouble| trouble.is_none())
+        self.error.is_empty() && troubles.iter().all(|error| error.is_none())
     }
 
     /// Sort key for choosing the proxy of a test call: prefers sidecars, then pods in `namespace`, then healthy ones.

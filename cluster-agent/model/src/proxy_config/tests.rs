@@ -217,7 +217,7 @@ enum ConfigTestStep {
 }
 
 fn step() -> impl Strategy<Value = ConfigTestStep> {
-    let some = |most: u8| proptest::option::of(0..most);
+    let some = |max: u8| proptest::option::of(0..max);
     prop_oneof![
         (0u8..5, proptest::option::of((any::<bool>(), 0u8..3)))
             .prop_map(|(n, made)| ConfigTestStep::Import(n, made)),

@@ -27,8 +27,8 @@ fn held(index: u64, items: Vec<ViewItem>) -> Arc<CachedView> {
     })
 }
 
-fn receiver(held: Arc<CachedView>) -> ViewReceiver {
-    ViewReceiver::new(FEDERATION, ClusterName::parse("east").unwrap(), held)
+fn receiver(cached: Arc<CachedView>) -> ViewReceiver {
+    ViewReceiver::new(FEDERATION, ClusterName::parse("east").unwrap(), cached)
 }
 
 fn subscribed(federation: FederationId, cluster: &str) -> Kind {
@@ -127,8 +127,8 @@ fn a_checkpoint_survives_a_restart_and_is_reported() {
 
 #[test]
 fn a_resync_takes_effect_at_its_end() {
-    let (old, kept, new) = (export("n/a", "west"), export("n/b", "west"), export("n/c", "west"));
-    let mut stream = receiver(held(5, vec![old.clone(), kept.clone()]));
+    let (old, unchanged, new) = (export("n/a", "west"), export("n/b", "west"), export("n/c", "west"));
+    let mut stream = receiver(held(5, vec![old.clone(), unchanged.clone()]));
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     let refused = Kind::ResumeRefused(wire::ResumeRefused { reason: "compacted".to_owned() });
     assert_eq!(stream.on(refused), Ok(ViewReceiverStep::Resubscribe("compacted".to_owned())));
@@ -137,7 +137,7 @@ fn a_resync_takes_effect_at_its_end() {
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     let part = delta(9, std::slice::from_ref(&new), std::slice::from_ref(&old), false);
     assert_eq!(stream.on(part), Ok(ViewReceiverStep::Wait), "nothing is deleted before the end");
-    assert_eq!(stream.on(synced(9, true)), Ok(ViewReceiverStep::Publish(held(9, vec![kept, new]))));
+    assert_eq!(stream.on(synced(9, true)), Ok(ViewReceiverStep::Publish(held(9, vec![unchanged, new]))));
 }
 
 #[test]
@@ -229,8 +229,8 @@ fn view_too_large_for_digests_is_resent_in_full() {
     let again = stream.resubscribe();
     assert_eq!((again.resume, again.held.len()), (None, 0));
     stream.on(subscribed(FEDERATION, "east")).unwrap();
-    let kept = export("n/service-1", "west");
-    assert_eq!(stream.on(delta(6, std::slice::from_ref(&kept), &[], false)), Ok(ViewReceiverStep::Wait));
+    let unchanged = export("n/service-1", "west");
+    assert_eq!(stream.on(delta(6, std::slice::from_ref(&unchanged), &[], false)), Ok(ViewReceiverStep::Wait));
     let Ok(ViewReceiverStep::Publish(now)) = stream.on(synced(6, true)) else { panic!("no view") };
     assert!(now.items.len() == 1 && !now.items.contains_key(&key_of(&gone)), "{} items", now.items.len());
 }

@@ -161,7 +161,7 @@ fn transition_time_changes_only_with_status() {
 
 #[test]
 fn errors_are_reported_for_valid_and_invalid_exports() {
-    let said = |change: fn(&mut ExportShard), refused: &[(&str, &str)]| {
+    let status_with = |change: fn(&mut ExportShard), refused: &[(&str, &str)]| {
         let mut shard = ExportShard { notes: vec!["a port is none".to_owned()], ..shard(&["cart-0"]) };
         change(&mut shard);
         let mut world = world();
@@ -176,10 +176,10 @@ fn errors_are_reported_for_valid_and_invalid_exports() {
             .map(|line| line.trim().to_owned())
             .collect::<Vec<_>>()
     };
-    assert_eq!(said(|_| (), &[]), ["message: \"other clusters that import it: 1; a port is none\""]);
+    assert_eq!(status_with(|_| (), &[]), ["message: \"other clusters that import it: 1; a port is none\""]);
     let invalid: fn(&mut ExportShard) = |shard| shard.export.spec = Err(InvalidExportReason::NoService);
-    assert_eq!(said(invalid, &[]), ["message: the export is not valid; a port is none"]);
-    assert_eq!(said(|_| (), &[("shop/cart", "no")]), ["message: no; a port is none"]);
+    assert_eq!(status_with(invalid, &[]), ["message: the export is not valid; a port is none"]);
+    assert_eq!(status_with(|_| (), &[("shop/cart", "no")]), ["message: no; a port is none"]);
 }
 
 #[test]

@@ -81,16 +81,16 @@ impl EventRateLimiter {
 
 /// Inserts an entry if there is space, after evicting expired ones if needed.
 fn remember<V>(
-    known: &mut BTreeMap<EventDedupKey, V>,
+    entries: &mut BTreeMap<EventDedupKey, V>,
     key: EventDedupKey,
     value: V,
     is_live: impl Fn(&V) -> bool,
 ) {
-    if known.len() >= MAX_TRACKED_EVENTS {
-        known.retain(|_, value| is_live(value));
+    if entries.len() >= MAX_TRACKED_EVENTS {
+        entries.retain(|_, value| is_live(value));
     }
-    if known.len() < MAX_TRACKED_EVENTS {
-        known.insert(key, value);
+    if entries.len() < MAX_TRACKED_EVENTS {
+        entries.insert(key, value);
     }
 }
 

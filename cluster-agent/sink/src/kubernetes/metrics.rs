@@ -94,14 +94,14 @@ mod tests {
     fn metrics_show_current_gauges_and_counters() {
         let (metrics, mut registry) = (SinkMetrics::default(), Registry::default());
         metrics.register(&mut registry);
-        let shown = || {
+        let render = || {
             let unreadable = metrics.refresh();
             let mut text = String::new();
             encode(&mut text, &registry).unwrap();
             let samples = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned);
             (samples.collect::<Vec<String>>(), unreadable)
         };
-        assert_eq!(shown(), (vec![], [].into()));
+        assert_eq!(render(), (vec![], [].into()));
         let condition = sealane_agent_model::desired::Condition {
             kind: "Ready".to_owned(),
             status: "False".to_owned(),
@@ -130,10 +130,10 @@ mod tests {
             "contested_objects{kind=\"EndpointSlice\"} 1",
         ];
         assert_eq!(
-            shown(),
+            render(),
             ([gauges, counted].concat().iter().map(|s| (*s).to_owned()).collect(), ["ServiceExport"].into())
         );
         metrics.set_gauges(SinkGauges::default());
-        assert_eq!(shown(), (counted.map(str::to_owned).to_vec(), [].into()));
+        assert_eq!(render(), (counted.map(str::to_owned).to_vec(), [].into()));
     }
 }

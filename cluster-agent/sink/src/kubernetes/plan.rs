@@ -248,8 +248,8 @@ impl ServicePlanner<'_> {
         let mut pinned = readiness.addresses.clone();
         if current.is_none() && self.feedback.taken_addresses.as_ref() == Some(&pinned) {
             // Report the lost address in the status before taking a new one, if the CRD has conditions.
-            let said = import.conditions.iter().any(|c| c.message == taken_message(&pinned));
-            if !said && !self.context.missing.lacks_conditions() {
+            let reported = import.conditions.iter().any(|c| c.message == taken_message(&pinned));
+            if !reported && !self.context.missing.lacks_conditions() {
                 return None;
             }
             pinned.clear();
@@ -346,10 +346,10 @@ impl ServicePlanner<'_> {
         let status = json!(ImportStatus::of(&outbound.import.clusters, vec![condition]));
         let mut body = json!({ "status": status });
         body["status"]["endpointSliceObjects"] = json!("Present");
-        let said = self.status(key, current, body);
+        let reported = self.status(key, current, body);
         // Without conditions in the CRD, repeated Events are the only report.
         let lacks_conditions = bad && self.context.missing.lacks_conditions();
-        if lacks_conditions || (said && changed) {
+        if lacks_conditions || (reported && changed) {
             self.record_event(key, current, true, &reason, message);
         }
     }
@@ -534,9 +534,9 @@ pub(super) fn foreign_object_message(key: &ObjectKey, writers: &[String]) -> Str
     format!("{key} was made by {writers}; it is not taken over: remove or rename it")
 }
 
-fn taken_message(taken: &[IpAddr]) -> String {
-    let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
-    format!("another Service took the address {}; clients get a new one", taken.join(", "))
+fn taken_message(in_use: &[IpAddr]) -> String {
+    let in_use: Vec<String> = in_use.iter().map(ToString::to_string).collect();
+    format!("another Service took the address {}; clients get a new one", in_use.join(", "))
 }
 
 /// Whether an endpoint is included in an import. A virtual address routes only to endpoints of its own IP family, so other

@@ -172,7 +172,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn policy_change_in_idle_cluster_updates_status_immediately() {
-        let (tell, mut told) = mpsc::unbounded_channel();
+        let (tell, mut requests) = mpsc::unbounded_channel();
         let service = tower::service_fn(move |request: Request<Body>| {
             let tell = tell.clone();
             async move {
@@ -199,20 +199,20 @@ mod tests {
             leadership: Leadership::single_replica(),
         };
         let stop = CancellationToken::new();
-        let kept =
+        let task =
             tokio::spawn(run_policy_status_reconciler(Client::new(service, "default"), inputs, stop.clone()));
-        assert_eq!(told.recv().await, Some(json!("Unencrypted")));
+        assert_eq!(requests.recv().await, Some(json!("Unencrypted")));
 
         sleep(MIN_RECONCILE_INTERVAL * 2).await;
         change(policy(json!({"rules": [{"namespaces": ["web"]}], "mtls": "Strict"})));
         let changed = Instant::now();
         catalog.send_replace(None);
-        assert_eq!(told.recv().await, Some(json!("Enforced")));
+        assert_eq!(requests.recv().await, Some(json!("Enforced")));
         assert!(
             changed.elapsed() < MIN_RECONCILE_INTERVAL,
             "the clock stands still while there is something to do"
         );
         stop.cancel();
-        kept.await.unwrap();
+        task.await.unwrap();
     }
 }

@@ -172,16 +172,16 @@ fn families_of(service: &Service) -> impl Iterator<Item = IpFamily> {
 /// whose addresses must stay.
 async fn known_families(client: &Client) -> Result<Vec<IpFamily>, SinkRequestError> {
     let own: Api<Service> = Api::namespaced(client.clone(), "default");
-    let mut known: Vec<IpFamily> =
+    let mut families: Vec<IpFamily> =
         with_write_timeout(own.get_opt("kubernetes")).await?.iter().flat_map(families_of).collect();
     let services: Api<Service> = Api::all(client.clone());
     let mut page =
         ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER_NAME}")).limit(LIST_PAGE_SIZE);
-    while known.len() < 2 {
+    while families.len() < 2 {
         let found = with_write_timeout(services.list(&page)).await?;
         for family in found.items.iter().flat_map(families_of) {
-            if !known.contains(&family) {
-                known.push(family);
+            if !families.contains(&family) {
+                families.push(family);
             }
         }
         match found.metadata.continue_.filter(|token| !token.is_empty()) {
@@ -189,7 +189,7 @@ async fn known_families(client: &Client) -> Result<Vec<IpFamily>, SinkRequestErr
             None => break,
         }
     }
-    Ok(known)
+    Ok(families)
 }
 
 /// Detects another controller by ServiceImports that it created and whose status it writes. ServiceExports are no evidence,

@@ -284,13 +284,13 @@ impl SinkReconciler {
                     self.dirty.insert(service.clone());
                 }
                 EffectOutcome::Foreign(key, writers) => {
-                    let known = &mut self.feedback.entry(service.clone()).or_default().foreign;
-                    if known.get(&key) != Some(&writers) {
+                    let foreign = &mut self.feedback.entry(service.clone()).or_default().foreign;
+                    if foreign.get(&key) != Some(&writers) {
                         tracing::warn!(
                             object = %key, ?writers,
                             "cannot write this object: an object with this name exists that Sealane does not manage"
                         );
-                        known.insert(key, writers);
+                        foreign.insert(key, writers);
                     }
                     self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
                     self.dirty.insert(service.clone());
@@ -316,10 +316,10 @@ impl SinkReconciler {
                     self.dirty.insert(service.clone());
                 }
                 EffectOutcome::Compared(target, altered) => {
-                    let known = &mut self.feedback.entry(service.clone()).or_default().altered;
+                    let foreign = &mut self.feedback.entry(service.clone()).or_default().altered;
                     match altered {
-                        Some(altered) => drop(known.insert(target, altered)),
-                        None => drop(known.remove(&target)),
+                        Some(altered) => drop(foreign.insert(target, altered)),
+                        None => drop(foreign.remove(&target)),
                     }
                     self.dirty.insert(service.clone());
                 }
@@ -368,8 +368,8 @@ impl SinkReconciler {
 
     /// Records that an object no longer conflicts.
     fn clear_foreign(&mut self, service: &ServiceKey, key: &ObjectKey) {
-        let known = self.feedback.get_mut(service).map(|feedback| &mut feedback.foreign);
-        if known.is_some_and(|known| known.remove(key).is_some()) {
+        let foreign = self.feedback.get_mut(service).map(|feedback| &mut feedback.foreign);
+        if foreign.is_some_and(|foreign| foreign.remove(key).is_some()) {
             self.dirty.insert(service.clone());
         }
     }

@@ -146,23 +146,23 @@ impl WatchedKindState {
 
     fn put(&mut self, kind: WatchedKind, seen: ParsedObject, out: &mut PendingSourceEvents) {
         let ParsedObject { name, version, part, mut problems } = seen;
-        let known = self.objects.get_mut(&name);
-        if let Some(known) = known {
-            known.list = self.list;
-            if known.version == version {
+        let cached = self.objects.get_mut(&name);
+        if let Some(cached) = cached {
+            cached.list = self.list;
+            if cached.version == version {
                 return;
             }
         }
         // A rejected object keeps its last valid version.
-        let sent_before = self.objects.get(&name).is_some_and(|known| known.sent);
+        let sent_before = self.objects.get(&name).is_some_and(|cached| cached.sent);
         if part.is_none() && !sent_before {
             problems.iter_mut().for_each(|problem| problem.outcome = ProblemOutcome::Unused);
         }
-        let known = match problems.is_empty() {
+        let cached = match problems.is_empty() {
             true => self.problems.remove(&name),
             false => self.problems.insert(name.clone(), problems),
         };
-        out.problems |= known.as_ref() != self.problems.get(&name);
+        out.problems |= cached.as_ref() != self.problems.get(&name);
         let sent = match part {
             Some(part) => {
                 let sent = part.is_some();
@@ -179,9 +179,9 @@ impl WatchedKindState {
     }
 
     fn remove(&mut self, kind: WatchedKind, name: &ObjectName, out: &mut PendingSourceEvents) {
-        let Some(known) = self.objects.remove(name) else { return };
+        let Some(cached) = self.objects.remove(name) else { return };
         out.problems |= self.problems.remove(name).is_some();
-        if known.sent {
+        if cached.sent {
             out.changes.extend(kind.key(name).map(IndexChange::Remove));
         }
     }
@@ -192,7 +192,7 @@ impl WatchedKindState {
         let gone: Vec<ObjectName> = self
             .objects
             .iter()
-            .filter(|(_, known)| known.list != list)
+            .filter(|(_, cached)| cached.list != list)
             .map(|(name, _)| name.clone())
             .collect();
         for name in gone {

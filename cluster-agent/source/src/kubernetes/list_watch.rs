@@ -284,10 +284,10 @@ impl<T: SlimObject> ListWatcher<T> {
                 tokio::time::sleep(std::mem::take(&mut self.pause)).await;
             }
             let state = std::mem::replace(&mut self.state, ListWatchState::Begin);
-            let (told, state) = self.advance(state).await;
+            let (event, state) = self.advance(state).await;
             self.state = state;
-            if let Some(told) = told {
-                return told;
+            if let Some(event) = event {
+                return event;
             }
         }
     }
@@ -399,7 +399,7 @@ impl<T: SlimObject> ListWatcher<T> {
         mut events: RawWatchStream<T>,
         began: Instant,
     ) -> (Option<ListWatchEvent>, ListWatchState<T>) {
-        let (told, version) = match next(&mut events).await {
+        let (event, version) = match next(&mut events).await {
             Ok(Some(WatchEvent::Added(object) | WatchEvent::Modified(object))) => {
                 let version = object.metadata().resource_version.clone();
                 (Some(object_event(object)), version)
@@ -425,7 +425,7 @@ impl<T: SlimObject> ListWatcher<T> {
             Err(failure) => return self.failed(ListWatchPhase::Watching, failure, Some(version)),
         };
         self.backoffs = ListWatchBackoffs::default();
-        (told, ListWatchState::Watching { version, events, began })
+        (event, ListWatchState::Watching { version, events, began })
     }
 
     fn path(&self) -> &'static str {
@@ -469,7 +469,9 @@ impl<T: SlimObject> ListWatcher<T> {
 async fn is_not_served<T: SlimObject>(client: &Client, group: &str, path: &str) -> bool {
     let plural = T::KIND.resource().split('.').next();
     let is_unnamed = match timeout(API_REQUEST_TIMEOUT, client.list_api_group_resources(group)).await {
-        Ok(Ok(known)) => !known.resources.iter().any(|resource| Some(resource.name.as_str()) == plural),
+        Ok(Ok(discovered)) => {
+            !discovered.resources.iter().any(|resource| Some(resource.name.as_str()) == plural)
+        }
         Ok(Err(error)) => ListWatchError::of(&error) == ListWatchError::NotFound,
         Err(_) => false,
     };
@@ -642,10 +644,10 @@ mod tests {
     fn server(watched: Option<(u16, serde_json::Value)>) -> Client {
         let service = tower::service_fn(move |request: HttpRequest<Body>| {
             let query = request.uri().query().unwrap_or_default();
-            let asked = (query.contains("watch=true"), query.contains("sendInitialEvents=true"));
+            let query_flags = (query.contains("watch=true"), query.contains("sendInitialEvents=true"));
             let watched = watched.clone();
             async move {
-                let (code, body) = match (asked, watched) {
+                let (code, body) = match (query_flags, watched) {
                     ((true, true), _) => (422, serde_json::json!({"code": 422, "message": "no"})),
                     ((true, false), Some(answer)) => answer,
                     ((true, false), None) => std::future::pending().await,
@@ -664,9 +666,9 @@ mod tests {
             let body = Body::from(b"404 page not found".to_vec());
             Ok::<_, Infallible>(Response::builder().status(404).body(body).unwrap())
         });
-        let (_restored, told) = watch::channel(0);
+        let (_restored, receiver) = watch::channel(0);
         let mut stream =
-            Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), told));
+            Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), receiver));
         for _ in 0..2 {
             assert!(matches!(stream.next().await, Some((WatchedKind::Policy, ListWatchEvent::NotServed))));
         }
@@ -686,9 +688,9 @@ mod tests {
             let body = Body::from(body.to_string().into_bytes());
             Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
         });
-        let (_restored, told) = watch::channel(0);
+        let (_restored, receiver) = watch::channel(0);
         let mut stream =
-            Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), told));
+            Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), receiver));
         loop {
             match stream.next().await {
                 Some((WatchedKind::Policy, ListWatchEvent::Listed)) => return,
@@ -700,8 +702,8 @@ mod tests {
 
     #[tokio::test]
     async fn kind_is_relisted_after_api_server_restore() {
-        let (restored, told) = watch::channel(0);
-        let mut stream = Box::pin(follow::<partial_object::SlimService>(server(None), told));
+        let (restored, receiver) = watch::channel(0);
+        let mut stream = Box::pin(follow::<partial_object::SlimService>(server(None), receiver));
         for _ in 0..3 {
             while !matches!(stream.next().await, Some((WatchedKind::Service, ListWatchEvent::Listed))) {}
             restored.send_modify(|times| *times += 1);
@@ -716,9 +718,9 @@ mod tests {
         });
         let event = serde_json::json!({"type": "ERROR", "object": expired});
         for answer in [(410, expired), (200, event)] {
-            let (_restored, told) = watch::channel(0);
+            let (_restored, receiver) = watch::channel(0);
             let mut stream =
-                Box::pin(follow::<partial_object::SlimService>(server(Some(answer.clone())), told));
+                Box::pin(follow::<partial_object::SlimService>(server(Some(answer.clone())), receiver));
             let lists = async {
                 let mut lists = 0;
                 while lists < 3 {

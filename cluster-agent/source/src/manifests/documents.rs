@@ -111,7 +111,7 @@ pub(super) type LocatedDocument = (usize, String, ParsedDocument);
 
 /// Parses up to `max_documents` objects of a file.
 pub(super) fn parse(name: &str, text: &str, max_documents: usize) -> Result<Vec<LocatedDocument>, String> {
-    let is_json = Path::new(name).extension().is_some_and(|known| known.eq_ignore_ascii_case("json"));
+    let is_json = Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
     let pieces = split_objects(text, max_documents)
         .ok_or_else(|| format!("holds more than {max_documents} documents"))?;
     let placed = |piece: ObjectText<'_>| {
@@ -146,12 +146,12 @@ pub(super) fn effective_text(
     before: &str,
     parts: &BTreeMap<IndexedObjectKey, IndexedObject>,
 ) -> Option<String> {
-    let mut kept = String::new();
+    let mut output = String::new();
     let mut keep = |text: &str| {
-        kept.push_str("---\n");
-        kept.push_str(text.strip_prefix('\n').unwrap_or(text));
+        output.push_str("---\n");
+        output.push_str(text.strip_prefix('\n').unwrap_or(text));
         if !text.ends_with('\n') {
-            kept.push('\n');
+            output.push('\n');
         }
     };
     let mut copied = BTreeSet::new();
@@ -171,7 +171,7 @@ pub(super) fn effective_text(
             keep(&piece.text);
         }
     }
-    Some(kept)
+    Some(output)
 }
 
 /// Parses one document. In a JSON file, syntax errors are reported as JSON errors.

@@ -23,15 +23,15 @@ pub(super) fn encoding_error(document: &str) -> Option<String> {
 /// Removes byte-order marks that do not start another file. One within a line comes from a file without a final newline, or
 /// was pasted with a word.
 fn keep_boundary_boms(text: &str) -> String {
-    let mut kept = String::with_capacity(text.len());
+    let mut output = String::with_capacity(text.len());
     for (at, part) in text.split(FILE_BOUNDARY).enumerate() {
-        let at_line_start = kept.is_empty() || kept.ends_with('\n');
-        if at > 0 && !kept.trim().is_empty() && (at_line_start || begins_file(part)) {
-            kept.push(FILE_BOUNDARY);
+        let at_line_start = output.is_empty() || output.ends_with('\n');
+        if at > 0 && !output.trim().is_empty() && (at_line_start || begins_file(part)) {
+            output.push(FILE_BOUNDARY);
         }
-        kept.push_str(part);
+        output.push_str(part);
     }
-    kept
+    output
 }
 
 fn begins_file(text: &str) -> bool {
@@ -92,10 +92,10 @@ mod tests {
 
     #[test]
     fn invalid_bytes_are_reported_by_line() {
-        let said = |bytes: &[u8]| encoding_error(&decode(bytes.to_vec())).unwrap();
-        assert!(said(b"a: 1\nb: f\xfcr\n").starts_with("line 2 is neither"));
-        assert!(said(b"\xff\xfea\0\n\0\0\xd8").starts_with("line 2 is neither"));
-        assert!(said(b"\xff\xfea\0\n").starts_with("line 1 is neither"));
+        let error_for = |bytes: &[u8]| encoding_error(&decode(bytes.to_vec())).unwrap();
+        assert!(error_for(b"a: 1\nb: f\xfcr\n").starts_with("line 2 is neither"));
+        assert!(error_for(b"\xff\xfea\0\n\0\0\xd8").starts_with("line 2 is neither"));
+        assert!(error_for(b"\xff\xfea\0\n").starts_with("line 1 is neither"));
         assert_eq!(encoding_error(&decode("b: für\n".into())), None);
     }
 }

@@ -122,8 +122,8 @@ impl ManifestDirectory {
     /// # Errors
     /// Fails if that directory is unusable.
     pub fn with_backups(self, directory: PathBuf) -> io::Result<Self> {
-        let (kept, names) = ManifestBackups::open(directory)?;
-        Ok(ManifestDirectory { backups: Some(kept), unread_backups: names, ..self })
+        let (backups, names) = ManifestBackups::open(directory)?;
+        Ok(ManifestDirectory { backups: Some(backups), unread_backups: names, ..self })
     }
 
     /// The manifest directory.
@@ -154,8 +154,8 @@ impl ManifestDirectory {
         let gone: Vec<String> = self.files.keys().filter(|n| !names.contains(*n)).cloned().collect();
         // Known files, including those of a previous process, count first towards the limit.
         let is_known = |name: &String| self.files.contains_key(name) || self.unread_backups.contains(name);
-        let (known, new): (Vec<String>, Vec<String>) = names.into_iter().partition(is_known);
-        let mut wanted = known.into_iter().chain(new);
+        let (existing, new): (Vec<String>, Vec<String>) = names.into_iter().partition(is_known);
+        let mut wanted = existing.into_iter().chain(new);
         let read: Vec<String> = wanted.by_ref().take(self.max_files).collect();
         self.set_first_skipped(wanted.next());
         // Process deleted files first, to free capacity for new ones.
@@ -328,10 +328,10 @@ impl ManifestDirectory {
         text: &str,
         parts: &BTreeMap<IndexedObjectKey, IndexedObject>,
     ) {
-        let Some(kept) = &self.backups else { return };
+        let Some(backups) = &self.backups else { return };
         let written = || match self.writing.upgrade().and_then(|writing| writing.get(name).cloned()) {
             Some(before) => before,
-            None => kept.text(name),
+            None => backups.text(name),
         };
         let before = self.pending_backups.get(name).cloned().unwrap_or_else(written).unwrap_or_default();
         if let Some(text) = effective_text(text, &before, parts) {
@@ -342,9 +342,9 @@ impl ManifestDirectory {
     /// A job that writes the pending backups. Run it off the update path, since it does file I/O.
     pub fn backup_job(&mut self) -> Option<impl FnOnce() + Send + 'static> {
         let due = Arc::new(std::mem::take(&mut self.pending_backups));
-        let kept = self.backups.clone().filter(|_| !due.is_empty())?;
+        let backups = self.backups.clone().filter(|_| !due.is_empty())?;
         self.writing = Arc::downgrade(&due);
-        Some(move || kept.write(&due))
+        Some(move || backups.write(&due))
     }
 
     fn has_capacity(&self) -> bool {
@@ -427,8 +427,8 @@ impl ManifestDirectory {
     }
 
     fn log_new(&self, problems: &[SourceProblem]) {
-        let known = self.sent_problems.as_deref().unwrap_or_default();
-        for p in problems.iter().filter(|p| !known.contains(p)) {
+        let previous = self.sent_problems.as_deref().unwrap_or_default();
+        for p in problems.iter().filter(|p| !previous.contains(p)) {
             let (file, document, object, field, reason) =
                 (&p.file, p.document, &p.object, &p.field, &p.reason);
             let what = match p.outcome {
@@ -537,10 +537,10 @@ fn parsed(
                         );
                         file.problems.push(to_problem(twice));
                     }
-                    Entry::Vacant(place) => {
-                        file.documents.insert(place.key().clone(), at);
+                    Entry::Vacant(entry) => {
+                        file.documents.insert(entry.key().clone(), at);
                         file.problems.extend(field_errors.into_iter().map(to_problem));
-                        place.insert(part);
+                        entry.insert(part);
                     }
                 }
             }

@@ -70,7 +70,7 @@ fn is_hidden(name: &[u8]) -> bool {
 pub(super) fn manifest_name(path: &Path) -> Option<String> {
     let is_open = |part| matches!(part, Component::Normal(name) if !is_hidden(name.as_encoded_bytes()));
     let extension = path.extension()?;
-    let is_manifest = ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known));
+    let is_manifest = ["yaml", "yml", "json"].iter().any(|suffix| extension.eq_ignore_ascii_case(suffix));
     (is_manifest && path.components().all(is_open)).then(|| path.to_str().map(str::to_owned))?
 }
 

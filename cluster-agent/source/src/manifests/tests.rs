@@ -522,11 +522,11 @@ fn too_many_files_remove_nothing_across_restart() {
         files.scan().unwrap();
         files
     };
-    let known = ["+Service shop/web", "+ServiceExport shop/web"];
+    let expected = ["+Service shop/web", "+ServiceExport shop/web"];
     write(directory.path(), "m.yaml", &[SERVICE]);
     let last = write(directory.path(), "n.yaml", &[EXPORT]);
     let mut files = start();
-    assert_eq!(summarize_events(files.take_events()).0, known);
+    assert_eq!(summarize_events(files.take_events()).0, expected);
     files.backup_job().unwrap()();
     // The new file's name sorts first.
     files.read(&write(directory.path(), "a.yaml", &[POD]));
@@ -541,7 +541,7 @@ fn too_many_files_remove_nothing_across_restart() {
     for _ in 0..2 {
         let mut files = start();
         let (changes, problems) = summarize_events(files.take_events());
-        assert_eq!((changes, told_of(problems)), (known.map(str::to_owned).to_vec(), "a.yaml".to_owned()));
+        assert_eq!((changes, told_of(problems)), (expected.map(str::to_owned).to_vec(), "a.yaml".to_owned()));
         files.backup_job().unwrap()();
     }
     // Known files are still tracked, and a deleted one frees capacity.
@@ -885,20 +885,20 @@ fn symlink_target_is_reread_when_complete_and_kept_while_missing() {
     std::os::unix::fs::symlink(&target, directory.path().join("a.yaml")).unwrap();
     let mut files = ManifestDirectory::new(directory.path().to_owned());
     files.scan().unwrap();
-    let mut look = || {
+    let mut poll = || {
         let exchanged = files.changed_links();
         exchanged.iter().for_each(|path| files.read(path));
         (exchanged.len(), summarize_events(files.take_events()).0)
     };
-    assert_eq!(look(), (0, vec!["+Service shop/web".to_owned()]));
+    assert_eq!(poll(), (0, vec!["+Service shop/web".to_owned()]));
     write(elsewhere.path(), "target", &[SERVICE, EXPORT]);
-    assert_eq!(look(), (0, vec![]), "it may be written yet");
-    assert_eq!(look(), (1, vec!["+ServiceExport shop/web".to_owned()]));
-    assert_eq!(look(), (0, vec![]));
+    assert_eq!(poll(), (0, vec![]), "it may be written yet");
+    assert_eq!(poll(), (1, vec!["+ServiceExport shop/web".to_owned()]));
+    assert_eq!(poll(), (0, vec![]));
     fs::remove_file(&target).unwrap();
-    assert_eq!((look(), look()), ((0, vec![]), (1, vec![])), "nothing is taken away");
+    assert_eq!((poll(), poll()), ((0, vec![]), (1, vec![])), "nothing is taken away");
     write(elsewhere.path(), "target", &[SERVICE]);
-    assert_eq!((look(), look()), ((0, vec![]), (1, vec!["-ServiceExport shop/web".to_owned()])));
+    assert_eq!((poll(), poll()), ((0, vec![]), (1, vec!["-ServiceExport shop/web".to_owned()])));
     fs::remove_file(directory.path().join("a.yaml")).unwrap();
     files.scan().unwrap();
     assert_eq!(summarize_events(files.take_events()).0, ["-Service shop/web"]);
@@ -918,11 +918,11 @@ fn subfolders_are_read_on_request_and_backed_up() {
         let files = if deep { files.with_subfolders() } else { files };
         let mut files = files.with_backups(copies.path().join("manifests")).unwrap();
         files.scan().unwrap();
-        let told = summarize_events(files.take_events()).0;
+        let events = summarize_events(files.take_events()).0;
         if let Some(copies) = files.backup_job() {
             copies();
         }
-        told
+        events
     };
     assert_eq!(start(false), ["+ServiceExport shop/web"]);
     assert_eq!(start(true), ["+Service shop/web", "+ServiceExport shop/web"]);

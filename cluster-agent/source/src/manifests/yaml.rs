@@ -104,8 +104,8 @@ mod tests {
             ),
         ];
         for (text, field, reason) in table {
-            let told = yaml::<Service>(text).unwrap_err();
-            assert_eq!((told.field.as_str(), told.reason.as_str()), (field, reason), "{text}");
+            let error = yaml::<Service>(text).unwrap_err();
+            assert_eq!((error.field.as_str(), error.reason.as_str()), (field, reason), "{text}");
         }
         let null = yaml::<Vec<String>>("- a\n- null\n").unwrap_err();
         assert_eq!(null.reason, "has no value: give it one, or leave it out (line 2, column 3)");

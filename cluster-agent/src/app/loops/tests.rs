@@ -68,13 +68,13 @@ impl TestConfigSenders {
 
 #[tokio::test]
 async fn no_proxy_config_before_import_addresses_are_loaded() {
-    let (known, view) = (TestConfigSenders::new(), watch::Sender::new(imports(1, &[("shop/web", "west")])));
-    known.outcome.send_modify(|outcome| outcome.addresses_pending = true);
+    let (senders, view) = (TestConfigSenders::new(), watch::Sender::new(imports(1, &[("shop/web", "west")])));
+    senders.outcome.send_modify(|outcome| outcome.addresses_pending = true);
     let (assigned, common) = (watch::Sender::new(ImportAddresses::new()), watch::Sender::default());
     let mut receiver: SharedConfigReceiver = common.subscribe();
     let addressing = AddressSource::cluster(assigned.subscribe());
     tokio::spawn(run_shared_config_builder(
-        known.inputs(&view),
+        senders.inputs(&view),
         addressing,
         common,
         CancellationToken::new(),
@@ -83,27 +83,27 @@ async fn no_proxy_config_before_import_addresses_are_loaded() {
         tokio::task::yield_now().await;
     }
     assert!(receiver.borrow().is_none());
-    let given = AssignedAddresses::provisional(vec!["10.96.0.7".parse().unwrap()]);
-    assigned.send_modify(|assigned| drop(assigned.insert(name("shop/web"), Arc::new(given))));
-    known.outcome.send_modify(|outcome| outcome.addresses_pending = false);
+    let addresses = AssignedAddresses::provisional(vec!["10.96.0.7".parse().unwrap()]);
+    assigned.send_modify(|assigned| drop(assigned.insert(name("shop/web"), Arc::new(addresses))));
+    senders.outcome.send_modify(|outcome| outcome.addresses_pending = false);
     until(&mut receiver, "shop/web", "west", true).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn full_disk_still_updates_proxies_and_reports_new_imports() {
     let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().join("state");
-    std::fs::create_dir(&place).unwrap();
+    let state_dir = directory.path().join("state");
+    std::fs::create_dir(&state_dir).unwrap();
     let range = "127.9.0.0/24".parse().unwrap();
-    let addresses = AddressAllocator::open(&place.join("addresses.json"), range).unwrap();
+    let addresses = AddressAllocator::open(&state_dir.join("addresses.json"), range).unwrap();
     let view = watch::Sender::new(imports(1, &[("shop/web", "west")]));
-    let known = TestConfigSenders::new();
+    let senders = TestConfigSenders::new();
     let troubles: watch::Sender<Arc<BTreeMap<ServiceKey, String>>> = watch::Sender::default();
     let common = watch::Sender::default();
     let mut receiver: SharedConfigReceiver = common.subscribe();
     let addressing = AddressSource::LocalRange(addresses, troubles.clone());
     tokio::spawn(run_shared_config_builder(
-        known.inputs(&view),
+        senders.inputs(&view),
         addressing,
         common,
         CancellationToken::new(),
@@ -111,13 +111,13 @@ async fn full_disk_still_updates_proxies_and_reports_new_imports() {
     until(&mut receiver, "shop/web", "west", true).await;
 
     // Simulate a full disk: no file can be created.
-    std::fs::remove_dir_all(&place).unwrap();
+    std::fs::remove_dir_all(&state_dir).unwrap();
     view.send_replace(imports(2, &[("shop/web", "north"), ("shop/new", "west")]));
     until(&mut receiver, "shop/web", "north", true).await;
     until(&mut receiver, "shop/new", "west", false).await;
     assert_eq!(troubles.borrow().keys().collect::<Vec<_>>(), [&name::<ServiceKey>("shop/new")]);
 
-    std::fs::create_dir(&place).unwrap();
+    std::fs::create_dir(&state_dir).unwrap();
     until(&mut receiver, "shop/new", "west", true).await;
     assert!(troubles.borrow().is_empty());
 }

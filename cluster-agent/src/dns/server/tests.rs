@@ -191,11 +191,11 @@ async fn connections_are_limited_per_source() {
 fn limiter_counts_per_source_and_in_total() {
     let open = DnsConnectionLimiter::default();
     let address = |n: usize| IpAddr::from([10, 0, 0, u8::try_from(n).unwrap()]);
-    let places: Vec<DnsConnectionPermit> = (0..MAX_CONNECTIONS)
+    let permits: Vec<DnsConnectionPermit> = (0..MAX_CONNECTIONS)
         .map(|n| open.try_acquire(address(n / MAX_CONNECTIONS_PER_SOURCE)).unwrap())
         .collect();
     assert!(open.try_acquire(address(200)).is_none(), "all are taken");
-    drop(places);
+    drop(permits);
     assert!(open.try_acquire(address(200)).is_some());
     assert_eq!(open.0.lock().unwrap().len(), 0, "nothing is kept of those who left");
 }

@@ -55,9 +55,9 @@ impl ZoneTestState {
             ZoneTestStep::Address(at, what) => {
                 if let Some(outbound) = self.common.outbound.get_mut(&key(*at)) {
                     let addresses = what.map(|last| IpAddr::from([10, 96, 0, last])).into_iter().collect();
-                    let given = AssignedAddresses::provisional(addresses);
+                    let assigned = AssignedAddresses::provisional(addresses);
                     *outbound =
-                        Arc::new(OutboundService::of(outbound.import.clone(), given, outbound.traffic));
+                        Arc::new(OutboundService::of(outbound.import.clone(), assigned, outbound.traffic));
                 }
             }
         }

@@ -130,8 +130,8 @@ fn large_udp_response_is_truncated_and_complete_over_tcp() {
         (reply.bytes.len(), answer.metadata.truncation, full, answer.answers.is_empty())
     };
     for kind in [RecordType::A, RecordType::SRV] {
-        for (said, limit) in [(None, 512), (Some(0), 512), (Some(900), 900), (Some(65_535), 1_232)] {
-            let (length, truncated, full, empty) = sizes(said.map(edns), kind, DnsTransport::Udp);
+        for (payload, limit) in [(None, 512), (Some(0), 512), (Some(900), 900), (Some(65_535), 1_232)] {
+            let (length, truncated, full, empty) = sizes(payload.map(edns), kind, DnsTransport::Udp);
             assert!(length <= limit && length + 100 > limit, "{length} of {limit}");
             assert_eq!((truncated, full, empty), (true, false, false));
         }

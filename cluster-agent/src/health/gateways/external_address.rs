@@ -159,7 +159,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn found(kind: &str, annotation: Option<&str>, ingress: &Value) -> (Vec<String>, usize) {
-        let annotations = annotation.map(|said| json!({ GATEWAY_ADDRESS_ANNOTATION: said }));
+        let annotations = annotation.map(|value| json!({ GATEWAY_ADDRESS_ANNOTATION: value }));
         let ports =
             json!([{ "name": "other", "port": 1 }, { "name": "gateway", "port": 15443, "nodePort": 30443 }]);
         let service = json!({

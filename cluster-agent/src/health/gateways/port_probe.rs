@@ -92,7 +92,7 @@ mod tests {
         let ready: watch::Sender<ReadyGateways> = watch::Sender::new(ReadyGateways::from([(at.ip(), None)]));
         let standing = watch::Sender::new(ReplicaRole::Follower);
         let listening: watch::Sender<Arc<OpenGatewayPorts>> = watch::Sender::default();
-        let mut told = listening.subscribe();
+        let mut receiver = listening.subscribe();
         let prober = GatewayPortProber {
             ready: ready.subscribe(),
             gateway_ports: gateway_ports.subscribe(),
@@ -103,9 +103,10 @@ mod tests {
         let task = tokio::spawn(run_port_prober(prober, stop.clone()));
         standing.send_replace(ReplicaRole::Leader { term: 1, until: None, agent: None });
         let expected: (IpAddr, u16) = (at.ip(), at.port());
-        let found =
-            |told: &Arc<OpenGatewayPorts>| told.get(&expected.0).is_some_and(|d| d.contains(&expected.1));
-        let waited = timeout(Duration::from_secs(10), told.wait_for(found)).await;
+        let found = |receiver: &Arc<OpenGatewayPorts>| {
+            receiver.get(&expected.0).is_some_and(|d| d.contains(&expected.1))
+        };
+        let waited = timeout(Duration::from_secs(10), receiver.wait_for(found)).await;
         assert!(matches!(waited, Ok(Ok(_))), "nobody found the gateway");
         let (rung, _) = listener.accept().await.unwrap();
         let end = rung.peek(&mut [0]).await.map_err(|error| error.kind());

@@ -105,7 +105,7 @@ impl PortProbeSchedule {
     }
 
     fn forget(&mut self, probe: PortProbe) {
-        if let Some(due) = self.states.remove(&probe).and_then(|known| known.due) {
+        if let Some(due) = self.states.remove(&probe).and_then(|state| state.due) {
             self.due.remove(&(due, probe));
         }
     }
@@ -116,8 +116,8 @@ impl PortProbeSchedule {
             self.due.iter().take_while(|(at, _)| *at <= now).take(limit).copied().collect();
         for entry in &due {
             self.due.remove(entry);
-            if let Some(known) = self.states.get_mut(&entry.1) {
-                known.due = None;
+            if let Some(state) = self.states.get_mut(&entry.1) {
+                state.due = None;
             }
         }
         due.into_iter().map(|(_, probe)| probe).collect()
@@ -131,13 +131,13 @@ impl PortProbeSchedule {
 
     /// Records a result. Ignores results for a removed pod or port.
     pub(super) fn record_result(&mut self, now: Instant, probe: PortProbe, listens: bool) {
-        let Some(known) = self.states.get_mut(&probe).filter(|known| known.due.is_none()) else { return };
-        self.changed |= known.listens != Some(listens);
-        known.listens = Some(listens);
-        let wait = if listens { OPEN_PORT_PROBE_INTERVAL } else { known.backoff };
-        known.backoff =
-            if listens { INITIAL_PROBE_BACKOFF } else { (known.backoff * 2).min(MAX_PROBE_BACKOFF) };
-        known.due = Some(now + wait);
+        let Some(state) = self.states.get_mut(&probe).filter(|state| state.due.is_none()) else { return };
+        self.changed |= state.listens != Some(listens);
+        state.listens = Some(listens);
+        let wait = if listens { OPEN_PORT_PROBE_INTERVAL } else { state.backoff };
+        state.backoff =
+            if listens { INITIAL_PROBE_BACKOFF } else { (state.backoff * 2).min(MAX_PROBE_BACKOFF) };
+        state.due = Some(now + wait);
         self.due.insert((now + wait, probe));
     }
 
@@ -155,9 +155,9 @@ impl PortProbeSchedule {
             };
             let answers = || self.states.range(at(0)..=at(u16::MAX));
             gateway.is_fully_probed |=
-                !self.ports.is_empty() && answers().all(|(_, known)| known.listens.is_some());
+                !self.ports.is_empty() && answers().all(|(_, state)| state.listens.is_some());
             if gateway.is_fully_probed {
-                let open = answers().filter(|(_, known)| known.listens == Some(true));
+                let open = answers().filter(|(_, state)| state.listens == Some(true));
                 listening.insert(*address, open.map(|(probe, _)| probe.port).collect());
             }
         }
@@ -207,10 +207,10 @@ mod tests {
 
         fn take_changes(&mut self) -> Option<Vec<(String, Vec<u16>)>> {
             let listening = self.schedule.take_changes()?;
-            let shown = |(ip, gateway_ports): (IpAddr, BTreeSet<u16>)| {
+            let to_row = |(ip, gateway_ports): (IpAddr, BTreeSet<u16>)| {
                 (ip.to_string(), gateway_ports.into_iter().collect())
             };
-            Some(listening.into_iter().map(shown).collect())
+            Some(listening.into_iter().map(to_row).collect())
         }
     }
 

@@ -54,9 +54,9 @@ pub(super) async fn probe_round(
 
 async fn probe(question: EndpointProbe, permits: &Semaphore) -> ProbeResponse {
     let Ok(_place) = permits.acquire().await else { return ProbeResponse::NoResponse };
-    let patience =
+    let probe_timeout =
         if question.mode == ProbeMode::Decisive { DECISIVE_PROBE_TIMEOUT } else { ROUTINE_PROBE_TIMEOUT };
-    timeout(patience, connect(question.address())).await.unwrap_or(ProbeResponse::NoResponse)
+    timeout(probe_timeout, connect(question.address())).await.unwrap_or(ProbeResponse::NoResponse)
 }
 
 async fn connect(target: SocketAddr) -> ProbeResponse {

@@ -33,18 +33,18 @@ pub(super) fn answered(state: &StateDir) -> Result<Option<ProbeHistories>, State
     let path = state.probe_history_path();
     let Some(file) = read_json::<BTreeMap<String, ProbeHistoryFile>>(&path)? else { return Ok(None) };
     let named =
-        file.into_iter().map(|(name, known)| Ok((ClusterName::parse(&name)?, ProbeHistory::from(known))));
-    let known: Result<ProbeHistories, NameError> = named.collect();
-    known.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
+        file.into_iter().map(|(name, history)| Ok((ClusterName::parse(&name)?, ProbeHistory::from(history))));
+    let history: Result<ProbeHistories, NameError> = named.collect();
+    history.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
 }
 
 /// Stores the probe histories.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub(super) fn set_answered(state: &StateDir, known: &ProbeHistories) -> Result<(), StateError> {
+pub(super) fn set_answered(state: &StateDir, histories: &ProbeHistories) -> Result<(), StateError> {
     let file: BTreeMap<&str, &ProbeHistory> =
-        known.iter().map(|(name, known)| (name.as_str(), known)).collect();
+        histories.iter().map(|(name, histories)| (name.as_str(), histories)).collect();
     write_json(&state.probe_history_path(), &file)
 }
 
@@ -58,12 +58,12 @@ mod tests {
         let state = StateDir::create(directory.path()).unwrap();
         assert_eq!(answered(&state).unwrap(), None);
         std::fs::write(state.probe_history_path(), r#"{"west": ["10.0.0.1:3306"], "edge": []}"#).unwrap();
-        let known = ProbeHistories::from([
+        let histories = ProbeHistories::from([
             ("west".parse().unwrap(), ProbeHistory::of_addresses(&["10.0.0.1:3306".parse().unwrap()])),
             ("edge".parse().unwrap(), ProbeHistory::default()),
         ]);
-        assert_eq!(answered(&state).unwrap().as_ref(), Some(&known));
-        set_answered(&state, &known).unwrap();
-        assert_eq!(answered(&state).unwrap(), Some(known));
+        assert_eq!(answered(&state).unwrap().as_ref(), Some(&histories));
+        set_answered(&state, &histories).unwrap();
+        assert_eq!(answered(&state).unwrap(), Some(histories));
     }
 }

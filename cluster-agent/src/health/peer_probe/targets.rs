@@ -74,8 +74,8 @@ fn add(found: &mut Vec<ProbeEndpoint>, target: ProbeEndpoint) {
     if found.len() == MAX_TARGETS_PER_CLUSTER {
         return;
     }
-    match found.iter_mut().find(|known| known.at.ip() == target.at.ip()) {
-        Some(known) if target.program < known.program => *known = target,
+    match found.iter_mut().find(|existing| existing.at.ip() == target.at.ip()) {
+        Some(existing) if target.program < existing.program => *existing = target,
         Some(_) => {}
         None => found.push(target),
     }

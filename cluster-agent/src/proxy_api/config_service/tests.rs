@@ -189,10 +189,10 @@ impl ConfigServiceFixture {
         pod: &str,
         features: &[&str],
     ) -> Result<(mpsc::Sender<wire::ProxyRequest>, Streaming<wire::ProxyReply>), Refusal> {
-        let mut said = hello::hello(None);
-        said.features.extend(features.iter().map(|feature| (*feature).to_owned()));
+        let mut proxy_hello = hello::hello(None);
+        proxy_hello.features.extend(features.iter().map(|feature| (*feature).to_owned()));
         let hello = wire::ProxyHello {
-            hello: Some(said),
+            hello: Some(proxy_hello),
             role: role.into(),
             pod_namespace: "shop".to_owned(),
             pod_name: pod.to_owned(),
@@ -223,11 +223,11 @@ async fn delta_of(replies: &mut Streaming<wire::ProxyReply>) -> wire::ProxyDelta
 
 #[test]
 fn sidecar_port_mismatch_is_reported() {
-    let unreached = |said, address| unreached(&pod("cart-0"), said, address);
+    let unreached = |annotated, address| unreached(&pod("cart-0"), annotated, address);
     assert_eq!(unreached(Some(15008), "10.0.0.1:15008"), None);
-    let told = unreached(Some(15008), "[::1]:15009").unwrap();
+    let message = unreached(Some(15008), "[::1]:15009").unwrap();
     let expected = "the annotation sealane.dev/inbound-port of Pod shop/cart-0 says port 15008, but the sidecar listens on port 15009";
-    assert_eq!(told, expected);
+    assert_eq!(message, expected);
     assert_eq!(unreached(None, "10.0.0.1:15008"), None);
 }
 
@@ -332,11 +332,12 @@ async fn proxy_connection_stats_appear_in_summary() {
     let cart = TrafficStats::empty(Some(name("shop/cart")), ConnectionSide::Called, Some(name("west")));
     let cart = TrafficStats { connections: 3, sent: 5, ..cart };
     let version = "9.9".to_owned();
-    let said = ProxyStatsReport { traffic: vec![cart.clone()], version, ..ProxyStatsReport::default() };
-    for said in [summary::Experience { failures: vec![Default::default()], ..said.to_wire() }, said.to_wire()]
+    let report = ProxyStatsReport { traffic: vec![cart.clone()], version, ..ProxyStatsReport::default() };
+    for report in
+        [summary::Experience { failures: vec![Default::default()], ..report.to_wire() }, report.to_wire()]
     {
         // The first report is invalid: it is ignored and does not end the stream.
-        sender.send(wire::ProxyRequest { kind: Some(Request::Experience(said)) }).await.unwrap();
+        sender.send(wire::ProxyRequest { kind: Some(Request::Experience(report)) }).await.unwrap();
     }
     let summed_up = async {
         loop {
@@ -361,8 +362,8 @@ async fn only_gateways_with_gateway_port_support_receive_origins() {
     let agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(TokenSubject::Gateway).await;
     let features = [hello::FEATURE_GATEWAY_PORTS];
-    let asked = agent.watch_with(Some(&identity), wire::Role::Gateway, "", &features).await;
-    let (_sender, mut replies) = asked.unwrap();
+    let response = agent.watch_with(Some(&identity), wire::Role::Gateway, "", &features).await;
+    let (_sender, mut replies) = response.unwrap();
     let (_other, mut released) = agent.watch(Some(&identity), wire::Role::Gateway, "").await.unwrap();
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
     assert!(hello::has_feature(&welcome.hello.unwrap(), hello::FEATURE_GATEWAY_PORTS));
@@ -385,7 +386,7 @@ async fn only_gateways_with_gateway_port_support_receive_origins() {
 async fn sidecar_receives_its_zone_once_known() {
     let agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
-    let known = agent.common.send_replace(None);
+    let previous = agent.common.send_replace(None);
     let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
     let stand = |zone: &str| {
         let node = NodeInfo { zone: Some(name(zone)), ..NodeInfo::default() };
@@ -393,12 +394,12 @@ async fn sidecar_receives_its_zone_once_known() {
     };
     // The proxy connected before the nodes were read.
     stand("a");
-    agent.common.send_replace(known.clone());
+    agent.common.send_replace(previous.clone());
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
     assert_eq!(welcome.locality.unwrap().zone.as_deref(), Some("a"));
     delta_of(&mut replies).await;
     stand("b");
-    agent.common.send_replace(known);
+    agent.common.send_replace(previous);
     assert_eq!(replies.message().await.unwrap_err().code(), Code::Aborted);
     let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
@@ -455,8 +456,8 @@ async fn certificate_renews_only_its_own_identity() {
     let renewed =
         IdentityClient::new(agent.dial(Some(&identity))).renew(request()).await.unwrap().into_inner();
     assert_eq!(renewed.spiffe_id, "spiffe://east.fed/ns/shop/sa/cart");
-    let stranger = IdentityClient::new(agent.dial(None)).renew(request()).await.unwrap_err();
-    assert_eq!(stranger.code(), Code::Unauthenticated);
+    let error = IdentityClient::new(agent.dial(None)).renew(request()).await.unwrap_err();
+    assert_eq!(error.code(), Code::Unauthenticated);
     let itself = agent.ca.own_identity(Duration::from_secs(60)).unwrap();
     let refused = IdentityClient::new(agent.dial(Some(&itself))).renew(request()).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);

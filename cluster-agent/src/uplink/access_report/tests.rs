@@ -135,13 +135,13 @@ fn gateway_refusals_are_reported_for_imports_without_policies() {
         let gateway = proxy("gateway", None, (0..callers).map(call).collect());
         RecentDenials::of([gateway].iter(), NOW)
     };
-    let told = |calls: &RecentDenials| -> Vec<String> {
+    let report_lines = |calls: &RecentDenials| -> Vec<String> {
         let lines = lines(&index(&[]), &LocalCatalog::default(), calls);
         lines.into_iter().map(|(service, line)| format!("{service}: {line}")).collect()
     };
     let expected = "shop/import: a gateway refused 10.0.0.0: its address belongs to no pod";
-    assert_eq!(told(&calls(1)), [expected]);
-    let many = told(&calls(MAX_CALLERS_PER_SERVICE + 2));
+    assert_eq!(report_lines(&calls(1)), [expected]);
+    let many = report_lines(&calls(MAX_CALLERS_PER_SERVICE + 2));
     assert_eq!(many.len(), MAX_CALLERS_PER_SERVICE + 1);
     assert_eq!(many.last().map(String::as_str), Some("shop/import: gateways refused 2 more callers"));
 }

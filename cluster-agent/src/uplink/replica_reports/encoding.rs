@@ -201,8 +201,12 @@ pub(super) mod tests {
         let caller = |n: u64| denied_calls(&format!("{n:04}{long}"), n.is_multiple_of(2), 1, NOW.0);
         let text = write([sidecar((0..200).map(caller).collect())].iter(), NOW);
         assert!(text.len() < MAX_CALLS_BYTES + 100, "{}", text.len());
-        let heard = read_reports(text, "agent-0", NOW);
-        assert!(heard.len() > 10 && heard.iter().all(|proxy| !proxy.judged[0].passed), "{}", heard.len());
+        let reports = read_reports(text, "agent-0", NOW);
+        assert!(
+            reports.len() > 10 && reports.iter().all(|proxy| !proxy.judged[0].passed),
+            "{}",
+            reports.len()
+        );
     }
 
     #[test]

@@ -35,8 +35,8 @@ fn refused(world: &mut TestFederation, change: CatalogChange) -> Option<String> 
 #[test]
 fn additions_above_capacity_are_refused() {
     let mut world = full();
-    let said = refused(&mut world, put("shop/bank", http())).unwrap();
-    assert!(said.contains("that server 2 can hold"), "{said}");
+    let message = refused(&mut world, put("shop/bank", http())).unwrap();
+    assert!(message.contains("that server 2 can hold"), "{message}");
     assert!(refused(&mut world, put_endpoints("shop/cart", vec![endpoint("east", 1)])).is_some());
     assert!(refused(&mut world, interest(&["shop", "bank"])).is_some());
     let token = world.token(scope("west"));

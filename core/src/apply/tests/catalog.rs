@@ -47,11 +47,12 @@ fn an_export_outside_its_grant_is_refused_by_name() {
     world.run(None, crate::command::Action::Join { token: hash, key: [1; 32], not_after: expires });
     world.open("east", instance(1)).unwrap();
     let result = world.write("east", vec![put("kube-system/dns", http()), put("shop-eu/cart", http())]);
-    let said: Vec<_> = result.refused.iter().map(|(place, r)| (*place, r.code, r.message.as_str())).collect();
+    let refusals: Vec<_> =
+        result.refused.iter().map(|(index, r)| (*index, r.code, r.message.as_str())).collect();
     let sentence = "the export grant \"shop*, bank\" of cluster east does not cover the namespace kube-system: export \
                     the service from a namespace that it covers, or remove the cluster and let it join again with a \
                     grant that covers this one";
-    assert_eq!(said, [(0, RefusalCode::Forbidden, sentence)]);
+    assert_eq!(refusals, [(0, RefusalCode::Forbidden, sentence)]);
     assert_eq!(world.state.services(), BTreeSet::from([key("shop-eu/cart")]));
 }
 
@@ -103,15 +104,15 @@ fn endpoints_are_validated_against_their_cluster() {
         change(&mut endpoint);
         put_endpoints("shop/cart", vec![endpoint])
     };
-    let strangers: [&dyn Fn(&mut Endpoint); 5] = [
+    let mutations: [&dyn Fn(&mut Endpoint); 5] = [
         &|e| e.spiffe_id = Some(SpiffeId::parse("spiffe://west.fed/ns/shop/sa/cart").unwrap()),
         &|e| e.address = [0, 0, 0, 0].into(),
         &|e| e.address = [224, 0, 0, 1].into(),
         &|e| e.inbound_port = Some(0),
         &|e| *e.ports.values_mut().next().unwrap() = 0,
     ];
-    for stranger in strangers {
-        assert_eq!(refused(&mut world, changed(stranger)), [RefusalCode::Invalid]);
+    for mutation in mutations {
+        assert_eq!(refused(&mut world, changed(mutation)), [RefusalCode::Invalid]);
     }
     let twice = vec![endpoint("east", 1), endpoint("east", 1)];
     assert_eq!(refused(&mut world, put_endpoints("shop/cart", twice)), [RefusalCode::Invalid]);
@@ -167,7 +168,7 @@ fn recreated_export_counts_as_newer() {
 fn bundle_needs_own_trust_domain_and_higher_sequence() {
     let mut world = TestFederation::of(&["east"]);
     let put = |bundle| CatalogChange::PutBundle { bundle };
-    let held =
+    let stored_bundle =
         |world: &TestFederation| world.state.cluster_named(&name("east")).unwrap().bundle.clone().unwrap();
     assert_eq!(refused(&mut world, put(bundle("west", 2))), [RefusalCode::Forbidden]);
     assert_eq!(refused(&mut world, put(bundle("east", 0))), [RefusalCode::Invalid]);
@@ -176,7 +177,7 @@ fn bundle_needs_own_trust_domain_and_higher_sequence() {
     assert_eq!(refused(&mut world, put(other)), [RefusalCode::Invalid], "a change needs a new sequence");
     assert_eq!(refused(&mut world, put(bundle("east", 1))), []);
     assert_eq!(refused(&mut world, put(bundle("east", 5))), []);
-    assert_eq!(*held(&world), bundle("east", 5));
+    assert_eq!(*stored_bundle(&world), bundle("east", 5));
     for roots in [vec![], vec![vec![]], vec![vec![1]; 9], vec![vec![1; 8193]]] {
         let mut flawed = bundle("east", 6);
         flawed.roots = roots;
@@ -229,9 +230,9 @@ fn lane_to_non_member_is_refused_and_others_apply() {
         "east",
         vec![lanes(&[("gone", LaneVerdict::Up), ("west", LaneVerdict::Down), ("east", LaneVerdict::Up)])],
     );
-    let said: Vec<_> = result.refused.iter().map(|(_, r)| (r.code, r.message.as_str())).collect();
+    let refusals: Vec<_> = result.refused.iter().map(|(_, r)| (r.code, r.message.as_str())).collect();
     assert_eq!(
-        said,
+        refusals,
         [(
             RefusalCode::NotFound,
             "a lane targets east, gone, which is not another member of this federation"
@@ -261,11 +262,11 @@ fn export_memory_is_limited_per_cluster() {
     let importers = (0..10_000).map(|n| name(&format!("c{n}"))).collect();
     let heavy = crate::model::service::Export { importers: Some(importers), ..http() };
     let heavy = |n: usize| vec![put(&format!("shop/s{n}"), heavy.clone())];
-    let taken = (0..200).take_while(|n| world.write("east", heavy(*n)).refused.is_empty()).count();
-    assert!((130..140).contains(&taken), "{taken} exports of nearly a MB each");
+    let accepted = (0..200).take_while(|n| world.write("east", heavy(*n)).refused.is_empty()).count();
+    assert!((130..140).contains(&accepted), "{accepted} exports of nearly a MB each");
     // A cluster at the limit can still shrink, and other clusters have their own limit.
     world.put("east", vec![put("shop/s0", http())]);
-    world.put("east", heavy(taken));
+    world.put("east", heavy(accepted));
     assert_eq!(world.write("east", heavy(0)).refused[0].1.code, RefusalCode::Invalid);
     world.put("west", heavy(0));
     assert_eq!(crate::diagnostics::invariants::check(&world.state), []);

@@ -89,8 +89,8 @@ fn a_token_is_used_by_one_key_which_may_retry() {
     world.at += 200_000;
     assert_eq!(code(&join(&mut world, old, 2)), RefusalCode::Expired);
     assert_eq!(enter(&mut world, OTHER, 2), joined(1));
-    let kept: Vec<Hash> = world.state.admissions[&name("east")].used.keys().copied().collect();
-    assert_eq!(kept, [OTHER]);
+    let used: Vec<Hash> = world.state.admissions[&name("east")].used.keys().copied().collect();
+    assert_eq!(used, [OTHER]);
 }
 
 #[test]
@@ -208,12 +208,12 @@ fn a_second_cluster_under_the_same_name_is_refused() {
     let before = world.state.clone();
     let second = as_uid(&world, OTHER, 2);
     let applied = world.run(None, Action::JoinByIssuer { proof: second, key: [2; 32], not_after: LATER });
-    let said = "the name east already belongs to another Kubernetes cluster: its kube-system namespace has the UID \
+    let expected = "the name east already belongs to another Kubernetes cluster: its kube-system namespace has the UID \
                 10000000-0000-4000-8000-000000000000, and the one here has 20000000-0000-4000-8000-000000000000. If the \
                 other cluster is gone for good, run `sealane cluster remove east` and let this one join again; if it \
                 still exists, let this one join under another name";
     assert!(
-        matches!(&applied.reply, Reply::Refused(refusal) if refusal.message == said),
+        matches!(&applied.reply, Reply::Refused(refusal) if refusal.message == expected),
         "{:?}",
         applied.reply
     );

@@ -73,11 +73,11 @@ fn readmission_token_works_only_for_its_member() {
     let token = world.token(TokenScope::Member { id: east });
     let clusters = world.state.clusters.clone();
     // A caller with the token but no key of the member.
-    let stranger = Action::Join { token, key: [9; 32], not_after: LATER };
-    let said = world.run(None, stranger).reply;
+    let other_join = Action::Join { token, key: [9; 32], not_after: LATER };
+    let reply = world.run(None, other_join).reply;
     assert!(
-        matches!(&said, Reply::Refused(r) if r.message.contains("admits cluster east again")),
-        "{said:?}"
+        matches!(&reply, Reply::Refused(r) if r.message.contains("admits cluster east again")),
+        "{reply:?}"
     );
     // Another cluster that received the token by mistake.
     assert_eq!(code(&world.run(None, readmit(token, (west, 0), 9)).reply), RefusalCode::Forbidden);

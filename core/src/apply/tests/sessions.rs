@@ -127,8 +127,8 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
     let current =
         |world: &TestFederation| world.state.cluster_named(&name("east")).unwrap().session.clone().unwrap();
     assert_eq!(world.open("east", instance(1)), Ok(()));
-    let held = current(&world);
-    let opened = held.opened.0;
+    let holder = current(&world);
+    let opened = holder.opened.0;
     // Repeated attempts never replace the session holder. Only the record of the refusal changes.
     for turn in 1..=3 {
         world.at = opened + turn * 2 * FENCE_PERIOD_MS;
@@ -136,7 +136,7 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
         let since_ms = turn * 2 * FENCE_PERIOD_MS;
         assert_eq!(refused, Err(SessionError::Fenced { by: instance(1), since_ms }));
         let refused = Some((instance(2), Millis(opened + 2 * FENCE_PERIOD_MS)));
-        assert_eq!(current(&world), crate::state::Session { refused, ..held.clone() });
+        assert_eq!(current(&world), crate::state::Session { refused, ..holder.clone() });
     }
     // The session holder can reopen immediately, because it is the same process.
     assert_eq!(world.open("east", instance(1)), Ok(()));
@@ -153,12 +153,12 @@ fn the_next_instance_takes_over_once_the_stream_ended_or_the_lease_lapsed() {
         assert!(matches!(world.open("east", instance(2)), Err(SessionError::Fenced { .. })));
         end(&mut world);
         assert_eq!(world.open("east", instance(2)), Ok(()), "without a pause: it was never fenced");
-        let taken = world.state.cluster_named(&name("east")).unwrap().session.clone().unwrap();
+        let new_session = world.state.cluster_named(&name("east")).unwrap().session.clone().unwrap();
         assert_eq!(
-            (taken.instance, taken.fenced, taken.closed),
-            (instance(2), Some((instance(1), taken.opened)), false)
+            (new_session.instance, new_session.fenced, new_session.closed),
+            (instance(2), Some((instance(1), new_session.opened)), false)
         );
-        assert_eq!(taken.refused, None);
+        assert_eq!(new_session.refused, None);
         assert!(matches!(world.open("east", instance(1)), Err(SessionError::Fenced { .. })));
     }
 }
@@ -255,20 +255,20 @@ fn lane_reports_survive_reconnect_until_replaced() {
     let mut world = TestFederation::of(&["east", "west", "edge"]);
     let own = world.state.cluster_named(&name("east")).unwrap().session.as_ref().unwrap().instance;
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down), ("edge", LaneVerdict::Up)])]);
-    let known = |world: &TestFederation| {
+    let lanes_of = |world: &TestFederation| {
         let lanes = &world.state.cluster_named(&name("east")).unwrap().lanes;
         lanes.iter().map(|(id, lane)| (*id, lane.verdict)).collect::<Vec<_>>()
     };
     let (west, edge) = (world.id("west"), world.id("edge"));
     world.open("east", own).unwrap();
-    assert_eq!(known(&world), [(west, LaneVerdict::Down), (edge, LaneVerdict::Up)]);
+    assert_eq!(lanes_of(&world), [(west, LaneVerdict::Down), (edge, LaneVerdict::Up)]);
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
-    assert_eq!(known(&world), [(west, LaneVerdict::Down)], "the first word of a session is all of it");
+    assert_eq!(lanes_of(&world), [(west, LaneVerdict::Down)], "the first word of a session is all of it");
     world.put("east", vec![CatalogChange::Synced { services: BTreeSet::new() }]);
     world.put("east", vec![lanes(&[("edge", LaneVerdict::Up)])]);
-    assert_eq!(known(&world).len(), 2, "a later one is what changed");
+    assert_eq!(lanes_of(&world).len(), 2, "a later one is what changed");
     // At an older command version the lanes are cleared, as older servers do.
     world.state.meta.cluster_version = 2;
     world.open("east", own).unwrap();
-    assert_eq!(known(&world), []);
+    assert_eq!(lanes_of(&world), []);
 }

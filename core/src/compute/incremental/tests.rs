@@ -42,7 +42,7 @@ impl CachedViews {
 /// hold.
 fn check_history(steps: &[HistoryStep], batch: usize) -> Result<(), TestCaseError> {
     let mut world = TestFederation::busy();
-    let (mut held, mut last): (_, Option<Command>) = (CachedViews::of(&world.state), None);
+    let (mut cached, mut last): (_, Option<Command>) = (CachedViews::of(&world.state), None);
     let (mut before, mut events, mut pending) = (world.state.clone(), StateEvents::default(), 0);
     for step in steps {
         // A join also creates its token, which affects no view.
@@ -59,8 +59,8 @@ fn check_history(steps: &[HistoryStep], batch: usize) -> Result<(), TestCaseErro
         events.merge(applied.events);
         (last, pending) = (Some(command), pending + 1);
         if pending >= batch {
-            held.forward(&before, &world.state, &events);
-            full(&held, &world.state)?;
+            cached.forward(&before, &world.state, &events);
+            full(&cached, &world.state)?;
             (before, events, pending) = (world.state.clone(), StateEvents::default(), 0);
         }
     }
@@ -69,10 +69,10 @@ fn check_history(steps: &[HistoryStep], batch: usize) -> Result<(), TestCaseErro
     Ok(())
 }
 
-fn full(held: &CachedViews, state: &State) -> Result<(), TestCaseError> {
+fn full(cached: &CachedViews, state: &State) -> Result<(), TestCaseError> {
     prop_assert_eq!(check(state), vec![]);
-    prop_assert_eq!(held.0.len(), state.clusters.len());
-    for (id, view) in &held.0 {
+    prop_assert_eq!(cached.0.len(), state.clusters.len());
+    for (id, view) in &cached.0 {
         let (whole, report) = compute(state, *id);
         prop_assert_eq!(view, &whole, "the held view of {} is stale", id);
         prop_assert_eq!(check_view(state, *id, &whole, &report), vec![]);

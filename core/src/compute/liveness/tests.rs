@@ -19,16 +19,16 @@ const WITNESSES: [&str; 3] = ["w1", "w2", "w3"];
 fn world_with_reports(reports: &[WitnessReport], lapsed: bool) -> TestFederation {
     let mut world = TestFederation::of(&["west"]);
     world.put("west", vec![put("shop/cart", http())]);
-    for (witness, word) in WITNESSES.iter().zip(reports) {
+    for (witness, report) in WITNESSES.iter().zip(reports) {
         world.member(witness);
-        match word {
+        match report {
             WitnessReport::Up => world.put(witness, vec![lanes(&[("west", LaneVerdict::Up)])]),
             WitnessReport::Down | WitnessReport::Lapsed => {
                 world.put(witness, vec![lanes(&[("west", LaneVerdict::Down)])])
             }
             WitnessReport::Silent => {}
         }
-        if *word == WitnessReport::Lapsed {
+        if *report == WitnessReport::Lapsed {
             world.lapse(witness);
         }
     }
@@ -48,7 +48,7 @@ fn choices(n: usize) -> Vec<Vec<WitnessReport>> {
     for _ in 0..n {
         let longer = all.iter().flat_map(|reports: &Vec<WitnessReport>| {
             let from = reports.last().map_or(0, |last| REPORTS.iter().position(|w| w == last).unwrap());
-            REPORTS[from..].iter().map(|word| [&reports[..], &[*word]].concat()).collect::<Vec<_>>()
+            REPORTS[from..].iter().map(|report| [&reports[..], &[*report]].concat()).collect::<Vec<_>>()
         });
         all = longer.collect();
     }
@@ -60,9 +60,9 @@ fn table() -> String {
     let mut text = String::new();
     for reports in (0..=3).flat_map(choices) {
         let found = verdict_of(&world_with_reports(&reports, true));
-        let said =
-            reports.iter().map(|word| format!("{word:?}").to_lowercase()).collect::<Vec<_>>().join(" ");
-        let line = format!("{said:24} {} up {} down  {:?}", found.up, found.down, found.standing);
+        let labels =
+            reports.iter().map(|report| format!("{report:?}").to_lowercase()).collect::<Vec<_>>().join(" ");
+        let line = format!("{labels:24} {} up {} down  {:?}", found.up, found.down, found.standing);
         text.push_str(&line);
         text.push('\n');
     }
@@ -83,15 +83,15 @@ fn neither_order_nor_names_matter_and_a_live_lease_decides_alone() {
             let reports: Vec<WitnessReport> =
                 (0..n).map(|i| REPORTS[scene_number / 4usize.pow(i) % 4]).collect();
             let found = verdict_of(&world_with_reports(&reports, true));
-            let said = |word| reports.iter().filter(|w| **w == word).count();
+            let count = |word| reports.iter().filter(|w| **w == word).count();
             assert_eq!(
                 (found.up as usize, found.down as usize),
-                (said(WitnessReport::Up), said(WitnessReport::Down)),
+                (count(WitnessReport::Up), count(WitnessReport::Down)),
                 "{reports:?}"
             );
             assert_eq!(
                 found.standing == Standing::Withdrawn,
-                said(WitnessReport::Down) > said(WitnessReport::Up),
+                count(WitnessReport::Down) > count(WitnessReport::Up),
                 "{reports:?}"
             );
             assert_eq!(

@@ -17,10 +17,10 @@ use std::sync::Arc;
 /// East imports `shop/cart`, which west exports from another network.
 fn world(export: Export, weight: u32) -> TestFederation {
     let mut world = TestFederation::of(&["east", "edge", "west"]);
-    let doors = CatalogChange::PutGateways { gateways: vec![gateway("west", 1, weight)] };
+    let put_gateways = CatalogChange::PutGateways { gateways: vec![gateway("west", 1, weight)] };
     world.put(
         "west",
-        vec![put("shop/cart", export), put_endpoints("shop/cart", vec![endpoint("west", 1)]), doors],
+        vec![put("shop/cart", export), put_endpoints("shop/cart", vec![endpoint("west", 1)]), put_gateways],
     );
     world
 }
@@ -162,14 +162,18 @@ fn kubernetes_importer_rejects_host_local_remote_addresses() {
         let mut world = case.world(http());
         let there = if flat { "flat" } else { "there" };
         let network = NetworkName::parse(there).unwrap();
-        let door = GatewayAddress { host: GatewayHost::Ip(own()), port: 15_443 };
-        let gateways = vec![Gateway { address: door.clone(), ..gateway(there, 1, 1) }];
+        let gateway_addr = GatewayAddress { host: GatewayHost::Ip(own()), port: 15_443 };
+        let gateways = vec![Gateway { address: gateway_addr.clone(), ..gateway(there, 1, 1) }];
         let host = Endpoint { address: own(), inbound_port: None, ..endpoint("west", 1) };
         world.put(
             "west",
             vec![
                 CatalogChange::PutGateways { gateways },
-                CatalogChange::PutProfile { network, locality: Locality::default(), probes: vec![door] },
+                CatalogChange::PutProfile {
+                    network,
+                    locality: Locality::default(),
+                    probes: vec![gateway_addr],
+                },
                 put_endpoints("shop/cart", vec![host]),
             ],
         );
@@ -213,18 +217,18 @@ fn client_access_for_every_topology() {
 
 #[test]
 fn partial_reachability_is_reported() {
-    let said = |flat, gateway| {
+    let messages = |flat, gateway| {
         let world = on_kubernetes(TopologyCase { flat, gateway, sidecar: false }.world(http()));
         report(&world).reach.unwrap().unwrap().sentences()
     };
-    assert_eq!(said(true, true), [""; 0]);
+    assert_eq!(messages(true, true), [""; 0]);
     let no_proxy = "clients with a sidecar do not get to west: its endpoints have no inbound proxy, and it has no \
          gateway that could terminate TLS for them";
-    assert_eq!(said(true, false), [no_proxy]);
+    assert_eq!(messages(true, false), [no_proxy]);
     let no_sidecar = "clients without a sidecar do not get to west: in another network, reached through proxies only; \
          run a gateway in this cluster (gateway.enabled), give the client a sidecar, or put both clusters \
          in one network";
-    assert_eq!(said(false, true), [no_sidecar]);
+    assert_eq!(messages(false, true), [no_sidecar]);
 }
 
 #[test]
@@ -236,11 +240,11 @@ fn gateways_of_the_importer_call_other_networks_for_clients_without_a_sidecar() 
             on_kubernetes(TopologyCase { flat: false, gateway: true, sidecar: true }.world(export));
         world.put("east", vec![CatalogChange::PutGateways { gateways: own }]);
         let report = report(&world);
-        let said = match report.reach.clone().unwrap() {
+        let messages = match report.reach.clone().unwrap() {
             Ok(gaps) => gaps.sentences(),
             Err(nowhere) => vec![nowhere.reason],
         };
-        (client_access(&report), said)
+        (client_access(&report), messages)
     };
     let (own, tired) = (gateway("flat", 9, 1), Gateway { ready: false, ..gateway("flat", 9, 1) });
     let headless = |spec: &mut ExportSpec| spec.service_type = ServiceType::Headless;
@@ -250,8 +254,8 @@ fn gateways_of_the_importer_call_other_networks_for_clients_without_a_sidecar() 
     assert_eq!(described(vec![own.clone()], headless), ([true, true], nothing));
     assert_eq!(described(vec![tired.clone()], |_| {}).0, [true, false]);
     assert_eq!(described(vec![tired], headless), ([false, false], vec!["NoAddress".to_owned()]));
-    let kept = "clients without a sidecar do not get to west: internalTrafficPolicy Local keeps clients in their own cluster";
-    assert_eq!(described(vec![own], local), ([true, false], vec![kept.to_owned()]));
+    let expected = "clients without a sidecar do not get to west: internalTrafficPolicy Local keeps clients in their own cluster";
+    assert_eq!(described(vec![own], local), ([true, false], vec![expected.to_owned()]));
 }
 
 #[test]

@@ -130,8 +130,8 @@ fn export_without_traffic_policy_does_not_conflict() {
         let (found, described) = effect(&[oldest, "spread", ""]);
         let (field, message) = described.unwrap();
         assert_eq!((found, field), (chosen, ConflictField::Annotations));
-        let said = "1/3 clusters disagree. sealane.dev/traffic=spread in c2 has no effect: the oldest service export decides.";
-        assert!(message.ends_with(said), "{message}");
+        let expected = "1/3 clusters disagree. sealane.dev/traffic=spread in c2 has no effect: the oldest service export decides.";
+        assert!(message.ends_with(expected), "{message}");
     }
 }
 

@@ -296,8 +296,9 @@ fn endpoints_are_named_across_networks_where_callers_choose_among_them() {
     assert_eq!(endpoints.as_slice(), expected);
 
     for (affinity, named) in [(SessionAffinity::None, 0), (SessionAffinity::ClientIp, 1)] {
-        let kept = ExportSpec { session_affinity: affinity, ..spec(vec![port("http", 80)]) };
-        let world = world_with_export(export(kept), vec![endpoint("west", 1)], vec![gateway("west", 1, 1)]);
+        let sticky_spec = ExportSpec { session_affinity: affinity, ..spec(vec![port("http", 80)]) };
+        let world =
+            world_with_export(export(sticky_spec), vec![endpoint("west", 1)], vec![gateway("west", 1, 1)]);
         let CandidateRoute::Gateway { endpoints, .. } = &candidates(&world)[0].path else {
             panic!("not by a gateway")
         };
@@ -321,7 +322,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
     world.put("edge", serve("edge", &[("http", 81), ("grpc", 90)]));
     let found = world.import("east", "shop/cart").unwrap();
     assert_eq!(found.ports, [port("http", 80), port("grpc", 90)]);
-    let shown: Vec<_> = found
+    let routes: Vec<_> = found
         .candidates
         .iter()
         .map(|candidate| match &candidate.path {
@@ -330,7 +331,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
         })
         .collect();
     let only = |port: &str| BTreeMap::from([(port_name(port), 8080)]);
-    assert_eq!(shown, [("edge", only("grpc")), ("west", only("http"))]);
+    assert_eq!(routes, [("edge", only("grpc")), ("west", only("http"))]);
     // An exporter whose only port lost the conflict serves nothing.
     world.put("edge", serve("edge", &[("http", 81)]));
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();

@@ -113,9 +113,9 @@ fn importer_view_truth_table() {
         if lapsed {
             world.lapse("west");
         }
-        for (witness, word) in [("east", own), ("edge", others[0]), ("far", others[1])] {
-            if let Some(word) = word {
-                world.put(witness, vec![lanes(&[("west", word)])]);
+        for (witness, report) in [("east", own), ("edge", others[0]), ("far", others[1])] {
+            if let Some(report) = report {
+                world.put(witness, vec![lanes(&[("west", report)])]);
             }
         }
         assert_eq!(&tiers(&world, "east"), seen, "{lapsed} {own:?} {others:?}");

@@ -56,7 +56,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
         }
         ClusterFact::Locality if then.locality != now.locality => {
             let [region, zone] = [&now.locality.region, &now.locality.zone]
-                .map(|place| place.as_ref().map_or("unknown", |place| place.as_str()));
+                .map(|location| location.as_ref().map_or("unknown", |location| location.as_str()));
             Some((Kind::PlaceChanged, format!("{name} is now in region {region} and zone {zone}")))
         }
         ClusterFact::Bundle if then.bundle != now.bundle => {

@@ -39,24 +39,25 @@ fn lines(described: &CommandChanges) -> Vec<String> {
 fn export_and_endpoint_changes_are_recorded_with_author() {
     let mut world = TestFederation::of(&["east", "west"]);
     let exported = world.write_described("east", vec![put("shop/cart", http())]);
-    let said =
+    let expected =
         "agent of east [export-added] service shop/cart in east: east exports shop/cart, ports http 80/TCP";
-    assert_eq!(lines(&exported), [said]);
+    assert_eq!(lines(&exported), [expected]);
     let mut slow = endpoint("east", 2);
     slow.ready = false;
     let filled =
         world.write_described("east", vec![put_endpoints("shop/cart", vec![endpoint("east", 1), slow])]);
-    let said = "agent of east [endpoints-changed] service shop/cart in east: endpoints of shop/cart in east: 2 came; \
+    let expected = "agent of east [endpoints-changed] service shop/cart in east: endpoints of shop/cart in east: 2 came; \
                 1 of 2 are ready";
-    assert_eq!(lines(&filled), [said]);
+    assert_eq!(lines(&filled), [expected]);
     let mut changed = crate::testing::export(spec(vec![port("http", 81)]));
     changed.importers = Some([name("west")].into());
-    let said = "agent of east [export-changed] service shop/cart in east: east changed its export of shop/cart: its ports \
+    let expected = "agent of east [export-changed] service shop/cart in east: east changed its export of shop/cart: its ports \
                 are http 81/TCP now; only west may import it";
-    assert_eq!(lines(&world.write_described("east", vec![put("shop/cart", changed)])), [said]);
+    assert_eq!(lines(&world.write_described("east", vec![put("shop/cart", changed)])), [expected]);
     let gone = CatalogChange::RemoveExport { service: "shop/cart".parse().unwrap() };
-    let said = "agent of east [export-removed] service shop/cart in east: east no longer exports shop/cart";
-    assert_eq!(lines(&world.write_described("east", vec![gone])), [said]);
+    let expected =
+        "agent of east [export-removed] service shop/cart in east: east no longer exports shop/cart";
+    assert_eq!(lines(&world.write_described("east", vec![gone])), [expected]);
 }
 
 #[test]
@@ -95,8 +96,8 @@ fn admin_actions_are_recorded_without_secret() {
     let (key, hash, expires) = (world.admin_key(), [9; 32], crate::time::Millis(1 << 40));
     let create =
         Action::Admin { key, action: AdminAction::CreateToken { hash, scope: scope("west"), expires } };
-    let said = "ada [token-created] cluster west: a join token was created for cluster west";
-    assert_eq!(lines(&world.run_described(admin(), create.clone())), [said]);
+    let expected = "ada [token-created] cluster west: a join token was created for cluster west";
+    assert_eq!(lines(&world.run_described(admin(), create.clone())), [expected]);
     assert!(world.run_described(admin(), create).is_empty(), "the same command again changes nothing");
     let key = world.admin_key();
     let remove = Action::Admin { key, action: AdminAction::RemoveCluster { name: name("east") } };

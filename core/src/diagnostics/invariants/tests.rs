@@ -16,10 +16,10 @@ type CorruptionCase<'a, T> = (&'a str, &'a dyn Fn(&mut T));
 
 fn world() -> TestFederation {
     let mut world = TestFederation::of(&["east", "west"]);
-    let doors = crate::command::CatalogChange::PutGateways { gateways: vec![gateway("west", 1, 1)] };
+    let put_gateways = crate::command::CatalogChange::PutGateways { gateways: vec![gateway("west", 1, 1)] };
     world.put(
         "west",
-        vec![doors, put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("west", 1)])],
+        vec![put_gateways, put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("west", 1)])],
     );
     world.put("east", vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("east", 1)])]);
     world
@@ -53,11 +53,11 @@ fn a_broken_state_is_noticed() {
     ];
     let sound = world().state;
     assert_eq!(check(&sound), []);
-    for (place, (subject, damage)) in broken.iter().enumerate() {
+    for (index, (subject, damage)) in broken.iter().enumerate() {
         let mut state = sound.clone();
         damage(&mut state);
         let notes = check(&state);
-        assert!(notes.iter().any(|note| note.subject == *subject), "{place}: {notes:?}");
+        assert!(notes.iter().any(|note| note.subject == *subject), "{index}: {notes:?}");
     }
 }
 

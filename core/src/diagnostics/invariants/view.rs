@@ -64,9 +64,9 @@ impl<'a> ViewCheckInput<'a> {
 }
 
 fn candidates_are_the_chosen_ones(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
-    let mut shown: BTreeMap<&ServiceKey, Vec<&Candidate>> = BTreeMap::new();
+    let mut candidates: BTreeMap<&ServiceKey, Vec<&Candidate>> = BTreeMap::new();
     for (import, candidate) in input.candidates() {
-        shown.entry(&import.service).or_default().push(candidate);
+        candidates.entry(&import.service).or_default().push(candidate);
     }
     let mut chosen: BTreeMap<&ServiceKey, Vec<&Candidate>> = BTreeMap::new();
     for (service, report) in &input.report.services {
@@ -76,9 +76,9 @@ fn candidates_are_the_chosen_ones(input: &ViewCheckInput<'_>) -> Vec<InvariantVi
             }
         }
     }
-    shown.values_mut().chain(chosen.values_mut()).for_each(|list| list.sort());
-    let services: BTreeSet<&ServiceKey> = shown.keys().chain(chosen.keys()).copied().collect();
-    let differ = services.into_iter().filter(|service| shown.get(service) != chosen.get(service));
+    candidates.values_mut().chain(chosen.values_mut()).for_each(|list| list.sort());
+    let services: BTreeSet<&ServiceKey> = candidates.keys().chain(chosen.keys()).copied().collect();
+    let differ = services.into_iter().filter(|service| candidates.get(service) != chosen.get(service));
     differ.map(|service| error(service, "the view's candidates are not the report's chosen ones")).collect()
 }
 
@@ -191,7 +191,7 @@ fn withdrawn_clusters_serve_nothing(input: &ViewCheckInput<'_>) -> Vec<Invariant
 type GatewayShareSums<'a> = BTreeMap<(&'a ServiceKey, &'a ClusterName, &'a PortName, bool), u32>;
 
 fn shares_sum_to_ready_endpoints(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
-    let mut given: GatewayShareSums<'_> = BTreeMap::new();
+    let mut share_sums: GatewayShareSums<'_> = BTreeMap::new();
     for (import, candidate) in input.candidates() {
         let CandidateRoute::Gateway { address, weights, milli_weights, .. } = &candidate.path else {
             continue;
@@ -204,13 +204,14 @@ fn shares_sum_to_ready_endpoints(input: &ViewCheckInput<'_>) -> Vec<InvariantVio
         }
         for (port, weight) in weights {
             let milli = milli_weights.get(port).copied().unwrap_or(weight.saturating_mul(MILLI_WEIGHT));
-            let sum =
-                given.entry((&import.service, &candidate.cluster, port, candidate.draining)).or_default();
+            let sum = share_sums
+                .entry((&import.service, &candidate.cluster, port, candidate.draining))
+                .or_default();
             *sum = sum.saturating_add(milli);
         }
     }
-    given.values_mut().for_each(|milli| *milli /= MILLI_WEIGHT);
-    let wrong = given.into_iter().filter(|((service, name, port, draining), share)| {
+    share_sums.values_mut().for_each(|milli| *milli /= MILLI_WEIGHT);
+    let wrong = share_sums.into_iter().filter(|((service, name, port, draining), share)| {
         let behind = input.exporter(service, name).and_then(|(cluster, shard)| {
             let import = input.imports().find(|import| import.service == **service)?;
             Some(count_endpoints_behind_gateways(
@@ -280,8 +281,9 @@ fn count_endpoints_behind_gateways(
     let mut count = 0;
     for endpoint in endpoints().filter(|endpoint| endpoint.ports.contains_key(port)) {
         let network = network(endpoint);
-        let taken = if draining { endpoint.draining && !live.contains(&network) } else { endpoint.ready };
-        count += u32::from(taken && network != input.own.network && serves(&network));
+        let is_eligible =
+            if draining { endpoint.draining && !live.contains(&network) } else { endpoint.ready };
+        count += u32::from(is_eligible && network != input.own.network && serves(&network));
     }
     count
 }

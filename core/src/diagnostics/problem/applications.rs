@@ -102,7 +102,7 @@ fn application_problem(
     let affects_callers =
         impact.affects_callers() || !has_other_endpoints(context, (service, cluster), calls, addresses.len());
     let others = if affects_callers { "" } else { "new calls go to the other endpoints of the service" };
-    let at = list(addresses.into_iter().filter(|place| !place.is_empty()).map(quote_untrusted));
+    let at = list(addresses.into_iter().filter(|address| !address.is_empty()).map(quote_untrusted));
     let at = if at.is_empty() { at } else { format!(" at {at}") };
     let on_kubernetes = context.facts.state.cluster_named(cluster).is_some_and(|c| c.uid.is_some());
     let port = if on_kubernetes { "`targetPort` of its Service" } else { "port in its EndpointSlice" };

@@ -303,12 +303,12 @@ impl<'a> FailureImpact<'a> {
         let count = report.failure.count;
         match report.failure.side {
             ConnectionSide::Calling => {
-                let known = self.callers.entry(Some(report.reporter)).or_default();
-                known.0 = known.0.saturating_add(count);
+                let counts = self.callers.entry(Some(report.reporter)).or_default();
+                counts.0 = counts.0.saturating_add(count);
             }
             ConnectionSide::Called => {
-                let known = self.callers.entry(report.failure.cluster.as_ref()).or_default();
-                known.1 = known.1.saturating_add(count);
+                let counts = self.callers.entry(report.failure.cluster.as_ref()).or_default();
+                counts.1 = counts.1.saturating_add(count);
             }
         }
         self.since = Some(self.since.map_or(report.began, |since| since.min(report.began)));
@@ -318,8 +318,8 @@ impl<'a> FailureImpact<'a> {
     /// Combines two impacts.
     pub(super) fn merge(mut self, other: FailureImpact<'a>) -> Self {
         for (caller, (own, called)) in other.callers {
-            let known = self.callers.entry(caller).or_default();
-            *known = (known.0.saturating_add(own), known.1.saturating_add(called));
+            let counts = self.callers.entry(caller).or_default();
+            *counts = (counts.0.saturating_add(own), counts.1.saturating_add(called));
         }
         self.since = self.since.into_iter().chain(other.since).min();
         self.ongoing |= other.ongoing;
@@ -344,9 +344,9 @@ impl<'a> FailureImpact<'a> {
     /// The number of failed calls.
     pub(super) fn count(&self) -> u64 {
         // A gateway cannot identify callers. Its failures are the same calls that the callers report.
-        let known = self.callers.iter().filter(|(caller, _)| caller.is_some());
-        let known = known.map(|(_, (own, called))| *own.max(called)).fold(0, u64::saturating_add);
-        known.max(self.callers.values().map(|(_, called)| *called).fold(0, u64::saturating_add))
+        let identified = self.callers.iter().filter(|(caller, _)| caller.is_some());
+        let identified = identified.map(|(_, (own, called))| *own.max(called)).fold(0, u64::saturating_add);
+        identified.max(self.callers.values().map(|(_, called)| *called).fold(0, u64::saturating_add))
     }
 
     /// Describes the impact. Empty if no call failed.

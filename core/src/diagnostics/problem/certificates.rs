@@ -220,8 +220,8 @@ fn agent(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<Problem> {
 
 /// Finds expiring root certificates of the federation and its clusters.
 fn roots(context: &DiagnosisContext<'_>) -> Vec<Problem> {
-    let known = &context.facts.certificates;
-    let federation = known.root.and_then(|end| {
+    let certificates = &context.facts.certificates;
+    let federation = certificates.root.and_then(|end| {
         let ends = expiry_text(context, end, ROOT_EXPIRY_WARNING_PERIOD_MS)?;
         Some(Problem {
             code: Code::CertificateExpiring,
@@ -236,7 +236,7 @@ fn roots(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         })
     });
     let cluster = |cluster: &Cluster| {
-        let (name, end) = (&cluster.name, *known.clusters.get(&cluster.id)?);
+        let (name, end) = (&cluster.name, *certificates.clusters.get(&cluster.id)?);
         let ends = expiry_text(context, end, ISSUER_EXPIRY_WARNING_PERIOD_MS)?;
         Some(Problem {
             code: Code::CertificateExpiring,
@@ -295,9 +295,9 @@ fn tokens(context: &DiagnosisContext<'_>) -> Vec<Problem> {
                 None => continue,
             },
         };
-        let known = latest.entry(subject).or_insert(token);
-        if token.expires > known.expires {
-            *known = token;
+        let newest = latest.entry(subject).or_insert(token);
+        if token.expires > newest.expires {
+            *newest = token;
         }
     }
     let is_missing = |subject: &AffectedObject| match subject {

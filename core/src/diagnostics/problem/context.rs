@@ -35,15 +35,15 @@ impl<'a> DiagnosisContext<'a> {
         let lapsed = clusters().filter(|c| matches!(c.lease, Lease::Lapsed { .. }));
         let lapsed = lapsed.map(|c| (c.id, liveness::verdict(facts.state, c.id))).collect();
         let unheard = |c: &Cluster| {
-            let heard = facts.clusters.get(&c.id).and_then(|observation| observation.last_seen_ms);
+            let last_seen = facts.clusters.get(&c.id).and_then(|observation| observation.last_seen_ms);
             facts.self_suspicion_since.is_some()
                 && is_live(c)
-                && heard.is_none_or(|ms| ms > AGENT_SILENCE_TIMEOUT_MS)
+                && last_seen.is_none_or(|ms| ms > AGENT_SILENCE_TIMEOUT_MS)
         };
         let silent: BTreeSet<ClusterId> = clusters().filter(|c| unheard(c)).map(|c| c.id).collect();
         let any_lane_is = |id: &ClusterId, verdict: LaneVerdict| {
-            let heard = clusters().filter(|c| is_live(c) && !silent.contains(&c.id));
-            heard.filter_map(|c| c.lanes.get(id)).any(|lane| lane.verdict == verdict)
+            let last_seen = clusters().filter(|c| is_live(c) && !silent.contains(&c.id));
+            last_seen.filter_map(|c| c.lanes.get(id)).any(|lane| lane.verdict == verdict)
         };
         let is_cut =
             |id: &&ClusterId| any_lane_is(id, LaneVerdict::Down) && !any_lane_is(id, LaneVerdict::Up);

@@ -84,11 +84,11 @@ pub(super) fn find<'a>(
     survey: ExportSurvey<'a>,
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let asked =
+    let requested =
         if survey.invalid.is_empty() { BTreeMap::new() } else { requested_unexported(context, calls) };
     for ((service, id), reason) in survey.invalid {
         if let Some(cluster) = context.cluster(id).filter(|cluster| context.is_connected(cluster)) {
-            problems.push(refused(calls, service, cluster, reason, &asked));
+            problems.push(refused(calls, service, cluster, reason, &requested));
         }
     }
     for (service, exporters) in survey.without_endpoints {
@@ -103,13 +103,13 @@ fn requested_unexported<'a>(
     context: &DiagnosisContext<'a>,
     calls: &FailureIndex<'a>,
 ) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
-    let mut asked: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
+    let mut requested: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
     for (cluster, service) in calls.requested_services(context) {
         if context.facts.state.shards_of(service).next().is_none() {
-            asked.entry(service).or_default().insert(&cluster.name);
+            requested.entry(service).or_default().insert(&cluster.name);
         }
     }
-    asked
+    requested
 }
 
 fn refused(
@@ -117,10 +117,10 @@ fn refused(
     service: &ServiceKey,
     cluster: &Cluster,
     reason: InvalidExportReason,
-    asked: &BTreeMap<&ServiceKey, BTreeSet<&ClusterName>>,
+    requested: &BTreeMap<&ServiceKey, BTreeSet<&ClusterName>>,
 ) -> Problem {
     let name = &cluster.name;
-    let meant = asked.iter().find(|(other, _)| may_be_typo_of((service, reason), other));
+    let meant = requested.iter().find(|(other, _)| may_be_typo_of((service, reason), other));
     let is_lost = |call: &ReportedFailure<'_>| {
         call.failure.side == ConnectionSide::Calling
             && matches!(call.failure.reason, CallFailureReason::NowhereToGo | CallFailureReason::FarEnd)
@@ -195,7 +195,8 @@ fn no_endpoints<'a>(
     let unready: usize = shards.map(|shard| shard.endpoints.len()).sum();
     let names = list(exporters.iter().map(|cluster| &cluster.name));
     let on_kubernetes = exporters.iter().any(|cluster| cluster.uid.is_some());
-    let (namespace, own, known) = (&service.namespace, &service.name, pluralize(unready as u64, "endpoint"));
+    let (namespace, own, endpoints) =
+        (&service.namespace, &service.name, pluralize(unready as u64, "endpoint"));
     let (message, next_step) = match (unready, on_kubernetes) {
         (0, true) => (
             format!("{service} has no endpoint in {names}: its selector matches no pod"),
@@ -208,11 +209,11 @@ fn no_endpoints<'a>(
             format!("give its EndpointSlice the label `kubernetes.io/service-name: {own}`, and an endpoint"),
         ),
         (_, true) => (
-            format!("{service} has {known} in {names}, and none is ready"),
+            format!("{service} has {endpoints} in {names}, and none is ready"),
             format!("run `kubectl -n {namespace} get pods` there to see which pods are not ready"),
         ),
         (_, false) => (
-            format!("{service} has {known} in {names}, and none is ready"),
+            format!("{service} has {endpoints} in {names}, and none is ready"),
             "start the application, and set `ready: true` in the conditions of its EndpointSlice".to_owned(),
         ),
     };

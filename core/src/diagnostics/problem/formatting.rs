@@ -14,14 +14,15 @@ pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
 /// Formats names as `a`, `a and b` or `a, b and c`. Names after the fifth are counted.
 pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let mut shown: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
+    let mut listed: Vec<String> =
+        names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
     let more = names.count();
     if more > 0 {
-        shown.push(format!("{more} more"));
+        listed.push(format!("{more} more"));
     }
-    match shown.split_last() {
+    match listed.split_last() {
         Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
-        _ => shown.concat(),
+        _ => listed.concat(),
     }
 }
 
@@ -33,11 +34,11 @@ pub(super) fn pluralize(count: u64, one: &str) -> String {
 /// Truncates and escapes untrusted text from an agent or proxy for use in a message.
 pub(super) fn quote_untrusted(text: &str) -> String {
     let text = text.trim().trim_end_matches('.');
-    let mut kept: String = text.chars().take(MAX_QUOTED_CHARS).collect();
-    if kept.len() < text.len() {
-        kept.push('…');
+    let mut truncated: String = text.chars().take(MAX_QUOTED_CHARS).collect();
+    if truncated.len() < text.len() {
+        truncated.push('…');
     }
-    one_line(kept).replace('`', QUOTED_BACKTICK)
+    one_line(truncated).replace('`', QUOTED_BACKTICK)
 }
 
 /// Joins the non-empty parts with semicolons.

@@ -18,16 +18,16 @@ const MAX_EXPLANATIONS: usize = 50;
 type FailureGroupKey<'a> = (&'a ServiceKey, CallFailureReason, Option<&'a ClusterName>);
 
 pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> Vec<Problem> {
-    let mut known: BTreeMap<(&ServiceKey, &ClusterName), CallFailureReason> = BTreeMap::new();
+    let mut reasons: BTreeMap<(&ServiceKey, &ClusterName), CallFailureReason> = BTreeMap::new();
     for call in calls.unexplained().filter(|call| call.failure.side == ConnectionSide::Called) {
-        let reason = known.entry((&call.failure.service, call.reporter)).or_insert(call.failure.reason);
+        let reason = reasons.entry((&call.failure.service, call.reporter)).or_insert(call.failure.reason);
         *reason = call.failure.reason.min(*reason);
     }
     let mut kinds: BTreeMap<FailureGroupKey<'_>, Vec<ReportedFailure<'_>>> = BTreeMap::new();
     for call in calls.unexplained() {
         let (failure, to) = (call.failure, call.called());
         // Prefer the called side's reason to the callers' generic one.
-        let callee_reason = to.and_then(|to| known.get(&(&failure.service, to)).copied());
+        let callee_reason = to.and_then(|to| reasons.get(&(&failure.service, to)).copied());
         let reason = callee_reason.filter(|_| {
             failure.side == ConnectionSide::Calling && failure.reason == CallFailureReason::FarEnd
         });

@@ -55,8 +55,8 @@ pub(super) fn changes(
     match fact {
         WhatIfAssumption::GatewaysNotReady(which) => {
             let mut gateways = (*cluster.gateways).clone();
-            let known = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
-            check_addresses_exist(&cluster.name, "gateway", which, &known)?;
+            let existing = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
+            check_addresses_exist(&cluster.name, "gateway", which, &existing)?;
             for gateway in gateways.iter_mut().filter(|gateway| which.has(&gateway.address.to_string())) {
                 // With weight 0, the gateway would count as draining.
                 (gateway.ready, gateway.weight) = (false, gateway.weight.max(1));
@@ -103,8 +103,8 @@ fn check_addresses_exist(
     match addresses.difference(known).next() {
         None => Ok(()),
         Some(address) => {
-            let shown: Vec<&str> = known.iter().take(MAX_LISTED_ADDRESSES).map(String::as_str).collect();
-            let known = if shown.is_empty() { "none".to_owned() } else { shown.join(", ") };
+            let listed: Vec<&str> = known.iter().take(MAX_LISTED_ADDRESSES).map(String::as_str).collect();
+            let known = if listed.is_empty() { "none".to_owned() } else { listed.join(", ") };
             Err(WhatIfError::UnknownAddress {
                 cluster: cluster.clone(),
                 what,
@@ -121,8 +121,8 @@ fn not_ready(
     shard: &Shard,
     which: &AddressSelector,
 ) -> Result<Vec<CatalogChange>, WhatIfError> {
-    let known = shard.endpoints.values().map(|endpoint| endpoint.address.to_string()).collect();
-    check_addresses_exist(cluster, "endpoint", which, &known)?;
+    let existing = shard.endpoints.values().map(|endpoint| endpoint.address.to_string()).collect();
+    check_addresses_exist(cluster, "endpoint", which, &existing)?;
     let meant = |endpoint: &&Arc<Endpoint>| which.has(&endpoint.address.to_string());
     let unready =
         |endpoint: &Arc<Endpoint>| Endpoint { ready: false, draining: false, ..(**endpoint).clone() };

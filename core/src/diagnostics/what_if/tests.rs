@@ -95,8 +95,8 @@ fn endpoints_may_fail() {
 fn unknown_targets_are_rejected() {
     let world = shop();
     let mut what_if = WhatIfState::new(&world.state);
-    let stranger = what_if.take_down(&[name("south")].into());
-    assert_eq!(stranger, Err(WhatIfError::NoCluster(name("south"))));
+    let unknown = what_if.take_down(&[name("south")].into());
+    assert_eq!(unknown, Err(WhatIfError::NoCluster(name("south"))));
     let at = AddressSelector::At(["10.9.9.9".to_owned()].into());
     let refused = what_if
         .assume(&name("east"), &WhatIfAssumption::EndpointsNotReady(key("shop/cart"), at))

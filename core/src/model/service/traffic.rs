@@ -109,10 +109,10 @@ mod tests {
             (TrafficPolicy::Zone, [Next, First, Next, First]),
         ];
         for (traffic, expected) in table {
-            let places =
+            let tiers =
                 [(Tier::Local, false), (Tier::Local, true), (Tier::Remote, false), (Tier::Remote, true)];
             assert_eq!(
-                places.map(|(tier, same_zone)| traffic.priority(tier, same_zone)),
+                tiers.map(|(tier, same_zone)| traffic.priority(tier, same_zone)),
                 expected,
                 "{traffic}"
             );

@@ -32,7 +32,7 @@ impl DiskFullState {
     }
 
     fn report(&mut self, input: NodeInput) {
-        let lost = |known: &NodeInput| matches!((known, &input), (NodeInput::Unreachable(a), NodeInput::Unreachable(b)) if a == b);
+        let lost = |queued: &NodeInput| matches!((queued, &input), (NodeInput::Unreachable(a), NodeInput::Unreachable(b)) if a == b);
         if !self.reports.iter().any(lost) {
             self.reports.push(input);
         }

@@ -41,9 +41,9 @@ fn a_leader_cut_off_steps_down_and_its_proposal_is_answered_unknown() {
     assert_eq!(net.answer(lost), Some(&RequestOutcome::Unknown));
     let new = net.leader();
     assert_ne!(new, old);
-    let kept = net.propose(new, "kept");
+    let proposal = net.propose(new, "kept");
     net.settle();
-    assert!(net.acknowledged(kept));
+    assert!(net.acknowledged(proposal));
     net.heal(old);
     net.ticks(40);
     assert_eq!(net.agreed(), [b"kept-2"]);
@@ -159,19 +159,19 @@ fn one_change_of_membership_at_a_time() {
 }
 
 /// Compares with the golden transcript, and explains how to update it.
-fn assert_golden(found: &str, kept: &str) {
+fn assert_golden(found: &str, golden: &str) {
     if std::env::var_os("SEALANE_REWRITE").is_some() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/tests/election_and_write.txt");
         std::fs::write(path, found).unwrap();
         return;
     }
-    assert_eq!(found, kept, "explain the difference, then rewrite with SEALANE_REWRITE=1");
+    assert_eq!(found, golden, "explain the difference, then rewrite with SEALANE_REWRITE=1");
 }
 
 #[test]
 fn no_two_voters_share_an_election_timeout() {
-    let timeouts = |ticks, place| -> BTreeSet<usize> {
-        (0..50).map(|drawn| election_timeout(ticks, place, drawn)).collect()
+    let timeouts = |ticks, rank| -> BTreeSet<usize> {
+        (0..50).map(|drawn| election_timeout(ticks, rank, drawn)).collect()
     };
     for voters in [1, 3, 5, 7] {
         let all: Vec<BTreeSet<usize>> = (0..voters).map(|at| timeouts(20, Some((at, voters)))).collect();

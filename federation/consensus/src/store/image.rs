@@ -352,7 +352,7 @@ mod tests {
         let path = dir.path().join("state");
         let mut image = SledRestartImage::open(&path).unwrap();
         image.apply(vec![(b"a".to_vec(), Some(b"1".to_vec()))], &at(5), 1).unwrap();
-        let held = std::thread::spawn(move || {
+        let holder = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
             drop(image);
         });
@@ -360,7 +360,7 @@ mod tests {
             SledRestartImage::open(&path).unwrap().load(1).unwrap(),
             Some((at(5), vec![record("a", "1")]))
         );
-        held.join().unwrap();
+        holder.join().unwrap();
     }
 
     #[test]

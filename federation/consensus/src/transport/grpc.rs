@@ -147,13 +147,13 @@ struct ErrorLogThrottle(Option<(String, Instant)>);
 impl ErrorLogThrottle {
     /// Whether to log why a stream that started at `began` ended.
     fn should_log(&mut self, reason: &str, began: Instant, now: Instant) -> bool {
-        let known = self.0.as_ref().is_some_and(|(last, at)| {
+        let is_repeat = self.0.as_ref().is_some_and(|(last, at)| {
             now - *at < ERROR_LOG_INTERVAL || (last == reason && now - began < ERROR_LOG_INTERVAL)
         });
-        if !known {
+        if !is_repeat {
             self.0 = Some((reason.to_owned(), now));
         }
-        !known
+        !is_repeat
     }
 }
 
@@ -226,16 +226,16 @@ async fn feed(chunks: mpsc::Sender<SnapshotChunk>, begin: SnapshotBegin, file: F
     let mut sent: u64 = 0;
     loop {
         let mut piece = Vec::with_capacity(SNAPSHOT_CHUNK_BYTES);
-        let taken = (&mut file)
+        let read = (&mut file)
             .take(SNAPSHOT_CHUNK_BYTES as u64)
             .read_to_end(&mut piece)
             .await
             .map_err(Status::from)?;
-        if taken == 0 {
+        if read == 0 {
             return Ok(());
         }
         send(Kind::Data(piece.into())).await?;
-        sent += taken as u64;
+        sent += read as u64;
         sleep_until(
             started + Duration::from_nanos(sent.saturating_mul(1_000_000_000) / SNAPSHOT_BYTES_PER_SECOND),
         )
@@ -285,8 +285,8 @@ pub async fn serve_snapshot(
         .message
         .ok_or_else(|| Status::invalid_argument("the snapshot arrived without its raft message"))?;
     let receiving = link.receive(peer, &begin.federation, message, begin.size).map_err(|e| refusal(&e))?;
-    let (pieces, taken) = mpsc::channel::<Bytes>(MAX_IN_FLIGHT_BATCHES);
-    let writing = tokio::task::spawn_blocking(move || write(receiving, taken));
+    let (pieces, receiver) = mpsc::channel::<Bytes>(MAX_IN_FLIGHT_BATCHES);
+    let writing = tokio::task::spawn_blocking(move || write(receiving, receiver));
     while let Some(chunk) = next(&mut chunks).await? {
         let Kind::Data(bytes) = chunk else {
             return Err(Status::invalid_argument("the snapshot came with a second header"));

@@ -74,11 +74,11 @@ impl SchemaValidator<'_> {
             value.get(name).ok_or_else(|| format!("{at}.{name}: is required and missing"))?;
         }
         for (name, inner) in value.as_object().into_iter().flatten() {
-            let place = format!("{at}.{name}");
+            let field_path = format!("{at}.{name}");
             let stated = parts.iter().find_map(|p| p["properties"].get(name));
             let any = parts.iter().find_map(|p| p.get("additionalProperties").filter(|a| a.is_object()));
-            let schema = stated.or(any).ok_or_else(|| format!("{place}: is not in the document"))?;
-            self.check(schema, inner, &place)?;
+            let schema = stated.or(any).ok_or_else(|| format!("{field_path}: is not in the document"))?;
+            self.check(schema, inner, &field_path)?;
         }
         Ok(())
     }
@@ -93,24 +93,24 @@ impl SchemaValidator<'_> {
 
 async fn answers(bench: &TestServers, document: &Value, cases: &[(&str, &str, u16)]) {
     let schemas = SchemaValidator(document);
-    for (path, asked, expected) in cases {
-        let (status, body) = bench.get(1, asked).await;
+    for (path, url, expected) in cases {
+        let (status, body) = bench.get(1, url).await;
         let text = String::from_utf8_lossy(&body).into_owned();
-        assert_eq!(status, *expected, "{asked}: {text}");
+        assert_eq!(status, *expected, "{url}: {text}");
         let schema = schemas.answer(path, status);
         if schema.is_null() {
             let content = &document["paths"][path]["get"]["responses"][status.to_string()]["content"];
-            assert!(content["text/plain"].is_object(), "{asked}: the document does not have this answer");
+            assert!(content["text/plain"].is_object(), "{url}: the document does not have this answer");
             continue;
         }
         let value: Value = serde_json::from_slice(&body).unwrap();
-        schemas.check(schema, &value, asked).unwrap_or_else(|e| panic!("{e}\n{text}"));
+        schemas.check(schema, &value, url).unwrap_or_else(|e| panic!("{e}\n{text}"));
     }
     let paths = document["paths"].as_object().unwrap().iter();
     let documented: BTreeSet<&str> =
         paths.filter(|(_, item)| item["get"].is_object()).map(|(path, _)| path.as_str()).collect();
-    let asked: BTreeSet<&str> = cases.iter().map(|(path, ..)| *path).collect();
-    assert_eq!(asked, documented, "every path of the document is asked for");
+    let url: BTreeSet<&str> = cases.iter().map(|(path, ..)| *path).collect();
+    assert_eq!(url, documented, "every path of the document is asked for");
 }
 
 #[tokio::test(flavor = "multi_thread")]

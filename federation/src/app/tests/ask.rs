@@ -22,8 +22,8 @@ async fn only_administrators_ask_clusters_and_read_logs() {
     let east = bench.member(1, "east").await;
     let reader = reader(&bench);
     let refused = async |path: &str, identity: &TlsIdentity, body: &str| {
-        let (status, said) = bench.post_as(1, path, Some(identity), body).await;
-        (status, serde_json::from_slice::<ApiError>(&said).unwrap())
+        let (status, response) = bench.post_as(1, path, Some(identity), body).await;
+        (status, serde_json::from_slice::<ApiError>(&response).unwrap())
     };
     let (status, error) = refused("/api/v1/ask/east", &reader, LOGS).await;
     assert_eq!((status, error.code), (403, ErrorCode::Forbidden));

@@ -65,8 +65,8 @@ async fn event_stream_reports_changes_and_resumes() {
 
     let now = bench.servers[&1].serving.replica.state().1.revision().to_string();
     let mut again = EventStreamReader::new(&bench, 1, &[("last-event-id", &now)]).await;
-    let told = again.next().await.unwrap();
-    assert!(!told.contains(&format!("id: {now}\n")), "nothing was missed: {told}");
+    let event = again.next().await.unwrap();
+    assert!(!event.contains(&format!("id: {now}\n")), "nothing was missed: {event}");
     let mut late = EventStreamReader::new(&bench, 1, &[("last-event-id", &begun.to_string())]).await;
     assert!(late.revision().await >= changed);
 
@@ -82,9 +82,9 @@ async fn events_are_sent_without_a_leader() {
     bench.servers.remove(&other).unwrap().stop().await;
     let mut status = bench.replica(1).status();
     timeout(TEST_TIMEOUT, status.wait_for(|status| status.leader.is_none())).await.unwrap().unwrap();
-    let mut heard = EventStreamReader::new(&bench, 1, &[]).await;
-    heard.revision().await;
-    let found: FoundProblems = heard.of("problems").await;
+    let mut reader = EventStreamReader::new(&bench, 1, &[]).await;
+    reader.revision().await;
+    let found: FoundProblems = reader.of("problems").await;
     assert!(found.problems.iter().any(|problem| problem.code == "no-majority"), "{found:?}");
     bench.stop().await;
 }

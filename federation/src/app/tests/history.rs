@@ -31,21 +31,24 @@ async fn explain_says_when_a_cluster_holds_an_older_view() {
     let kind = Some(pb::watch_request::Kind::Applied(applied));
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
     let path = "/api/v1/explain/shop/cart?from=east";
-    let held = eventually("it is known what east holds", || async {
+    let explanation = eventually("it is known what east holds", || async {
         west.heartbeat(1).await;
-        get::<Explanation>(&bench, 1, path).await.held.filter(|held| held.revision.is_some())
+        get::<Explanation>(&bench, 1, path).await.held.filter(|explanation| explanation.revision.is_some())
     })
     .await;
-    assert_eq!(held.current, Some(true), "{}", held.message);
+    assert_eq!(explanation.current, Some(true), "{}", explanation.message);
     // East's agent is gone, and west changes the service.
     drop((watching, east_session));
     west.write(2, &[endpoints(&key("shop/cart"), 9)]).await.unwrap();
     let later = eventually("east's lease expires", || async {
         west.heartbeat(1).await;
-        get::<Explanation>(&bench, 1, path).await.held.filter(|held| held.current == Some(false))
+        get::<Explanation>(&bench, 1, path)
+            .await
+            .held
+            .filter(|explanation| explanation.current == Some(false))
     })
     .await;
-    assert_eq!(later.revision, held.revision, "{}", later.message);
+    assert_eq!(later.revision, explanation.revision, "{}", later.message);
     bench.stop().await;
 }
 
@@ -110,14 +113,14 @@ async fn what_if_names_who_moves_and_who_loses_a_service() {
     let mut from_west = west.publish(&bench, 1, 2, &["shop/pay"]).await;
     join_flat_network(&mut from_east, &east, "shop/cart", 1).await;
     join_flat_network(&mut from_west, &west, "shop/pay", 2).await;
-    let moved = |told: &WhatIf| -> Vec<String> {
+    let moved = |result: &WhatIf| -> Vec<String> {
         let one = |c: &sealane_api::CallersMoved| {
             format!("{} {} {:?} {:?} {}", c.importer, c.service, c.before, c.after, c.loses)
         };
-        told.changes.iter().map(one).collect()
+        result.changes.iter().map(one).collect()
     };
-    let told: WhatIf = get(&bench, 1, "/api/v1/what-if?cluster_down=west").await;
-    assert_eq!(moved(&told), ["east shop/pay [\"west\"] [] true"]);
+    let result: WhatIf = get(&bench, 1, "/api/v1/what-if?cluster_down=west").await;
+    assert_eq!(moved(&result), ["east shop/pay [\"west\"] [] true"]);
     let export = "\
 kind: Service
 metadata: {name: pay, namespace: shop}
@@ -133,6 +136,6 @@ metadata: {name: pay, namespace: shop}
         bench.post(1, "/api/v1/what-if", "clusters: {west: {not_exported: [shop/cart]}}").await;
     assert_eq!(status, 404, "{}", String::from_utf8_lossy(&body));
     let after: WhatIf = get(&bench, 1, "/api/v1/what-if?cluster_down=west").await;
-    assert_eq!(moved(&after), moved(&told), "nothing that was supposed has happened");
+    assert_eq!(moved(&after), moved(&result), "nothing that was supposed has happened");
     bench.stop().await;
 }

@@ -181,13 +181,13 @@ async fn invalid_token_is_refused_with_its_cause() {
         ("sealane-join-v1.abc".to_owned(), "this is not a ServiceAccount token"),
     ];
     let before = bench.replica(1).state().1.state.meta.revision;
-    for (token, said) in cases {
+    for (token, expected) in cases {
         let refused = bench.join_by_issuer(1, &token, &key, None).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-        assert!(refused.message().starts_with(said), "{said}: {refused}");
+        assert!(refused.message().starts_with(expected), "{expected}: {refused}");
     }
     assert_eq!(bench.replica(1).state().1.state.meta.revision, before, "a stranger writes nothing");
-    for (stated, said) in [
+    for (stated, expected) in [
         (
             Stated::Keys(GivenKeys { name: String::new(), jwks: b"{}".to_vec() }),
             "jwks: this is not a set of keys",
@@ -203,7 +203,7 @@ async fn invalid_token_is_refused_with_its_cause() {
     ] {
         let refused = bench.add(1, "west", stated).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
-        assert!(refused.message().starts_with(said), "{refused}");
+        assert!(refused.message().starts_with(expected), "{refused}");
     }
     bench.stop().await;
 }

@@ -33,8 +33,8 @@ async fn each_call_is_open_to_its_own_principal_only() {
     let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let removal = || pb::RemoveClusterRequest { key: admin_key(), name: "east".to_owned() };
-    let mut stranger = pb::admin_client::AdminClient::new(bench.channel(1, None));
-    assert_eq!(stranger.remove_cluster(removal()).await.unwrap_err().code(), Code::Unauthenticated);
+    let mut anonymous = pb::admin_client::AdminClient::new(bench.channel(1, None));
+    assert_eq!(anonymous.remove_cluster(removal()).await.unwrap_err().code(), Code::Unauthenticated);
     let mut agent = pb::admin_client::AdminClient::new(bench.channel(1, Some(&east.identity)));
     assert_eq!(agent.remove_cluster(removal()).await.unwrap_err().code(), Code::PermissionDenied);
     let channel = bench.channel(1, Some(&east.identity));
@@ -65,12 +65,12 @@ async fn removed_cluster_is_notified_and_its_certificate_rejected() {
     let first = bench.admin(1).remove_cluster(removal.clone()).await.unwrap().into_inner();
     assert!(first.revision.is_some());
     bench.admin(1).remove_cluster(removal).await.expect("a retry under the same key is no second removal");
-    let told = loop {
+    let error = loop {
         if let Err(status) = watching.step().await {
             break status;
         }
     };
-    assert_eq!(told.code(), Code::PermissionDenied, "{told}");
+    assert_eq!(error.code(), Code::PermissionDenied, "{error}");
     let goodbye = |status: &Status| {
         assert_ne!(status.details(), [0; 0], "{status}");
         let goodbye = pb::Goodbye::decode(status.details()).unwrap();
@@ -81,14 +81,14 @@ async fn removed_cluster_is_notified_and_its_certificate_rejected() {
         (departure.federation, departure.cluster_id, departure.cluster)
     };
     let expected = (bench.servers[&1].serving.federation.0.to_vec(), east.id.0, "east".to_owned());
-    assert_eq!(goodbye(&told), expected);
+    assert_eq!(goodbye(&error), expected);
     // A cluster that was offline gets the error when it reconnects, however late.
     tokio::time::sleep(2 * REVOCATION_GRACE_PERIOD).await;
-    let told = match east.watch(&bench, 1, subscribe(&bench)).await {
+    let error = match east.watch(&bench, 1, subscribe(&bench)).await {
         Err(status) => status,
         Ok(_) => panic!("a removed cluster watches"),
     };
-    assert_eq!(goodbye(&told), expected);
+    assert_eq!(goodbye(&error), expected);
     assert!(session.write(2, &[]).await.is_err());
     // Another cluster reuses the name.
     let again = bench.member(1, "east").await;

@@ -41,9 +41,9 @@ fn root_key(home: &Path) -> PathBuf {
 /// Destroys the only server and restores the federation. Returns the new server's id.
 async fn lose_and_restore(bench: &mut TestServers, backup: VerifiedBackup) -> u64 {
     let home = bench.dir.path().join("1");
-    let kept = bench.dir.path().join("kept.key");
-    std::fs::copy(root_key(&home), &kept).unwrap();
-    let args = args(bench, "restored", Some(kept));
+    let saved_key = bench.dir.path().join("kept.key");
+    std::fs::copy(root_key(&home), &saved_key).unwrap();
+    let args = args(bench, "restored", Some(saved_key));
     for running in std::mem::take(&mut bench.servers).into_values() {
         running.stop().await;
     }
@@ -68,14 +68,14 @@ async fn a_lost_federation_goes_on_from_its_backup_and_withdraws_nothing() {
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
     watching.synced().await;
     watching.until("the later export", |w| w.import("shop/late").is_some()).await;
-    let told = watching.token.clone();
+    let resume_token = watching.token.clone();
 
     let server = lose_and_restore(&mut bench, backup).await;
     let after = bench.replica(server).state().1.revision();
     assert!(after > before && after.generation > before.generation, "{after} follows {before}");
 
     // East keeps its last view until west has republished its exports.
-    let resume = pb::Subscribe { resume: Some(told), ..subscribe(&bench) };
+    let resume = pb::Subscribe { resume: Some(resume_token), ..subscribe(&bench) };
     let mut early = east.watch(&bench, server, resume.clone()).await.unwrap();
     let refused = early.step().await.unwrap_err();
     assert!(refused.message().contains("has not sent its exports again yet"), "{refused}");
@@ -199,9 +199,9 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
 async fn wrong_root_key_is_refused_and_clone_gets_its_own() {
     let bench = TestServers::new().await;
     let backup = backup(&bench).await;
-    let stranger = bench.dir.path().join("stranger");
-    ServerPki::create(&stranger, &TrustDomain::parse("fed.test").unwrap(), ServerId(1)).unwrap();
-    let foreign = args(&bench, "foreign", Some(root_key(&stranger)));
+    let foreign_dir = bench.dir.path().join("stranger");
+    ServerPki::create(&foreign_dir, &TrustDomain::parse("fed.test").unwrap(), ServerId(1)).unwrap();
+    let foreign = args(&bench, "foreign", Some(root_key(&foreign_dir)));
     let dir = foreign.dir.clone();
     let error = restore(foreign, backup.clone()).await.unwrap_err().to_string();
     assert!(error.contains("is not the root key of the federation in this backup"), "{error}");

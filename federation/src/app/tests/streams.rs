@@ -243,7 +243,7 @@ async fn cluster_learns_which_peers_lack_its_roots() {
     let mut session = west.publish(&bench, 1, 2, &["shop/cart"]).await;
     let published = session.write(2, &[interest(&["shop"])]).await.unwrap().revision;
     let mut number = 0;
-    let mut asked = async |published| {
+    let mut heartbeat = async |published| {
         number += 1;
         session.send(pb::export_request::Kind::Heartbeat(pb::Heartbeat { number, published })).await;
         match session.next_reply().await.unwrap() {
@@ -251,16 +251,16 @@ async fn cluster_learns_which_peers_lack_its_roots() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(asked(None).await, None);
+    assert_eq!(heartbeat(None).await, None);
     let later = published.map(|r| Revision { index: r.index + 1_000_000, ..r });
-    assert_eq!(asked(later).await, None, "nobody knows that one yet");
-    let told = asked(published).await.unwrap();
-    assert_eq!((told.published, told.missing), (published, vec!["east".to_owned()]));
+    assert_eq!(heartbeat(later).await, None, "nobody knows that one yet");
+    let reply = heartbeat(published).await.unwrap();
+    assert_eq!((reply.published, reply.missing), (published, vec!["east".to_owned()]));
     let applied = pb::Applied { revision: published, ..pb::Applied::default() };
     let kind = Some(pb::watch_request::Kind::Applied(applied));
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
     let end = Instant::now() + Duration::from_secs(4);
-    while !asked(published).await.unwrap().missing.is_empty() {
+    while !heartbeat(published).await.unwrap().missing.is_empty() {
         assert!(Instant::now() < end, "the acknowledgement does not count");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

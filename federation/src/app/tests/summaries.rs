@@ -75,9 +75,9 @@ async fn unresponsive_server_is_reported_and_others_respond() {
     bench.servers.remove(&frozen).unwrap().stop().await;
     let listener = eventually("its port is free", || async { TcpListener::bind(address).await.ok() }).await;
     let holding = tokio::spawn(async move {
-        let mut held = Vec::new();
+        let mut streams = Vec::new();
         while let Ok((stream, _)) = listener.accept().await {
-            held.push(stream);
+            streams.push(stream);
         }
     });
     let other = 6 - leader - frozen;
@@ -107,19 +107,19 @@ async fn query_reaches_agent_through_its_server() {
         let summaries = &bench.servers[&server].serving.summaries;
         assert_eq!(summaries.ask(west.id, logs(1)).await.err(), Some(AgentQueryError::NoAgent));
         let mut parts = summaries.ask(east.id, logs(40)).await.unwrap();
-        let asked = loop {
-            if let pb::watch_reply::Kind::Ask(asked) = watching.reply().await.unwrap() {
-                break asked;
+        let query = loop {
+            if let pb::watch_reply::Kind::Ask(query) = watching.reply().await.unwrap() {
+                break query;
             }
         };
-        assert_eq!((asked.by.as_str(), &asked.kind), ("ann", &logs(0).kind));
+        assert_eq!((query.by.as_str(), &query.kind), ("ann", &logs(0).kind));
         let line = |number, more, line: &str| {
             let kind =
                 Some(answer::Kind::Logs(LogLines { lines: vec![line.to_owned()], ..LogLines::default() }));
             Answer { number, more, kind }
         };
-        send_request(&watching, Kind::Answer(line(asked.number, true, "one"))).await;
-        send_request(&watching, Kind::Answer(line(asked.number, false, "two"))).await;
+        send_request(&watching, Kind::Answer(line(query.number, true, "one"))).await;
+        send_request(&watching, Kind::Answer(line(query.number, false, "two"))).await;
         assert_eq!(parts.next().await.unwrap().unwrap(), line(40, true, "one"));
         assert_eq!(parts.next().await.unwrap().unwrap(), line(40, false, "two"));
         assert!(parts.next().await.is_none());
@@ -139,9 +139,9 @@ async fn servers_exchange_time_without_valid_certificate() {
     let stream = Egress::default().connect(&target, None).await.unwrap();
     // Before installation, the client does not have a root certificate yet.
     let to_strangers = fetch_unverified_time(stream, &target.host).await.unwrap();
-    for told in [peers.time_of(ServerId(2)).await.unwrap(), to_strangers] {
+    for peer_time in [peers.time_of(ServerId(2)).await.unwrap(), to_strangers] {
         let now = clock::now();
-        assert!(told.since(now).max(now.since(told)) < 60_000, "{told:?} is not {now:?}");
+        assert!(peer_time.since(now).max(now.since(peer_time)) < 60_000, "{peer_time:?} is not {now:?}");
     }
     assert!(peers.time_of(ServerId(9)).await.is_err());
     bench.stop().await;
@@ -164,7 +164,7 @@ async fn a_cluster_that_is_withdrawn_has_no_ready_endpoint_and_no_ready_gateway(
     };
     gone.write(2, &[CatalogChange::PutGateways { gateways: vec![gateway] }]).await.unwrap();
     let mut lives = east.publish(&bench, 1, 1, &[]).await;
-    let shown = async || {
+    let fetch = async || {
         let (_, body) = bench.get(1, "/api/v1/services/shop/cart").await;
         let service: OneService = serde_json::from_slice(&body).unwrap();
         let (_, body) = bench.get(1, "/api/v1/clusters/west").await;
@@ -172,13 +172,13 @@ async fn a_cluster_that_is_withdrawn_has_no_ready_endpoint_and_no_ready_gateway(
         let (export, gateway) = (&service.service.exports[0], &cluster.cluster.gateways[0]);
         (export.endpoints, export.ready, gateway.ready, gateway.unreached_from.clone())
     };
-    assert_eq!(shown().await, (1, 1, true, Vec::new()));
+    assert_eq!(fetch().await, (1, 1, true, Vec::new()));
     let down = vec![(west.name.parse().unwrap(), LaneVerdict::Down, None)];
     lives.write(2, &[CatalogChange::PutLanes { lanes: down }]).await.unwrap();
     let mut beats = 0;
-    while shown().await != (1, 0, false, vec!["east".to_owned()]) {
+    while fetch().await != (1, 0, false, vec!["east".to_owned()]) {
         beats += 1;
-        assert!(beats < 200, "west is silent, and east does not reach it: {:?}", shown().await);
+        assert!(beats < 200, "west is silent, and east does not reach it: {:?}", fetch().await);
         lives.heartbeat(beats).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -69,9 +69,12 @@ fn check_proxy(egress: &Egress, source: &JwksSource, url: &str) -> Result<(), Jw
 }
 
 async fn client(source: &JwksSource, egress: Egress) -> Result<https::HttpsClient, JwksFetchError> {
-    let given: Vec<_> = source.authorities.iter().map(|a| CertificateDer::from(a.clone())).collect();
-    let roots =
-        if given.is_empty() { sealane_runtime::native_roots::load_system_roots().await } else { given };
+    let authorities: Vec<_> = source.authorities.iter().map(|a| CertificateDer::from(a.clone())).collect();
+    let roots = if authorities.is_empty() {
+        sealane_runtime::native_roots::load_system_roots().await
+    } else {
+        authorities
+    };
     let tls = tls::web_client(&roots).map_err(|e: rustls::Error| JwksFetchError::Roots(e.to_string()))?;
     Ok(https::HttpsClient {
         tls: Arc::new(tls),

@@ -23,7 +23,7 @@ fn action_name(step: &JwksCacheAction) -> &'static str {
 fn keys_are_refetched_when_stale_or_unknown_with_rate_limit() {
     let start = Instant::now();
     let at = |seconds| start + Duration::from_secs(seconds);
-    let known = JwksCacheEntry { keys: Some((keys("a"), start)), last_fetch: Some(start), in_flight: None };
+    let cached = JwksCacheEntry { keys: Some((keys("a"), start)), last_fetch: Some(start), in_flight: None };
     let table = [
         ("a", 0, "use"),
         ("a", 299, "use"),
@@ -33,16 +33,16 @@ fn keys_are_refetched_when_stale_or_unknown_with_rate_limit() {
         ("b", 10, "ask"),
     ];
     for (kid, seconds, expected) in table {
-        assert_eq!(action_name(&known.step(has(kid), at(seconds))), expected, "{kid} after {seconds} s");
+        assert_eq!(action_name(&cached.step(has(kid), at(seconds))), expected, "{kid} after {seconds} s");
     }
     // While the issuer is unreachable, cached keys stay valid for an hour.
-    let silent = |asked| JwksCacheEntry { last_fetch: Some(at(asked)), ..known.clone() };
+    let silent = |fetched_at| JwksCacheEntry { last_fetch: Some(at(fetched_at)), ..cached.clone() };
     assert_eq!(action_name(&silent(3_595).step(has("a"), at(3_599))), "use");
     assert_eq!(action_name(&silent(3_595).step(has("a"), at(3_600))), "give up");
     assert_eq!(action_name(&silent(3_595).step(has("a"), at(3_605))), "ask");
     assert_eq!(action_name(&JwksCacheEntry::default().step(has("a"), start)), "ask");
     let flight = async { None }.boxed().shared();
-    let asking = JwksCacheEntry { in_flight: Some(flight), ..known.clone() };
+    let asking = JwksCacheEntry { in_flight: Some(flight), ..cached.clone() };
     assert_eq!(action_name(&asking.step(has("a"), at(1))), "use");
     assert_eq!(action_name(&asking.step(has("b"), at(100))), "wait");
 }

@@ -40,7 +40,7 @@ impl<'a> EncodingBatch<'a> {
     /// Returns the shared encoding of an item.
     pub fn of(&mut self, key: &ViewKey, item: ViewItem) -> Arc<EncodedViewItem> {
         let made = self.made.entry(key.clone()).or_default();
-        if let Some((_, encoded)) = made.iter().find(|(known, _)| *known == item) {
+        if let Some((_, encoded)) = made.iter().find(|(cached, _)| *cached == item) {
             return encoded.clone();
         }
         let encoded = self.encodings.of(&item);
@@ -75,8 +75,8 @@ impl EncodingInterner {
     pub fn of(&mut self, item: &ViewItem) -> Arc<EncodedViewItem> {
         let bytes = Bytes::from(item.encode());
         let digest = sealane_proto::digest::encoded_view_item(&bytes);
-        if let Some(known) = self.known.get(&digest).and_then(Weak::upgrade) {
-            return known;
+        if let Some(cached) = self.known.get(&digest).and_then(Weak::upgrade) {
+            return cached;
         }
         let new = Arc::new(EncodedViewItem { bytes, digest });
         if self.known.len() >= self.sweep_at {

@@ -177,8 +177,8 @@ fn digests_skip_held_items_and_delete_removed_ones() {
     let mut channel = ViewChannel::new(at(1));
     (0..5).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
     let digest = |n, value| (key(n), sealane_proto::digest::view_item(&item(n, value)));
-    let held = BTreeMap::from([digest(0, 1), digest(1, 99), digest(77, 1)]);
-    let mut cursor = ViewCursor::full(&channel, held);
+    let digests = BTreeMap::from([digest(0, 1), digest(1, 99), digest(77, 1)]);
+    let mut cursor = ViewCursor::full(&channel, digests);
     let Ok(Some(pb::watch_reply::Kind::Delta(delta))) = cursor.next(&channel) else { panic!("no delta") };
     assert_eq!(delta.deletes, [key(77).to_wire()]);
     assert_eq!(delta.upserts.len(), 4, "all but the one that is held");
@@ -192,10 +192,10 @@ fn deletion_between_digests_and_first_delta_reaches_client() {
     let mut channel = ViewChannel::new(at(1));
     (0..5).for_each(|n| assert!(channel.put(at(1), &key(n), Some(encoded(n, 1)))));
     let items: BTreeMap<_, _> = (0..5).map(|n| (key(n), item(n, 1))).collect();
-    let held =
+    let digests =
         items.iter().map(|(key, item)| (key.clone(), sealane_proto::digest::view_item(item))).collect();
     let (mut client, mut cursor) =
-        (TestViewClient { items, ..TestViewClient::default() }, ViewCursor::full(&channel, held));
+        (TestViewClient { items, ..TestViewClient::default() }, ViewCursor::full(&channel, digests));
     channel.put(at(2), &key(2), None);
     channel.put(at(2), &key(3), Some(encoded(3, 2)));
     channel.advance(at(2));
@@ -251,10 +251,10 @@ fn item_shared_by_importers_is_encoded_once() {
 #[test]
 fn views_share_encodings_until_unreferenced() {
     let mut encodings = EncodingInterner::default();
-    let held = encodings.of(&item(1, 1));
-    assert!(Arc::ptr_eq(&held, &encodings.of(&item(1, 1))));
-    assert!(!Arc::ptr_eq(&held, &encodings.of(&item(1, 2))));
+    let cached = encodings.of(&item(1, 1));
+    assert!(Arc::ptr_eq(&cached, &encodings.of(&item(1, 1))));
+    assert!(!Arc::ptr_eq(&cached, &encodings.of(&item(1, 2))));
     (0..10_000).for_each(|n| drop(encodings.of(&item(n, 3))));
     assert!(encodings.known() <= 1_024, "{} encodings that nobody holds are known", encodings.known());
-    assert!(Arc::ptr_eq(&held, &encodings.of(&item(1, 1))));
+    assert!(Arc::ptr_eq(&cached, &encodings.of(&item(1, 1))));
 }

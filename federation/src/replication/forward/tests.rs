@@ -163,11 +163,11 @@ async fn timed_out_writers_free_slots_without_leader_reply() {
     let (forwarder, mut streams) = bench().await;
     let mut waiting: Vec<_> = (0..MAX_IN_FLIGHT_COMMANDS).map(|_| write(&forwarder, "x")).collect();
     let (mut batches, _answers) = streams.recv().await.unwrap();
-    let mut taken = 0;
+    let mut accepted = 0;
     // The queue is shorter than the in-flight limit, so writers that find it full retry.
-    while taken < MAX_IN_FLIGHT_COMMANDS {
+    while accepted < MAX_IN_FLIGHT_COMMANDS {
         let batch = timeout(Duration::from_secs(5), batches.message()).await;
-        taken += batch.expect("in time").unwrap().unwrap().commands.len();
+        accepted += batch.expect("in time").unwrap().unwrap().commands.len();
         let busy = waiting.iter().filter(|w| w.is_finished()).count();
         waiting.retain(|w| !w.is_finished());
         waiting.extend((0..busy).map(|_| write(&forwarder, "x")));

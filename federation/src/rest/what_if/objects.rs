@@ -134,8 +134,8 @@ impl WhatIfObjects {
         let services: BTreeSet<&ServiceKey> = self.services.keys().chain(self.exports.keys()).collect();
         let mut facts = Vec::new();
         for service in services {
-            let known = id.and_then(|id| state.shard(service, id)).map(|shard| &*shard.export);
-            if let Some(export) = self.export(service, known).map_err(|why| format!("{service}: {why}"))? {
+            let existing = id.and_then(|id| state.shard(service, id)).map(|shard| &*shard.export);
+            if let Some(export) = self.export(service, existing).map_err(|why| format!("{service}: {why}"))? {
                 facts.push(WhatIfAssumption::Exported(service.clone(), export));
             }
         }
@@ -148,12 +148,12 @@ impl WhatIfObjects {
     }
 
     /// The assumed export of a service; `None` if the service is not exported.
-    fn export(&self, service: &ServiceKey, known: Option<&Export>) -> Result<Option<Export>, String> {
+    fn export(&self, service: &ServiceKey, existing: Option<&Export>) -> Result<Option<Export>, String> {
         let declared = self.exports.get(service);
-        if declared.is_none() && known.is_none() {
+        if declared.is_none() && existing.is_none() {
             return Ok(None);
         }
-        let before = known.and_then(|known| known.spec.as_ref().ok());
+        let before = existing.and_then(|existing| existing.spec.as_ref().ok());
         let (labels, annotations) = match (declared, before) {
             (Some(declared), _) => (declared.labels.clone(), declared.annotations.clone()),
             (None, Some(before)) => (before.labels.clone(), before.annotations.clone()),
@@ -178,9 +178,9 @@ impl WhatIfObjects {
         };
         let importers = match declared {
             Some(declared) => declared.importers.clone(),
-            None => known.and_then(|known| known.importers.clone()),
+            None => existing.and_then(|existing| existing.importers.clone()),
         };
-        Ok(Some(Export { spec, importers, created: known.map_or(Millis(0), |known| known.created) }))
+        Ok(Some(Export { spec, importers, created: existing.map_or(Millis(0), |existing| existing.created) }))
     }
 }
 
@@ -256,10 +256,10 @@ fn port(fields: PortFields) -> Result<Port, String> {
 }
 
 /// Parses an enum field. The first entry of `words` is the default.
-fn one_of<T: Copy>(field: &str, given: Option<&str>, words: &[(&str, T)]) -> Result<T, String> {
-    let known = words.iter().find(|(word, _)| given.is_none_or(|given| given == *word));
-    known.map(|(_, value)| *value).ok_or_else(|| {
-        let known: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-        format!("{field}: must be one of {}", known.join(", "))
+fn one_of<T: Copy>(field: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
+    let matched = choices.iter().find(|(name, _)| input.is_none_or(|input| input == *name));
+    matched.map(|(_, value)| *value).ok_or_else(|| {
+        let matched: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
+        format!("{field}: must be one of {}", matched.join(", "))
     })
 }

@@ -79,15 +79,15 @@ fn invalid_assumptions_are_refused_with_reason() {
         ("{kind: ServiceExport, metadata: {name: Cart}}", "invalid service name"),
         ("clusters: [", "not valid YAML or JSON"),
     ] {
-        let said = refused(text);
-        assert!(said.contains(why), "{text}: {said}");
+        let message = refused(text);
+        assert!(message.contains(why), "{text}: {message}");
     }
     assert!(parse_body(SHOP, None).unwrap_err().contains("their cluster is not specified"));
     assert!(parse_body("", None).unwrap().is_empty());
     let mut objects = WhatIfObjects::default();
     objects.add(serde_json::json!({"kind": "ServiceExport", "metadata": {"name": "cart"}})).unwrap();
     let state = sealane_core::state::State::empty();
-    let said = objects.facts(&state, &name("east")).unwrap_err();
-    assert!(said.starts_with("default/cart: the servers do not know this Service"), "{said}");
+    let message = objects.facts(&state, &name("east")).unwrap_err();
+    assert!(message.starts_with("default/cart: the servers do not know this Service"), "{message}");
     assert!(WhatIfRequest::default().is_empty());
 }

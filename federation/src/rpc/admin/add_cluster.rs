@@ -28,8 +28,8 @@ impl AdminService {
             _ => return Err(unexpected()),
         }
         tracing::info!(%admin, cluster = %name, "added a cluster, which may join with tokens of its issuer");
-        let known = self.serving.replica.state().1.state.admissions.get(&name).cloned();
-        let known = known.ok_or_else(|| {
+        let admission = self.serving.replica.state().1.state.admissions.get(&name).cloned();
+        let admission = admission.ok_or_else(|| {
             Status::unavailable(
                 "the cluster was added, but this server has not applied the change yet, or the cluster has \
                  since been removed: check `sealane clusters`",
@@ -39,7 +39,7 @@ impl AdminService {
             federation: self.serving.federation.0.to_vec(),
             root_hash: self.serving.pki.root_hash().0.to_vec(),
             servers: self.serving.addresses(),
-            trust_domain: known.trust_domain.to_string(),
+            trust_domain: admission.trust_domain.to_string(),
         })
     }
 

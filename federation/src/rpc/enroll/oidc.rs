@@ -24,15 +24,16 @@ impl EnrollService {
     pub(super) async fn verify_issuer_token(
         &self,
         from: IpAddr,
-        shown: &pb::ProjectedToken,
+        projected: &pb::ProjectedToken,
     ) -> Result<VerifiedIssuerToken, Status> {
-        let name: ClusterName = field::name(&shown.cluster, "projected.cluster").map_err(|e| invalid(&e))?;
-        let uid = field::optional_name(shown.uid.as_deref(), "projected.uid").map_err(|e| invalid(&e))?;
+        let name: ClusterName =
+            field::name(&projected.cluster, "projected.cluster").map_err(|e| invalid(&e))?;
+        let uid = field::optional_name(projected.uid.as_deref(), "projected.uid").map_err(|e| invalid(&e))?;
         let refuse = |refusal: JwtError| {
             tracing::warn!(cluster = %name, source = %from, reason = %refusal, "rejected a token from a cluster's issuer");
             Status::permission_denied(refusal.to_string())
         };
-        let token = UnverifiedJwt::parse(&shown.token).map_err(refuse)?;
+        let token = UnverifiedJwt::parse(&projected.token).map_err(refuse)?;
         let admission = self.admission(&name).await?;
         let fetched;
         let keys: &[IssuerKey] = match &admission.issuer {
@@ -60,13 +61,13 @@ impl EnrollService {
 
     /// Looks up a cluster's admission. An unknown one may be new, so a miss is rechecked with a linearizable read.
     async fn admission(&self, name: &ClusterName) -> Result<Arc<Admission>, Status> {
-        let known = || self.serving.replica.state().1.state.admissions.get(name).cloned();
-        if let Some(admission) = known() {
+        let lookup = || self.serving.replica.state().1.state.admissions.get(name).cloned();
+        if let Some(admission) = lookup() {
             return Ok(admission);
         }
         let end = tokio::time::Instant::now() + READ_INDEX_TIMEOUT;
         self.serving.replica.read_index(end).await.map_err(|e| Status::unavailable(e.to_string()))?;
-        known().ok_or_else(|| {
+        lookup().ok_or_else(|| {
             Status::not_found(format!(
                 "cluster {name} may not join with a token of its issuer: allow it with `sealane cluster add {name}`"
             ))

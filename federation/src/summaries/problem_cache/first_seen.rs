@@ -280,8 +280,8 @@ mod tests {
     #[test]
     fn recomputed_start_time_stays_stable_within_jitter() {
         let (start, mut since) = (Instant::now(), ProblemStartTracker::default());
-        let mut tracked = |ms: u64, now: u64, said: Option<u64>| {
-            let mut problems = [problem(1, said.map(Millis))];
+        let mut tracked = |ms: u64, now: u64, reported: Option<u64>| {
+            let mut problems = [problem(1, reported.map(Millis))];
             since.update(start + Duration::from_millis(ms), Millis(now), &mut problems);
             problems[0].since.unwrap().0
         };

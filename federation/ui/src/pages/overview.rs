@@ -84,9 +84,9 @@ impl<'a> ClusterRow<'a> {
             }
         }
         let row = |cluster: &'a Cluster| {
-            let known = problems.iter().flat_map(|found| &found.problems);
+            let all_problems = problems.iter().flat_map(|found| &found.problems);
             let own: Vec<_> =
-                known.filter(|problem| problems::is_in(&problem.subject, &cluster.name)).collect();
+                all_problems.filter(|problem| problems::is_in(&problem.subject, &cluster.name)).collect();
             let worst = own.iter().map(|problem| problems::health(problem.severity)).min();
             let (connections, failures) = calls.get(cluster.name.as_str()).copied().unwrap_or_default();
             ClusterRow {
@@ -119,10 +119,10 @@ impl<'a> ClusterRow<'a> {
 
     fn matches_filter(&self, text: &str, region: &str) -> bool {
         let zone = self.cluster.locality.zone.as_deref().unwrap_or_default();
-        let words = [self.cluster.name.as_str(), self.region(), zone, standing_label(self.cluster.standing)];
+        let fields = [self.cluster.name.as_str(), self.region(), zone, standing_label(self.cluster.standing)];
         let is_there =
             region.is_empty() || region == self.region() || (region == "-" && self.region().is_empty());
-        is_there && words.iter().any(|word| word.to_lowercase().contains(text))
+        is_there && fields.iter().any(|field| field.to_lowercase().contains(text))
     }
 }
 
@@ -261,9 +261,10 @@ fn lanes(rows: &[ClusterRow<'_>], pairs: &[Pair]) -> Markup {
         broken.map(move |lane| (row.cluster.name.as_str(), lane))
     });
     let down: Vec<_> = down.take(MAX_LANES_SHOWN).collect();
-    let shown: BTreeSet<&str> = rows.iter().map(|row| row.cluster.name.as_str()).collect();
+    let visible: BTreeSet<&str> = rows.iter().map(|row| row.cluster.name.as_str()).collect();
     let is_shown = |pair: &&Pair| {
-        shown.contains(pair.from.as_str()) || pair.to.as_ref().is_some_and(|to| shown.contains(to.as_str()))
+        visible.contains(pair.from.as_str())
+            || pair.to.as_ref().is_some_and(|to| visible.contains(to.as_str()))
     };
     let mut busy: Vec<&Pair> = pairs.iter().filter(is_shown).collect();
     busy.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));

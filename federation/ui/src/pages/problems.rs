@@ -36,9 +36,10 @@ pub(crate) fn render(found: &Problems, params: &ProblemsPageParams, now: Millis)
     let (text, severity) =
         (trimmed_param(params.q.as_ref()).to_lowercase(), trimmed_param(params.severity.as_ref()));
     let is_match = |problem: &&Problem| {
-        let words = [&problem.message, &problem.affects, &problem.code, &problem.subject.name];
+        let fields = [&problem.message, &problem.affects, &problem.code, &problem.subject.name];
         let cluster = problem.subject.cluster.as_deref().unwrap_or_default();
-        let holds = words.iter().any(|word| word.to_lowercase().contains(&text)) || cluster.contains(&text);
+        let holds =
+            fields.iter().any(|field| field.to_lowercase().contains(&text)) || cluster.contains(&text);
         holds && (severity.is_empty() || severity == problem.severity.as_str())
     };
     let shown: Vec<&Problem> = found.problems.iter().filter(is_match).collect();

@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn cause_and_next_step_replace_the_can_connect_note() {
-        let said = |causes: &[&Value], serving: &str| {
+        let render_with = |causes: &[&Value], serving: &str| {
             let explanation = json!({
                 "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "cart", "from": "east",
                 "imported": true, "not_imported": null, "exports": [], "conflicts": [], "ready": true, "causes": causes,
@@ -242,8 +242,8 @@ mod tests {
                 .map(|part| page.contains(part))
         };
         let cause = json!({"cluster": "west", "code": "pod-addresses-overlap", "message": "a <b>", "next_step": "do it"});
-        assert_eq!(said(&[], "west"), [true, false, false, false, false]);
-        assert_eq!(said(&[&cause], "north"), [false, true, false, true, true]);
-        assert_eq!(said(&[&cause], "west"), [false, false, true, true, true]);
+        assert_eq!(render_with(&[], "west"), [true, false, false, false, false]);
+        assert_eq!(render_with(&[&cause], "north"), [false, true, false, true, true]);
+        assert_eq!(render_with(&[&cause], "west"), [false, false, true, true, true]);
     }
 }

@@ -36,8 +36,8 @@ pub(crate) async fn page(
     };
     let (clusters, found) = tokio::join!(client.clusters(), ask);
     let clusters = clusters?;
-    let known: Vec<&str> = clusters.clusters.iter().map(|cluster| cluster.name.as_str()).collect();
-    let content = render(found.as_ref(), &down, &known);
+    let cluster_names: Vec<&str> = clusters.clusters.iter().map(|cluster| cluster.name.as_str()).collect();
+    let content = render(found.as_ref(), &down, &cluster_names);
     let freshness = Some(clusters.freshness.clone());
     Ok(HtmlPage { title: "What if".to_owned(), section: NavSection::WhatIf, freshness, content })
 }

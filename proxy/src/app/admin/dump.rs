@@ -213,12 +213,12 @@ fn state(standing: EjectionState) -> &'static str {
     }
 }
 
-fn gateway_port(listen: u16, door: &GatewayPortTarget) -> GatewayPortDump {
+fn gateway_port(listen: u16, target: &GatewayPortTarget) -> GatewayPortDump {
     GatewayPortDump {
         listen,
-        service: door.service.to_string(),
-        port: door.port,
-        endpoint: door.endpoint.as_ref().map(ToString::to_string),
+        service: target.service.to_string(),
+        port: target.port,
+        endpoint: target.endpoint.as_ref().map(ToString::to_string),
     }
 }
 

@@ -136,7 +136,7 @@ fn endpoint_is_dialed_exactly_when_it_is_reachable() {
             peer.probes = if gateway { vec![gateway_address(at)] } else { Vec::new() };
             let ConfigItem::Outbound(item) = outbound(vec![candidate.clone()]) else { panic!("an import") };
             let ground = ReachContext::of(&item.import, ImportDataplane::Sidecars, |_| gateway);
-            let said = reachability::access(&item.import, candidate, &ground).with_sidecar.is_ok();
+            let is_reachable = reachability::access(&item.import, candidate, &ground).with_sidecar.is_ok();
 
             let mut client = TestProxy::new(&east, "ns/shop/sa/web");
             client.apply(vec![
@@ -146,8 +146,12 @@ fn endpoint_is_dialed_exactly_when_it_is_reachable() {
             ]);
             let snapshot = client.context.current.load();
             let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
-            assert_eq!(choices.iter().any(|choice| choice.dial.is_ok()), said, "{gateway} {candidate:?}");
-            reached += usize::from(said);
+            assert_eq!(
+                choices.iter().any(|choice| choice.dial.is_ok()),
+                is_reachable,
+                "{gateway} {candidate:?}"
+            );
+            reached += usize::from(is_reachable);
         }
     }
     assert_eq!(reached, 2 * 2 + 2, "an inbound proxy or a gateway, and stand-ins for two without a proxy");
@@ -168,16 +172,16 @@ fn affinity_endpoint_is_named_in_sni_and_has_one_hash_across_gateways() {
         let ConfigItem::Outbound(mut item) = outbound(vec![by(1), by(2)]) else { panic!("an import") };
         item.import.session_affinity = affinity;
         let key = item.import.service.clone();
-        let told = vec![(ConfigKey::Outbound(key.clone()), ConfigItem::Outbound(item))];
-        let snapshot = builder().apply(change(true, told, vec![]));
+        let items = vec![(ConfigKey::Outbound(key.clone()), ConfigItem::Outbound(item))];
+        let snapshot = builder().apply(change(true, items, vec![]));
         let choices = &snapshot.outbound[&key].ports[&80].choices;
         choices.iter().map(|choice| (choice.via.kind(), choice.affinity_hash)).collect::<Vec<_>>()
     };
-    let kept = choices(SessionAffinity::ClientIp);
-    let ways: Vec<&str> = kept.iter().map(|(via, _)| *via).collect();
+    let sticky = choices(SessionAffinity::ClientIp);
+    let routes: Vec<&str> = sticky.iter().map(|(via, _)| *via).collect();
     let by_name = "gateway-to-endpoint";
-    assert_eq!(ways, [by_name, by_name, "gateway", "gateway"], "the gateways choose where no name answers");
-    assert_eq!(kept[0].1, kept[1].1);
+    assert_eq!(routes, [by_name, by_name, "gateway", "gateway"], "the gateways choose where no name answers");
+    assert_eq!(sticky[0].1, sticky[1].1);
     let free = choices(SessionAffinity::None);
     assert!(free.iter().all(|(via, _)| *via == "gateway") && free[0] != free[1]);
 }
@@ -312,13 +316,13 @@ fn gateway_identity_is_accepted_only_for_its_terminated_share() {
 fn draining_candidates_come_after_all_ready_ones() {
     let clusters = ["east", "west", "edge"].map(TestCluster::new);
     let [east, west, edge] = &clusters;
-    let place = |cluster: &TestCluster, tier, port| {
+    let candidate = |cluster: &TestCluster, tier, port| {
         let (name, id) = (cluster.name, Some(cluster.id("ns/shop/sa/cart")));
         direct(name, tier, ENDPOINT, SocketAddr::new(LOCALHOST, port), id)
     };
-    let ending = Candidate { draining: true, ..place(east, Tier::Local, 1) };
-    let far = Candidate { draining: true, ..place(edge, Tier::Avoided, 3) };
-    let ConfigItem::Outbound(item) = outbound(vec![place(west, Tier::Remote, 2), ending, far]) else {
+    let ending = Candidate { draining: true, ..candidate(east, Tier::Local, 1) };
+    let far = Candidate { draining: true, ..candidate(edge, Tier::Avoided, 3) };
+    let ConfigItem::Outbound(item) = outbound(vec![candidate(west, Tier::Remote, 2), ending, far]) else {
         panic!("an import")
     };
     let peers = [east.peer(true), west.peer(false), edge.peer(false)];
@@ -349,8 +353,8 @@ fn pools_for_different_identities_at_one_gateway_survive_peer_changes() {
     let ConfigItem::Outbound(item) = outbound(vec![to("ns/shop/sa/cart"), to("ns/shop/sa/basket")]) else {
         panic!("an import")
     };
-    let told = |peer: PeerItem| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer));
-    let peers = || vec![told(east.peer(true)), told(west.peer(false))];
+    let peer_item = |peer: PeerItem| (ConfigKey::Peer(peer.name.clone()), ConfigItem::Peer(peer));
+    let peers = || vec![peer_item(east.peer(true)), peer_item(west.peer(false))];
     let import = (ConfigKey::Outbound(item.import.service.clone()), ConfigItem::Outbound(item));
     let mut builder = builder();
     let first = builder.apply(change(true, [peers(), vec![import]].concat(), vec![]));

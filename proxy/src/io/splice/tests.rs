@@ -70,8 +70,8 @@ async fn copies_while_kernel_grants_only_tiny_pipes() {
     };
     tokio::join!(passing, talking).0.unwrap();
     assert_eq!((pipes.in_use(), pipes.streams()), (0, 0));
-    let asked = pipes.opened() as u64;
-    assert!((1..=2 + start.elapsed().as_secs()).contains(&asked), "{asked} pipes were asked for");
+    let opened = pipes.opened() as u64;
+    assert!((1..=2 + start.elapsed().as_secs()).contains(&opened), "{opened} pipes were asked for");
 }
 
 /// Transfers `bytes` from `client` to `server`, which must arrive intact and in time.

@@ -156,7 +156,7 @@ impl AppProbe {
     /// # Errors
     /// Fails with the reason if the application is unhealthy.
     pub(crate) async fn run(&self, pod: IpAddr) -> Result<(), String> {
-        let asked = async {
+        let probe = async {
             match &self.action {
                 ProbeAction::Http(get) => get.run(pod).await,
                 ProbeAction::Tcp(socket) => connect_to_app(pod, socket.port).await.map(drop),
@@ -164,7 +164,7 @@ impl AppProbe {
             }
         };
         let timed_out = |_| format!("the application did not respond within {} s", self.timeout.as_secs());
-        timeout(self.timeout, asked).await.map_err(timed_out)?
+        timeout(self.timeout, probe).await.map_err(timed_out)?
     }
 }
 

@@ -23,19 +23,19 @@ async fn probe_result(probe: &str) -> (u16, String) {
     let (listener, address) = listener().await;
     let serving = tokio::spawn(serve(vec![probe.parse().unwrap()], listener));
     let (name, _) = probe.split_once('=').unwrap();
-    let said = get(address, &format!("{PATH_PREFIX}{name}")).await;
+    let response = get(address, &format!("{PATH_PREFIX}{name}")).await;
     assert_eq!(get(address, "/app-health/cart/other").await.0, 404);
     serving.abort();
-    said
+    response
 }
 
 async fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: pod\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut said = String::new();
-    stream.read_to_string(&mut said).await.unwrap();
-    let (head, body) = said.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.trim_end().to_owned())
 }
 
@@ -97,8 +97,8 @@ async fn health_service(message: &'static [u8]) -> SocketAddr {
         let (stream, _) = listener.accept().await.unwrap();
         let service = service_fn(move |request: Request<Incoming>| async move {
             assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
-            let asked = request.into_body().collect().await.unwrap().to_bytes();
-            assert_eq!(&asked[..], b"\0\0\0\0\x06\x0a\x04cart");
+            let request_body = request.into_body().collect().await.unwrap().to_bytes();
+            assert_eq!(&request_body[..], b"\0\0\0\0\x06\x0a\x04cart");
             let response = Response::builder().header("content-type", "application/grpc");
             Ok::<_, Infallible>(response.body(Full::new(Bytes::from_static(message))).unwrap())
         });

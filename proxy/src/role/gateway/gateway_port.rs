@@ -154,20 +154,20 @@ async fn identify_source(
     source: IpAddr,
 ) -> Result<Arc<AddressOwner>, UnknownSource> {
     let origins = &port_server.context.current.origins;
-    let known = origins.lookup(source);
-    if known.is_ok() {
-        return known;
+    let origin = origins.lookup(source);
+    if origin.is_ok() {
+        return origin;
     }
     // A waiting connection counts as a pending handshake, so unknown sources evict each other, never known pods.
-    let Ok(permit) = port_server.limiter.acquire(source) else { return known };
-    if !matches!(known, Err(UnknownSource::NoPod)) {
+    let Ok(permit) = port_server.limiter.acquire(source) else { return origin };
+    if !matches!(origin, Err(UnknownSource::NoPod)) {
         // The source stays rejected, whatever the agent reports meanwhile.
         let _ = timeout(PORT_CHECK_TIMEOUT, permit.evicted()).await;
-        return known;
+        return origin;
     }
     tokio::select! {
         found = origins.lookup_or_wait(source, NEW_POD_TIMEOUT) => found,
-        () = permit.evicted() => known,
+        () = permit.evicted() => origin,
     }
 }
 

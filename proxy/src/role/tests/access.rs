@@ -40,13 +40,13 @@ async fn unmatched_caller_is_denied_in_handshake_and_reported() {
 async fn audit_policy_allows_and_reports_callers() {
     let app = greeting_app("hello").await;
     let mut chain = ProxyChain::to(app).await;
-    for (namespace, told) in
+    for (namespace, expected) in
         [("shop", vec![]), ("pay", vec![(WEB.to_owned(), "shop/only-pay".to_owned(), true, 1)])]
     {
         let tried = with_policy(target(ENDPOINT, None, app), PolicyMode::Audit, namespace);
         chain.server.apply(vec![inbound(vec![tried], &["east"])]);
         assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
-        assert_eq!(audit_report(&chain.server), told, "{namespace}");
+        assert_eq!(audit_report(&chain.server), expected, "{namespace}");
     }
 }
 

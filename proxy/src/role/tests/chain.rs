@@ -331,12 +331,12 @@ async fn gateway_decrypts_only_for_endpoint_without_proxy() {
     chain.gateway.apply(vec![inbound(backends, &["east"])]);
     let both = to_both(&chain);
     chain.client.apply(vec![both]);
-    let mut heard = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..40 {
-        heard.push(read_response(chain.entry).await.unwrap());
+        responses.push(read_response(chain.entry).await.unwrap());
     }
-    let by_gateway = heard.iter().filter(|word| *word == "bare").count();
-    assert!((1..40).contains(&by_gateway), "both are called: {heard:?}");
+    let by_gateway = responses.iter().filter(|response| *response == "bare").count();
+    assert!((1..40).contains(&by_gateway), "both are called: {responses:?}");
     let records = chain.client.connections("outbound", 40).await;
     let as_gateway = |c: &&serde_json::Value| c["peer_identity"] == "spiffe://west.test/sealane/gateway";
     assert_eq!(records.iter().filter(as_gateway).count(), by_gateway);

@@ -35,10 +35,10 @@ async fn dead_application_is_reported_by_its_proxy_and_as_far_end_by_caller() {
     let app = closed_address().await;
     let chain = ProxyChain::to(app).await;
     assert!(read_response(chain.entry).await.is_err());
-    let (west, place) = (Some(name("west")), chain.gateway_address.to_string());
+    let (west, address) = (Some(name("west")), chain.gateway_address.to_string());
     assert_eq!(
         reported_failures(&chain.client),
-        [(ConnectionSide::Calling, CallFailureReason::FarEnd, place, west)]
+        [(ConnectionSide::Calling, CallFailureReason::FarEnd, address, west)]
     );
     let refused = (ConnectionSide::Called, CallFailureReason::ApplicationRefused, app.to_string(), None);
     assert_eq!(reported_failures(&chain.server), [refused]);

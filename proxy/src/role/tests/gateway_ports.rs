@@ -19,8 +19,8 @@ fn workload(account: &str) -> Option<SourceWorkload> {
 fn with_gateway_port(item: ConfigItem, listen: u16, endpoint: Option<&str>) -> ConfigItem {
     let ConfigItem::Outbound(mut item) = item else { panic!("an import") };
     let endpoint = endpoint.map(|endpoint| EndpointId::parse(endpoint).unwrap());
-    let door = GatewayPortTarget { service: item.import.service.clone(), port: 80, endpoint };
-    item.gateway_ports.insert(listen, Arc::new(door));
+    let target = GatewayPortTarget { service: item.import.service.clone(), port: 80, endpoint };
+    item.gateway_ports.insert(listen, Arc::new(target));
     ConfigItem::Outbound(item)
 }
 
@@ -95,9 +95,9 @@ async fn each_of_many_pods_without_a_proxy_keeps_a_session_of_its_own() {
     for pod in pods.iter().chain(&pods) {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((*pod, 0).into()).unwrap();
-        let mut heard = String::new();
-        socket.connect(at).await.unwrap().read_to_string(&mut heard).await.unwrap();
-        assert_eq!(heard, "hello");
+        let mut received = String::new();
+        socket.connect(at).await.unwrap().read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "hello");
     }
     let metrics = gateway.context.metrics.text();
     assert!(metrics.contains(&format!("sessions_total{{direction=\"outbound\"}} {PODS}\n")), "{metrics}");
@@ -142,14 +142,14 @@ async fn new_pod_is_served_once_its_address_is_known() {
     let at = closed_address().await;
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     gateway.context.current.origins.apply(OriginsUpdate { watched: true, ..OriginsUpdate::default() }, true);
-    let (heard, ()) = tokio::join!(read_response(at), async {
+    let (response, ()) = tokio::join!(read_response(at), async {
         // The connection comes first.
         for _ in 0..1000 {
             tokio::task::yield_now().await;
         }
         assign_source(&gateway, workload("web"));
     });
-    assert_eq!(heard.as_deref(), Ok("hello"));
+    assert_eq!(response.as_deref(), Ok("hello"));
 }
 
 #[tokio::test]
@@ -198,9 +198,9 @@ async fn reassigned_gateway_port_routes_to_new_import_and_keeps_open_connections
     assert_eq!(reached(), ["shop/cart", "shop/other"]);
     server.write_all(b"still").await.unwrap();
     drop(server);
-    let mut heard = String::new();
-    open.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "still");
+    let mut received = String::new();
+    open.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "still");
 }
 
 /// A PROXY protocol header for a client at an address.
@@ -219,7 +219,7 @@ async fn proxy_protocol_sets_client_address_and_health_checks_are_not_failures()
         ..ListenerLimits::default()
     };
     let at = chain.gateway.gateway(limits).await;
-    let said = async |bytes: &[u8]| {
+    let send = async |bytes: &[u8]| {
         let mut stream = TcpStream::connect(at).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
@@ -229,15 +229,15 @@ async fn proxy_protocol_sets_client_address_and_health_checks_are_not_failures()
         answer
     };
     let local = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00";
-    assert_eq!((said(&[]).await, said(&local[..]).await), (vec![], vec![]));
+    assert_eq!((send(&[]).await, send(&local[..]).await), (vec![], vec![]));
     let metrics = || chain.gateway.context.metrics.text();
     assert!(!metrics().contains("turned_away_total{"), "{}", metrics());
 
     let greeting = b"GET / HTTP/1.1\r\n\r\n";
     let decode_error = vec![21, 3, 3, 0, 2, 2, 50];
-    assert_eq!(said(&[&header([192, 0, 2, 7])[..], greeting].concat()).await, decode_error);
-    assert!(said(&[&header([198, 51, 100, 7])[..], greeting].concat()).await.is_empty());
-    assert!(said(&greeting[..]).await.is_empty());
+    assert_eq!(send(&[&header([192, 0, 2, 7])[..], greeting].concat()).await, decode_error);
+    assert!(send(&[&header([198, 51, 100, 7])[..], greeting].concat()).await.is_empty());
+    assert!(send(&greeting[..]).await.is_empty());
     for reason in ["not_a_client_hello", "source_not_allowed", "no_proxy_header"] {
         let line = format!("turned_away_total{{reason=\"{reason}\"}} 1");
         assert!(metrics().contains(&line), "{line} in {}", metrics());

@@ -78,9 +78,9 @@ async fn unexported_service_is_refused_by_sidecar_and_open_connections_stay() {
     assert!(read_response(chain.entry).await.is_err());
     server.write_all(b"still").await.unwrap();
     drop(server);
-    let mut heard = String::new();
-    open.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "still");
+    let mut received = String::new();
+    open.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "still");
 }
 
 #[tokio::test]
@@ -222,16 +222,16 @@ async fn slow_handshakes_are_evicted_and_cost_little() {
     let chain = ProxyChain::to(greeting_app("served").await).await;
     let limits =
         ListenerLimits { max_handshakes: 8, eviction_grace: Duration::ZERO, ..ListenerLimits::default() };
-    let door = chain.gateway.gateway(limits).await;
+    let gateway_addr = chain.gateway.gateway(limits).await;
     let mut slow = Vec::new();
     for _ in 0..50 {
-        let mut stream = TcpStream::connect(door).await.unwrap();
+        let mut stream = TcpStream::connect(gateway_addr).await.unwrap();
         stream.write_all(&[22, 3, 1]).await.unwrap();
         slow.push(stream);
     }
     let mut client = chain.client;
     let accepted = [chain.west.id("ns/shop/sa/cart")];
-    client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, door, &accepted)])]);
+    client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, gateway_addr, &accepted)])]);
     assert_eq!(read_response(chain.entry).await.as_deref(), Ok("served"), "a prompt client gets through");
     let metrics = chain.gateway.context.metrics.text();
     let evicted =
@@ -242,7 +242,7 @@ async fn slow_handshakes_are_evicted_and_cost_little() {
 #[tokio::test]
 async fn unauthenticated_client_hellos_do_not_fill_gateway() {
     let chain = ProxyChain::to(greeting_app("served").await).await;
-    let door = chain
+    let gateway_addr = chain
         .gateway
         .gateway(ListenerLimits {
             max_handshakes: 8,
@@ -253,7 +253,7 @@ async fn unauthenticated_client_hellos_do_not_fill_gateway() {
     let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     let mut slow = Vec::new();
     for _ in 0..20 {
-        let mut stream = TcpStream::connect(door).await.unwrap();
+        let mut stream = TcpStream::connect(gateway_addr).await.unwrap();
         stream.write_all(&hello).await.unwrap();
         stream.read_exact(&mut [0u8; 5]).await.expect("the inbound proxy answers");
         slow.push(stream);
@@ -265,7 +265,7 @@ async fn unauthenticated_client_hellos_do_not_fill_gateway() {
     );
     let mut client = chain.client;
     let accepted = [chain.west.id("ns/shop/sa/cart")];
-    client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, door, &accepted)])]);
+    client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, gateway_addr, &accepted)])]);
     assert_eq!(read_response(chain.entry).await.as_deref(), Ok("served"), "a prompt client gets through");
 }
 

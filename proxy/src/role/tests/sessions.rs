@@ -47,7 +47,7 @@ fn outbound_session_counts(proxy: &TestProxy) -> (i64, i64) {
 fn pooled_sessions(chain: &ProxyChain) -> Vec<serde_json::Value> {
     let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
     let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
-    dial.pool.dump().iter().map(|shown| serde_json::to_value(shown).unwrap()).collect()
+    dial.pool.dump().iter().map(|entry| serde_json::to_value(entry).unwrap()).collect()
 }
 
 /// Waits until a condition holds.
@@ -143,7 +143,7 @@ async fn data_in_flight_arrives_intact_while_windows_shrink_and_grow() {
     let both = [&chain.client, &chain.server].map(|proxy| Arc::clone(&proxy.context.memory_budget));
     let changing = tokio::spawn(async move {
         for heavy in [2, 0].into_iter().cycle() {
-            both.iter().for_each(|held| held.set_heavy_for_test(&PEERS[..heavy]));
+            both.iter().for_each(|budget| budget.set_heavy_for_test(&PEERS[..heavy]));
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
@@ -182,9 +182,9 @@ async fn the_last_answer_of_an_application_arrives_although_a_reset_follows_it()
         // The proxy sees the data and the reset together, since it runs on this thread.
         server.try_write(b"413").unwrap();
         drop(server);
-        let mut heard = Vec::new();
-        let ended = client.read_to_end(&mut heard).await.unwrap_err().kind();
-        assert_eq!((&heard[..], ended), (&b"413"[..], ErrorKind::ConnectionReset));
+        let mut received = Vec::new();
+        let ended = client.read_to_end(&mut received).await.unwrap_err().kind();
+        assert_eq!((&received[..], ended), (&b"413"[..], ErrorKind::ConnectionReset));
     }
     assert_eq!(outbound_session_counts(&chain.client).0, 1);
 }
@@ -196,16 +196,16 @@ async fn endless_app() -> SocketAddr {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             tokio::spawn(async move {
-                let mut said = vec![0u8; 1];
-                if stream.read_exact(&mut said).await.is_err() {
+                let mut received = vec![0u8; 1];
+                if stream.read_exact(&mut received).await.is_err() {
                     return;
                 }
-                if said == b"!" {
+                if received == b"!" {
                     let more = vec![7u8; 64 * 1024];
                     while stream.write_all(&more).await.is_ok() {}
-                } else if stream.read_to_end(&mut said).await.is_ok() {
-                    said.extend_from_slice(b" and back");
-                    let _ = stream.write_all(&said).await;
+                } else if stream.read_to_end(&mut received).await.is_ok() {
+                    received.extend_from_slice(b" and back");
+                    let _ = stream.write_all(&received).await;
                 }
             });
         }
@@ -244,9 +244,9 @@ async fn each_stream_is_authorized_and_open_ones_stay() {
     assert_eq!((&refused["result"], &refused["bytes_sent"]), (&"refused".into(), &0.into()), "{refused}");
     server.write_all(b"still").await.unwrap();
     drop(server);
-    let mut heard = String::new();
-    open.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "still");
+    let mut received = String::new();
+    open.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "still");
 }
 
 #[tokio::test]
@@ -425,10 +425,10 @@ async fn sessions_through_a_gateway_go_to_different_endpoints() {
         target(OTHER_ENDPOINT, Some(other.sidecar().await), two),
     ];
     chain.gateway.apply(vec![inbound(targets, &["east"])]);
-    let way = to_several(&chain, chain.gateway_address, 2);
-    chain.client.apply(vec![way]);
-    let heard = [read_response(chain.entry).await.unwrap(), read_response(chain.entry).await.unwrap()];
-    assert_ne!(heard[0], heard[1]);
+    let route = to_several(&chain, chain.gateway_address, 2);
+    chain.client.apply(vec![route]);
+    let responses = [read_response(chain.entry).await.unwrap(), read_response(chain.entry).await.unwrap()];
+    assert_ne!(responses[0], responses[1]);
     let opened = outbound_session_counts(&chain.client).0;
     for _ in 0..20 {
         read_response(chain.entry).await.unwrap();
@@ -440,8 +440,8 @@ async fn sessions_through_a_gateway_go_to_different_endpoints() {
 async fn stream_refused_by_one_session_skips_the_other_pooled_ones() {
     let app = echo_at_end().await;
     let mut chain = chain(app).await;
-    let way = to_several(&chain, chain.gateway_address, 3);
-    chain.client.apply(vec![way]);
+    let route = to_several(&chain, chain.gateway_address, 3);
+    chain.client.apply(vec![route]);
     for _ in 0..3 {
         assert_round_trip(chain.entry).await;
     }
@@ -495,9 +495,9 @@ async fn legacy_gateway(to: SocketAddr) -> SocketAddr {
 #[tokio::test]
 async fn gateway_without_slots_is_retried_with_plain_sni() {
     let mut chain = chain(greeting_app("hello").await).await;
-    let former = legacy_gateway(chain.gateway_address).await;
-    let way = to_several(&chain, former, 3);
-    chain.client.apply(vec![way]);
+    let legacy = legacy_gateway(chain.gateway_address).await;
+    let route = to_several(&chain, legacy, 3);
+    chain.client.apply(vec![route]);
     for _ in 0..5 {
         assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
     }
@@ -530,9 +530,9 @@ async fn blackhole_relay(to: SocketAddr, trigger: CancellationToken) -> SocketAd
 async fn call_on_a_silent_session_can_still_fail_over() {
     let mut chain = chain(echo_at_end().await).await;
     let trigger = CancellationToken::new();
-    let way = blackhole_relay(chain.gateway_address, trigger.clone()).await;
+    let relay = blackhole_relay(chain.gateway_address, trigger.clone()).await;
     let identities = [chain.west.id("ns/shop/sa/cart")];
-    chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, way, &identities)])]);
+    chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, relay, &identities)])]);
     assert_round_trip(chain.entry).await;
     trigger.cancel();
     tokio::time::sleep(SILENCE_TIMEOUT).await;
@@ -559,9 +559,9 @@ async fn dial_with_alpn(
 async fn legacy_caller_without_sessions_is_served() {
     let chain = chain(greeting_app("hello").await).await;
     let mut stream = dial_with_alpn(&chain, chain.gateway_address, &[tls::ALPN]).await.unwrap();
-    let mut heard = String::new();
-    stream.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "hello");
+    let mut received = String::new();
+    stream.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "hello");
 }
 
 #[tokio::test]
@@ -613,8 +613,8 @@ async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted(
     let hanging = socket.listen(0).unwrap();
     let chain = chain(hanging.local_addr().unwrap()).await;
     let mut session = session(&chain).await;
-    let (taken, _first) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
-    assert_eq!(taken.await.unwrap().status(), StatusCode::OK);
+    let (accepted, _first) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
+    assert_eq!(accepted.await.unwrap().status(), StatusCode::OK);
     let (refused, mut second) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     // More frames than h2 may queue.
     for _ in 0..SENT / 2 {
@@ -633,9 +633,9 @@ async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted(
 #[tokio::test]
 async fn session_beyond_callers_limit_carries_one_stream() {
     let chain = chain(greeting_app("hello").await).await;
-    let held = &chain.server.context.memory_budget;
+    let budget = &chain.server.context.memory_budget;
     let caller = Arc::from("spiffe://east.test/ns/shop/sa/web");
-    let all: Vec<_> = std::iter::from_fn(|| held.admit_session(&caller)).collect();
+    let all: Vec<_> = std::iter::from_fn(|| budget.admit_session(&caller)).collect();
     assert!(!all.is_empty());
     let session = session(&chain).await;
     // Both requests are sent before any response arrives.

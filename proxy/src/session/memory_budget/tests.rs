@@ -22,16 +22,16 @@ fn heavy_peer_gets_grace_period_while_total_is_within_budget() {
     let began = Instant::now();
     // A hundred transfers that began together.
     let slow = vec![("a", MIB / 2); 100];
-    let known = heavy(&slow, &HeavyPeers::new(), began);
-    assert_eq!(known, HeavyPeers::from([("a".into(), began)]));
+    let heavy_peers = heavy(&slow, &HeavyPeers::new(), began);
+    assert_eq!(heavy_peers, HeavyPeers::from([("a".into(), began)]));
     assert!(streams_to_evict(&slow, |_| false).is_empty());
     let crowded = [slow.clone(), vec![("b", 15 * MIB)]].concat();
     assert_eq!(streams_to_evict(&crowded, |_| false).len(), 2, "there is no room for all");
     assert_eq!(streams_to_evict(&slow, |_| true).len(), 36, "that time is over");
     let later = began + HEAVY_PEER_GRACE_PERIOD;
-    assert_eq!(heavy(&[("a", 5 * MIB)], &known, later), known);
+    assert_eq!(heavy(&[("a", 5 * MIB)], &heavy_peers, later), heavy_peers);
     assert!(heavy(&[("a", 5 * MIB)], &HeavyPeers::new(), later).is_empty());
-    assert!(heavy(&[("a", 4 * MIB)], &known, later).is_empty());
+    assert!(heavy(&[("a", 4 * MIB)], &heavy_peers, later).is_empty());
 }
 
 #[tokio::test]
@@ -67,16 +67,16 @@ async fn fully_read_stream_continues_after_window_shrinks() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 
-    let held = Arc::<MemoryBudget>::default();
+    let budget = Arc::<MemoryBudget>::default();
     let holder = BufferAccount {
-        budget: Arc::clone(&held),
+        budget: Arc::clone(&budget),
         peer: "a".into(),
         is_outbound: false,
         revocation: Arc::default(),
     };
     let _counted = holder.track(receive.flow_control().clone());
-    held.set_heavy_for_test(&["a"]);
-    held.check(Instant::now());
+    budget.set_heavy_for_test(&["a"]);
+    budget.check(Instant::now());
     send.send_data(Bytes::from_static(b"more"), false).unwrap();
     let more = tokio::time::timeout(Duration::from_secs(20), receive.data()).await;
     assert_eq!(more.expect("it goes on").unwrap().unwrap(), "more");
@@ -84,15 +84,15 @@ async fn fully_read_stream_continues_after_window_shrinks() {
 
 #[test]
 fn one_peer_does_not_take_all_sessions() {
-    let (held, greedy, other) = (Arc::<MemoryBudget>::default(), Arc::from("a"), Arc::from("b"));
-    let sessions: Vec<SessionPermit> = std::iter::from_fn(|| held.admit_session(&greedy)).collect();
+    let (budget, greedy, other) = (Arc::<MemoryBudget>::default(), Arc::from("a"), Arc::from("b"));
+    let sessions: Vec<SessionPermit> = std::iter::from_fn(|| budget.admit_session(&greedy)).collect();
     assert_eq!(sessions.len(), MAX_SESSIONS_PER_PEER);
-    let guest = held.admit_session(&other);
+    let guest = budget.admit_session(&other);
     assert!(guest.is_some());
     drop(sessions);
-    assert!(held.admit_session(&greedy).is_some());
+    assert!(budget.admit_session(&greedy).is_some());
     drop(guest);
-    assert!(held.peers().is_empty());
+    assert!(budget.peers().is_empty());
 }
 
 #[test]
@@ -104,11 +104,11 @@ fn cluster_with_many_identities_cannot_starve_another() {
     let over = streams_to_evict(&holding, |_| true);
     assert_eq!((over.len(), over.contains(&0)), (13, false));
 
-    let held = Arc::<MemoryBudget>::default();
+    let budget = Arc::<MemoryBudget>::default();
     let sessions: Vec<SessionPermit> =
-        many.iter().flat_map(|peer| std::iter::from_fn(|| held.admit_session(peer))).collect();
+        many.iter().flat_map(|peer| std::iter::from_fn(|| budget.admit_session(peer))).collect();
     assert_eq!(sessions.len(), MAX_SESSIONS_PER_CLUSTER);
-    assert!(held.admit_session(&other).is_some());
+    assert!(budget.admit_session(&other).is_some());
 }
 
 proptest! {

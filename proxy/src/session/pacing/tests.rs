@@ -60,7 +60,7 @@ async fn open_session(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()
     let (mut requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
     tokio::spawn(connection);
     let mut called = session::server().handshake::<_, Bytes>(far).await.unwrap();
-    let (told, pings) = (Arc::<TransportState>::default(), called.ping_pong());
+    let (transport, pings) = (Arc::<TransportState>::default(), called.ping_pong());
     let (give, mut tunnels) = mpsc::unbounded_channel();
     let driving = tokio::spawn(async move {
         let accepting = async {
@@ -69,12 +69,12 @@ async fn open_session(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()
                 let (budget, revocation) = (Arc::default(), Arc::default());
                 let holder = BufferAccount { budget, peer: "caller".into(), is_outbound: false, revocation };
                 let came = (request.into_body(), RecvBuffer::default());
-                let _ = give.send(Tunnel::inbound(came, send, Arc::clone(&told), holder));
+                let _ = give.send(Tunnel::inbound(came, send, Arc::clone(&transport), holder));
             }
         };
         tokio::select! {
             () = accepting => {}
-            () = told.pacer.run_rounds(pings) => {}
+            () = transport.pacer.run_rounds(pings) => {}
         }
     });
     let mut streams = Vec::new();

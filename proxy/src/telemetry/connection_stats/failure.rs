@@ -192,10 +192,10 @@ mod tests {
     #[test]
     fn unauthorized_caller_is_distinguished_from_bad_certificate() {
         let id = SpiffeId::parse("spiffe://east.test/ns/shop/sa/web").unwrap();
-        let stranger = CertificateError::Other(OtherError(Arc::new(VerifyError::WrongIdentity(id))));
+        let wrong_identity = CertificateError::Other(OtherError(Arc::new(VerifyError::WrongIdentity(id))));
         let reason =
             |error: io::Error| ConnectFailure::from_handshake_error(&error).map(|failure| failure.reason);
-        assert_eq!(reason(certificate(stranger)), Some(CallFailureReason::NotAllowed));
+        assert_eq!(reason(certificate(wrong_identity)), Some(CallFailureReason::NotAllowed));
         assert_eq!(
             reason(certificate(CertificateError::UnknownIssuer)),
             Some(CallFailureReason::Certificate)

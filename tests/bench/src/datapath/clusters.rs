@@ -57,8 +57,8 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
     let stage = sides.deploy(&super::binary()?, &envoy).await?;
     let mut found = [Vec::new(), Vec::new()];
     for number in 0..args.repetitions {
-        for ((way, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
-            eprintln!("{}repetition {} of {}", way.name, number + 1, args.repetitions);
+        for ((route, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
+            eprintln!("{}repetition {} of {}", route.name, number + 1, args.repetitions);
             let (args, targets) = (args.clone(), targets.clone());
             // The loads run on their own threads and block.
             let measured =
@@ -67,8 +67,8 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
         }
     }
     let mut report = BenchReport::new("Data path between pods of two Kubernetes clusters");
-    for (way, found) in ROUTES.iter().zip(&found) {
-        results::add(&mut report, way, args, found);
+    for (route, found) in ROUTES.iter().zip(&found) {
+        results::add(&mut report, route, args, found);
     }
     report.notes = notes(args, &stage);
     Ok(report)

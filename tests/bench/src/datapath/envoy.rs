@@ -42,7 +42,7 @@ impl PeerProduct for EnvoyProduct<'_> {
 
     fn command(&self, configuration: &Path) -> Vec<String> {
         let (binary, file) = (self.binary.to_string_lossy(), configuration.to_string_lossy());
-        let words = [&binary, "-c", &file, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"];
-        words.map(String::from).into()
+        let args = [&binary, "-c", &file, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"];
+        args.map(String::from).into()
     }
 }

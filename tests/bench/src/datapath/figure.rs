@@ -37,8 +37,8 @@ impl fmt::Display for RepeatedMeasurement {
         f.write_str(&digits(self.overall))?;
         if self.each.len() > 1 {
             let least = self.each.iter().copied().fold(f64::INFINITY, f64::min);
-            let most = self.each.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-            write!(f, " [{} - {}]", digits(least), digits(most))?;
+            let max = self.each.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+            write!(f, " [{} - {}]", digits(least), digits(max))?;
         }
         Ok(())
     }
@@ -60,10 +60,10 @@ mod tests {
 
     #[test]
     fn median_is_printed_with_its_range() {
-        let told = |values: &[f64]| RepeatedMeasurement::median(values).map(|figure| figure.to_string());
-        assert_eq!(told(&[]), None);
-        assert_eq!(told(&[0.456]).as_deref(), Some("0.46"));
-        assert_eq!(told(&[30.0, 1.0, 200.4]).as_deref(), Some("30.0 [1.00 - 200]"));
-        assert_eq!(told(&[1.0, 2.0]).as_deref(), Some("1.50 [1.00 - 2.00]"));
+        let format = |values: &[f64]| RepeatedMeasurement::median(values).map(|figure| figure.to_string());
+        assert_eq!(format(&[]), None);
+        assert_eq!(format(&[0.456]).as_deref(), Some("0.46"));
+        assert_eq!(format(&[30.0, 1.0, 200.4]).as_deref(), Some("30.0 [1.00 - 200]"));
+        assert_eq!(format(&[1.0, 2.0]).as_deref(), Some("1.50 [1.00 - 2.00]"));
     }
 }

@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn hop_memory_is_the_sum_of_its_processes() {
         let own = std::process::id();
-        let held = HopProcesses::of(vec![vec![own], vec![own, own]]).resident().unwrap();
-        assert!(held[0] > 100_000 && held[1] > held[0] + 100_000, "{held:?}");
+        let resident = HopProcesses::of(vec![vec![own], vec![own, own]]).resident().unwrap();
+        assert!(resident[0] > 100_000 && resident[1] > resident[0] + 100_000, "{resident:?}");
         assert_eq!(HopProcesses::new([own; 3]).cpu_time().unwrap().len(), 3);
     }
 }

@@ -58,12 +58,12 @@ pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathA
 }
 
 fn notes(args: &DatapathArgs, haproxy: &str, outside: Option<anyhow::Error>) -> Vec<String> {
-    let place = match outside {
+    let location = match outside {
         None => "In a network namespace of the run's own".to_owned(),
         Some(why) => format!("In the machine's own network namespace, because none could be made ({why:#})"),
     };
     vec![
-        format!("{place}; congestion control of every socket: {}.", namespace::congestion_control()),
+        format!("{location}; congestion control of every socket: {}.", namespace::congestion_control()),
         format!(
             "{} with tcp_proxy or http_connection_manager in its sidecars, and {haproxy} with mode http and http-reuse \
              always. Every proxy has one worker thread, and no gateway decrypts. All: TLS 1.3, P-256 certificates, AES-128-GCM, no resumption.",
@@ -165,7 +165,7 @@ fn ratio(
 /// Formats the ratios that have a performance goal.
 fn goals(found: &[Repetition]) -> Vec<String> {
     let line = |(measure, peer, goal): (ComparedMetric, Contender, &str)| {
-        let (_, what) = MEASURES.iter().find(|(known, _)| *known == measure)?;
+        let (_, what) = MEASURES.iter().find(|(name, _)| *name == measure)?;
         Some(format!(
             "{what}: x {} of {} (goal: {goal})",
             ratio(&LOOPBACK, found, measure, peer)?,

@@ -71,7 +71,7 @@ async fn api_server(
     ensure!(!unavailable(world).await?, "the agent of west misses its API server while it is there");
     world.west.plane.kill_server();
     let killed = Instant::now();
-    let said =
+    let reported =
         until_true("the agent says that its API server is away", away, async || unavailable(world).await)
             .await;
     assert_unchanged_until(world, &before, killed + away / 2).await?;
@@ -79,10 +79,11 @@ async fn api_server(
     assert_unchanged_until(world, &before, killed + away).await?;
     world.west.plane.restart_server().await?;
     let first = measure_next_change(world, watchers).await?;
-    let said = said.map_or("never".to_owned(), |said| format!("after {:.1} s", said.as_secs_f64()));
+    let reported =
+        reported.map_or("never".to_owned(), |reported| format!("after {:.1} s", reported.as_secs_f64()));
     Ok([
         format!(
-            "nothing withdrawn; the agent's status says so {said}; the first change after its return {first}"
+            "nothing withdrawn; the agent's status says so {reported}; the first change after its return {first}"
         ),
         format!(
             "nothing withdrawn; {back}; the first change after the API server's return is that of the row above"

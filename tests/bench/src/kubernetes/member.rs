@@ -65,18 +65,18 @@ impl BenchCluster {
         let directory = text(&self.directory()?);
         let (listen, admin) = (self.address(7450).to_string(), self.admin().to_string());
         let (kubeconfig, token) = (text(self.plane.kubeconfig()), text(&self.token));
-        let mut words = vec!["agent", "run", "--source", "kubernetes", "--namespace", "sealane-system"];
-        words.extend(["--network", "flat", "--replica", "a", "--dir", &directory]);
-        words.extend(["--kubeconfig", &kubeconfig, "--listen", &listen, "--admin-listen", &admin]);
-        words.extend(["--join-token-file", &token]);
+        let mut args = vec!["agent", "run", "--source", "kubernetes", "--namespace", "sealane-system"];
+        args.extend(["--network", "flat", "--replica", "a", "--dir", &directory]);
+        args.extend(["--kubeconfig", &kubeconfig, "--listen", &listen, "--admin-listen", &admin]);
+        args.extend(["--join-token-file", &token]);
         let name = format!("{}-agent", self.plane.name());
-        self.agent.insert(self.lab.launcher().start(&name, &words)?).ready_within(limit).await
+        self.agent.insert(self.lab.launcher().start(&name, &args)?).ready_within(limit).await
     }
 
     /// Disables imports. Otherwise the agent also writes imported EndpointSlices for the cluster's own Services.
     pub(super) async fn import_nothing(&self) -> Result<()> {
-        let words = ["label", "namespace", simulated_proxy::NAMESPACE, "sealane.dev/import=disabled"];
-        self.plane.kubectl(&words).await.map(drop)
+        let args = ["label", "namespace", simulated_proxy::NAMESPACE, "sealane.dev/import=disabled"];
+        self.plane.kubectl(&args).await.map(drop)
     }
 
     /// Creates a workload token for the simulated proxy.
@@ -87,10 +87,10 @@ impl BenchCluster {
             std::fs::remove_file(&file)?;
         }
         let out = text(&file);
-        let mut words = vec!["agent", "workload-token", "--dir", &directory];
-        words.extend(simulated_proxy::IDENTITY_ARGS);
-        words.extend(["--out", &out]);
-        self.lab.launcher().run(&words).await?;
+        let mut args = vec!["agent", "workload-token", "--dir", &directory];
+        args.extend(simulated_proxy::IDENTITY_ARGS);
+        args.extend(["--out", &out]);
+        self.lab.launcher().run(&args).await?;
         Ok(file)
     }
 

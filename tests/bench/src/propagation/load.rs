@@ -80,9 +80,9 @@ impl LoadGenerator {
         match load {
             BackgroundChanges::Idle => {}
             BackgroundChanges::West(rate) => {
-                let (place, manifests) = (west.root().to_owned(), self.manifests.clone());
+                let (root, manifests) = (west.root().to_owned(), self.manifests.clone());
                 let pace = ChangeSchedule { first: Instant::now(), interval: Duration::from_secs(1) / rate };
-                let act = async move || manifests.next_background_change().write_at(&place);
+                let act = async move || manifests.next_background_change().write_at(&root);
                 tasks.spawn(run_on_schedule(pace, self.made.clone(), stopped, act));
             }
             BackgroundChanges::Elsewhere(rate) => {

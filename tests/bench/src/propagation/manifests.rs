@@ -35,9 +35,9 @@ impl ManifestWrite {
 
     /// Writes a draft under `root` and renames it into the manifest directory.
     pub(super) fn write_at(&self, root: &Path) -> Result<()> {
-        let (draft, place) = (root.join(format!("{}.draft", self.name)), manifest_path(root, &self.name));
+        let (draft, path) = (root.join(format!("{}.draft", self.name)), manifest_path(root, &self.name));
         std::fs::write(&draft, &self.text).with_context(|| format!("can not write {}", draft.display()))?;
-        std::fs::rename(&draft, &place).with_context(|| format!("can not write {}", place.display()))
+        std::fs::rename(&draft, &path).with_context(|| format!("can not write {}", path.display()))
     }
 
     /// The manifest's path.

@@ -174,11 +174,11 @@ impl EtcdCluster {
     }
 
     async fn statuses(&self) -> Vec<Option<wire::StatusResponse>> {
-        let asked = self.members.iter().map(|m| async {
+        let requests = self.members.iter().map(|m| async {
             let answer = tokio::time::timeout(STATUS_TIMEOUT, wire::status(&m.status)).await;
             answer.ok().and_then(Result::ok)
         });
-        futures::future::join_all(asked).await
+        futures::future::join_all(requests).await
     }
 
     /// The last lines of each member's log.

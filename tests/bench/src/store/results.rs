@@ -71,7 +71,7 @@ impl StoreResults {
             all.sort_by(f64::total_cmp);
             Some([*all.first()?, *all.last()?])
         };
-        let ([least, most], [best, worst]) = (range(SliceResult::rate)?, range(|s| millis(s, 0.99))?);
+        let ([least, max], [best, worst]) = (range(SliceResult::rate)?, range(|s| millis(s, 0.99))?);
         let [low, high] = range(|s| s.per_thousand(s.server_cpu))?;
         let goal = match (store, least >= GOAL_RATE && worst <= GOAL_P99) {
             (1, true) => format!(" (goal: at least x {GOAL_RATE}, p99 at most x {GOAL_P99}: met)"),
@@ -79,7 +79,7 @@ impl StoreResults {
             _ => String::new(),
         };
         Some(format!(
-            "From {MIN_GOAL_CLIENTS} clients on x {least:.2} to x {most:.2} the commands/s of {name}, x {best:.2} to x {worst:.2} its \
+            "From {MIN_GOAL_CLIENTS} clients on x {least:.2} to x {max:.2} the commands/s of {name}, x {best:.2} to x {worst:.2} its \
              p99, x {low:.2} to x {high:.2} its server CPU{goal}"
         ))
     }
@@ -131,10 +131,10 @@ fn median(values: &mut [f64]) -> Option<f64> {
 /// Formats the median of the values, and their range if there is more than one.
 fn spread(mut values: Vec<f64>, digits: usize) -> Option<String> {
     let median = median(&mut values)?;
-    let (least, most) = (values.first()?, values.last()?);
+    let (least, max) = (values.first()?, values.last()?);
     match values.len() {
         1 => Some(format!("{median:.digits$}")),
-        _ => Some(format!("{median:.digits$} [{least:.digits$}-{most:.digits$}]")),
+        _ => Some(format!("{median:.digits$} [{least:.digits$}-{max:.digits$}]")),
     }
 }
 

@@ -106,10 +106,11 @@ async fn token(environment: &Environment) -> Result<tempfile::TempPath> {
     let pod = ["get", "pod", "sealane-agent-0", &namespace, "--output=jsonpath={.status.podIP}"];
     let address = environment.kubectl("east", &pod).await?;
     ensure!(!address.trim().is_empty(), "the agent of east has no address");
-    let mut words = vec!["exec", "sealane-agent-0", &namespace, "--", "/sealane", "agent", "workload-token"];
-    words.extend(["--dir", "/var/lib/sealane", "--out", "-"]);
-    words.extend(IDENTITY_ARGS);
-    let mut token: Value = serde_json::from_str(&environment.kubectl("east", &words).await?)?;
+    let mut command =
+        vec!["exec", "sealane-agent-0", &namespace, "--", "/sealane", "agent", "workload-token"];
+    command.extend(["--dir", "/var/lib/sealane", "--out", "-"]);
+    command.extend(IDENTITY_ARGS);
+    let mut token: Value = serde_json::from_str(&environment.kubectl("east", &command).await?)?;
     token["agent"] = json!([format!("{}:{AGENT_PORT}", address.trim())]);
     let path = tempfile::NamedTempFile::new()?.into_temp_path();
     file::write(&path, token.to_string().as_bytes(), FileAccess::Private)?;

@@ -37,10 +37,10 @@ impl NodeDaemon {
         command: &[String],
     ) -> Result<Self> {
         let groups: Vec<String> = groups.iter().map(|group| group.display().to_string()).collect();
-        let words = DaemonCommand { groups: groups.join(" "), command: command.to_vec() };
-        std::fs::write(file(state, name), serde_json::to_vec(&words)?)
+        let daemon_command = DaemonCommand { groups: groups.join(" "), command: command.to_vec() };
+        std::fs::write(file(state, name), serde_json::to_vec(&daemon_command)?)
             .with_context(|| format!("can not keep the words of {name}"))?;
-        Self::spawn(state, name, &words)
+        Self::spawn(state, name, &daemon_command)
     }
 
     /// Whether a daemon of this name was ever started in the node.
@@ -50,19 +50,19 @@ impl NodeDaemon {
 
     /// Restarts a daemon with its saved command line.
     pub(in super::super) fn restart(state: &Path, name: &str) -> Result<Self> {
-        let words =
+        let saved =
             std::fs::read(file(state, name)).with_context(|| format!("no {name} was started here"))?;
-        Self::spawn(state, name, &serde_json::from_slice(&words)?)
+        Self::spawn(state, name, &serde_json::from_slice(&saved)?)
     }
 
-    fn spawn(state: &Path, name: &str, words: &DaemonCommand) -> Result<Self> {
+    fn spawn(state: &Path, name: &str, daemon_command: &DaemonCommand) -> Result<Self> {
         let log = state.join("logs").join(name).with_extension("log");
         let file = OpenOptions::new().create(true).append(true).open(&log);
         let file: File = file.with_context(|| format!("can not open {}", log.display()))?;
         let child = without_proxy(&mut Command::new("setsid"))
             .args(["sh", "-ec", ENTER_CGROUPS_SCRIPT, "sh"])
-            .args(&words.command)
-            .env("GROUPS_TO_ENTER", &words.groups)
+            .args(&daemon_command.command)
+            .env("GROUPS_TO_ENTER", &daemon_command.groups)
             .env(GOGC_ENV.0, GOGC_ENV.1)
             .env_remove("KUBECONFIG")
             .stdin(Stdio::null())

@@ -30,18 +30,18 @@ fn pod(object: &Value) -> PodDiagnosis {
         .iter()
         .flat_map(|key| items_of(&status[*key]))
         .collect();
-    let mut words = vec![text(&status["phase"])];
+    let mut parts = vec![text(&status["phase"])];
     if let Some(refused) = condition("PodScheduled").filter(|c| c["status"] == "False") {
-        words.push(text(&refused["message"]));
+        parts.push(text(&refused["message"]));
     }
     for container in &containers {
-        words.extend(unready_reason(container));
+        parts.extend(unready_reason(container));
     }
     PodDiagnosis {
         name: text(&object["metadata"]["name"]),
         ready: condition("Ready").is_some_and(|c| c["status"] == "True"),
         restarts: containers.iter().filter_map(|c| c["restartCount"].as_u64()).max().unwrap_or(0),
-        state: words.join("; "),
+        state: parts.join("; "),
         started: containers
             .iter()
             .filter(|c| c["restartCount"].as_u64() > Some(0) || c["state"]["waiting"].is_null())

@@ -31,8 +31,8 @@ impl Environment {
         let begun = Instant::now();
         let mut last_reported = String::new();
         loop {
-            let words = ["--namespace", NAMESPACE, "rollout", "status", workload, "--timeout=5s"];
-            let Err(refused) = self.kubectl(cluster, &words).await else { return Ok(()) };
+            let args = ["--namespace", NAMESPACE, "rollout", "status", workload, "--timeout=5s"];
+            let Err(refused) = self.kubectl(cluster, &args).await else { return Ok(()) };
             let pods = pod_status::of(&self.json(cluster, &["get", "pods"]).await?);
             let waiting: Vec<&PodDiagnosis> = pods.iter().filter(|pod| !pod.ready).collect();
             let states: Vec<String> =
@@ -86,7 +86,7 @@ impl Environment {
             }
             for container in &pod.started {
                 for previous in ["--previous=true", "--previous=false"] {
-                    let words = [
+                    let args = [
                         "--namespace",
                         NAMESPACE,
                         "logs",
@@ -97,7 +97,7 @@ impl Environment {
                         previous,
                     ];
                     // This fails for most containers, because they have no previous run.
-                    let Ok(lines) = self.kubectl(cluster, &words).await else { continue };
+                    let Ok(lines) = self.kubectl(cluster, &args).await else { continue };
                     for line in lines.lines() {
                         let _ = writeln!(text, "   {container}: {line}");
                     }
@@ -111,9 +111,9 @@ impl Environment {
     }
 
     /// Runs kubectl in Sealane's namespace and parses its JSON output.
-    async fn json(&self, cluster: &str, words: &[&str]) -> Result<Value> {
+    async fn json(&self, cluster: &str, args: &[&str]) -> Result<Value> {
         let mut command = self.command("kubectl")?;
-        command.args(["--context", cluster, "--namespace", NAMESPACE, "--output=json"]).args(words);
+        command.args(["--context", cluster, "--namespace", NAMESPACE, "--output=json"]).args(args);
         command.stdin(std::process::Stdio::null());
         let text = run(&mut command.into(), COMMAND_TIMEOUT).await?;
         serde_json::from_str(&text).context("kubectl writes no JSON")

@@ -68,8 +68,8 @@ impl ImageState {
 
     pub(super) fn crash(&mut self, random: &mut SimRng) {
         // Often all pending writes are lost.
-        let kept = if random.permille(500) { 0 } else { random.below(self.unsynced.len() as u64 + 1) };
-        self.sync(kept as usize);
+        let surviving = if random.permille(500) { 0 } else { random.below(self.unsynced.len() as u64 + 1) };
+        self.sync(surviving as usize);
         self.unsynced.clear();
         // Sometimes the image fails to open, as can happen with sled.
         if random.permille(50) {

@@ -96,15 +96,15 @@ impl LogState {
     fn sync(&mut self, writes: usize) {
         for write in self.unsynced.drain(..writes) {
             // The visible content already accepted the same write.
-            let taken = self.durable.apply(&write);
-            debug_assert!(taken.is_ok());
+            let result = self.durable.apply(&write);
+            debug_assert!(result.is_ok());
         }
     }
 
     pub(super) fn crash(&mut self, random: &mut SimRng) {
         // Usually all unsynced writes are lost. Sometimes the OS had written back a prefix.
-        let kept = if random.permille(300) { random.below(self.unsynced.len() as u64 + 1) } else { 0 };
-        self.sync(kept as usize);
+        let surviving = if random.permille(300) { random.below(self.unsynced.len() as u64 + 1) } else { 0 };
+        self.sync(surviving as usize);
         self.unsynced.clear();
         self.visible = self.durable.clone();
     }

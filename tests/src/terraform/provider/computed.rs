@@ -25,8 +25,8 @@ pub(super) enum ComputedStage {
 }
 
 /// Fills a value's computed attributes for a stage.
-pub(super) fn fill(block: &SchemaBlock, given: &[u8], stage: ComputedStage) -> Result<Vec<u8>> {
-    let Some(members) = value::members(given)? else { return Ok(given.to_vec()) };
+pub(super) fn fill(block: &SchemaBlock, input: &[u8], stage: ComputedStage) -> Result<Vec<u8>> {
+    let Some(members) = value::members(input)? else { return Ok(input.to_vec()) };
     let mut filled = Vec::new();
     for (name, member) in members {
         let attribute = block.attributes.iter().find(|attribute| attribute.name == name);
@@ -118,8 +118,8 @@ mod tests {
         let value = |id: &[u8], key: &[u8]| {
             value::object(&[("id".to_owned(), id.to_vec()), ("key".to_owned(), key.to_vec())])
         };
-        let given = value(NULL, &value::text("secret"));
-        let planned = fill(&block, &given, ComputedStage::Planned).unwrap();
+        let input = value(NULL, &value::text("secret"));
+        let planned = fill(&block, &input, ComputedStage::Planned).unwrap();
         assert_eq!(planned, value(UNKNOWN, NULL));
         let applied = fill(&block, &planned, ComputedStage::Applied).unwrap();
         assert_eq!(applied, value(&value::text("made-id"), NULL));

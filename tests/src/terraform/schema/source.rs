@@ -141,11 +141,11 @@ impl SchemaSource {
             ("List", NestingMode::List),
             ("Map", NestingMode::Map),
         ];
-        let known = |structure: &str| {
+        let is_defined = |structure: &str| {
             self.classes.contains_key(&reference(structure)) || self.inputs.contains_key(&function(structure))
         };
         let mut cut = ends.iter().filter_map(|(end, mode)| Some((class.strip_suffix(*end)?, *mode)));
-        cut.find(|(structure, _)| known(structure)).unwrap_or((class, NestingMode::Single))
+        cut.find(|(structure, _)| is_defined(structure)).unwrap_or((class, NestingMode::Single))
     }
 
     /// The fields of a structure. Those of a provider's configuration have no class and are derived from its inputs.
@@ -198,7 +198,7 @@ impl FieldKind {
         if let Some((_, made)) = line.split_once(" = new ") {
             let (class, arguments) = made.split_once("(this, ")?;
             return Some(match class.split_once('.') {
-                Some(("cdktn", word)) => FieldKind::Plain(type_of(&function(word))?),
+                Some(("cdktn", type_name)) => FieldKind::Plain(type_of(&function(type_name))?),
                 // A large type has its structures in other files: `index_structs_1.Name`.
                 part => {
                     let class = part.map_or(class, |(_, class)| class);
@@ -210,8 +210,8 @@ impl FieldKind {
             return Some(FieldKind::Plain(json!("dynamic")));
         }
         let (_, read) = line.split_once("this.get")?;
-        let (word, _) = read.split_once("Attribute(")?;
-        let kind = type_of(&function(word))?;
+        let (type_name, _) = read.split_once("Attribute(")?;
+        let kind = type_of(&function(type_name))?;
         Some(FieldKind::Plain(if line.contains("Fn.tolist(") { as_set(kind) } else { kind }))
     }
 }
@@ -249,8 +249,8 @@ impl FieldInput {
 }
 
 /// The Terraform type for one of the packages' primitive type names.
-fn type_of(word: &str) -> Option<Value> {
-    Some(match word {
+fn type_of(type_name: &str) -> Option<Value> {
+    Some(match type_name {
         "string" => json!("string"),
         "number" => json!("number"),
         "boolean" => json!("bool"),

@@ -26,7 +26,7 @@ fn every_port_survives_ten_thousand_half_open_connections() {
         for (port, one) in ports(&pair)?.into_iter().zip(0..) {
             let before = port.process.resident()?;
             let flood = flood::half_open(source_address(lab, one), port.address, HALF_OPEN);
-            let ((open, refused), most) = with_peak_memory(port.process, flood).await?;
+            let ((open, refused), peak) = with_peak_memory(port.process, flood).await?;
             ensure!(open.len() == HALF_OPEN, "{}: only {} connected: {refused:?}", port.name, open.len());
             // Traffic, and requests to the servers and the agent, still succeed.
             let answered = traffic.so_far().answered();
@@ -36,20 +36,20 @@ fn every_port_survives_ten_thousand_half_open_connections() {
             .await?;
             pair.federation.client()?.status().await.context("the status API answers nobody else")?;
             pair.west.workload_token("meanwhile", &["--gateway"]).await?;
-            let most = most.max(port.process.resident()?);
-            println!("{}: {HALF_OPEN} connected; {} -> {} KiB", port.name, before / 1024, most / 1024);
-            ensure!(most < before + MAX_MEMORY_GROWTH, "{} grew from {before} to {most} bytes", port.name);
+            let peak = peak.max(port.process.resident()?);
+            println!("{}: {HALF_OPEN} connected; {} -> {} KiB", port.name, before / 1024, peak / 1024);
+            ensure!(peak < before + MAX_MEMORY_GROWTH, "{} grew from {before} to {peak} bytes", port.name);
         }
         for (port, one) in plain_ports(&pair)?.into_iter().zip(100..) {
             let before = port.process.resident()?;
             let flood = flood::half_open(source_address(lab, one), port.address, IDLE_ADMIN_CONNECTIONS);
-            let ((open, _), most) = with_peak_memory(port.process, flood).await?;
+            let ((open, _), peak) = with_peak_memory(port.process, flood).await?;
             let took = wait::until_true("a probe is answered", WAIT_TIMEOUT, async || {
                 Ok(sealane_demo::harness::http::get(port.address, "/livez").await?.status == 200)
             })
             .await?;
             println!("{}: {} silent; a probe is answered after {took:?}", port.name, open.len());
-            ensure!(most < before + MAX_MEMORY_GROWTH, "{} grew from {before} to {most} bytes", port.name);
+            ensure!(peak < before + MAX_MEMORY_GROWTH, "{} grew from {before} to {peak} bytes", port.name);
         }
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0, "{tally:?}");
@@ -61,12 +61,12 @@ fn every_port_survives_ten_thousand_half_open_connections() {
 /// Runs a future, and returns its result with the process's peak memory meanwhile.
 async fn with_peak_memory<T>(process: &ChildProcess, work: impl Future<Output = T>) -> Result<(T, u64)> {
     let mut work = std::pin::pin!(work);
-    let mut most = process.resident()?;
+    let mut peak = process.resident()?;
     loop {
         let looked = tokio::time::sleep(Duration::from_millis(20));
         tokio::select! {
-            result = &mut work => return Ok((result, most.max(process.resident()?))),
-            () = looked => most = most.max(process.resident()?),
+            result = &mut work => return Ok((result, peak.max(process.resident()?))),
+            () = looked => peak = peak.max(process.resident()?),
         }
     }
 }

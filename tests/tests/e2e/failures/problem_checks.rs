@@ -82,8 +82,8 @@ impl FailureFixture {
 
     /// The problems that `sealane status` reports.
     async fn status(&self) -> Result<ProblemReport> {
-        let said = self.federation.sealane(&["status", "-o", "json"]).await?;
-        serde_json::from_str(&said).with_context(|| format!("it names no problems: {said}"))
+        let output = self.federation.sealane(&["status", "-o", "json"]).await?;
+        serde_json::from_str(&output).with_context(|| format!("it names no problems: {output}"))
     }
 }
 
@@ -93,6 +93,7 @@ fn is_of(problem: &Problem, code: Code, subject: &str) -> bool {
 
 /// Lists all problems, for a failure message.
 fn list(all: &ProblemReport) -> String {
-    let said = |problem: &Problem| format!("{} of {} ({})", problem.code, problem.subject, problem.message);
-    all.problems.iter().map(said).collect::<Vec<_>>().join("; ")
+    let describe =
+        |problem: &Problem| format!("{} of {} ({})", problem.code, problem.subject, problem.message);
+    all.problems.iter().map(describe).collect::<Vec<_>>().join("; ")
 }

@@ -125,19 +125,19 @@ async fn calls_are_refused(three: &ThreeClusters, service: &str, case: &Impostor
 /// Runs all impostor cases at one address, and then the legitimate identity.
 async fn stand_in(
     three: &ThreeClusters,
-    place: SocketAddr,
+    address: SocketAddr,
     service: &str,
     cases: &[ImpostorCase],
     own: &LabCluster,
 ) -> Result<()> {
-    let impostor = ImpostorServer::bind(place, &cases[0].identity, &[ALPN]).await?;
+    let impostor = ImpostorServer::bind(address, &cases[0].identity, &[ALPN]).await?;
     for case in cases {
         impostor.present(&case.identity);
         let refused = impostor.captured().refused;
         calls_are_refused(three, service, case).await?;
-        let heard = impostor.captured();
-        ensure!(heard.refused > refused, "{}: nobody came", case.who);
-        ensure!(heard.bytes.is_empty(), "{}: {heard:?}", case.who);
+        let captured = impostor.captured();
+        ensure!(captured.refused > refused, "{}: nobody came", case.who);
+        ensure!(captured.bytes.is_empty(), "{}: {captured:?}", case.who);
     }
     // Control: with the right identity, the same server does receive the data.
     impostor.present(&DirectCaller::enrol(own, "shop", service).await?.identity);
@@ -147,8 +147,8 @@ async fn stand_in(
         Ok(impostor.captured().contains(b"marker-for-the-true-one"))
     })
     .await?;
-    let heard = impostor.captured();
-    ensure!(!heard.contains(b"marker-for-nobody"), "{heard:?}");
+    let captured = impostor.captured();
+    ensure!(!captured.contains(b"marker-for-nobody"), "{captured:?}");
     Ok(())
 }
 
@@ -187,15 +187,15 @@ fn call_skips_an_endpoint_with_a_wrong_certificate() {
         let next = LocalPodSpec::server("stock-2", "stock", lab.address(10, 11), 8080, 15_008).of("stock");
         three.edge.start_pod(next).await?;
         three.answered("stock", "edge/stock-2").await?;
-        let place = three.edge.pod("stock-1")?.inbound();
+        let address = three.edge.pod("stock-1")?.inbound();
         three.edge.pod_mut("stock-1")?.tap = None;
         let other = DirectCaller::enrol(&three.edge, "shop", "other").await?.identity;
-        let impostor = ImpostorServer::bind(place, &other, &[ALPN]).await?;
+        let impostor = ImpostorServer::bind(address, &other, &[ALPN]).await?;
         for _ in 0..60 {
             ensure!(sealane_tests::call(&three.east, "stock").await?.name == "edge/stock-2");
         }
-        let heard = impostor.captured();
-        ensure!(heard.refused > 0 && heard.bytes.is_empty(), "{heard:?}");
+        let captured = impostor.captured();
+        ensure!(captured.refused > 0 && captured.bytes.is_empty(), "{captured:?}");
         Ok(())
     });
 }
@@ -211,7 +211,7 @@ fn caller_with_another_clusters_identity_is_rejected() {
         let (east, edge) = (forge::authority(&three.east)?, forge::authority(&three.edge)?);
         let id = format!("spiffe://{}/ns/shop/sa/client", east.trust_domain());
         let root = std::slice::from_ref(east.root_certificate());
-        let strangers = [
+        let forged = [
             ("east's identity by edge's authority", forge::identity(&edge, &id, &[])?),
             ("the same, with east's root behind it", forge::identity(&edge, &id, root)?),
             ("the same, with west's root behind it", forge::identity(&edge, &id, west.chain())?),
@@ -220,16 +220,16 @@ fn caller_with_another_clusters_identity_is_rejected() {
             // This identity is from an allowed cluster, but is not a workload's.
             ("east's gateway", DirectCaller::enrol_as(&three.east, &["--gateway"]).await?.identity),
         ];
-        let places = [three.west.gateway_address(), three.west.pod("echo-1")?.inbound()];
-        for place in places {
-            for (who, identity) in &strangers {
+        let addresses = [three.west.gateway_address(), three.west.pod("echo-1")?.inbound()];
+        for address in addresses {
+            for (who, identity) in &forged {
                 let caller = DirectCaller { identity: identity.clone(), bundle: trust.clone() };
-                let answer = caller.dial(place, sni, &trust).await?;
-                ensure!(matches!(answer, Err(DialRefusal::Alert(_))), "{who} at {place}: {answer:?}");
+                let answer = caller.dial(address, sni, &trust).await?;
+                ensure!(matches!(answer, Err(DialRefusal::Alert(_))), "{who} at {address}: {answer:?}");
             }
             // Control: the same identity from its own CA is accepted.
             let caller = DirectCaller { identity: forge::identity(&east, &id, &[])?, bundle: trust.clone() };
-            let peer = caller.dial(place, sni, &trust).await??;
+            let peer = caller.dial(address, sni, &trust).await??;
             ensure!(peer == "spiffe://west.sealane.local/ns/shop/sa/echo", "{peer}");
         }
         Ok(())

@@ -49,10 +49,11 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
         let traffic = TrafficGenerator::start(entry);
         let mut open = http::KeepAliveConnection::open(entry).await?;
-        let (mut asked, mut broke) = (0u32, None);
+        let (mut requests, mut broke) = (0u32, None);
         wait::until_true("everybody has renewed ten times", RENEWAL_TIMEOUT, async || {
-            asked += 1;
-            broke = open.get_with_marker(&format!("{asked}")).await.and_then(|a| a.json::<Greeting>()).err();
+            requests += 1;
+            broke =
+                open.get_with_marker(&format!("{requests}")).await.and_then(|a| a.json::<Greeting>()).err();
             if broke.is_some() {
                 return Ok(true);
             }
@@ -63,7 +64,7 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         })
         .await?;
         ensure!(broke.is_none(), "the connection that was open all the time broke: {broke:?}");
-        ensure!(asked > 50, "the open connection was asked {asked} times only");
+        ensure!(requests > 50, "the open connection was asked {requests} times only");
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());

@@ -78,18 +78,18 @@ fn gateway_routes_only_to_its_own_clusters_exports() {
         let east = DirectCaller::enrol(&pair.east, "shop", "client").await?;
         let west = DirectCaller::enrol(&pair.west, "shop", "other").await?;
         let gateway = pair.west.gateway_listen();
-        let places = [gateway, pair.west.pod("echo-1")?.inbound(), pair.west.pod("ledger-1")?.inbound()];
+        let addresses = [gateway, pair.west.pod("echo-1")?.inbound(), pair.west.pod("ledger-1")?.inbound()];
         for name in UNROUTABLE_NAMES {
-            for place in places {
+            for address in addresses {
                 for caller in [&east, &west] {
-                    let answer = caller.dial(place, name, &west.bundle).await?;
+                    let answer = caller.dial(address, name, &west.bundle).await?;
                     let alert = matches!(&answer, Err(DialRefusal::Alert(alert)) if alert == UNRECOGNIZED);
-                    ensure!(alert, "{name} at {place}: {answer:?}");
+                    ensure!(alert, "{name} at {address}: {answer:?}");
                 }
-                let alert = anonymous_handshake(place, name, &west)
+                let alert = anonymous_handshake(address, name, &west)
                     .await
-                    .with_context(|| format!("{name} at {place}"))?;
-                ensure!(alert == UNRECOGNIZED, "{name} at {place}: {alert}");
+                    .with_context(|| format!("{name} at {address}"))?;
+                ensure!(alert == UNRECOGNIZED, "{name} at {address}: {alert}");
             }
         }
         // The same callers succeed with the correct server name.
@@ -127,12 +127,14 @@ fn what_is_not_exported_is_refused_in_a_flat_network_too() {
         let last = inspect::connections(pair.east.pod("client")?.admin).await?;
         let direct = last.iter().rev().find(|c| c.direction == "outbound").map(|c| c.path.as_str());
         ensure!(direct == Some("direct"), "the network is not flat: {direct:?}");
-        let refused =
-            async |place, name, caller: &DirectCaller| match caller.dial(place, name, &west.bundle).await? {
-                Err(DialRefusal::Alert(alert)) if alert == UNRECOGNIZED => Ok(true),
-                Ok(_) => Ok(false),
-                other => bail!("{other:?}"),
-            };
+        let refused = async |address, name, caller: &DirectCaller| match caller
+            .dial(address, name, &west.bundle)
+            .await?
+        {
+            Err(DialRefusal::Alert(alert)) if alert == UNRECOGNIZED => Ok(true),
+            Ok(_) => Ok(false),
+            other => bail!("{other:?}"),
+        };
         ensure!(refused(ledger, LEDGER, &east).await?, "what was never exported is served");
         ensure!(!refused(echo, ECHO, &east).await?, "what is exported is refused");
         pair.west.unexport("shop", "echo")?;

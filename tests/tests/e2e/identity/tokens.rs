@@ -54,8 +54,8 @@ async fn agent_is_refused(lab: &LocalLab, token: &Path, reason: &str) -> Result<
     let (name, agent) = (name_of(token)?, agent(lab, token)?);
     let what = format!("the agent with {name} is told: {reason}");
     wait::until_true(&what, WAIT_TIMEOUT, async || {
-        let said = agent.log_text();
-        ensure!(said.contains(reason), "it said:\n{said}");
+        let log = agent.log_text();
+        ensure!(log.contains(reason), "it said:\n{log}");
         Ok(true)
     })
     .await?;
@@ -79,8 +79,8 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         agent_is_refused(lab, &pins, "does not contain the root certificate that the join token names")
             .await?;
         foreign.root_hash = late.root_hash;
-        let known = write(lab, "with-our-root", &foreign)?;
-        agent_is_refused(lab, &known, "there is no such join token").await?;
+        let token_file = write(lab, "with-our-root", &foreign)?;
+        agent_is_refused(lab, &token_file, "there is no such join token").await?;
         // The token lasts a second, and the steps above may take less.
         tokio::time::sleep(Duration::from_millis(1_200)).await;
         agent_is_refused(lab, &lab.path().join("late"), "the join token expired").await?;
@@ -124,18 +124,18 @@ fn impostor_server_with_the_real_root_appended_gets_no_secret() {
     in_lab(async |lab| {
         let mut federation = LocalFederation::create(lab, &[]).await?;
         let member = LabCluster::enrol(&federation, lab, LabClusterSpec::new("member", 1)).await?;
-        let place = lab.socket(13, 1, 7443);
+        let address = lab.socket(13, 1, 7443);
         let mut of_cluster = token(&federation, &lab.path().join("a"), &["--cluster", "east"]).await?;
         let mut of_server = token(&federation, &lab.path().join("b"), &["--server"]).await?;
         for token in [&mut of_cluster, &mut of_server] {
-            token.endpoints = vec![place.to_string()];
+            token.endpoints = vec![address.to_string()];
         }
         let server = write(lab, "server-token", &of_server)?;
         federation.kill_all();
-        redirect(&federation.context, place)?;
+        redirect(&federation.context, address)?;
         let issuer = issuer(&federation.servers[0].directory)?;
         let chains = chains(issuer.chain(), &member)?;
-        let impostor = ImpostorServer::bind(place, &chains[0], &[ALPN_H2, ALPN_HTTP1]).await?;
+        let impostor = ImpostorServer::bind(address, &chains[0], &[ALPN_H2, ALPN_HTTP1]).await?;
         for (number, chain) in chains.iter().enumerate() {
             let before = impostor.captured().refused;
             impostor.present(chain);
@@ -148,11 +148,14 @@ fn impostor_server_with_the_real_root_appended_gets_no_secret() {
                     format!("{:#}", federation.sealane(command).await.err().context("it is believed")?);
                 ensure!(error.contains(REFUSALS[number]), "{number}: {error}");
             }
-            let heard = impostor.captured();
-            ensure!(heard.refused >= before + 4, "{number}: it was not even asked by all four: {heard:?}");
+            let captured = impostor.captured();
             ensure!(
-                heard == CapturedTraffic { refused: heard.refused, ..CapturedTraffic::default() },
-                "{number}: {heard:?}"
+                captured.refused >= before + 4,
+                "{number}: it was not even asked by all four: {captured:?}"
+            );
+            ensure!(
+                captured == CapturedTraffic { refused: captured.refused, ..CapturedTraffic::default() },
+                "{number}: {captured:?}"
             );
         }
         // Control: with the real issuer's key, the same server does receive the secret.
@@ -189,10 +192,10 @@ async fn join_server(lab: &LocalLab, token: &Path, number: usize) -> Result<Stri
 }
 
 /// Points an admin context at another server address.
-fn redirect(context: &Path, place: std::net::SocketAddr) -> Result<()> {
+fn redirect(context: &Path, address: std::net::SocketAddr) -> Result<()> {
     let path = context.join("context.json");
     let mut file: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
-    file["servers"] = serde_json::json!([{"grpc": place.to_string(), "status": place.to_string()}]);
+    file["servers"] = serde_json::json!([{"grpc": address.to_string(), "status": address.to_string()}]);
     Ok(std::fs::write(path, serde_json::to_vec(&file)?)?)
 }
 

@@ -139,8 +139,11 @@ fn database_is_probed_only_a_few_times_and_only_after_a_lease_lapses() {
         })
         .await?;
         stays(&federation, &["west"]).await?;
-        let asked = database.connections();
-        ensure!((1..=MAX_PROBE_CONNECTIONS).contains(&asked), "{asked} connections after the lease lapsed");
+        let connections = database.connections();
+        ensure!(
+            (1..=MAX_PROBE_CONNECTIONS).contains(&connections),
+            "{connections} connections after the lease lapsed"
+        );
         west.start_agent().await?;
         is_up(&federation, &east).await?;
 
@@ -159,8 +162,11 @@ fn database_is_probed_only_a_few_times_and_only_after_a_lease_lapses() {
         west.agent.iter().try_for_each(|agent| agent.signal(Signal::CONT))?;
         is_up(&federation, &east).await?;
         stays(&federation, &["west"]).await?;
-        let asked = database.connections() - before;
-        ensure!((1..=MAX_PROBE_CONNECTIONS).contains(&asked), "{asked} connections while it hung");
+        let connections = database.connections() - before;
+        ensure!(
+            (1..=MAX_PROBE_CONNECTIONS).contains(&connections),
+            "{connections} connections while it hung"
+        );
         Ok(())
     });
 }

@@ -24,8 +24,11 @@ impl PacketDropper {
     }
 
     pub(super) fn drop_on<'a>(&self, relays: impl IntoIterator<Item = &'a RecordingRelay>) -> Result<()> {
-        let places = relays.into_iter().map(|r| format!("{} . {}", r.address().ip(), r.address().port()));
-        apply_nft_rules(&format!("add element ip loss roads {{ {} }}", places.collect::<Vec<_>>().join(", ")))
+        let elements = relays.into_iter().map(|r| format!("{} . {}", r.address().ip(), r.address().port()));
+        apply_nft_rules(&format!(
+            "add element ip loss roads {{ {} }}",
+            elements.collect::<Vec<_>>().join(", ")
+        ))
     }
 
     pub(super) fn clear(&self) -> Result<()> {

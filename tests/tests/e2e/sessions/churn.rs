@@ -51,14 +51,14 @@ pub(super) async fn fails_no_request(world: &SessionFixture, gateways: &mut Test
     let all =
         async { tokio::try_join!(upheaval, load::run_load(&routes, &is_over), change(world, &is_over)) };
     let (after, answered, changes) = all.await.with_context(|| format!("after {:?}", begun.elapsed()))?;
-    let taken = after.iter().zip(&before).map(|(after, before)| after.version - before.version);
+    let updates = after.iter().zip(&before).map(|(after, before)| after.version - before.version);
     eprintln!(
         "sessions: in {:.0?}, {} new connections and {} requests on kept ones; {changes} changes, and at each sidecar \
          {:?} configurations",
         begun.elapsed(),
         answered.single,
         answered.persistent,
-        taken.collect::<Vec<_>>(),
+        updates.collect::<Vec<_>>(),
     );
     Ok(())
 }
@@ -83,8 +83,8 @@ async fn roll(world: &SessionFixture, site: &LabCluster, gateways: &mut [TestGat
             Ok(gateway.process.exit_status())
         })
         .await?;
-        let said = gateway.process.log_text();
-        ensure!(status.success() && !said.contains("did not end in time"), "{name}, {status}:\n{said}");
+        let log = gateway.process.log_text();
+        ensure!(status.success() && !log.contains("did not end in time"), "{name}, {status}:\n{log}");
         eprintln!("sessions: {name} drained in {took:.1?}");
         *gateway = world.gateway(site, gateway.address, gateway.version.other()).await?;
         // Callers drop a draining gateway. These gateways do not linger, so the next one must not stop before callers have
@@ -101,13 +101,13 @@ async fn rotate_root(world: &SessionFixture) -> Result<()> {
         let west = each(&config["peers"]).find(|peer| peer["name"] == "west").context("no west")?;
         west["roots"].as_u64().zip(west["bundle_sequence"].as_u64()).context("no roots")
     };
-    let (_, former) = roots(world.west.pod("new-1")?.admin).await?;
+    let (_, previous) = roots(world.west.pod("new-1")?.admin).await?;
     let state = world.west.state();
     world.west.launcher().run(&["agent", "rotate-root", "--dir", &state.to_string_lossy()]).await?;
     for admin in sidecars(world) {
         eventually(&format!("the proxy at {admin} has only the new root of west"), async || {
             let (count, sequence) = roots(admin).await?;
-            ensure!(count == 1 && sequence > former, "it has {count} roots of the sequence {sequence}");
+            ensure!(count == 1 && sequence > previous, "it has {count} roots of the sequence {sequence}");
             Ok(())
         })
         .await?;

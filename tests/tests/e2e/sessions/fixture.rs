@@ -125,9 +125,9 @@ impl SessionFixture {
         let token = site.workload_token("gateway", &["--gateway"]).await?;
         let (state, admin) = (token.with_extension("state"), SocketAddr::new(address.ip(), 15_100));
         let (token, state) = (token.to_string_lossy(), state.to_string_lossy());
-        let (inbound, shown) = (address.to_string(), admin.to_string());
+        let (inbound, admin_text) = (address.to_string(), admin.to_string());
         let files = ["proxy", "--role", "gateway", "--dir", &state, "--token-file", &token];
-        let arguments = [&files[..], &["--inbound", &inbound, "--admin", &shown]].concat();
+        let arguments = [&files[..], &["--inbound", &inbound, "--admin", &admin_text]].concat();
         let launcher = match version {
             ProxyVersion::New => site.launcher(),
             ProxyVersion::Released => site.launcher().of(&self.released),
@@ -293,7 +293,7 @@ async fn serves(admin: SocketAddr, service: &str, endpoints: usize) -> Result<()
         let config = config(admin).await?;
         let export = each(&config["inbound"]).find(|export| export["service"] == service);
         let export = export.context("it is not exported")?;
-        let is_ready = |place: &&Value| place["ready"] == true && place["inbound_proxy"].is_string();
+        let is_ready = |endpoint: &&Value| endpoint["ready"] == true && endpoint["inbound_proxy"].is_string();
         let ready = each(&export["ports"][0]["places"]).filter(is_ready).count();
         let admits = |cluster| each(&export["importers"]).any(|importer| importer == cluster);
         ensure!(ready == endpoints && admits("east") && admits("west"), "{export}");
@@ -319,10 +319,10 @@ pub(super) fn each(list: &Value) -> impl Iterator<Item = &Value> {
 
 /// Polls slowly until a check passes, because serving `/config` costs a proxy more than a call.
 pub(super) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let mut looks = tokio::time::interval(Duration::from_millis(300));
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = tokio::time::interval(Duration::from_millis(300));
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let looked = wait::until(what, WAIT_TIMEOUT, async || {
-        looks.tick().await;
+        interval.tick().await;
         check().await.map(Some)
     });
     Ok(looked.await?.0)
@@ -334,7 +334,7 @@ pub(super) async fn without_failure(
     what: &str,
     mut holds: impl AsyncFnMut() -> Result<bool>,
 ) -> Result<Duration> {
-    let look = async || Ok(holds().await.map(|holds| holds.then_some(())).transpose());
-    let (outcome, took) = wait::until(what, WAIT_TIMEOUT, look).await?;
+    let poll = async || Ok(holds().await.map(|holds| holds.then_some(())).transpose());
+    let (outcome, took) = wait::until(what, WAIT_TIMEOUT, poll).await?;
     outcome.map(|()| took).with_context(|| format!("while waiting until {what}"))
 }

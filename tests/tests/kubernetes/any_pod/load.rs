@@ -94,10 +94,10 @@ pub(super) fn failure_window(lost: &[String]) -> Result<Duration> {
 
 /// A request's start time in milliseconds, from its log line's end time and duration.
 fn request_start_ms(line: &str) -> Result<i64> {
-    let mut words = line.split(' ');
-    let ended = words.next().context("an empty line")?.parse::<Timestamp>();
+    let mut fields = line.split(' ');
+    let ended = fields.next().context("an empty line")?.parse::<Timestamp>();
     let ended = ended.map_err(|error| anyhow!("{line}: {error}"))?;
-    let took: i64 = words.nth(2).with_context(|| format!("no duration: {line}"))?.parse()?;
+    let took: i64 = fields.nth(2).with_context(|| format!("no duration: {line}"))?.parse()?;
     Ok(ended.as_millisecond() - took)
 }
 

@@ -19,10 +19,10 @@ const STORE_OUTAGE_PERIOD: Duration = Duration::from_secs(60);
 pub(super) async fn a_root_is_exchanged(environment: &Environment, cluster: &str) -> Result<()> {
     let rotate = ["exec", "--namespace", NAMESPACE, "sealane-agent-0", "--", "/sealane", "agent"];
     let rotate = [&rotate[..], &["rotate-root", "--dir", "/var/lib/sealane"]].concat();
-    let said = environment.kubectl(cluster, &rotate).await?;
-    ensure!(said.starts_with("this cluster has a new root certificate"), "{cluster}: {said}");
-    let said = environment.kubectl(cluster, &[&rotate[..], &["--status"]].concat()).await?;
-    ensure!(said.contains("is being rotated"), "{cluster}: {said}");
+    let output = environment.kubectl(cluster, &rotate).await?;
+    ensure!(output.starts_with("this cluster has a new root certificate"), "{cluster}: {output}");
+    let output = environment.kubectl(cluster, &[&rotate[..], &["--status"]].concat()).await?;
+    ensure!(output.contains("is being rotated"), "{cluster}: {output}");
     Ok(())
 }
 
@@ -33,8 +33,8 @@ pub(super) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhoo
     for (port, status) in [(444, ""), (443, "injected")] {
         let path = "/webhooks/0/clientConfig/service/port";
         let patch = format!("--patch={}", json!([{"op": "replace", "path": path, "value": port}]));
-        let words = ["patch", "mutatingwebhookconfiguration/sealane-injection", "--type=json", &patch];
-        environment.kubectl("east", &words).await?;
+        let args = ["patch", "mutatingwebhookconfiguration/sealane-injection", "--type=json", &patch];
+        environment.kubectl("east", &args).await?;
         sidecars::wait_for_injection_status(environment, "east", status).await?;
     }
     Ok(())

@@ -32,8 +32,9 @@ fn call(address: &str, port: u16) -> String {
 
 /// The pod that answers one call from `east`.
 async fn responding_pod(environment: &Environment, address: &str, port: u16) -> Result<String> {
-    let said = environment.shell("east", &call(address, port)).await?;
-    let name = said.trim().strip_prefix("here is ").with_context(|| format!("{address} says {said:?}"))?;
+    let output = environment.shell("east", &call(address, port)).await?;
+    let name =
+        output.trim().strip_prefix("here is ").with_context(|| format!("{address} says {output:?}"))?;
     Ok(name.to_owned())
 }
 
@@ -56,9 +57,9 @@ async fn headless(environment: &Environment, pods: &BTreeSet<String>) -> Result<
     environment.apply("west", &export("nodes").to_string()).await?;
     let mut addresses = BTreeSet::new();
     until_true(&format!("{HEADLESS} has an address for each pod"), POD_START_TIMEOUT, async || {
-        let said = environment.shell("east", &format!("dig +short {HEADLESS} A")).await?;
-        addresses.extend(said.lines().map(str::to_owned));
-        Ok(said.lines().count() == pods.len())
+        let output = environment.shell("east", &format!("dig +short {HEADLESS} A")).await?;
+        addresses.extend(output.lines().map(str::to_owned));
+        Ok(output.lines().count() == pods.len())
     })
     .await?;
     let foreign: Vec<&String> =
@@ -92,16 +93,16 @@ async fn refused(environment: &Environment) -> Result<()> {
     let ask = format!("{}; echo asked", call(&address, 80));
     for _ in 0..5 {
         let host = ["exec", "--namespace=shop", "host", "--", "sh", "-c", &ask];
-        let said = environment.kubectl("east", &host).await?;
-        ensure!(said == "asked\n", "a pod on the network of its node is answered {said:?}");
-        let said = exec(environment, "east", &["sh", "-c", &ask]).await?;
-        ensure!(said.starts_with("here is "), "another pod is answered {said:?}");
+        let output = environment.kubectl("east", &host).await?;
+        ensure!(output == "asked\n", "a pod on the network of its node is answered {output:?}");
+        let output = exec(environment, "east", &["sh", "-c", &ask]).await?;
+        ensure!(output.starts_with("here is "), "another pod is answered {output:?}");
     }
     let messages = "--output=jsonpath={.items[?(@.reason=='CallRefused')].message}";
     until_true("an Event says why", POD_START_TIMEOUT, async || {
-        let said =
+        let output =
             environment.kubectl("east", &["get", "events", "--namespace", NAMESPACE, messages]).await?;
-        ensure!(said.contains("to shop/echo: its address belongs to no pod"), "the Events say {said:?}");
+        ensure!(output.contains("to shop/echo: its address belongs to no pod"), "the Events say {output:?}");
         Ok(true)
     })
     .await
@@ -116,21 +117,21 @@ async fn traffic_is_encrypted(environment: &Environment) -> Result<()> {
     let texts = ["is-anybody-there", "here is west"];
     let read = async |address: &str, port: u16| {
         let ask = format!("echo {} | nc -w 3 {address} {port}", texts[0]);
-        let asked = async || {
+        let wait_for_reply = async || {
             until_true(&format!("{address} answers"), POD_START_TIMEOUT, async || {
-                let said = environment.shell("east", &ask).await?;
-                ensure!(said.trim() == texts[1], "it says {said:?}");
+                let output = environment.shell("east", &ask).await?;
+                ensure!(output.trim() == texts[1], "it says {output:?}");
                 Ok(true)
             })
             .await
             .map(drop)
         };
-        environment.overheard(&texts, asked).await
+        environment.overheard(&texts, wait_for_reply).await
     };
-    let heard =
+    let response =
         read(&format!("{ISOLATION_NAMESPACE}.{ISOLATION_NAMESPACE}.svc.clusterset.local."), 42).await?;
-    ensure!(heard.is_empty(), "{heard:?} can be read between the clusters");
-    let heard = read(&node(environment, "west")?, PLAINTEXT_NODE_PORT).await?;
-    ensure!(heard.len() == texts.len(), "of what is not encrypted only {heard:?} was heard");
+    ensure!(response.is_empty(), "{response:?} can be read between the clusters");
+    let response = read(&node(environment, "west")?, PLAINTEXT_NODE_PORT).await?;
+    ensure!(response.len() == texts.len(), "of what is not encrypted only {response:?} was heard");
     Ok(())
 }

@@ -16,9 +16,9 @@ pub(super) async fn one_network_is_refused_before_calls_fail(
         Ok(load.new_failures().await?.is_empty())
     })
     .await?;
-    let said = user.refused(&add("west", &["--network", "flat"])).await?;
+    let error = user.refused(&add("west", &["--network", "flat"])).await?;
     for part in ["pods of west have the same addresses as pods of east (", "Nothing was changed."] {
-        ensure!(said.contains(part), "no {part:?} in: {said}");
+        ensure!(error.contains(part), "no {part:?} in: {error}");
     }
     load.assert_no_failures("a cluster was kept out of a network").await
 }

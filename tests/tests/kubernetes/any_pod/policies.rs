@@ -24,8 +24,8 @@ pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) 
     let before = log(environment).await?;
     write(environment, "Audit").await?;
     until_true("the guest is named, and let through", POD_START_TIMEOUT, async || {
-        let said = call_service(environment, "guest", "guarded").await?;
-        ensure!(said == GREETING, "the guest hears {said:?}");
+        let response = call_service(environment, "guest", "guarded").await?;
+        ensure!(response == GREETING, "the guest hears {response:?}");
         is_reported(environment).await
     })
     .await?;
@@ -49,8 +49,8 @@ pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) 
     })
     .await?;
     for (pod, expected) in [("guest", ""), ("client", GREETING)] {
-        let said = call_service(environment, pod, "guarded").await?;
-        ensure!(said == expected, "{pod} hears {said:?}");
+        let response = call_service(environment, pod, "guarded").await?;
+        ensure!(response == expected, "{pod} hears {response:?}");
     }
     Ok(())
 }

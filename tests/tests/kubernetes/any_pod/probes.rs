@@ -39,8 +39,8 @@ async fn probed(environment: &Environment, name: &str, port: u16, answer: &str) 
     let address = ["get", "--namespace=shop", &object, "--output=jsonpath={.status.podIP}"];
     let address = environment.kubectl("west", &address).await?;
     let ask = format!("curl -s -m 3 -o /dev/null -w '%{{http_code}}' http://{address}:{port}{PATH} || true");
-    let said = environment.shell("west", &ask).await?;
-    ensure!(said == answer, "{name} answers {said:?} to a pod without a proxy, not {answer:?}");
+    let output = environment.shell("west", &ask).await?;
+    ensure!(output == answer, "{name} answers {output:?} to a pod without a proxy, not {answer:?}");
     environment.kill_one("west", &listen(port))?;
     ready(environment, name, &[]).await
 }
@@ -50,8 +50,8 @@ async fn ready(environment: &Environment, pod: &str, expected: &[&str]) -> Resul
     let (object, expected) = (format!("pod/{pod}"), expected.iter().copied().collect::<BTreeSet<_>>());
     let path = "--output=jsonpath={range .status.containerStatuses[?(@.ready==true)]}{.name} {end}";
     until_true(&format!("{expected:?} of {pod} are ready"), POD_START_TIMEOUT, async || {
-        let said = environment.kubectl("west", &["get", "--namespace=shop", &object, path]).await?;
-        let found: BTreeSet<&str> = said.split_whitespace().collect();
+        let output = environment.kubectl("west", &["get", "--namespace=shop", &object, path]).await?;
+        let found: BTreeSet<&str> = output.split_whitespace().collect();
         ensure!(found == expected, "{found:?} are");
         Ok(true)
     })

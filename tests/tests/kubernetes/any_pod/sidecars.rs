@@ -28,8 +28,8 @@ pub(super) async fn wait_for_injection_status(
     status: &str,
 ) -> Result<()> {
     until_true(&format!("a new pod of {cluster} has the status {status:?}"), POD_START_TIMEOUT, async || {
-        let said = environment.injection(cluster, "shop").await?;
-        ensure!(said == status, "it has {said:?}");
+        let actual = environment.injection(cluster, "shop").await?;
+        ensure!(actual == status, "it has {actual:?}");
         Ok(true)
     })
     .await
@@ -82,16 +82,16 @@ pub(super) fn guest() -> Value {
 pub(super) async fn call_service(environment: &Environment, pod: &str, service: &str) -> Result<String> {
     let container = format!("--container={pod}");
     let ask = format!("nc -N -w 3 {service}.shop.svc.clusterset.local. 80 </dev/null || true");
-    let words = ["exec", "--namespace=shop", pod, &container, "--", "sh", "-c", &ask];
-    environment.kubectl("east", &words).await
+    let args = ["exec", "--namespace=shop", pod, &container, "--", "sh", "-c", &ask];
+    environment.kubectl("east", &args).await
 }
 
 pub(super) async fn the_called_side_knows_who_calls(environment: &Environment) -> Result<()> {
     for (pod, identity) in [("client", CLIENT), ("guest", GUEST)] {
         for service in ["echo", "guarded"] {
             until_true(&format!("{service} knows {pod}"), POD_START_TIMEOUT, async || {
-                let said = call_service(environment, pod, service).await?;
-                ensure!(said.starts_with(&format!("here is {service}")), "{pod} hears {said:?}");
+                let response = call_service(environment, pod, service).await?;
+                ensure!(response.starts_with(&format!("here is {service}")), "{pod} hears {response:?}");
                 let callers = callers(environment, service).await?;
                 ensure!(callers.contains(identity), "the callers are {callers:?}");
                 Ok(true)
@@ -114,8 +114,8 @@ pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environme
     let ask = "nc -N -w 3 127.0.0.1 18080 </dev/null || true";
     let ask = ["exec", "--namespace=shop", "explicit", "--container=client", "--", "sh", "-c", ask];
     until_true("guarded answers at the pod's own port", POD_START_TIMEOUT, async || {
-        let said = environment.kubectl("east", &ask).await?;
-        ensure!(said == "here is guarded\n", "it says {said:?}");
+        let output = environment.kubectl("east", &ask).await?;
+        ensure!(output == "here is guarded\n", "it says {output:?}");
         Ok(true)
     })
     .await?;

@@ -126,9 +126,9 @@ pub(super) async fn prepare(plane: &ControlPlane) -> Result<()> {
     // This control plane has no quota controller.
     let used = json!({"requests.cpu": "0", "limits.cpu": "0", "limits.memory": "0"});
     let patch = format!("--patch={}", json!({"status": {"hard": quota(), "used": used}}));
-    let words =
+    let args =
         ["patch", "resourcequota/all", "--namespace=quota", "--subresource=status", "--type=merge", &patch];
-    plane.kubectl(&words).await.map(drop)
+    plane.kubectl(&args).await.map(drop)
 }
 
 /// Lets the API server reach the webhook on loopback, which is not allowed as an endpoint address.
@@ -149,8 +149,8 @@ async fn admit(lab: &LocalLab, plane: &ControlPlane, namespace: &str, pod: &Valu
     let file = lab.path().join(format!("pod-{namespace}.json"));
     std::fs::write(&file, pod.to_string())?;
     let (file, namespace) = (format!("--filename={}", file.display()), format!("--namespace={namespace}"));
-    let words = ["create", "--dry-run=server", "--validate=false", "--output=json", &namespace, &file];
-    Ok(serde_json::from_str(&plane.kubectl(&words).await?)?)
+    let args = ["create", "--dry-run=server", "--validate=false", "--output=json", &namespace, &file];
+    Ok(serde_json::from_str(&plane.kubectl(&args).await?)?)
 }
 
 impl AdmissionCase {

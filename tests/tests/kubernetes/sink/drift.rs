@@ -45,12 +45,12 @@ impl SinkFixture {
     }
 
     /// Waits until the import is not ready, with a message that contains this text.
-    async fn wait_until_unready(&self, said: &str) -> Result<()> {
-        until_true(&format!("the import says {said:?}"), WAIT_TIMEOUT, async || {
+    async fn wait_until_unready(&self, expected: &str) -> Result<()> {
+        until_true(&format!("the import says {expected:?}"), WAIT_TIMEOUT, async || {
             let ready = self.get("serviceimport/web").await?["status"]["conditions"][0].clone();
             let message = ready["message"].as_str().unwrap_or_default();
             ensure!(
-                ready["status"] == "False" && ready["reason"] == "Failed" && message.contains(said),
+                ready["status"] == "False" && ready["reason"] == "Failed" && message.contains(expected),
                 "{ready}"
             );
             Ok(true)
@@ -60,15 +60,16 @@ impl SinkFixture {
     }
 
     /// Waits until an Event and `sealane explain` both report this text for `shop/web`.
-    async fn wait_for_report(&self, said: &str) -> Result<()> {
+    async fn wait_for_report(&self, expected: &str) -> Result<()> {
         let web = ServiceKey::parse("shop/web")?;
         let mut troubles = self.import_errors.subscribe();
-        let told = troubles.wait_for(|told| told.get(&web).is_some_and(|why| why.contains(said)));
-        tokio::time::timeout(WAIT_TIMEOUT, told).await.context(said.to_owned())??;
+        let reported =
+            troubles.wait_for(|reported| reported.get(&web).is_some_and(|why| why.contains(expected)));
+        tokio::time::timeout(WAIT_TIMEOUT, reported).await.context(expected.to_owned())??;
         let messages = "-ojsonpath={.items[?(@.reason=='Failed')].message}";
-        until_true(&format!("an Event says {said:?}"), WAIT_TIMEOUT, async || {
+        until_true(&format!("an Event says {expected:?}"), WAIT_TIMEOUT, async || {
             let events = self.plane.kubectl(&["get", "events", "--namespace=shop", messages]).await?;
-            ensure!(events.contains(said), "{events}");
+            ensure!(events.contains(expected), "{events}");
             Ok(true)
         })
         .await
@@ -139,9 +140,8 @@ fn edited_derived_service_is_repaired_and_follows_its_exporter() {
 
         let clusters =
             json!({"status": {"clusters": [{"cluster": "north"}, {"cluster": "west"}]}}).to_string();
-        let words =
-            ["patch", "serviceimport/web", "--namespace=shop", "--subresource=status", "--type=merge"];
-        fixture.plane.kubectl(&[&words[..], &["--patch", &clusters]].concat()).await?;
+        let args = ["patch", "serviceimport/web", "--namespace=shop", "--subresource=status", "--type=merge"];
+        fixture.plane.kubectl(&[&args[..], &["--patch", &clusters]].concat()).await?;
         until_true("the exporters are put right", WAIT_TIMEOUT, async || {
             let import = fixture.get("serviceimport/web").await?;
             Ok(import["status"]["clusters"] == json!([{"cluster": "west"}]))
@@ -182,7 +182,7 @@ fn policy_mutation_of_derived_service_is_reported_until_policy_is_removed() {
         fixture.ready("web").await?;
         assert_eq!(fixture.get(&service()).await?["spec"]["internalTrafficPolicy"], "Cluster");
         let web = ServiceKey::parse("shop/web")?;
-        fixture.import_errors.subscribe().wait_for(|told| !told.contains_key(&web)).await?;
+        fixture.import_errors.subscribe().wait_for(|errors| !errors.contains_key(&web)).await?;
         Ok(())
     });
 }

@@ -31,9 +31,9 @@ fn remote_imports_route_through_gateways_and_survive_a_sink_restart() {
         let (web, pets) =
             (remote_import("web", ServiceType::ClusterSetIp), remote_import("pets", ServiceType::Headless));
         fixture.set_imports(&[web.clone(), pets.clone()]);
-        let mut doors = fixture.gateway_ports.subscribe();
-        let told = doors.wait_for(|doors| doors.len() == 2).await?.clone();
-        let open: BTreeSet<u16> = told.values().copied().collect();
+        let mut ports = fixture.gateway_ports.subscribe();
+        let assigned = ports.wait_for(|ports| ports.len() == 2).await?.clone();
+        let open: BTreeSet<u16> = assigned.values().copied().collect();
         let listening = Arc::new(OpenGatewayPorts::from([(GATEWAY.parse()?, open)]));
         fixture.listening.send_replace(listening.clone());
         // The name resolves to the address of a local Service, which routes to the gateway.
@@ -68,7 +68,7 @@ fn remote_imports_route_through_gateways_and_survive_a_sink_restart() {
         let mut after = fixture.versions().await?;
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after);
-        assert_eq!(*fixture.gateway_ports.borrow(), told);
+        assert_eq!(*fixture.gateway_ports.borrow(), assigned);
         Ok(())
     });
 }

@@ -70,8 +70,9 @@ fn hung_request_overwrites_nothing_and_blocks_nothing() {
 async fn check_stale_write_overwrites_nothing(fixture: &mut SinkFixture) -> Result<()> {
     fixture.stop().await?;
     let client = fixture.client().await?;
-    let (former, mut frozen) = client_holding_request(client.clone(), Method::PATCH, "/serviceimports/web");
-    fixture.start_with(former)?;
+    let (old_client, mut frozen) =
+        client_holding_request(client.clone(), Method::PATCH, "/serviceimports/web");
+    fixture.start_with(old_client)?;
     fixture.set_imports(&[import("web", &["10.2.0.1"])]);
     let frozen = frozen.recv().await.context("the sink ended")?;
     let imports = service_imports(client);
@@ -94,7 +95,7 @@ async fn check_events_are_processed_during_preflight(fixture: &mut SinkFixture) 
     let imports = service_imports(client);
     imports.patch("late", &PatchParams::apply("somebody"), &applied("late", "10.96.7.8")).await?;
     let late = ServiceKey::parse("shop/late")?;
-    fixture.assigned.wait_for(|told| told.contains_key(&late)).await?;
+    fixture.assigned.wait_for(|assigned| assigned.contains_key(&late)).await?;
     assert!(
         imports.get_opt("cart").await?.is_none(),
         "it is not known yet that nobody else federates the cluster"

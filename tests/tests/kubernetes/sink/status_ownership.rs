@@ -31,16 +31,16 @@ pub(super) async fn write_status(plane: &ControlPlane, what: &str, who: &str, me
         "lastTransitionTime": "2026-01-02T03:04:05Z"});
     let status = json!({"status": {"conditions": [condition]}}).to_string();
     let manager = format!("--field-manager={who}");
-    let words =
+    let args =
         ["patch", what, "--namespace=shop", "--subresource=status", "--type=merge", &manager, "--patch"];
-    plane.kubectl(&[&words[..], &[&status]].concat()).await.map(drop)
+    plane.kubectl(&[&args[..], &[&status]].concat()).await.map(drop)
 }
 
 async fn wait_for_message(fixture: &SinkFixture, message: &str) -> Result<()> {
     until_true(&format!("the export says {message:?}"), WAIT_TIMEOUT, async || {
         let export = fixture.get("serviceexport/web").await?;
-        let said = export["status"]["conditions"][0]["message"].clone();
-        ensure!(said == message, "it says {said}; {:?}", fixture.output_error());
+        let actual = export["status"]["conditions"][0]["message"].clone();
+        ensure!(actual == message, "it says {actual}; {:?}", fixture.output_error());
         Ok(true)
     })
     .await
@@ -48,12 +48,12 @@ async fn wait_for_message(fixture: &SinkFixture, message: &str) -> Result<()> {
 }
 
 /// The arguments of the kubectl command that the report on an export suggests.
-fn suggested_kubectl_args(told: &str) -> Vec<String> {
-    let (_, words) = told.split_once("kubectl ").unwrap_or_default();
-    let (words, patch) = words.split_once(" --patch ").unwrap_or_default();
-    let mut words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-    words.push(format!("--patch={}", patch.trim_matches('\'')));
-    words
+fn suggested_kubectl_args(message: &str) -> Vec<String> {
+    let (_, args) = message.split_once("kubectl ").unwrap_or_default();
+    let (args, patch) = args.split_once(" --patch ").unwrap_or_default();
+    let mut args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
+    args.push(format!("--patch={}", patch.trim_matches('\'')));
+    args
 }
 
 #[test]
@@ -77,17 +77,17 @@ fn export_of_another_controller_is_left_alone_and_blocks_nothing() {
             exported(&mut fixture, InvalidExportReason::NoService);
             fixture.ready("cart").await?;
             let mut troubles = fixture.import_errors.subscribe();
-            let told = troubles.wait_for(|told| told.contains_key(&web)).await?[&web].clone();
+            let error = troubles.wait_for(|error| error.contains_key(&web)).await?[&web].clone();
             ensure!(
-                told.starts_with(&format!("{who} writes the status of ServiceExport shop/web")),
-                "{told}"
+                error.starts_with(&format!("{who} writes the status of ServiceExport shop/web")),
+                "{error}"
             );
             assert_eq!(fixture.get("serviceexport/web").await?, before);
 
-            let words = suggested_kubectl_args(&told);
-            fixture.plane.kubectl(&words.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            let args = suggested_kubectl_args(&error);
+            fixture.plane.kubectl(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?;
             wait_for_message(&fixture, "there is no Service shop/web").await?;
-            troubles.wait_for(|told| !told.contains_key(&web)).await?;
+            troubles.wait_for(|error| !error.contains_key(&web)).await?;
             fixture.plane.kubectl(&["delete", "serviceexport/web", "--namespace=shop"]).await?;
         }
         Ok(())
@@ -107,8 +107,8 @@ fn export_status_stays_managed_after_managed_fields_reset_or_manual_edit() {
 
         fixture.stop().await?;
         let bare = r#"{"metadata": {"managedFields": [{}]}}"#;
-        let words = ["patch", "serviceexport/web", "--namespace=shop", "--type=merge", "--patch", bare];
-        fixture.plane.kubectl(&words).await?;
+        let args = ["patch", "serviceexport/web", "--namespace=shop", "--type=merge", "--patch", bare];
+        fixture.plane.kubectl(&args).await?;
         fixture.start().await?;
         exported(&mut fixture, InvalidExportReason::InvalidServiceType);
         let message = "Service shop/web is of a type that can not be exported";
@@ -116,8 +116,8 @@ fn export_status_stays_managed_after_managed_fields_reset_or_manual_edit() {
 
         // A manual edit of the `Ready` condition, which the sink owns.
         let patch = r#"[{"op": "replace", "path": "/status/conditions/1/message", "value": "never"}]"#;
-        let words = ["patch", "serviceexport/web", "--namespace=shop", "--subresource=status", "--type=json"];
-        fixture.plane.kubectl(&[&words[..], &["--patch", patch]].concat()).await?;
+        let args = ["patch", "serviceexport/web", "--namespace=shop", "--subresource=status", "--type=json"];
+        fixture.plane.kubectl(&[&args[..], &["--patch", patch]].concat()).await?;
         until_true("Ready says what it said", WAIT_TIMEOUT, async || {
             let export = fixture.get("serviceexport/web").await?;
             Ok(export["status"]["conditions"][1]["message"] == "the export is not valid")

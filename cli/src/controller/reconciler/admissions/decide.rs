@@ -72,15 +72,15 @@ impl AdmissionSpec {
     }
 
     /// Whether the spec matches the servers' state. They do not report the keys, so those are not compared.
-    fn matches(&self, known: &Added) -> bool {
+    fn matches(&self, added: &Added) -> bool {
         let same = |admission: &[String], has: &[String]| admission.is_empty() || admission == has;
         self.mistake.is_none()
-            && known.declared
-            && known.fetched == self.jwks.is_none()
-            && known.issuer == self.issuer
-            && known.subject == self.subject()
-            && same(&self.exports, &known.exports)
-            && same(&self.imports, &known.imports)
+            && added.declared
+            && added.fetched == self.jwks.is_none()
+            && added.issuer == self.issuer
+            && added.subject == self.subject()
+            && same(&self.exports, &added.exports)
+            && same(&self.imports, &added.imports)
     }
 }
 
@@ -123,11 +123,11 @@ impl AdmissionObject {
 /// Decides the action. An epoch ends when the servers are restored from a backup, which may lack that epoch's changes.
 pub(super) fn decide(
     admission: &AdmissionObject,
-    known: Option<&Added>,
+    added: Option<&Added>,
     is_member: bool,
     epoch: &str,
 ) -> AdmissionAction {
-    match (admission.spec.removed, known) {
+    match (admission.spec.removed, added) {
         (true, None) if !is_member => AdmissionAction::Keep,
         (true, _) => AdmissionAction::Remove,
         // The cluster was removed with the CLI, and must not return automatically.
@@ -135,7 +135,7 @@ pub(super) fn decide(
         // The backup predates the removal. It may also predate a rejoin by token, so a person must decide whether to remove
         // the cluster.
         (false, Some(_)) if admission.returned_from_backup(epoch) => AdmissionAction::Keep,
-        (false, Some(known)) if admission.is_done(epoch) && admission.spec.matches(known) => {
+        (false, Some(added)) if admission.is_done(epoch) && admission.spec.matches(added) => {
             AdmissionAction::Keep
         }
         (false, _) => AdmissionAction::Add,
@@ -293,17 +293,18 @@ mod tests {
         removed.conditions[0].reason = REASON_REMOVED.to_owned();
         assert_eq!(decide(&removed, Some(&known()), true, "1"), AdmissionAction::Keep);
         assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);
-        let told = accepted_condition(&removed, None, true, "7");
+        let condition = accepted_condition(&removed, None, true, "7");
         assert!(
-            told.reason == REASON_RETURNED && told.message.contains("`sealane cluster remove east`"),
-            "{told:?}"
+            condition.reason == REASON_RETURNED
+                && condition.message.contains("`sealane cluster remove east`"),
+            "{condition:?}"
         );
 
         // The status from then on.
         removed.status = json!({"epoch": "7"});
-        removed.conditions[0].reason = told.reason.clone();
+        removed.conditions[0].reason = condition.reason.clone();
         assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);
-        assert_eq!(accepted_condition(&removed, None, true, "7"), told);
+        assert_eq!(accepted_condition(&removed, None, true, "7"), condition);
         assert_eq!(decide(&removed, None, false, "7"), AdmissionAction::Keep, "somebody removed it again");
         assert_eq!(accepted_condition(&removed, None, false, "7").reason, REASON_REMOVED);
         removed.generation = Some(2);

@@ -35,13 +35,13 @@ pub(crate) fn write(directory: &Path, authority: &CertificateAuthority) {
 #[test]
 fn external_ca_is_trusted_but_not_its_issuers() {
     let directory = tempfile::tempdir().unwrap();
-    let (company, given) = (company(), ExternalCaDir::in_directory(directory.path()));
+    let (company, external) = (company(), ExternalCaDir::in_directory(directory.path()));
     let (ours, other) = (intermediate_of(&company), intermediate_of(&company));
     write(directory.path(), &ours);
-    let authority = given.read(&east(), None).unwrap().unwrap();
+    let authority = external.read(&east(), None).unwrap().unwrap();
     let ca = ClusterCa::new(CaRoots::from_external(authority), &east()).unwrap();
     assert_eq!(ca.record().roots, [ours.chain()[0].to_vec()]);
-    assert!(given.read(&east(), Some(&ours.chain()[0])).unwrap().is_none());
+    assert!(external.read(&east(), Some(&ours.chain()[0])).unwrap().is_none());
     let verified = |authority: &CertificateAuthority| {
         let key = PrivateKey::generate().unwrap();
         let validity = Validity::starting(clock::now(), TEST_CERT_TTL);
@@ -58,17 +58,17 @@ fn external_ca_is_trusted_but_not_its_issuers() {
 #[test]
 fn unusable_ca_error_names_the_file() {
     let directory = tempfile::tempdir().unwrap();
-    let given = ExternalCaDir::in_directory(directory.path());
-    let said = |domain: &TrustDomain| given.read(domain, None).err().unwrap().to_string();
-    assert!(said(&east()).contains("tls.crt"));
+    let external = ExternalCaDir::in_directory(directory.path());
+    let error_for = |domain: &TrustDomain| external.read(domain, None).err().unwrap().to_string();
+    assert!(error_for(&east()).contains("tls.crt"));
     write(directory.path(), &intermediate_of(&company()));
-    let foreign = said(&TrustDomain::parse("west.fed").unwrap());
+    let foreign = error_for(&TrustDomain::parse("west.fed").unwrap());
     assert!(
         foreign.ends_with("is for the trust domain east.fed, but that of this cluster is west.fed"),
         "{foreign}"
     );
     let other = PrivateKey::generate().unwrap().to_pem();
     file::write(&directory.path().join(KEY_FILE), other.as_bytes(), FileAccess::Private).unwrap();
-    let said = said(&east());
-    assert!(said.contains("the private key does not belong to the issuer's certificate"), "{said}");
+    let error_for = error_for(&east());
+    assert!(error_for.contains("the private key does not belong to the issuer's certificate"), "{error_for}");
 }

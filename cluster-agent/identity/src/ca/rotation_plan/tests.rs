@@ -156,9 +156,9 @@ impl RotationModel {
     }
 
     fn published(&self) -> BTreeSet<u64> {
-        let former =
+        let previous =
             matches!(self.previous_state, Some(PreviousRootState::Trusted(_))).then(|| self.root - 1);
-        former.into_iter().chain([self.root]).collect()
+        previous.into_iter().chain([self.root]).collect()
     }
 
     fn apply(&mut self, event: &RotationEvent) {
@@ -168,8 +168,8 @@ impl RotationModel {
             RotationEvent::Request => self.requested = true,
             RotationEvent::Offer => self.is_offered = true,
             RotationEvent::Issue => {
-                let word = self.previous_state.map(|_| self.root - 1);
-                self.certificates.push((self.root, word, self.now + SVID_TTL_MS));
+                let previous_root = self.previous_state.map(|_| self.root - 1);
+                self.certificates.push((self.root, previous_root, self.now + SVID_TTL_MS));
             }
             RotationEvent::Receive(at) => {
                 let importer = &mut self.importers[*at];
@@ -222,8 +222,9 @@ impl RotationModel {
         for ModelImporter { live, received, roots, .. } in &self.importers {
             let knows_enough = roots.last().is_some_and(|newest| newest + 1 >= self.root);
             assert!(knows_enough || !(*live && *received), "one that is connected has only {roots:?}");
-            for (signer, word, end) in self.certificates.iter().filter(|(.., end)| self.now < *end) {
-                let verifies = roots.contains(signer) || word.is_some_and(|word| roots.contains(&word));
+            for (signer, previous_root, end) in self.certificates.iter().filter(|(.., end)| self.now < *end) {
+                let verifies = roots.contains(signer)
+                    || previous_root.is_some_and(|previous_root| roots.contains(&previous_root));
                 assert!(verifies || !knows_enough, "signed by {signer}, ends at {end}: {roots:?}");
             }
         }

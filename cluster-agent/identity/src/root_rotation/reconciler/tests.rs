@@ -157,17 +157,17 @@ async fn emergency_rotation_drops_root_and_lists_cut_off_peers() {
 #[tokio::test]
 async fn replacing_external_ca_starts_a_rotation() {
     let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().join("given");
+    let path = directory.path().join("given");
     let company = company();
     let (first, second) = (intermediate_of(&company), intermediate_of(&company));
-    write(&place, &first);
+    write(&path, &first);
     let agent = RotatorFixture::start(directory.path(), true);
     let present = |agent: &RotatorFixture| agent.rotator.ca.roots().certificate().clone();
     assert_eq!(present(&agent), first.chain()[0]);
     agent.poll(&[]).await;
     assert_eq!(agent.published(), 1);
 
-    write(&place, &second);
+    write(&path, &second);
     agent.poll(&[]).await;
     assert_eq!((present(&agent), agent.published()), (second.chain()[0].clone(), 2));
     tokio::time::sleep(SVID_TTL + Duration::from_millis(100)).await;
@@ -183,7 +183,7 @@ async fn replacing_external_ca_starts_a_rotation() {
     });
     assert!(messages.unwrap()[0].starts_with("this cluster's root certificate comes from --root-dir"));
     assert_eq!(present(&agent), second.chain()[0]);
-    std::fs::remove_file(place.join("tls.crt")).unwrap();
+    std::fs::remove_file(path.join("tls.crt")).unwrap();
     let report = agent.poll(&[]).await;
     assert!(report.problem.is_some_and(|problem| problem.contains("tls.crt")));
 }

@@ -184,13 +184,14 @@ impl PolicySpecParser {
         strictest: T,
     ) -> Option<T> {
         let said = self.take::<Option<Value>>(name)?;
-        let known = choices.iter().find(|(choice, _)| said.as_str() == Some(*choice));
-        if known.is_none() {
-            let shown: String = said.to_string().chars().take(80).collect();
-            let reason = format!("{shown} is not one of {}", choices.map(|(choice, _)| choice).join(", "));
+        let matched = choices.iter().find(|(choice, _)| said.as_str() == Some(*choice));
+        if matched.is_none() {
+            let truncated: String = said.to_string().chars().take(80).collect();
+            let reason =
+                format!("{truncated} is not one of {}", choices.map(|(choice, _)| choice).join(", "));
             self.errors.push(FieldError::new(format!("spec.{name}"), reason));
         }
-        Some(known.map_or(strictest, |(_, value)| *value))
+        Some(matched.map_or(strictest, |(_, value)| *value))
     }
 
     fn rules(&mut self) -> Vec<AllowRule> {
@@ -250,11 +251,11 @@ fn rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
 
 /// Validates a list. An empty list is an error: it looks as if it matched nothing, but would match everything.
 fn items<T>(
-    given: Option<Vec<T>>,
+    raw: Option<Vec<T>>,
     field: &str,
     flaw: impl Fn(&T) -> Option<String>,
 ) -> Result<Vec<T>, FieldError> {
-    let Some(items) = given else { return Ok(Vec::new()) };
+    let Some(items) = raw else { return Ok(Vec::new()) };
     if items.is_empty() || items.len() > MAX_LIST_ITEMS {
         let reason = format!("has {} items; it must have 1 to {MAX_LIST_ITEMS}, or be omitted", items.len());
         return Err(FieldError::new(field, reason));
@@ -270,10 +271,10 @@ fn identity_pattern_error(text: &str) -> Option<String> {
     let rest = text.strip_prefix("spiffe://").or_else(|| text.starts_with('*').then_some(text));
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | '*');
     let is_one = rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(fits)) && text.len() <= 2048;
-    let shown: String = text.chars().take(80).collect();
+    let truncated: String = text.chars().take(80).collect();
     (!is_one).then(|| {
         format!(
-            "{shown:?} is not a SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * matches \
+            "{truncated:?} is not a SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * matches \
              any sequence of characters"
         )
     })

@@ -102,8 +102,8 @@ impl PodSelector {
         let mut values =
             self.match_labels.values().chain(self.match_expressions.iter().flat_map(|e| &e.values));
         let invalid = keys.find(|key| !is_key(key)).or_else(|| values.find(|value| !is_value(value)))?;
-        let shown: String = invalid.chars().take(80).collect();
-        Some(format!("{shown:?} is not a valid label key or value"))
+        let truncated: String = invalid.chars().take(80).collect();
+        Some(format!("{truncated:?} is not a valid label key or value"))
     }
 
     /// Finds an error that makes the selector match nothing, or not what its author meant.

@@ -5,8 +5,8 @@ use sealane_core::name::PodKey;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-fn reduce(place: &str, spec: Value) -> (PolicyKey, IndexedPolicy, Vec<FieldError>) {
-    let (namespace, name) = place.split_once('/').unwrap();
+fn reduce(full_name: &str, spec: Value) -> (PolicyKey, IndexedPolicy, Vec<FieldError>) {
+    let (namespace, name) = full_name.split_once('/').unwrap();
     let metadata = json!({ "namespace": namespace, "name": name, "generation": 3 });
     let object = serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
     let mut field_errors = FieldErrors::new();

@@ -148,11 +148,11 @@ impl ObservedObjects {
         let routed = observed.of(SinkKind::Slice).filter(|(_, slice)| !slice.addresses.is_empty());
         let routed: BTreeSet<&EndpointId> = routed.filter_map(|(_, slice)| slice.endpoint.as_ref()).collect();
         let services = observed.of(SinkKind::Service);
-        let known = services.filter_map(|(_, seen)| {
+        let matches = services.filter_map(|(_, seen)| {
             let endpoint = seen.endpoint.as_ref().filter(|endpoint| routed.contains(*endpoint))?;
             Some((endpoint.clone(), *seen.addresses.first()?))
         });
-        known.collect()
+        matches.collect()
     }
 
     /// Looks up an observed object by key.

@@ -53,7 +53,7 @@ pub(crate) struct ConditionLabels {
 }
 
 fn known_or_other(text: &str, list: &[&'static str]) -> &'static str {
-    list.iter().find(|known| **known == text).copied().unwrap_or(OTHER_LABEL_VALUE)
+    list.iter().find(|allowed| **allowed == text).copied().unwrap_or(OTHER_LABEL_VALUE)
 }
 
 impl ConditionLabels {

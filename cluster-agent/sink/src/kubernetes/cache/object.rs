@@ -299,8 +299,8 @@ pub fn service_of(kind: SinkKind, meta: &ObjectMeta) -> Option<ServiceKey> {
     let Some(derived) = owner(SinkKind::Service) else {
         return label.or_else(|| prefixes.find(|service| serves_endpoint(meta, service)));
     };
-    let mut known = label.iter().cloned().chain(prefixes);
-    known.find(|service| derived::name(service) == derived).or(label)
+    let mut candidates = label.iter().cloned().chain(prefixes);
+    candidates.find(|service| derived::name(service) == derived).or(label)
 }
 
 /// Whether a slice routes to a single endpoint of this service. Such a slice lacks the label by which DNS servers would find
@@ -452,16 +452,16 @@ fn normalize(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
         Value::Object(object) => {
-            let kept: Map<String, Value> =
+            let normalized: Map<String, Value> =
                 object.into_iter().filter_map(|(k, v)| Some((k, normalize(v)?))).collect();
-            (!kept.is_empty()).then_some(Value::Object(kept))
+            (!normalized.is_empty()).then_some(Value::Object(normalized))
         }
         Value::Array(items) => {
-            let mut kept: Vec<Value> = items.into_iter().filter_map(normalize).collect();
-            if kept.iter().all(Value::is_object) {
-                kept.sort_by_cached_key(Value::to_string);
+            let mut normalized: Vec<Value> = items.into_iter().filter_map(normalize).collect();
+            if normalized.iter().all(Value::is_object) {
+                normalized.sort_by_cached_key(Value::to_string);
             }
-            (!kept.is_empty()).then_some(Value::Array(kept))
+            (!normalized.is_empty()).then_some(Value::Array(normalized))
         }
         other => Some(other),
     }

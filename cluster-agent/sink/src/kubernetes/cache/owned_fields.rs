@@ -103,10 +103,10 @@ impl ExclusiveFields {
         self.present_in(object).any(|(field, value)| {
             match own.and_then(|own| own.get(&fields_v1_key(field))) {
                 None => true,
-                Some(Value::Object(known)) if !known.is_empty() => {
+                Some(Value::Object(owned)) if !owned.is_empty() => {
                     let lacks = |(key, fields): (&String, &Value)| {
                         let mut fields = fields.as_object().into_iter().flat_map(Map::keys);
-                        fields.any(|field| known.get(key).is_none_or(|item| item[field].is_null()))
+                        fields.any(|field| owned.get(key).is_none_or(|item| item[field].is_null()))
                     };
                     item_fields(field, value).iter().any(lacks)
                 }

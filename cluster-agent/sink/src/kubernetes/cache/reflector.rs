@@ -236,9 +236,9 @@ mod tests {
             sender,
             recovery_delay,
         ));
-        let mut told = Vec::new();
-        while told.len() < 3 {
-            told.push(match events.recv().await.unwrap() {
+        let mut received = Vec::new();
+        while received.len() < 3 {
+            received.push(match events.recv().await.unwrap() {
                 SinkWatchEvent::Listing(_) => continue,
                 SinkWatchEvent::Listed(_, found) => format!("{} listed", found.len()),
                 SinkWatchEvent::Unavailable(..) => "unavailable".to_owned(),
@@ -246,19 +246,20 @@ mod tests {
                 other => format!("{other:?}"),
             });
         }
-        assert_eq!(told, ["0 listed", "unavailable", "alive"]);
+        assert_eq!(received, ["0 listed", "unavailable", "alive"]);
         watching.abort();
     }
 
     #[tokio::test]
     async fn kind_is_relisted_after_api_server_restore() {
         let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        let (restored, told) = channel::channel(0);
+        let (restored, receiver) = channel::channel(0);
         let resources = SinkApiResources::new(
             quiet_api_server(),
             McsApiVersions { imports: "v1beta1", exports: "v1beta1" },
         );
-        let watching = tokio::spawn(watch(resources, SinkKind::Import, told, sender, RECOVERY_CHECK_DELAY));
+        let watching =
+            tokio::spawn(watch(resources, SinkKind::Import, receiver, sender, RECOVERY_CHECK_DELAY));
         for _ in 0..3 {
             while !matches!(events.recv().await.unwrap(), SinkWatchEvent::Listed(..)) {}
             restored.send_modify(|times| *times += 1);

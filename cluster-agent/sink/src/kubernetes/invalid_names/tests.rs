@@ -55,11 +55,11 @@ fn export_with_invalid_service_name_is_marked_invalid_once() {
     assert_eq!((key, apply.part, apply.resource_version.as_deref()), (&one(), ObjectPart::Status, Some("7")));
     let conditions: Vec<Condition> =
         serde_json::from_value(apply.body["status"]["conditions"].clone()).unwrap();
-    let told: Vec<String> = conditions
+    let summaries: Vec<String> = conditions
         .iter()
         .map(|c| format!("{}={}/{} {:?}", c.kind, c.status, c.reason, c.observed_generation))
         .collect();
-    assert_eq!(told, ["Valid=False/NoService Some(2)", "Ready=False/Pending Some(2)"]);
+    assert_eq!(summaries, ["Valid=False/NoService Some(2)", "Ready=False/Pending Some(2)"]);
     let message = "no Service can have this name, which must have 1 to 63 characters, only a-z, 0-9 and '-', and begin \
                    and end with a letter or digit: give the ServiceExport the name of the Service that it is to export";
     assert_eq!((conditions[0].message.as_str(), note.message.as_str()), (message, message));

@@ -274,7 +274,7 @@ mod tests {
             (0..5).map(|n| (format!("l{n}"), json!("x"))).collect::<serde_json::Map<_, _>>().into();
         let bare = serde_json::from_value::<LenientObject>(json!({ "metadata": {} })).unwrap();
         let wanted = json!({ "metadata": { "labels": labels } });
-        let told = difference(SinkKind::Slice, ObjectPart::Main, &wanted, &bare).unwrap();
-        assert!(told.message.ends_with(", and 2 more") && !told.severe, "{told:?}");
+        let diff = difference(SinkKind::Slice, ObjectPart::Main, &wanted, &bare).unwrap();
+        assert!(diff.message.ends_with(", and 2 more") && !diff.severe, "{diff:?}");
     }
 }

@@ -73,8 +73,8 @@ pub fn clusters(
             let key = GatewayPortKey { service: import.service.clone(), endpoint: None, port: port.port };
             let Some(gateway_port) = gateway_ports.get(&key) else { continue };
             let rank = (candidate.tier, candidate.draining, *gateway_port);
-            let known = best.entry((&candidate.cluster, &port.name)).or_insert(rank);
-            *known = rank.min(*known);
+            let best_rank = best.entry((&candidate.cluster, &port.name)).or_insert(rank);
+            *best_rank = rank.min(*best_rank);
         }
     }
     let mut clusters: BTreeMap<(&ClusterName, Tier, bool), BTreeMap<PortName, u16>> = BTreeMap::new();
@@ -146,11 +146,11 @@ impl RemoteInstance<'_> {
     ) -> BTreeMap<PortName, u16> {
         let key =
             |port: u16| GatewayPortKey { service: import.service.clone(), endpoint: Some(id.clone()), port };
-        let known = self
+        let mapped_ports = self
             .ports
             .iter()
             .map(|(name, port)| Some((PortName::clone(name), *gateway_ports.get(&key(*port))?)));
-        known.collect::<Option<_>>().unwrap_or_default()
+        mapped_ports.collect::<Option<_>>().unwrap_or_default()
     }
 
     /// The endpoint as a backend at its local address.
@@ -205,7 +205,7 @@ const IMPORT_FEWER_ADVICE: &str = "import fewer services into this cluster, for 
 #[must_use]
 pub fn shortage(import: &Import, gateway_ports: &GatewayPortMap, address_budget: usize) -> Option<String> {
     let (first, last) = (*GATEWAY_PORT_RANGE.start(), *GATEWAY_PORT_RANGE.end());
-    let taken =
+    let exhausted =
         format!("this cluster's gateways have no port from {first} to {last} left; {IMPORT_FEWER_ADVICE}");
     if import.service_type == ServiceType::Headless {
         let all = instances(import);
@@ -233,7 +233,7 @@ pub fn shortage(import: &Import, gateway_ports: &GatewayPortMap, address_budget:
     let missing: Vec<String> = missing.map(|key| key.port.to_string()).collect();
     let message = || {
         format!(
-            "clients without a sidecar do not get to other networks at port {}: {taken}",
+            "clients without a sidecar do not get to other networks at port {}: {exhausted}",
             missing.join(", ")
         )
     };
@@ -243,9 +243,9 @@ pub fn shortage(import: &Import, gateway_ports: &GatewayPortMap, address_budget:
 /// Formats a slice's gateway ports for its annotation.
 #[must_use]
 pub fn format_ports_annotation(ports: &[Port], gateway_ports: &BTreeMap<PortName, u16>) -> String {
-    let known =
+    let mappings =
         ports.iter().filter_map(|port| Some(format!("{}={}", port.port, gateway_ports.get(&port.name)?)));
-    known.collect::<Vec<_>>().join(",")
+    mappings.collect::<Vec<_>>().join(",")
 }
 
 /// Parses the annotation. Ignores entries that are not valid gateway ports.

@@ -99,8 +99,8 @@ pub fn slices(
             false => pack(&existing_slices(observed, &base), &wanted),
         };
         for (number, addresses) in packs {
-            let held = addresses.iter().filter_map(|address| backends.get(address));
-            let endpoints = held.map(|backend| endpoint(backend, headless, hints)).collect();
+            let members = addresses.iter().filter_map(|address| backends.get(address));
+            let endpoints = members.map(|backend| endpoint(backend, headless, hints)).collect();
             let ports = slice_ports(&import.ports, &group.ports);
             slices.push(DesiredSlice {
                 name: name(&base, number),

@@ -49,7 +49,7 @@ impl ServicePlanner<'_> {
             (Some(_), _) if addresses.len() == families.len() => {
                 unsupported.unwrap_or_else(|| self.ready(outbound, "the import", &families))
             }
-            (None, Some(taken)) if *taken == addresses => pending(taken_message(taken)),
+            (None, Some(in_use)) if *in_use == addresses => pending(taken_message(in_use)),
             _ => pending(WAITING_FOR_ADDRESS_MESSAGE.to_owned()),
         };
         ImportReadiness { draft, addresses, families }

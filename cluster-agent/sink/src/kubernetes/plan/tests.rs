@@ -113,8 +113,8 @@ fn settle(
         }
         for effect in effects {
             steps.push(short(&effect));
-            if let Err(taken) = api.execute(effect) {
-                feedback.taken_addresses = Some(taken);
+            if let Err(in_use) = api.execute(effect) {
+                feedback.taken_addresses = Some(in_use);
                 break;
             }
         }
@@ -474,11 +474,11 @@ fn kube_proxy_gets_draining_endpoints_while_none_is_ready() {
     let (mut api, mut feedback) = (InMemoryApiServer::default(), WriteFeedback::default());
     let mut settled = |west: &[(&str, bool)]| {
         let sources = here_too(false, |web| {
-            let place = |(address, draining): &(&str, bool)| Candidate {
+            let candidate = |(address, draining): &(&str, bool)| Candidate {
                 draining: *draining,
                 ..at("west", address, &[("http", 8080)])
             };
-            web.candidates = west.iter().map(place).collect();
+            web.candidates = west.iter().map(candidate).collect();
         });
         settle(&mut api, &sources, &setting(), &mut feedback);
         let endpoints = slices_of(&api).into_iter().flat_map(|s| s["endpoints"].as_array().unwrap().clone());
@@ -528,9 +528,9 @@ fn near_and_far(traffic: TrafficPolicy) -> DesiredInputs {
         web.annotations.insert(TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string());
         web.traffic_distribution = (traffic == TrafficPolicy::Spread).then(|| "PreferClose".to_owned());
         web.candidates = (1..=3).map(|n| at("west", &format!("10.2.0.{n}"), &[("http", 80)])).collect();
-        for (candidate, place) in web.candidates.iter_mut().zip(["r/a", "r/c"]) {
+        for (candidate, location) in web.candidates.iter_mut().zip(["r/a", "r/c"]) {
             let CandidateRoute::Direct { locality: at, .. } = &mut candidate.path else { unreachable!() };
-            *at = locality(place);
+            *at = locality(location);
         }
     });
     let mut common = SharedProxyConfig::clone(&sources.common);
@@ -631,13 +631,13 @@ fn hints_name_the_zones_of_this_clusters_nodes_alone() {
             web.traffic_distribution = Some("PreferClose".to_owned());
             web.candidates =
                 vec![at("west", "10.2.0.1", &[("http", 80)]), at("west", "10.2.0.2", &[("http", 80)])];
-            for (candidate, place) in web.candidates.iter_mut().zip(endpoints) {
+            for (candidate, location) in web.candidates.iter_mut().zip(endpoints) {
                 let CandidateRoute::Direct { locality: at, .. } = &mut candidate.path else { unreachable!() };
-                *at = locality(place);
+                *at = locality(location);
             }
         });
         let mut common = SharedProxyConfig::clone(&sources.common);
-        let zones = Arc::new(nodes.iter().map(|place| locality(place)).collect());
+        let zones = Arc::new(nodes.iter().map(|location| locality(location)).collect());
         common.catalog = Arc::new(LocalCatalog { zones, ..LocalCatalog::clone(&common.catalog) });
         let before = std::mem::replace(&mut sources.common, Arc::new(common));
         let before = DesiredInputs { common: before, ..sources.clone() };
@@ -698,8 +698,8 @@ fn a_headless_import_has_hostnames_and_no_address() {
 #[test]
 fn many_endpoints_are_in_several_slices_and_one_more_changes_one_of_them() {
     let many = |count: u8| {
-        let place = |n: u8| at("west", &format!("10.2.{}.{n}", n / 3), &[("http", 8080)]);
-        sources(move |web| web.candidates = (0..count).map(place).collect())
+        let candidate = |n: u8| at("west", &format!("10.2.{}.{n}", n / 3), &[("http", 8080)]);
+        sources(move |web| web.candidates = (0..count).map(candidate).collect())
     };
     let mut api = InMemoryApiServer::default();
     settle(&mut api, &many(240), &setting(), &mut WriteFeedback::default());
@@ -833,9 +833,9 @@ fn export_conditions_are_updated_and_changes_record_events() {
     refused.refused = Arc::new(BTreeMap::from([(name("shop/web"), refusal)]));
     settle(&mut api, &refused, &setting(), &mut feedback);
     assert_eq!(conditions(&api)[..2], ["Valid=True/Valid", "Ready=False/Failed"]);
-    let told: Vec<&str> = api.events[1..].iter().map(|(_, what)| what.as_str()).collect();
+    let events: Vec<&str> = api.events[1..].iter().map(|(_, what)| what.as_str()).collect();
     assert_eq!(
-        told,
+        events,
         [
             "PortConflict,TypeConflict: They differ. They differ.",
             "NoConflicts: all exports of this service agree",
@@ -849,7 +849,7 @@ fn condition_does_not_claim_unacknowledged_generation() {
     let mut api = InMemoryApiServer::default();
     let export = key(SinkKind::Export, "web");
     api.create_foreign(&export, json!({ "spec": {} }));
-    let said = |api: &InMemoryApiServer| -> Vec<String> {
+    let conditions = |api: &InMemoryApiServer| -> Vec<String> {
         let list = api.objects[&export]["status"]["conditions"].as_array().unwrap().clone();
         let short = |c: &Value| {
             let text = |field: &str| c[field].as_str().unwrap().to_owned();
@@ -874,15 +874,19 @@ fn condition_does_not_claim_unacknowledged_generation() {
     };
     let (setting, mut feedback) = (setting(), WriteFeedback::default());
     settle(&mut api, &edited(1, 0), &setting, &mut feedback);
-    assert_eq!(said(&api), ["Valid=True@1", "Ready=Unknown@1"], "what the view says is about an older one");
+    assert_eq!(
+        conditions(&api),
+        ["Valid=True@1", "Ready=Unknown@1"],
+        "what the view says is about an older one"
+    );
     settle(&mut api, &edited(1, 1), &setting, &mut feedback);
-    assert_eq!(said(&api), ["Valid=True@1", "Ready=True@1", "Conflict=False@1"]);
+    assert_eq!(conditions(&api), ["Valid=True@1", "Ready=True@1", "Conflict=False@1"]);
     settle(&mut api, &edited(2, 1), &setting, &mut feedback);
     assert_eq!(
-        said(&api),
+        conditions(&api),
         ["Valid=True@2", "Ready=True@1", "Conflict=False@1"],
         "it was ready, and still is"
     );
     settle(&mut api, &edited(2, 2), &setting, &mut feedback);
-    assert_eq!(said(&api), ["Valid=True@2", "Ready=True@2", "Conflict=False@2"]);
+    assert_eq!(conditions(&api), ["Valid=True@2", "Ready=True@2", "Conflict=False@2"]);
 }

@@ -177,14 +177,14 @@ impl WriteBackoffs {
 
 /// Keeps only the targets of a service that match `kept`.
 fn retain_targets<T>(
-    known: &mut BTreeMap<ServiceKey, BTreeMap<WriteTarget, T>>,
+    entries: &mut BTreeMap<ServiceKey, BTreeMap<WriteTarget, T>>,
     service: &ServiceKey,
     kept: impl Fn(&WriteTarget) -> bool,
 ) {
-    if let Some(targets) = known.get_mut(service) {
+    if let Some(targets) = entries.get_mut(service) {
         targets.retain(|target, _| kept(target));
         if targets.is_empty() {
-            known.remove(service);
+            entries.remove(service);
         }
     }
 }

@@ -120,8 +120,8 @@ fn failed_decisive_check_is_repeated_soon() {
     assert_eq!(fixture.reached, BTreeMap::from([(1, 2)]));
     let mut fixture = WitnessFixture::of(delicate([1]));
     fixture.rounds(5, Live, Hangs);
-    let looks = fixture.rounds(100_000, Lapsed, Hangs);
-    assert_eq!((looks.matches('!').count(), looks.matches('+').count()), (5, 0));
+    let trace = fixture.rounds(100_000, Lapsed, Hangs);
+    assert_eq!((trace.matches('!').count(), trace.matches('+').count()), (5, 0));
     assert_eq!(fixture.reached, BTreeMap::from([(1, 5)]));
 }
 
@@ -158,15 +158,15 @@ fn refusal_on_real_port_is_not_proof_of_life() {
     let mut witness = ClusterWitness::default();
     let offered = delicate([1]);
     let refuse = |witness: &mut ClusterWitness, lease| {
-        let asked = witness.next_probes(&offered, lease);
-        let answers: Vec<_> = asked.into_iter().map(|probe| (probe, ProbeResponse::Refused(50))).collect();
+        let probes = witness.next_probes(&offered, lease);
+        let answers: Vec<_> = probes.into_iter().map(|probe| (probe, ProbeResponse::Refused(50))).collect();
         witness.evaluate(lease, &answers).unwrap().result
     };
     assert_eq!(refuse(&mut witness, Live), Ok(50));
-    let said = refuse(&mut witness, Lapsed).unwrap_err();
-    assert_eq!(said, "no application responds (10.0.0.1, 10.0.0.1:3306)");
-    let said = refuse(&mut witness, Lapsed).unwrap_err();
-    assert_eq!(said, "no application responded to the last probe (10.0.0.1)");
+    let message = refuse(&mut witness, Lapsed).unwrap_err();
+    assert_eq!(message, "no application responds (10.0.0.1, 10.0.0.1:3306)");
+    let message = refuse(&mut witness, Lapsed).unwrap_err();
+    assert_eq!(message, "no application responded to the last probe (10.0.0.1)");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn three_deleted_pods_do_not_mark_cluster_down() {
     let mut witness = ClusterWitness::default();
     // Only the `alive` hosts respond.
     let mut round = |alive: &[u8]| {
-        let asked = witness.next_probes(&offered, Live);
+        let probes = witness.next_probes(&offered, Live);
         let alive = delicate(alive.iter().copied());
         let one = |probe: EndpointProbe| {
             let answer = if alive.contains(&probe.target) {
@@ -198,9 +198,9 @@ fn three_deleted_pods_do_not_mark_cluster_down() {
             };
             (probe, answer)
         };
-        let answers: Vec<_> = asked.iter().copied().map(one).collect();
-        let lives = witness.evaluate(Live, &answers).map(|word| word.result.is_ok());
-        (asked.into_iter().map(|probe| probe.target).collect::<Vec<_>>(), lives)
+        let answers: Vec<_> = probes.iter().copied().map(one).collect();
+        let lives = witness.evaluate(Live, &answers).map(|report| report.result.is_ok());
+        (probes.into_iter().map(|probe| probe.target).collect::<Vec<_>>(), lives)
     };
     assert_eq!(round(&[1, 2, 3]), (delicate(1..=3), Some(true)));
     assert_eq!(round(&[20]), (delicate(1..=3), Some(false)));
@@ -215,16 +215,16 @@ fn probe_history_survives_restart() {
     let mut fixture = WitnessFixture::of(delicate([1]));
     fixture.rounds(5, Live, Hangs);
     fixture.rounds(5, Lapsed, Hangs);
-    let kept = serde_json::to_string(fixture.witness.history()).unwrap();
+    let saved = serde_json::to_string(fixture.witness.history()).unwrap();
     assert_eq!(
-        kept,
+        saved,
         r#"{"known":[{"at":"10.0.0.1:3306","program":"delicate"}],"looks":2,"found":"silence"}"#
     );
-    let memory: ProbeHistory = serde_json::from_str(&kept).unwrap();
+    let memory: ProbeHistory = serde_json::from_str(&saved).unwrap();
     assert_eq!(&memory, fixture.witness.history());
     // The cluster was withdrawn during the restart.
     let mut next = WitnessFixture { witness: ClusterWitness::new(memory), ..WitnessFixture::default() };
-    let looks = next.rounds(100_000, Lapsed, Hangs);
-    assert_eq!((looks.matches('!').count(), looks.matches('-').count()), (3, 99_997));
+    let trace = next.rounds(100_000, Lapsed, Hangs);
+    assert_eq!((trace.matches('!').count(), trace.matches('-').count()), (3, 99_997));
     assert_eq!(next.reached, BTreeMap::from([(1, 3)]));
 }

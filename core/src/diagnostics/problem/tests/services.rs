@@ -7,16 +7,16 @@ use crate::testing::{export, interest, port, spec};
 use ProblemSeverity::{Error, Warning};
 
 /// Makes the application of shop/cart in `west` fail. Callers in `east` see only a refusal from the remote side.
-fn fails(bench: &mut DiagnosisFixture, reason: CallFailureReason, place: &str) {
+fn fails(bench: &mut DiagnosisFixture, reason: CallFailureReason, address: &str) {
     let mut report = failure("shop/cart", (ConnectionSide::Called, Some("east")), reason, 4);
-    report.address = place.to_owned();
+    report.address = address.to_owned();
     bench.summary("west").failures.push(report);
     bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 4);
 }
 
 fn ask(bench: &mut DiagnosisFixture, from: &str, service: &str) {
-    let asked = UnknownServiceLookup { service: key(service), count: 5, last_ms: 1_000 };
-    bench.summary(from).unknown_services.push(asked);
+    let lookup = UnknownServiceLookup { service: key(service), count: 5, last_ms: 1_000 };
+    bench.summary(from).unknown_services.push(lookup);
 }
 
 #[test]
@@ -41,14 +41,14 @@ fn a_dead_application_is_named_with_its_address_and_pod() {
 #[test]
 fn terminated_pod_is_not_a_dead_application_while_callers_fail_over() {
     let mut bench = DiagnosisFixture::shop();
-    let refused = |bench: &mut DiagnosisFixture, place: &str| {
+    let refused = |bench: &mut DiagnosisFixture, address: &str| {
         let mut report = failure(
             "shop/cart",
             (ConnectionSide::Called, Some("east")),
             CallFailureReason::ApplicationRefused,
             1,
         );
-        report.address = place.to_owned();
+        report.address = address.to_owned();
         bench.summary("west").failures.push(report);
     };
     refused(&mut bench, "10.0.0.9:8080 (pod shop/cart-0)");
@@ -303,15 +303,15 @@ fn dead_sidecar_and_dead_application_both_affect_callers() {
 
 #[test]
 fn flat_network_callers_report_dead_sidecar_of_endpoint() {
-    let codes = |place: &str| {
+    let codes = |address: &str| {
         let mut bench = DiagnosisFixture::shop();
         bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 3);
-        bench.summary("east").failures[0].address = place.to_owned();
+        bench.summary("east").failures[0].address = address.to_owned();
         bench.codes()
     };
     assert_eq!(codes("10.0.0.1:15008"), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
-    for place in ["10.0.0.9:15008", "10.0.0.1:8080"] {
-        assert_eq!(codes(place), [(Code::CallsFail, service("shop/cart", Some("west")))], "{place}");
+    for address in ["10.0.0.9:15008", "10.0.0.1:8080"] {
+        assert_eq!(codes(address), [(Code::CallsFail, service("shop/cart", Some("west")))], "{address}");
     }
 }
 
@@ -353,8 +353,8 @@ fn an_application_is_not_blamed_once_its_sidecar_has_died() {
 #[test]
 fn an_application_is_not_blamed_again_when_its_sidecar_is_back() {
     let mut bench = DiagnosisFixture::shop();
-    let report = |reason, place: &str, (first_ms, last_ms)| CallFailure {
-        address: place.to_owned(),
+    let report = |reason, address: &str, (first_ms, last_ms)| CallFailure {
+        address: address.to_owned(),
         first_ms,
         last_ms,
         ..failure("shop/cart", (ConnectionSide::Called, None), reason, 4)

@@ -561,14 +561,14 @@ impl RaftLog for Wal {
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError> {
-        let mut taken = 0;
+        let mut total_bytes = 0;
         let mut entries = Vec::new();
         for index in low..high {
             let slot = self.index.slot(index);
             let slot =
                 slot.ok_or_else(|| RaftLogError::Misuse(format!("read entry {index}, which it has not")))?;
-            taken += u64::from(slot.len);
-            if taken > max_bytes && !entries.is_empty() {
+            total_bytes += u64::from(slot.len);
+            if total_bytes > max_bytes && !entries.is_empty() {
                 break;
             }
             entries.push(match &slot.cached {

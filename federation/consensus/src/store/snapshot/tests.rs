@@ -63,16 +63,16 @@ fn unfinished_snapshot_leaves_no_file() {
 fn two_latest_snapshots_are_kept_and_older_one_bounds_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let truncated = LogPosition { index: 20, term: 2 };
-    let kept = || list(dir.path()).unwrap().iter().map(|n| n.position.index).collect::<Vec<_>>();
+    let indexes = || list(dir.path()).unwrap().iter().map(|n| n.position.index).collect::<Vec<_>>();
     write(dir.path(), 10, &[]);
     write(dir.path(), 20, &[]);
     assert_eq!(prune(dir.path(), truncated).unwrap(), truncated);
-    assert_eq!(kept(), [20]);
+    assert_eq!(indexes(), [20]);
     write(dir.path(), 30, &[]);
     assert_eq!(prune(dir.path(), truncated).unwrap(), LogPosition { index: 20, term: 2 });
     write(dir.path(), 40, &[]);
     assert_eq!(prune(dir.path(), truncated).unwrap(), LogPosition { index: 30, term: 2 });
-    assert_eq!(kept(), [30, 40]);
+    assert_eq!(indexes(), [30, 40]);
 }
 
 #[test]

@@ -203,11 +203,11 @@ async fn invalid_peer_messages_are_refused() {
 
 #[test]
 fn why_a_peer_can_not_be_reached_is_logged_once() {
-    let (mut told, begin) = (ErrorLogThrottle::default(), Instant::now());
+    let (mut throttle, begin) = (ErrorLogThrottle::default(), Instant::now());
     let at = |s| begin + Duration::from_secs(s);
-    assert!(told.should_log("refused", at(0), at(0)));
-    assert!(!told.should_log("closed", at(1), at(1)), "two lines within seconds");
-    assert!(!told.should_log("refused", at(60), at(61)), "the same for a minute");
-    assert!(told.should_log("no route", at(62), at(62)));
-    assert!(told.should_log("no route", at(63), at(90)), "the stream was up in between");
+    assert!(throttle.should_log("refused", at(0), at(0)));
+    assert!(!throttle.should_log("closed", at(1), at(1)), "two lines within seconds");
+    assert!(!throttle.should_log("refused", at(60), at(61)), "the same for a minute");
+    assert!(throttle.should_log("no route", at(62), at(62)));
+    assert!(throttle.should_log("no route", at(63), at(90)), "the stream was up in between");
 }

@@ -67,9 +67,9 @@ fn stale_view_is_never_shown_as_current() {
     assert_eq!([of(&east, 60, 58, 70), of(&east, 60, 58, 60)], [None, Some(true)]);
     let old = held_view(&east, Some(at(50)), (at(58), at(58)), now);
     assert_eq!((old.revision.as_deref(), old.current), (Some("1.50"), Some(false)));
-    let said = "cluster east holds revision 1.50, and its proxies go by that: the service changed at revision 1.58, but its \
+    let expected = "cluster east holds revision 1.50, and its proxies go by that: the service changed at revision 1.58, but its \
                 agent has been silent for 5 minutes";
-    assert_eq!(old.message, said);
+    assert_eq!(old.message, expected);
     let unknown = held_view(&east, None, (at(58), at(58)), now);
     assert_eq!((unknown.revision, unknown.current), (None, None));
 }
@@ -109,11 +109,11 @@ fn failures_come_from_both_ends_for_this_caller_only() {
         (ClusterId(3), seen(vec![failure(ConnectionSide::Calling, "west", 1)])),
         (ClusterId(9), seen(vec![failure(ConnectionSide::Called, "east", 1)])),
     ]);
-    let told = failures(&state, &"shop/cart".parse().unwrap(), &cluster(&state, "east"), &clusters);
-    let shown: Vec<_> = told.iter().map(|f| (f.cluster.as_str(), f.side, f.reason, f.last_ms)).collect();
+    let reported = failures(&state, &"shop/cart".parse().unwrap(), &cluster(&state, "east"), &clusters);
+    let rows: Vec<_> = reported.iter().map(|f| (f.cluster.as_str(), f.side, f.reason, f.last_ms)).collect();
     let refused = FailureReason::ApplicationRefused;
     assert_eq!(
-        shown,
+        rows,
         [("east", CallSide::Calling, refused, 1_500), ("west", CallSide::Called, refused, 1_200)]
     );
 }
@@ -161,23 +161,23 @@ fn unreachable_service_lists_problems_of_its_exporters() {
     let cut =
         |cluster: &str| problem(Code::GatewayUnreachable, AffectedObject::Cluster(cluster.parse().unwrap()));
     let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
-    let told =
+    let causes =
         unreachable_causes(&"shop/cart".parse().unwrap(), &problems, [&"west".parse().unwrap()].into_iter());
-    let told: Vec<_> = told.iter().map(|it| [&it.cluster, &it.code, &it.next_step]).collect();
-    assert_eq!(told, [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]);
+    let causes: Vec<_> = causes.iter().map(|it| [&it.cluster, &it.code, &it.next_step]).collect();
+    assert_eq!(causes, [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]);
 }
 
 #[test]
 fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_cause() {
-    let places = [
+    let networks = [
         ("east", "flat", "10.244.0.0/16"),
         ("west", "flat", "10.244.3.0/24"),
         ("north", "flat", "10.1.0.0/16"),
         ("south", "south", "10.244.0.0/16"),
     ];
-    let mut state = members(&places.map(|(name, ..)| name));
+    let mut state = members(&networks.map(|(name, ..)| name));
     let (mut seen, mut names) = (BTreeMap::new(), Vec::new());
-    for (name, network, range) in places {
+    for (name, network, range) in networks {
         let placed = Cluster { network: network.parse().unwrap(), ..cluster(&state, name) };
         let summary = ClusterHealthSummary {
             pod_ranges: vec![range.parse().unwrap()],

@@ -59,8 +59,8 @@ impl ClusterMap {
             }
             regions.iter().map(|(region, rows)| region_node(region, rows)).collect()
         } else {
-            let shown = rows.iter().take(MAX_NODES).enumerate();
-            node_indices.extend(shown.map(|(index, row)| (row.cluster.name.as_str(), index)));
+            let visible = rows.iter().take(MAX_NODES).enumerate();
+            node_indices.extend(visible.map(|(index, row)| (row.cluster.name.as_str(), index)));
             rows.iter().take(MAX_NODES).map(cluster_node).collect()
         };
         let omitted = rows.len() - node_indices.len();

@@ -34,11 +34,11 @@ async fn connected(chain: &ProxyChain, listener: &TcpListener) -> (TcpStream, Tc
 
 /// Sends all bytes and reads them at the other end, without closing.
 async fn carry(from: &mut TcpStream, to: &mut TcpStream, bytes: &[u8]) {
-    let mut heard = vec![0u8; bytes.len()];
-    let (said, read) = tokio::join!(from.write_all(bytes), to.read_exact(&mut heard));
-    said.unwrap();
+    let mut received = vec![0u8; bytes.len()];
+    let (written, read) = tokio::join!(from.write_all(bytes), to.read_exact(&mut received));
+    written.unwrap();
     read.unwrap();
-    assert!(heard == bytes);
+    assert!(received == bytes);
 }
 
 async fn ends(from: &mut TcpStream, to: &mut TcpStream) {
@@ -157,15 +157,15 @@ async fn insert_faulty_relay(chain: &mut ProxyChain, fault: MigrationFault) {
                     far.readable().await.unwrap();
                     return;
                 }
-                let word = async {
+                let trigger = async {
                     match fault {
-                        MigrationFault::Cut(word) if is_continued => word.cancelled().await,
+                        MigrationFault::Cut(trigger) if is_continued => trigger.cancelled().await,
                         _ => std::future::pending().await,
                     }
                 };
                 tokio::select! {
                     _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
-                    () = word => {}
+                    () = trigger => {}
                 }
             });
         }
@@ -200,14 +200,14 @@ async fn failed_migration_leaves_transfer_in_session() {
 async fn broken_dedicated_connection_fails_both_applications() {
     let (listener, app) = listener().await;
     let mut chain = chain(app).await;
-    let word = CancellationToken::new();
-    insert_faulty_relay(&mut chain, MigrationFault::Cut(word.clone())).await;
+    let trigger = CancellationToken::new();
+    insert_faulty_relay(&mut chain, MigrationFault::Cut(trigger.clone())).await;
     let (mut client, mut server) = connected(&chain, &listener).await;
     carry(&mut server, &mut client, &random(3 * MIB)).await;
     wait_migrated(&chain).await;
     carry(&mut server, &mut client, &random(3 * MIB)).await;
     carry(&mut client, &mut server, b"x").await;
-    word.cancel();
+    trigger.cancel();
     for end in [&mut client, &mut server] {
         let broken = timeout(PATIENCE, end.read(&mut [0u8; 1])).await.expect("it is known");
         assert_eq!(broken.unwrap_err().kind(), ErrorKind::ConnectionReset);
@@ -277,9 +277,9 @@ async fn migration_token_is_single_use_and_bound_to_its_caller() {
     send.send_trailers(trailers).unwrap();
     stream.write_all(&[&[MIGRATION_GO][..], b"and by its own"].concat()).await.unwrap();
     stream.shutdown().await.unwrap();
-    let mut heard = String::new();
-    server.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "by the stream, and by its own");
+    let mut received = String::new();
+    server.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "by the stream, and by its own");
     server.write_all(b"heard").await.unwrap();
     drop(server);
     let mut back = String::new();

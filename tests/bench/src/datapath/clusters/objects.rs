@@ -265,15 +265,15 @@ mod tests {
         assert_eq!(names, ["gateway-0", "gateway-1", "gateway"]);
         let resources = &envoy_config(&gateways[0])["static_resources"];
         let chains = resources["listeners"][0]["filter_chains"].as_array().unwrap();
-        let known: Vec<&Value> =
+        let server_names: Vec<&Value> =
             chains.iter().map(|chain| &chain["filter_chain_match"]["server_names"][0]).collect();
-        let asked = [&envoy.caller(address), &envoy.egress_gateways(1, address)[0]].map(|pod| {
+        let requested = [&envoy.caller(address), &envoy.egress_gateways(1, address)[0]].map(|pod| {
             let next = envoy_config(pod)["static_resources"]["clusters"][0].clone();
             let to = &next["load_assignment"]["endpoints"][0]["lb_endpoints"][0]["endpoint"]["address"];
             assert_eq!(to["socket_address"]["port_value"], gateways[2]["spec"]["ports"][0]["nodePort"]);
             next["transport_socket"]["typed_config"]["sni"].clone()
         });
-        assert_eq!(known, asked.iter().collect::<Vec<_>>());
+        assert_eq!(server_names, requested.iter().collect::<Vec<_>>());
     }
 
     #[test]

@@ -220,8 +220,8 @@ mod tests {
             SniRoute { name: "a.internal", to: at("10.0.0.1:15008"), terminate_with: None },
             SniRoute { name: "b.internal", to: at("10.0.0.2:8080"), terminate_with: Some(files) },
         ];
-        let told = gateway(at("0.0.0.0:15443"), &routes);
-        let resources = &told["static_resources"];
+        let config = gateway(at("0.0.0.0:15443"), &routes);
+        let resources = &config["static_resources"];
         let chains = &resources["listeners"][0]["filter_chains"];
         for (number, route) in routes.iter().enumerate() {
             assert_eq!(chains[number]["filter_chain_match"], json!({ "server_names": [route.name] }));

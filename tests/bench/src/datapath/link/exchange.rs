@@ -66,8 +66,8 @@ impl TurnStats {
 
     /// A one-line summary for progress output.
     pub(crate) fn summary(&self) -> String {
-        let (kept, new) = (self.persistent.millis(0.99), self.new.millis(0.99));
-        format!("p99 {kept} ms, on new connections {new} ms; {:.1} MB/s", self.megabytes())
+        let (persistent, new) = (self.persistent.millis(0.99), self.new.millis(0.99));
+        format!("p99 {persistent} ms, on new connections {new} ms; {:.1} MB/s", self.megabytes())
     }
 }
 

@@ -76,7 +76,7 @@ fn table(args: &LinkArgs, found: &LinkResults) -> ReportTable {
 }
 
 fn notes(args: &LinkArgs, counts: &PacketCounts) -> Vec<String> {
-    let place = match args.reach {
+    let location = match args.reach {
         ChainTopology::Gateway => "before the called cluster's gateway",
         ChainTopology::Direct => "between the two sidecars",
     };
@@ -86,7 +86,7 @@ fn notes(args: &LinkArgs, counts: &PacketCounts) -> Vec<String> {
     };
     vec![
         format!(
-            "The link is {place}: {} ms round trip, {} Mbit/s in each direction, a queue for one round trip. It carried {} \
+            "The link is {location}: {} ms round trip, {} Mbit/s in each direction, a queue for one round trip. It carried {} \
              packets, lost {}, and turned away {} that found the queue full.",
             args.round_trip, args.bandwidth, counts.carried, counts.lost, counts.queue_drops
         ),

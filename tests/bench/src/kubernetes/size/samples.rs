@@ -65,16 +65,16 @@ impl UsageLog {
         let mut report = BenchReport::new("An agent of a very large cluster");
         let size = format!("{} Services of {} endpoints and their Pods", args.services, args.endpoints);
         if let Some(rest) = self.samples.iter().find(|sample| sample.when == IDLE_LABEL) {
-            let most = |of: fn(&UsageSample) -> &AgentUsage| {
+            let peak = |of: fn(&UsageSample) -> &AgentUsage| {
                 self.samples.iter().map(|sample| of(sample).peak).fold(0.0, f64::max)
             };
             report.ratios.push(format!(
                 "{size}: {:.0} MiB in the agent that exports them, at most {:.0}; {:.0} MiB in the one that imports them, at \
                  most {:.0}",
                 rest.west.resident,
-                most(|sample| &sample.west),
+                peak(|sample| &sample.west),
                 rest.east.resident,
-                most(|sample| &sample.east),
+                peak(|sample| &sample.east),
             ));
         }
         report.ratios.extend(broken.map(|error| format!("{size}: it broke off: {error:#}")));

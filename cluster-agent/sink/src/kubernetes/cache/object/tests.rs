@@ -146,21 +146,21 @@ fn a_status_is_compared_by_its_own_entry_and_its_other_writers_are_known() {
 fn applied_digest_is_kept_while_object_is_unchanged() {
     let object = service();
     let mut seen = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &object);
-    let asked = OwnedFieldsDigest::of(
+    let desired = OwnedFieldsDigest::of(
         SinkKind::Service,
         ObjectPart::Main,
         &serde_json::json!({ "spec": { "unknown": true } }),
     );
-    assert!(!seen.matches(ObjectPart::Main, asked));
-    seen.record_applied(ObjectPart::Main, asked);
+    assert!(!seen.matches(ObjectPart::Main, desired));
+    seen.record_applied(ObjectPart::Main, desired);
     let mut again = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &object);
     again.inherit_applied(&seen);
-    assert!(again.matches(ObjectPart::Main, asked));
+    assert!(again.matches(ObjectPart::Main, desired));
     let mut changed = object;
     changed["metadata"]["labels"]["mine"] = serde_json::json!("other");
     let mut other = ObservedObject::of(SinkKind::Service, &meta(vec![agent_entry()]), &changed);
     other.inherit_applied(&again);
-    assert!(!other.matches(ObjectPart::Main, asked));
+    assert!(!other.matches(ObjectPart::Main, desired));
 }
 
 #[test]

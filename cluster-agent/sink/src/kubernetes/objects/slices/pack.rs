@@ -17,20 +17,20 @@ pub(super) type SliceAssignments = BTreeMap<usize, BTreeSet<IpAddr>>;
 pub(super) fn pack(existing: &SliceAssignments, wanted: &BTreeSet<IpAddr>) -> SliceAssignments {
     let mut unassigned = wanted.clone();
     let (mut packs, mut shrunk) = (SliceAssignments::new(), BTreeSet::new());
-    for (number, held) in existing {
-        let stay = held.iter().filter(|address| wanted.contains(address));
-        let kept: BTreeSet<IpAddr> = stay
+    for (number, current) in existing {
+        let stay = current.iter().filter(|address| wanted.contains(address));
+        let retained: BTreeSet<IpAddr> = stay
             .copied()
             .filter(|address| unassigned.contains(address))
             .take(MAX_ENDPOINTS_PER_SLICE)
             .collect();
-        for address in &kept {
+        for address in &retained {
             unassigned.remove(address);
         }
-        if kept.len() < held.len() {
+        if retained.len() < current.len() {
             shrunk.insert(*number);
         }
-        packs.insert(*number, kept);
+        packs.insert(*number, retained);
     }
     // Fill the shrunk slices first, since they are rewritten anyway.
     for number in &shrunk {

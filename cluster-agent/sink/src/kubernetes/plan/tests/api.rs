@@ -89,8 +89,8 @@ impl InMemoryApiServer {
             assert_eq!(label(before), label(&body), "kube-proxy would not notice");
         }
         let mut object = before.cloned().unwrap_or_else(|| json!({}));
-        if let Some(former) = self.owned.get(&(key.clone(), part)) {
-            remove_owned_fields(&mut object, former);
+        if let Some(previous) = self.owned.get(&(key.clone(), part)) {
+            remove_owned_fields(&mut object, previous);
         }
         merge_json(&mut object, body.clone());
         let mut fields = fields(&body);
@@ -145,20 +145,20 @@ impl InMemoryApiServer {
 
     fn address(&mut self, service: &mut Value) -> Result<(), Vec<IpAddr>> {
         let count = service["spec"]["ipFamilies"].as_array().unwrap().len();
-        let asked: Vec<IpAddr> =
+        let requested: Vec<IpAddr> =
             serde_json::from_value(service["spec"]["clusterIPs"].clone()).unwrap_or_default();
-        if service["metadata"]["uid"].is_null() && asked.iter().any(|a| self.taken.contains(a)) {
-            return Err(asked);
+        if service["metadata"]["uid"].is_null() && requested.iter().any(|a| self.taken.contains(a)) {
+            return Err(requested);
         }
-        let mut given: Vec<String> = asked.iter().take(count).map(ToString::to_string).collect();
-        while given.len() < count {
+        let mut assigned: Vec<String> = requested.iter().take(count).map(ToString::to_string).collect();
+        while assigned.len() < count {
             self.addresses += 1;
-            let v4 = service["spec"]["ipFamilies"][given.len()] == json!("IPv4");
+            let v4 = service["spec"]["ipFamilies"][assigned.len()] == json!("IPv4");
             let n = self.addresses;
-            given.push(if v4 { format!("10.96.0.{n}") } else { format!("fd00::{n}") });
+            assigned.push(if v4 { format!("10.96.0.{n}") } else { format!("fd00::{n}") });
         }
-        service["spec"]["clusterIP"] = json!(given[0]);
-        service["spec"]["clusterIPs"] = json!(given);
+        service["spec"]["clusterIP"] = json!(assigned[0]);
+        service["spec"]["clusterIPs"] = json!(assigned);
         Ok(())
     }
 }

@@ -49,11 +49,11 @@ fn contested_import_backs_off_and_names_the_writer() {
     let of_status = count(&steps, "apply ServiceImport status");
     assert!((1..=7).contains(&of_status), "{of_status}");
     let (mut api, mut reconciler, start) = world;
-    let told: BTreeSet<&str> = api.events.iter().map(|(_, what)| what.as_str()).collect();
+    let events: BTreeSet<&str> = api.events.iter().map(|(_, what)| what.as_str()).collect();
     let contended = "Contended: gitops keeps changing or removing ServiceImport shop/web: Sealane restores it, with a \
          backoff of up to a minute";
     let why = "gitops keeps changing ServiceImport shop/web: spec.internalTrafficPolicy is \"Local\" instead of \"Cluster\"";
-    assert_eq!(told, [contended, format!("Failed: {why}").as_str()].into());
+    assert_eq!(events, [contended, format!("Failed: {why}").as_str()].into());
     let ready = |api: &InMemoryApiServer| api.objects[&import]["status"]["conditions"][0].clone();
     assert_eq!((&ready(&api)["status"], &ready(&api)["message"]), (&json!("False"), &json!(why)));
 

@@ -53,8 +53,8 @@ fn address_denied_past_grace_period_counts_as_taken() {
     }
     after(&mut world, 30_000);
     assert_eq!(address(&world.0), Some(&json!("10.96.0.2")));
-    let told = "Pending: another Service took the address 10.96.0.1; clients get a new one";
-    assert_eq!(world.0.events, [("ServiceImport shop/web".to_owned(), told.to_owned())]);
+    let message = "Pending: another Service took the address 10.96.0.1; clients get a new one";
+    assert_eq!(world.0.events, [("ServiceImport shop/web".to_owned(), message.to_owned())]);
 
     // The next deletion gets its own grace period.
     world.0.objects.remove(&derived());

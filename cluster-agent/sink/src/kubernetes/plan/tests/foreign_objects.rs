@@ -67,10 +67,10 @@ fn export_owned_by_another_controller_is_left_alone_and_reported() {
     assert_eq!(api.objects[&export], before);
     let import = &api.objects[&key(SinkKind::Import, "web")];
     assert_eq!(import["status"]["conditions"][0]["status"], json!("True"), "nothing else waits for it");
-    let trouble = &reconciler.service_errors()[&name::<ServiceKey>("shop/web")];
-    assert!(trouble.starts_with("lighthouse writes the status of ServiceExport shop/web"), "{trouble}");
+    let error = &reconciler.service_errors()[&name::<ServiceKey>("shop/web")];
+    assert!(error.starts_with("lighthouse writes the status of ServiceExport shop/web"), "{error}");
     api.events.dedup();
-    assert_eq!(api.events, [("ServiceExport shop/web".to_owned(), format!("ForeignStatus: {trouble}"))]);
+    assert_eq!(api.events, [("ServiceExport shop/web".to_owned(), format!("ForeignStatus: {error}"))]);
 }
 
 #[test]

@@ -52,10 +52,10 @@ fn mutated_object_is_retried_and_reported_until_policy_is_gone() {
         derived_service()
     );
     assert_eq!(ready(&api), ["False".to_owned(), "Failed".to_owned(), why.clone()]);
-    let told: BTreeSet<&(String, String)> = api.events.iter().collect();
-    assert_eq!(told, [&("ServiceImport shop/web".to_owned(), format!("Failed: {why}"))].into());
-    let trouble = format!("the import is not ready: {why}");
-    assert_eq!(reconciler.service_errors().get(&name("shop/web")), Some(&trouble));
+    let events: BTreeSet<&(String, String)> = api.events.iter().collect();
+    assert_eq!(events, [&("ServiceImport shop/web".to_owned(), format!("Failed: {why}"))].into());
+    let error = format!("the import is not ready: {why}");
+    assert_eq!(reconciler.service_errors().get(&name("shop/web")), Some(&error));
     assert_eq!(reconciler.status().2, Some(why));
 
     // The exporter's changes are still written meanwhile.
@@ -107,8 +107,8 @@ fn import_without_conditions_reports_through_events_and_errors() {
         "{:?}",
         api.events
     );
-    let trouble = format!("the import is not ready: {why}");
-    assert_eq!(reconciler.service_errors().get(&name("shop/web")), Some(&trouble));
+    let error = format!("the import is not ready: {why}");
+    assert_eq!(reconciler.service_errors().get(&name("shop/web")), Some(&error));
 
     let later = now + Duration::from_secs(60);
     reconciler.requeue_due(later);
@@ -121,8 +121,8 @@ fn rejected_status_is_a_service_error() {
     let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
     let mut reconciler = begin(&api, sources(|_| {}), now);
     rounds(&mut reconciler, &mut api, "apply ServiceImport status", now);
-    let trouble = "the API server refuses the status of ServiceImport shop/web: exceeded quota";
-    assert_eq!(reconciler.service_errors().get(&name("shop/web")).map(String::as_str), Some(trouble));
+    let error = "the API server refuses the status of ServiceImport shop/web: exceeded quota";
+    assert_eq!(reconciler.service_errors().get(&name("shop/web")).map(String::as_str), Some(error));
 }
 
 #[test]

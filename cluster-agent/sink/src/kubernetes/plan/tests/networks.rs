@@ -378,7 +378,7 @@ fn endpoints_beyond_address_budget_are_reported() {
     );
     let expected = "Failed: 2 of 66 endpoints in other networks have no address here: ";
     assert!(ready(&api).starts_with(expected), "{}", ready(&api));
-    let known: GatewayPortMap = GatewayPortMap::clone(agent.port_allocator.gateway_ports());
-    let of = |id: &EndpointId| known.keys().any(|key| key.endpoint.as_ref() == Some(id));
+    let gateway_ports: GatewayPortMap = GatewayPortMap::clone(agent.port_allocator.gateway_ports());
+    let of = |id: &EndpointId| gateway_ports.keys().any(|key| key.endpoint.as_ref() == Some(id));
     assert_eq!(ids.iter().filter(|id| of(&endpoint_id(id))).count(), remote_networks::MAX_REMOTE_INSTANCES);
 }

@@ -172,8 +172,8 @@ fn rejected_import_is_a_service_error_and_shown_on_the_export() {
     let why = "the API server refuses ServiceImport shop/web: exceeded quota";
     let troubles = BTreeMap::from([(web(), format!("the import is not ready: {why}"))]);
     assert_eq!(**reconciler.service_errors(), troubles);
-    let said = |api: &InMemoryApiServer| api.objects[&export]["status"]["conditions"][1].clone();
-    assert_eq!((&said(&api)["reason"], &said(&api)["message"]), (&json!("Failed"), &json!(why)));
+    let condition = |api: &InMemoryApiServer| api.objects[&export]["status"]["conditions"][1].clone();
+    assert_eq!((&condition(&api)["reason"], &condition(&api)["message"]), (&json!("Failed"), &json!(why)));
     assert_eq!(
         **begin(&api, here_too(true, |_| {}), now).service_errors(),
         troubles,
@@ -184,7 +184,7 @@ fn rejected_import_is_a_service_error_and_shown_on_the_export() {
     reconciler.requeue_due(later);
     rounds(&mut reconciler, &mut api, "nothing", later);
     assert_eq!(**reconciler.service_errors(), BTreeMap::new());
-    assert_eq!(said(&api)["status"], json!("True"));
+    assert_eq!(condition(&api)["status"], json!("True"));
 }
 
 #[test]
@@ -197,8 +197,9 @@ fn deferred_event_is_recorded_after_its_status_is_written() {
     let later = now + Duration::from_secs(60);
     reconciler.requeue_due(later);
     rounds(&mut reconciler, &mut api, "nothing", later);
-    let told = ("ServiceExport shop/web".to_owned(), "Exported: other clusters that import it: 1".to_owned());
-    assert_eq!(api.events, [told]);
+    let event =
+        ("ServiceExport shop/web".to_owned(), "Exported: other clusters that import it: 1".to_owned());
+    assert_eq!(api.events, [event]);
 }
 
 #[test]
@@ -248,19 +249,23 @@ fn blocked_import_is_a_service_error_in_every_replica() {
     let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
     let import = key(SinkKind::Import, "web");
     api.create_foreign(&import, json!({ "spec": { "type": "Headless", "ports": [] } }));
-    let told = |reconciler: &SinkReconciler| reconciler.service_errors().get(&web()).cloned();
+    let service_error = |reconciler: &SinkReconciler| reconciler.service_errors().get(&web()).cloned();
     let mut reconciler = begin(&api, sources(|_| {}), now);
     let why = "ServiceImport shop/web was made by kubectl; it is not taken over: remove or rename it";
-    let trouble = format!("the import is not ready: {why}");
-    assert_eq!(told(&reconciler).as_ref(), Some(&trouble), "though nothing was planned, let alone written");
+    let error = format!("the import is not ready: {why}");
+    assert_eq!(
+        service_error(&reconciler).as_ref(),
+        Some(&error),
+        "though nothing was planned, let alone written"
+    );
     rounds(&mut reconciler, &mut api, "", now);
     assert_eq!(api.events, [("ServiceImport shop/web".to_owned(), format!("ForeignObject: {why}"))]);
     reconciler.update_sources(sources_of(vec![], &[]));
-    assert_eq!(told(&reconciler), None, "where it is not imported it is in nobody's way");
+    assert_eq!(service_error(&reconciler), None, "where it is not imported it is in nobody's way");
     reconciler.update_sources(sources(|_| {}));
-    assert_eq!(told(&reconciler), Some(trouble));
+    assert_eq!(service_error(&reconciler), Some(error));
     reconciler.observe(SinkWatchEvent::Deleted(import));
-    assert_eq!(told(&reconciler), None);
+    assert_eq!(service_error(&reconciler), None);
 }
 
 #[test]

@@ -273,16 +273,16 @@ fn without_its_oldest_segments_a_log_goes_on_from_a_snapshot_that_covers_them() 
         let dir = tempfile::tempdir().unwrap();
         let first = log_without_oldest_segments(dir.path());
         let at = |index, term| LogPosition { index, term };
-        let place = at(first - 1 + beyond, 2);
+        let position = at(first - 1 + beyond, 2);
         // None of these snapshots covers the gap: too old, from another history, or beyond the end.
         for useless in [at(first - 2, 2), at(first + 1, 1), at(40, 2)] {
             let error = Wal::open(dir.path(), SMALL, || vec![useless]).unwrap_err();
             assert!(matches!(error, RaftLogError::Damaged { .. }), "{useless:?}: {error}");
         }
-        let mut wal = Wal::open(dir.path(), SMALL, || vec![at(first - 2, 2), place, at(39, 2)]).unwrap();
-        assert_eq!((wal.truncated(), wal.last()), (place, at(39, 2)));
-        let kept: Vec<Entry> = (place.index + 1..40).map(|i| entry(i, 2, &[i as u8; 500])).collect();
-        assert_eq!(ReferenceLog::of(&wal).entries, kept);
+        let mut wal = Wal::open(dir.path(), SMALL, || vec![at(first - 2, 2), position, at(39, 2)]).unwrap();
+        assert_eq!((wal.truncated(), wal.last()), (position, at(39, 2)));
+        let retained: Vec<Entry> = (position.index + 1..40).map(|i| entry(i, 2, &[i as u8; 500])).collect();
+        assert_eq!(ReferenceLog::of(&wal).entries, retained);
         append(&mut wal, 40..45, 3, 500);
         let whole = ReferenceLog::of(&wal);
         drop(wal);
